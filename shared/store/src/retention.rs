@@ -26,7 +26,18 @@ impl Default for Retention {
 /// Bytes of an encoded retention.
 pub(crate) const RETENTION: usize = 9;
 
+/// The past goes in so many steps: a store keeps up to that part more than its retention asks for.
+pub(crate) const STEPS: u64 = 8;
+
 impl Retention {
+    /// The time of such a step: at least `least_ms`, and a day at most.
+    pub(crate) fn step_ms(self, least_ms: u64) -> u64 {
+        match self {
+            Retention::Time(ms) => (ms / STEPS).min(DAY_MS).max(least_ms),
+            Retention::Versions(_) => DAY_MS,
+        }
+    }
+
     /// A number of versions, or a time such as `30 days`.
     pub fn parse(text: &str) -> Result<Retention, StoreError> {
         let text = text.trim();

@@ -24,13 +24,15 @@ pub struct Limits {
     /// all.
     pub entries: u64,
     pub bytes: u64,
+    /// It is also due when those entries span an eighth of the retention, and at least so many milliseconds.
+    pub age_ms: u64,
     /// A segment that has so many bytes ends at a checkpoint, so that it can go when nothing needs it.
     pub segment: u64,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { entries: 4096, bytes: 64 << 20, segment: 1 << 20 }
+        Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment: 1 << 20 }
     }
 }
 

@@ -308,7 +308,7 @@ fn checkpoints_are_sealed() {
     }
     let (mut refused, mut passed_over) = (0, 0);
     let rest: Vec<PathBuf> = ["chunks", "catalog"].iter().flat_map(|dir| files(&fixture.path().join(dir))).collect();
-    assert_eq!(rest.len(), 2);
+    assert_eq!(rest.len(), 3, "a pack, a manifest and its copy");
     for file in rest {
         let bytes = std::fs::read(&file).unwrap();
         for place in (0..bytes.len()).filter(|place| *place < 128 || place % 3 == 0) {
@@ -347,7 +347,7 @@ fn a_pack_of_another_history_is_not_taken() {
         commit(&store, BranchId::MAIN, &[(1, fill), (2, fill)]).unwrap();
         store.checkpoint().unwrap().unwrap();
         let files = [files(&path.join("chunks")), files(&path.join("catalog"))].concat();
-        assert_eq!(files.len(), 2);
+        assert_eq!(files.len(), 3, "a pack, a manifest and its copy");
         files
     };
     let (ours, theirs) = (go_on(&fixture.path(), b'B'), go_on(&other, b'C'));
@@ -408,6 +408,10 @@ fn nonces(store: &Path) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     for (path, bytes) in contents(store) {
         match path.extension().and_then(|extension| extension.to_str()) {
+            Some("manifest") if path.starts_with(store.join("chunks")) => {
+                let original = store.join("catalog").join(path.file_name().unwrap());
+                assert!(bytes == std::fs::read(original).unwrap(), "a copy has the same bytes");
+            }
             Some("pack" | "manifest") => found.push(bytes[32..48].to_vec()),
             Some("wals") => {
                 let mut at = 64;

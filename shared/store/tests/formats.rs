@@ -133,7 +133,10 @@ fn a_newer_format_beside_the_log_is_refused_by_name() {
             directories.iter().flat_map(|dir| std::fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path());
         let has_format = |file: &PathBuf| {
             let name = file.file_name().unwrap().to_str().unwrap();
-            name == "KEY" || name.ends_with(".manifest") || name.ends_with(".pack")
+            // The copy of a manifest is read only where that is lost.
+            name == "KEY"
+                || file.starts_with(path.join("catalog")) && name.ends_with(".manifest")
+                || name.ends_with(".pack")
         };
         let files: Vec<PathBuf> = files.filter(has_format).collect();
         assert_eq!(files.len(), if name == "plain" { 2 } else { 3 });

@@ -7,7 +7,7 @@ mod common;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::{at, commit, fills};
+use common::{at, commit, eventually, fills};
 use maniac_base::{BranchId, PageSource, Version};
 use maniac_disk::os::Os;
 use maniac_seal::{GivenKey, KeyChoice, MasterKey};
@@ -156,4 +156,15 @@ fn empty_segments_get_the_new_key() {
         assert_eq!(at(&store, MAIN, head.0), [2]);
         assert_eq!(store.snapshot(MAIN, head).unwrap().page_count(), 1);
     }
+}
+
+#[test]
+fn files_are_sealed_anew_in_the_background() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir.path().join("s.maniac"), 1).unwrap();
+    fill(&store);
+    let whole = shown(&store);
+    store.rekey(&key(2).key).unwrap();
+    eventually("the end of the old key", || old_bytes(&store) == 0);
+    assert_eq!(shown(&store), whole);
 }

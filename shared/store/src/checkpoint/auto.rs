@@ -67,7 +67,7 @@ impl Store {
         let now = self.now.read();
         let index = now.index.read();
         let (entries, bytes) = index.length();
-        let due = entries >= self.limits.entries || bytes >= self.limits.bytes;
+        let due = entries >= self.limits.entries || bytes >= self.limits.bytes || index.spans_step(self.limits.age_ms);
         due && self.is_writable() && index.last().0 >= self.tending.not_before.load(Relaxed)
     }
 

@@ -56,12 +56,10 @@ impl Store {
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
             }
-            let Some(retained) = self.base(&checkpoints)? else { return Ok(Garbage::default()) };
-            let kept = self.log.while_nobody_appends(|| {
-                let kept = self.kept(&checkpoints, retained, 0)?;
-                Ok::<_, StoreError>(kept.map(|kept| (kept, self.log.head().end())))
+            let (retained, landmarks) = (self.base(&checkpoints)?, self.landmarks(&checkpoints, 0)?);
+            let (kept, end) = self.log.while_nobody_appends(|| {
+                Ok::<_, StoreError>((self.kept(&checkpoints, retained, &landmarks)?, self.log.head().end()))
             })?;
-            let Some((kept, end)) = kept else { return Ok(Garbage::default()) };
             let mut segments = self.log.list()?;
             // The one that is written to ends there.
             segments.extend((end.position > HEADER).then_some(end.version.next()));

@@ -7,7 +7,7 @@
 //!
 //! The base is the newest checkpoint that has everything that is kept behind it. What is in front of it goes, also while
 //! others read it: they have it open. Between the base and the newest one, most checkpoints are needless, since the log
-//! has it all.
+//! has it all. A store that is younger than its retention has no base: all of its log stays.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
-use crate::retention::Retention;
+use crate::retention::{Retention, STEPS};
 use crate::store::Store;
 
 /// Checkpoints stay so long, since somebody may be copying the directory.
@@ -33,21 +33,29 @@ pub struct Needless {
     pub bytes: u64,
 }
 
+/// What stays.
+pub(crate) struct Kept<'a> {
+    checkpoints: Vec<&'a Manifest>,
+    /// The first segment that does.
+    segment: Version,
+}
+
 impl Store {
     /// Removes what nothing needs, and gives the packs and segments among that. Checkpoints younger than `copied_ms` stay.
     /// Whoever calls holds the lock for making checkpoints.
     pub(crate) fn prune(&self, copied_ms: i64) -> Result<Vec<Needless>, StoreError> {
         let checkpoints = self.checkpoints()?;
-        let Some(retained) = self.base(&checkpoints)? else { return Ok(Vec::new()) };
+        if checkpoints.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (retained, landmarks) = (self.base(&checkpoints)?, self.landmarks(&checkpoints, copied_ms)?);
         // Whoever gives a branch or a tag to an older version does so with the same lock, and looks whether that is there.
         let kept = self.log.while_nobody_appends(|| {
-            let kept = self.kept(&checkpoints, retained, copied_ms)?;
-            if let Some(kept) = &kept {
-                self.remove_checkpoints(&checkpoints, kept)?;
-            }
+            let kept = self.kept(&checkpoints, retained, &landmarks)?;
+            self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
             Ok::<_, StoreError>(kept)
         })?;
-        kept.map_or(Ok(Vec::new()), |kept| self.remove_needless(&kept))
+        self.remove_needless(&kept)
     }
 
     /// Removes what the newest checkpoints can do without, whatever is retained: of a store that only follows another one,
@@ -59,14 +67,14 @@ impl Store {
             return Ok(());
         }
         self.remove_checkpoints(&all, &kept)?;
-        self.remove_needless(&kept).map(drop)
+        self.remove_needless(&Kept { segment: kept[0].segment, checkpoints: kept }).map(drop)
     }
 
     /// Removes the packs that no kept checkpoint has, and the log in front of the first one.
-    fn remove_needless(&self, kept: &[&Manifest]) -> Result<Vec<Needless>, StoreError> {
+    fn remove_needless(&self, kept: &Kept<'_>) -> Result<Vec<Needless>, StoreError> {
         let disk = self.log.disk();
         let copies = catalog::list_copies(&**disk, self.path())?;
-        for checkpoint in kept.iter().filter(|kept| !copies.contains(&kept.version)) {
+        for checkpoint in kept.checkpoints.iter().filter(|kept| !copies.contains(&kept.version)) {
             catalog::copy(&**disk, self.path(), checkpoint.version)?;
         }
         // Only then what they were about.
@@ -75,15 +83,16 @@ impl Store {
             let path = self.path().join(file);
             disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
         }
-        if self.log.start()?.next() < kept[0].segment {
-            self.log.purge(kept[0].segment)?;
+        if self.log.start()?.next() < kept.segment {
+            self.log.purge(kept.segment)?;
         }
         Ok(needless)
     }
 
     /// The packs and copies of manifests that no kept checkpoint has, and the segments in front of the first one.
-    pub(crate) fn needless(&self, kept: &[&Manifest], segments: &[Version]) -> Result<Vec<Needless>, StoreError> {
+    pub(crate) fn needless(&self, kept: &Kept<'_>, segments: &[Version]) -> Result<Vec<Needless>, StoreError> {
         let (disk, dir) = (self.log.disk(), pack_directory(&self.log));
+        let Kept { checkpoints: kept, segment } = kept;
         let packs: BTreeSet<u32> = kept.iter().flat_map(|kept| kept.packs.iter().copied()).collect();
         let is_needless = |name: &str| match name.rsplit_once('.') {
             Some((number, "pack")) => u32::from_str_radix(number, 16).is_ok_and(|number| !packs.contains(&number)),
@@ -96,7 +105,7 @@ impl Store {
         let mut paths: Vec<PathBuf> =
             names.iter().filter(|name| name.to_str().is_some_and(is_needless)).map(|name| dir.join(name)).collect();
         paths.sort_unstable();
-        let before = segments.windows(2).take_while(|pair| pair[1] <= kept[0].segment);
+        let before = segments.windows(2).take_while(|pair| pair[1] <= *segment);
         paths.extend(before.map(|pair| segment_path(self.path(), pair[0])));
         let needless = paths.into_iter().map(|path| {
             let bytes = disk.stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
@@ -105,20 +114,20 @@ impl Store {
         needless.collect()
     }
 
-    /// Those of the checkpoints that stay, given the newest that has all behind it that is retained; nothing if there is no
-    /// base. The caller holds the append lock.
+    /// What stays, given the newest checkpoint that has all behind it that is retained. The caller holds the append lock.
     pub(crate) fn kept<'a>(
         &self,
         checkpoints: &'a [Manifest],
-        retained: usize,
-        copied_ms: i64,
-    ) -> Result<Option<Vec<&'a Manifest>>, StoreError> {
+        retained: Option<usize>,
+        landmarks: &BTreeSet<Version>,
+    ) -> Result<Kept<'a>, StoreError> {
         let referred = self.oldest_referred()?;
         let base = referred.map_or(checkpoints.len(), |oldest| checkpoints.partition_point(|at| at.version <= oldest));
-        match base.checked_sub(1) {
-            Some(base) => self.kept_checkpoints(&checkpoints[base.min(retained)..], copied_ms).map(Some),
-            None => Ok(None),
-        }
+        let base = base.checked_sub(1).min(retained);
+        // Without a base the first one stays all the same: the log may begin behind it.
+        let mut rest = checkpoints[base.unwrap_or(0)..].iter();
+        let kept = rest.next().into_iter().chain(rest.filter(|at| landmarks.contains(&at.version)));
+        Ok(Kept { checkpoints: kept.collect(), segment: base.map_or(Version(0), |base| checkpoints[base].segment) })
     }
 
     /// The oldest version that the log refers to and that no checkpoint has for it, since that came later. The caller holds
@@ -176,28 +185,30 @@ impl Store {
         Ok(behind.min(checkpoints.partition_point(|checkpoint| checkpoint.version <= may_go)).checked_sub(1))
     }
 
-    /// Of the checkpoints from the base on: the first, the last, those of late, and one for each 64 MiB of log, so that an
-    /// older version is found without reading more of it than that.
-    fn kept_checkpoints<'a>(
-        &self,
-        checkpoints: &'a [Manifest],
-        copied_ms: i64,
-    ) -> Result<Vec<&'a Manifest>, StoreError> {
-        let lately = self.log.disk().now_ms() - copied_ms;
-        let newest = checkpoints.len() - 1;
-        let recent = checkpoints.iter().rposition(|checkpoint| checkpoint.time_ms <= lately).map_or(0, |old| old + 1);
-        let mut kept = vec![&checkpoints[0]];
-        let (mut bytes, mut segments) = (0, self.log.list()?.into_iter().peekable());
-        for (n, checkpoint) in checkpoints.iter().enumerate().skip(1) {
+    /// The checkpoints that stay behind the base:
+    ///
+    /// - the newest, and those that are younger than `copied_ms`,
+    /// - one for each 64 MiB of log, so that an older version is found without reading more of it than that,
+    /// - the last one of each step of the retention, which will be the base one day.
+    pub(crate) fn landmarks(&self, checkpoints: &[Manifest], copied_ms: i64) -> Result<BTreeSet<Version>, StoreError> {
+        let (lately, retention) = (self.log.disk().now_ms() - copied_ms, self.retention()?);
+        let step = |at: &Manifest| match retention {
+            Retention::Versions(versions) => at.version.0 / (versions / STEPS).max(1),
+            Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
+        };
+        let (mut landmarks, mut bytes) = (BTreeSet::new(), 0);
+        let mut segments = self.log.list()?.into_iter().peekable();
+        for (n, checkpoint) in checkpoints.iter().enumerate() {
             while let Some(first) = segments.next_if(|first| *first <= checkpoint.version) {
                 let path = segment_path(self.path(), first);
                 bytes += self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
             }
-            if n == newest || n >= recent || bytes >= TARGET_BYTES {
-                kept.push(checkpoint);
+            let ends_step = checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
+            if ends_step || checkpoint.time_ms > lately || bytes >= TARGET_BYTES {
+                landmarks.insert(checkpoint.version);
                 bytes = 0;
             }
         }
-        Ok(kept)
+        Ok(landmarks)
     }
 }

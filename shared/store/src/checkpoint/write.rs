@@ -95,16 +95,16 @@ impl Store {
             let cursor = epoch.cursor.lock();
             (epoch.stretch.segment(cursor.segment).first, cursor.offset)
         };
-        let (page_size, has_unknown) = {
+        let (page_size, has_unknown, is_old) = {
             let index = epoch.index.read();
-            (index.page_size(), index.has_unknown())
+            (index.page_size(), index.has_unknown(), index.spans_step(self.limits.age_ms))
         };
         if page_size == 0 || has_unknown || self.goes_on(&epoch, version)? {
             return Ok(None);
         }
         self.log.durable_to(version, self.log.losses())?;
         // What is in front of the checkpoint is to go by itself.
-        let end = self.log.end_segment(if thorough { 0 } else { self.limits.segment })?;
+        let end = self.log.end_segment(if thorough || is_old { 0 } else { self.limits.segment })?;
         let (segment, offset) = if end.version == version { (end.segment, end.position) } else { place };
         let disk = self.log.disk();
         for dir in [pack_directory(&self.log), catalog::directory(self.path())] {

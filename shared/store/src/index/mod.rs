@@ -153,6 +153,12 @@ impl Index {
         (self.entries.len() as u64, self.bytes)
     }
 
+    /// Whether these entries span a step of the retention, which is at least `least_ms`.
+    pub fn spans_step(&self, least_ms: u64) -> bool {
+        let span = self.entries.first().map_or(0, |first| self.last_time_ms().abs_diff(first.time_ms));
+        span >= self.retention.step_ms(least_ms)
+    }
+
     /// A branch at an older version, if the checkpoint has it.
     pub fn pin(&self, branch: BranchId, at: Version) -> Option<(Version, Root)> {
         self.pins.get(&(branch, at)).copied()

@@ -62,3 +62,14 @@ pub fn copy(from: &Path, to: &Path, with_head: bool) -> PathBuf {
 pub fn last_segment(store: &Path) -> PathBuf {
     std::fs::read_dir(store.join("log")).unwrap().map(|file| file.unwrap().path()).max().unwrap()
 }
+
+/// Tries until something has come about in the background. The limit only keeps a failure from hanging.
+pub fn eventually(what: &str, mut has_come: impl FnMut() -> bool) {
+    for _ in 0..12_000 {
+        if has_come() {
+            return;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    panic!("{what} never came");
+}

@@ -1,0 +1,79 @@
+//! What a store does without being asked: checkpoints by the log's length and by its age, and what goes after them.
+#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+
+mod common;
+
+use std::sync::Arc;
+
+use common::{at, commit, eventually, open};
+use maniac_base::{BranchId, Version};
+use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError};
+
+const MAIN: BranchId = BranchId::MAIN;
+
+fn open_with(dir: &tempfile::TempDir, limits: Limits) -> Arc<Store> {
+    Store::open(&dir.path().join("s.maniac"), OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap()
+}
+
+/// How many files of a kind a folder of the store has.
+fn count(store: &Store, folder: &str, kind: &str) -> usize {
+    let files = std::fs::read_dir(store.path().join(folder)).into_iter().flatten();
+    files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|found| found == kind)).count()
+}
+
+#[test]
+fn a_long_log_gets_a_checkpoint() {
+    for limits in [Limits { entries: 8, ..Limits::default() }, Limits { bytes: 4000, ..Limits::default() }] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_with(&dir, limits);
+        for fill in 1..=8 {
+            commit(&store, MAIN, &[(1, fill)]).unwrap();
+        }
+        eventually("a checkpoint", || count(&store, "catalog", "manifest") > 0);
+    }
+}
+
+#[test]
+fn a_store_with_few_commits_forgets_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(&dir, Limits { entries: u64::MAX, bytes: u64::MAX, age_ms: 1, segment: u64::MAX });
+    commit(&store, MAIN, &[(1, 1)]).unwrap();
+    store.retain(Retention::Time(200)).unwrap();
+    let mut fills = [2, 3].into_iter().cycle();
+    eventually("the end of the first version", || {
+        commit(&store, MAIN, &[(1, fills.next().unwrap())]).unwrap();
+        store.log_start().unwrap() > Version(1)
+    });
+    assert!(matches!(store.snapshot(MAIN, Version(1)), Err(StoreError::Forgotten { .. })));
+}
+
+#[test]
+fn a_young_store_keeps_its_log_and_not_every_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    for fill in 1..=20 {
+        commit(&store, MAIN, &(1..=600).map(|no| (no, fill)).collect::<Vec<_>>()).unwrap();
+        store.checkpoint().unwrap().unwrap();
+    }
+    store.gc().unwrap();
+    // The first, the last, and one more if a step of the retention has ended meanwhile.
+    let checkpoints = count(&store, "catalog", "manifest");
+    assert!(checkpoints <= 3, "{checkpoints}");
+    assert_eq!(count(&store, "chunks", "manifest"), checkpoints);
+    for version in 1..=20 {
+        assert_eq!(at(&store, MAIN, version), [version as u8; 600]);
+    }
+}
+
+#[test]
+fn the_past_goes_in_small_steps() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    store.retain(Retention::Versions(40)).unwrap();
+    for fill in 1..=120 {
+        commit(&store, MAIN, &[(1, fill)]).unwrap();
+        store.gc().unwrap();
+        let (head, start) = (store.head().0, store.log_start().unwrap().0);
+        assert!((head.min(40)..=45).contains(&(head - start)), "versions {start} to {head} are there");
+    }
+}
