@@ -147,6 +147,6 @@ fn the_example_follows_an_encrypted_store() {
 
     sqlite_in("safe.maniac?vfs=maniac&keyfile=new", &tools, directory, "INSERT INTO t VALUES (3);");
     let arguments = ["safe.maniac", "main", "cursor", "0"];
-    let told = output(follow(directory, &arguments).env("MANIAC_KEYFILE", "new"));
+    let told = output(follow(directory, &arguments).env("MANIAC_KEY", "cd".repeat(32)));
     assert!(told.ends_with("  insert t {\"id\":3} nothing -> {\"id\":3}\n"), "{told}");
 }

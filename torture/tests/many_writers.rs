@@ -91,6 +91,10 @@ fn the_sum_never_wavers_and_everybody_is_served() {
                     let now: u64 = rows[0][1].parse().unwrap();
                     assert!(now >= seen, "round {round}: {seen} transfers, then {now}");
                     seen = now;
+                    // Every other round has checkpoints all the time, and keeps no log.
+                    if round % 2 == 1 {
+                        check.run("SELECT maniac_retain(0), maniac_gc()").unwrap();
+                    }
                 }
             });
             for _ in 0..kills {

@@ -15,6 +15,8 @@ use crate::engine::{Engine, scratch};
 
 /// Steps between two comparisons of everything.
 const LOOK_EVERY: u64 = 40;
+/// Steps between two checkpoints.
+const COLLECT_EVERY: u64 = 13;
 
 /// The same connection to both engines.
 struct Pair {
@@ -52,6 +54,9 @@ pub fn run_case(seed: u64, steps: u64) -> Result<Tally, String> {
 
     let mut beginning = Statements { dice: &mut dice, settings: &settings }.beginning().into_iter();
     let mut at = 0;
+    // Half of the cases keep no past, and have their log removed again and again.
+    let collector =
+        seed.is_multiple_of(2).then(|| Engine::Maniac.open(directory.path(), "main").expect("the store opens"));
     for n in 0..steps {
         let step = match beginning.next() {
             Some(sql) => Step::Sql(sql),
@@ -70,6 +75,10 @@ pub fn run_case(seed: u64, steps: u64) -> Result<Tally, String> {
         same(&stock, &maniac).map_err(|what| failed(&history, what))?;
         let (stock, maniac) = pairs[at].both(|connection| counters(connection));
         same(&[stock], &[maniac]).map_err(|what| failed(&history, format!("counters: {what}")))?;
+        if let Some(collector) = collector.as_ref().filter(|_| n % COLLECT_EVERY == COLLECT_EVERY - 1) {
+            let collected = collector.query_row("SELECT maniac_retain(0), maniac_gc()", (), |_| Ok(()));
+            collected.map_err(|error| failed(&history, format!("maniac_gc: {error}")))?;
+        }
         if n % LOOK_EVERY == LOOK_EVERY - 1 {
             look(&mut pairs, &settings).map_err(|what| failed(&history, what))?;
         }
@@ -78,7 +87,7 @@ pub fn run_case(seed: u64, steps: u64) -> Result<Tally, String> {
         let rollback = |connection: &mut Connection| run(connection, "ROLLBACK");
         pair.both(rollback);
     }
-    drop(pairs);
+    drop((pairs, collector));
     let mut pairs = open(&settings, directory.path());
     look(&mut pairs, &settings).map_err(|what| failed(&history, format!("after opening again: {what}")))?;
     let (_, maniac) = pairs[0].both(|connection| run(connection, "PRAGMA integrity_check"));
