@@ -204,7 +204,8 @@ pub fn copy_table(
         let Connection { session, target, .. } = writer.connection();
         let lent = session.lend(job.clone());
         let rows = table.rows_of(&format!("_maniac_copy({})", lent.number));
-        let order = table.projection.as_ref().filter(|_| !target.lake).and_then(|projection| projection.order());
+        let order =
+            table.projection.as_ref().filter(|_| !target.has_layouts()).and_then(|projection| projection.order());
         // The pages are read in any order, by all of DuckDB's threads, only if rows need not stay in order.
         session.run(&format!("SET SESSION preserve_insertion_order = {}", order.is_some()))?;
         let order = order.unwrap_or_default();

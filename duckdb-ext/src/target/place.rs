@@ -111,6 +111,11 @@ impl Target {
         !self.lake
     }
 
+    /// Whether a table can be told how to partition and sort its rows. If not, they stay in the order in which they came.
+    pub fn has_layouts(&self) -> bool {
+        self.lake
+    }
+
     /// The statement that makes a mirror's table, before it is filled, with the columns of texts that hardly repeat.
     pub fn create_table(&self, table: &MirrorTable, unrepeated: &[usize]) -> String {
         let columns = table.shown().into_iter().enumerate().map(|(place, (name, data_type))| {
