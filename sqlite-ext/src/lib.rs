@@ -1,6 +1,7 @@
 //! Maniac for SQLite: a loadable extension that registers the VFS `maniac` and its SQL functions.
 //!
 //! A shell around `maniac-connection` and `maniac-history`: it registers, converts and maps errors.
+//! `apply` runs the statements of merges and changesets, which need the host's SQL.
 
 mod apply;
 mod connection;

@@ -8,16 +8,16 @@
 //! | `misplaced_tables` | the same puts a table into another schema | issue 1248 | `schema_pin` goes |
 //! | `schema_refresh` | a flush drops tables that others still read | issues 1305 and 1413, open | these are closed |
 //! | `flush_check` | a flush that is started over brings deleted rows back | issue 1364, open | `tests/lake_flushes` finds no damage without it |
-//! | `compaction` | a compaction can't be started over, and spoils `AT` | design notes 026 and 034 | `slt/lake/past_tables` passes without it |
+//! | `compaction` | a compaction can't be started over, and spoils `AT` | no issue known; design notes 026 and 034 | `slt/lake/past_tables` passes without it |
 //! | `long_fractions` | a DOUBLE in a statement is rounded twice | duckdb issue 22837; `slt/lake/doubles` | DuckDB 1.5 is no longer supported |
 //!
-//! Four more are a line or two in the middle of something else:
+//! Three more are a line or two in the middle of something else. The first is issue 1248; we know of none for the others.
 //!
 //! | where | what | may go when |
 //! |---|---|---|
 //! | `Lease::look_around`, `Sessions::lake` | mirrors don't look at a lake, or compact it, while another one changes it | `schema_pin` goes |
 //! | `source/coalesce.rs` | no table is renamed after it was altered in the same transaction: its new columns are forgotten | `tests/mirror_histories` passes without it |
-//! | `Maintenance::flush_tables` | a statement for each table: several at once have corrupted the heap | design note 034 |
+//! | `Maintenance::flush_tables` | a statement for each table: several at once have corrupted the heap (design note 034) | `tests/lake_upkeep` passes without it |
 
 mod compaction;
 mod faults;
