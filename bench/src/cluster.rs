@@ -40,17 +40,6 @@ pub fn run() -> Outcome<String> {
     let alone = Leader::new(&directory.path().join("alone"))?;
     let cluster = Leader::new(&directory.path().join("cluster"))?;
     let others = cluster.found()?;
-    if let Ok(which) = std::env::var("PROF") {
-        eprintln!("pid {}", std::process::id());
-        for round in 0..3 {
-            for (title, writers, places) in SETUPS.into_iter().skip(which.parse()?).take(1) {
-                let figures = measure(writers, |n| writer(&cluster.directory, n % places))?;
-                eprintln!("{round} {title}: {:.0}/s p50 {:.2} ms", figures.rate, percentile(&figures.times, 50.0));
-            }
-        }
-        drop(others);
-        return Ok(String::new());
-    }
     let etcd = Etcd::start(&directory.path().join("etcd"))?;
     let mut table =
         Table::new(&["", "one node, p50 ms", "three nodes", "etcd", "one node, commits/s", "three nodes", "etcd"]);

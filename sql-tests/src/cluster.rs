@@ -64,6 +64,37 @@ impl Node {
         }
     }
 
+    /// The one value that a query gives, as text.
+    #[track_caller]
+    pub fn text(&mut self, sql: &str) -> String {
+        match self.session.run(sql).unwrap().remove(0).remove(0) {
+            Value::Text(text) | Value::Integer(text) => text,
+            other => panic!("{sql}: {other:?}"),
+        }
+    }
+
+    pub fn last_error(&mut self) -> String {
+        self.text("SELECT maniac_last_error()")
+    }
+
+    /// Runs what has to fail, with these words in its message.
+    #[track_caller]
+    pub fn refuses(&mut self, sql: &str, words: &str) {
+        let error = self.session.run(sql).unwrap_err().to_string();
+        assert!(error.contains(words), "{sql}: {error}");
+    }
+
+    /// Asks until the answer is 1. The limit only keeps a failure from hanging.
+    #[track_caller]
+    pub fn comes_to(&mut self, sql: &str) {
+        let has_come = (0..6000).any(|_| {
+            let has_come = number(&mut self.session, sql) == Ok(1);
+            sleep(if has_come { Duration::ZERO } else { PAUSE });
+            has_come
+        });
+        assert!(has_come, "node {}: {sql}: {:?}", self.id, self.session.run(sql));
+    }
+
     pub fn leads(&mut self) -> bool {
         number(&mut self.session, "SELECT count(*) FROM maniac_cluster WHERE is_here AND role = 'leader'").unwrap() == 1
     }
@@ -77,6 +108,24 @@ pub fn unite(nodes: &mut [Node], more: &str) {
         other.start(Some(&first.address));
         let add = format!("SELECT maniac_cluster_add({}, '{}')", other.id, other.address);
         first.session.run(&add).unwrap();
+    }
+}
+
+/// A cluster of so many nodes with an empty table `t`, and with what `sql` does before there is one.
+pub fn cluster_of(count: usize, directory: &Path, sql: &str, more: &str) -> Vec<Node> {
+    let mut nodes: Vec<Node> = (1..=count).map(|id| Node::new(&Tools::find(), directory, id)).collect();
+    nodes[0].session.run(&format!("CREATE TABLE t(k INTEGER PRIMARY KEY, x); {sql}")).unwrap();
+    unite(&mut nodes, more);
+    nodes
+}
+
+/// The place of the node that leads, once one does.
+pub fn leader(nodes: &mut [Node]) -> usize {
+    loop {
+        if let Some(leader) = nodes.iter_mut().position(Node::leads) {
+            return leader;
+        }
+        sleep(PAUSE);
     }
 }
 

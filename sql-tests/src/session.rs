@@ -101,6 +101,14 @@ impl Session {
         self.variables.push((name.into(), value.into()));
     }
 
+    /// Has the next process see another time of day, such as `+2h` or `-400d`, by libfaketime.
+    pub fn set_clock(&mut self, skew: &str) {
+        self.set_variable("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+        self.set_variable("FAKETIME", skew);
+        self.set_variable("DONT_FAKE_MONOTONIC", "1");
+        self.set_variable("NO_FAKE_STAT", "1");
+    }
+
     pub fn kind(&self) -> Kind {
         self.kind
     }

@@ -11,7 +11,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Tools, Value};
 
 /// What a node can be asked.
-const PATHS: [&str; 13] = [
+const PATHS: [&str; 17] = [
     "Append",
     "Vote",
     "PreVote",
@@ -24,6 +24,10 @@ const PATHS: [&str; 13] = [
     "Attend",
     "Follow",
     "Identify",
+    "Packs",
+    "Has",
+    "Nodes",
+    "Lease",
     "Other",
 ];
 
@@ -31,7 +35,7 @@ const PATHS: [&str; 13] = [
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8]) -> Vec<u8> {
     let mut curl = Command::new("curl");
     curl.args(["-s", "--max-time", "1", "--http2-prior-knowledge", "--data-binary", "@-"]);
-    let always = ["content-type: application/grpc", "te: trailers", "maniac-protocol: 2"];
+    let always = ["content-type: application/grpc", "te: trailers", "maniac-protocol: 3"];
     for header in always.into_iter().chain(headers.iter().map(String::as_str)) {
         curl.args(["-H", header]);
     }
@@ -44,13 +48,6 @@ fn ask(address: &str, path: &str, headers: &[String], message: &[u8]) -> Vec<u8>
 
 fn framed(message: &[u8]) -> Vec<u8> {
     [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
-}
-
-fn last_error(node: &mut Node) -> String {
-    match &node.session.run("SELECT maniac_last_error()").unwrap()[0][0] {
-        Value::Text(reason) => reason.clone(),
-        other => panic!("{other:?}"),
-    }
 }
 
 #[test]
@@ -102,7 +99,7 @@ fn a_transaction_that_is_too_large_is_refused() {
     node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
     node.start(None);
     node.session.run("INSERT INTO t VALUES (1, randomblob(70000000))").unwrap_err();
-    let reason = last_error(&mut node);
+    let reason = node.last_error();
     assert!(reason.contains("in a cluster it has at most 64 MB"), "{reason}");
     node.session.run("INSERT INTO t VALUES (1, randomblob(50000000))").unwrap();
     assert_eq!(number(&mut node.session, "SELECT length(x) FROM t").unwrap(), 50_000_000);

@@ -286,4 +286,7 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     nodes[2].address = "0.0.0.0:0".into();
     let error = nodes[2].try_start(None, r#", "advertise": "node-3.example:5001""#).unwrap_err();
     assert!(error.contains("nodes need a certificate"), "{error}");
+    // Nor does anything come in.
+    let error = nodes[2].try_start(None, r#", "advertise": "localhost:5001""#).unwrap_err();
+    assert!(error.contains("0.0.0.0:0 is not on this machine"), "{error}");
 }

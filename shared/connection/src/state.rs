@@ -226,13 +226,15 @@ impl State {
 fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, ConnectionError> {
     view.catch_up()?;
     if let Some(lock) = lock
-        && lock.turn().was_woken()
+        && let Some(left) = lock.turn().woken_with()
         && lock.try_acquire()?
     {
         // The commit will say if nobody runs the node.
-        let _ = view.store().catch_up();
-        let snapshot = view.store().snapshot_to_write(view.branch());
-        return Ok(snapshot.inspect_err(|_| lock.release())?);
+        if lock.extend_to_cluster(Some(left)).unwrap_or(true) {
+            let snapshot = view.store().snapshot_to_write(view.branch());
+            return Ok(snapshot.inspect_err(|_| lock.release())?);
+        }
+        lock.release();
     }
     view.pin()
 }
@@ -251,7 +253,10 @@ fn reserve(snapshot: &Snapshot, lock: Option<WriteLock>) -> Result<WriteLock, (O
         if !lock.try_acquire()? {
             return Err(ConnectionError::Busy);
         }
-        let caught_up = store.catch_up();
+        let caught_up = lock.extend_to_cluster(None);
+        if matches!(caught_up, Ok(false)) {
+            return Err(ConnectionError::Busy);
+        }
         let Some(head) = store.overtaken(snapshot)? else { return Ok(()) };
         // Nobody would ever commit what is in the way.
         caught_up?;

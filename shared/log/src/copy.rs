@@ -78,6 +78,11 @@ impl EntryCopy {
         Draft { term, ..self.draft() }.copy(self.header.time_ms)
     }
 
+    /// The same at another time.
+    pub fn at_time(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
+        self.draft().copy(time_ms)
+    }
+
     /// As it goes from node to node.
     pub fn bytes(&self) -> &Arc<[u8]> {
         &self.bytes

@@ -56,17 +56,20 @@ pub fn open(disk: &dyn Disk, store: &Path, given: Option<&GivenKey>) -> Result<O
         }
         (None, Some(given)) => Err(LogError::NotEncrypted { path: store.to_owned(), from: given.from.clone() }),
         (None, None) => Ok(None),
-        (Some(bytes), given) => {
-            let envelope = Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(store)))?;
-            let wanted = envelope.master();
-            let given = given.ok_or_else(|| LogError::KeyMissing { path: store.to_owned(), wanted })?;
-            if given.key.id() != wanted {
-                let (path, from) = (store.to_owned(), given.from.clone());
-                return Err(LogError::WrongKey { path, from, given: given.key.id(), wanted });
-            }
-            envelope.open(&given.key).map_err(damaged(store)).map(Some)
-        }
+        (Some(bytes), given) => open_key_file(store, &bytes, given).map(Some),
     }
+}
+
+/// The data keys in the bytes of such a file, if `given` is its key.
+pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Result<OpenEnvelope, LogError> {
+    let envelope = Envelope::read(bytes).map_err(LogError::unreadable(&path_of(store)))?;
+    let wanted = envelope.master();
+    let given = given.ok_or_else(|| LogError::KeyMissing { path: store.to_owned(), wanted })?;
+    if given.key.id() != wanted {
+        let (path, from) = (store.to_owned(), given.from.clone());
+        return Err(LogError::WrongKey { path, from, given: given.key.id(), wanted });
+    }
+    envelope.open(&given.key).map_err(damaged(store))
 }
 
 fn random(disk: &dyn Disk, store: &Path) -> Result<u128, LogError> {
@@ -98,7 +101,7 @@ pub fn copy(disk: &dyn Disk, store: &Path, copy: &Path) -> Result<(), LogError> 
     read(disk, store)?.map_or(Ok(()), |bytes| put(disk, copy, &bytes))
 }
 
-fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> {
+pub fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> {
     let path = path_of(store);
     let written = replace_whole(disk, &path, |file| file.write_all_at(bytes, 0).and_then(|()| file.sync_all()));
     written.map_err(LogError::io(&path, "write"))?;
@@ -177,6 +180,11 @@ impl Place {
 }
 
 impl Keys {
+    /// Where the master key came from.
+    pub fn choice(&self) -> &KeyChoice {
+        &self.choice
+    }
+
     /// Takes the keys of a store that is being opened, and a place among those who are told of new ones if it can be
     /// written. `given` has opened it just now.
     pub fn begin(disk: &Arc<dyn Disk>, store: &Path, given: &GivenKey, writable: bool) -> Result<Keys, LogError> {

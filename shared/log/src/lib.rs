@@ -41,7 +41,7 @@ pub use entry::{BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header,
 pub use error::LogError;
 pub use head::{Head, LogEnd, Losses};
 pub use inspect::{Inspected, inspect};
-pub use key::{Keys, open as open_key};
+pub use key::{Keys, open as open_key, open_key_file};
 pub use lock::{LockFile, LockName};
 pub use log::Log;
 pub use maniac_base::StoreId;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use maniac_base::{StoreId, Version};
 use maniac_disk::{Disk, Open};
-use maniac_seal::{DataKeys, GivenKey};
+use maniac_seal::{DataKey, DataKeys, GivenKey, OpenEnvelope};
 use parking_lot::Mutex;
 
 use crate::error::LogError;
@@ -84,6 +84,26 @@ impl Log {
             // Somebody wanted an encrypted store here, and did not come that far.
             key::open(&**disk, path, None)?;
         }
+        Log::create_with(disk, path, id, |id| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose())
+    }
+
+    /// Makes an empty log with another one's identity, and with its file `KEY` and what that holds.
+    pub fn create_copy(
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        id: StoreId,
+        keys: Option<(&[u8], OpenEnvelope)>,
+    ) -> Result<(), LogError> {
+        let put = |(file, keys): (&[u8], OpenEnvelope)| key::put(&**disk, path, file).map(|()| keys.newest().clone());
+        Log::create_with(disk, path, Some(id), |_| keys.map(put).transpose())
+    }
+
+    fn create_with(
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        id: Option<StoreId>,
+        data_key: impl FnOnce(StoreId) -> Result<Option<DataKey>, LogError>,
+    ) -> Result<(), LogError> {
         let lock = LockFile::open(&**disk, path)?;
         lock.lock(LockName::Append)?;
         let dir = segment::log_dir(path);
@@ -98,7 +118,7 @@ impl Log {
                 Some(id) => id,
                 None => StoreId(disk.random().map_err(LogError::io(path, "find a random number for"))?),
             };
-            let keys = key.map(|key| key::create(&**disk, path, id, &key.key)).transpose()?;
+            let keys = data_key(id)?;
             let keys = keys.as_ref().map(|key| key as &dyn DataKeys);
             Segment::create(disk, path, id, Version(1), disk.now_ms(), keys)?;
             sync_names(&**disk, path)?;

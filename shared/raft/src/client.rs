@@ -11,9 +11,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_base::{Term, Version};
+use maniac_base::{BranchId, Term, Version};
 use maniac_log::{EntryCopy, Losses};
-use maniac_store::{Base, Cluster, Store, StoreError};
+use maniac_store::{Base, Cluster, Lease, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use tonic::Status;
 
 use crate::config::refused;
 use crate::member::{running, take_over};
-use crate::net::{MOST_ENTRY, Peer, Undecided};
+use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Undecided};
 use crate::progress::{Teller, follow};
 use crate::settings::Settings;
 use crate::threads::{Threads, wait};
@@ -31,12 +31,27 @@ use crate::threads::{Threads, wait};
 const LOOK: Duration = Duration::from_millis(100);
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a writer waits for what other nodes have committed.
-const SOON: Duration = Duration::from_millis(200);
+/// How long a writer waits for what other nodes have written.
+const SOON: Duration = Duration::from_secs(1);
 
 /// Lets what is committed in this process go to the node's, if the store is a cluster's, or becomes one.
 pub fn attach(store: &Store) {
     store.commit_through(|| Box::new(Client::default()));
+}
+
+/// The nodes of a store's cluster as its own node sees them, whichever process runs that; none if no process does.
+pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
+    if let Some(member) = running(store) {
+        return Ok(member.nodes());
+    }
+    let Ok(Settings { socket, config, .. }) = Settings::current(store) else { return Ok(Vec::new()) };
+    let (threads, id) = (Threads::begin(1).map_err(refused)?, store.id());
+    let ask = async move {
+        let Ok(peer) = Peer::on_socket(&socket, id, config.id).await else { return Ok(Vec::new()) };
+        peer.nodes(config.timeout()).await
+    };
+    wait(threads.handle(), ask)?
+        .map_err(|status| refused(format!("the process that runs the node: {}", status.message())))
 }
 
 #[derive(Default)]
@@ -95,7 +110,7 @@ impl Cluster for Client {
                     Base::Committed => entry = entry.in_term(Term(0))?,
                     Base::Gone if !is_open => return Err(store.lost(entry.header().base).into()),
                     // Another node may have both still, and lead. Then they are in front of what this shows.
-                    Base::Gone => match self.leader_head(store, true, left()) {
+                    Base::Gone => match self.leader_head(store, left()) {
                         Ok(head) => break head,
                         Err(error) if left() < PAUSE => {
                             return Err(StoreError::Undecided { reason: error.to_string() });
@@ -117,16 +132,26 @@ impl Cluster for Client {
         timeout(store)
     }
 
-    fn catch_up(&self, store: &Arc<Store>) -> Result<(), StoreError> {
-        if running(store).is_some_and(|member| member.leads()) {
-            return Ok(());
+    fn lease(&self, store: &Arc<Store>, branch: BranchId, patience: Duration) -> Result<Option<Lease>, StoreError> {
+        let granted = match running(store) {
+            Some(member) => member.lease(branch, patience),
+            None => self.lease_elsewhere(store, branch, patience),
+        };
+        match granted {
+            Ok(None) => return Ok(None),
+            Ok(Some(Granted { lease, written })) => {
+                // The commit will tell if this is not enough.
+                store.wait_until(Some(SOON), || store.log().head().written() >= written)?;
+                return Ok(Some(lease));
+            }
+            Err(_) if running(store).is_some() => (),
+            Err(_) => drop(Settings::current(store)?),
         }
-        match self.leader_head(store, false, SOON) {
-            // The commit will tell if this is not enough.
-            Ok(head) => store.wait_until(Some(SOON), || store.head() >= head).map(drop),
-            Err(_) if running(store).is_some() => Ok(()),
-            Err(_) => Settings::current(store).map(drop),
-        }
+        Ok(Some(Box::new(())))
+    }
+
+    fn leads(&self, store: &Store) -> bool {
+        running(store).is_some_and(|member| member.leads())
     }
 
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError> {
@@ -138,7 +163,7 @@ impl Cluster for Client {
         let left = || until.saturating_duration_since(Instant::now());
         loop {
             let asked = Instant::now();
-            let shown = self.leader_head(store, true, left()).and_then(|head| {
+            let shown = self.leader_head(store, left()).and_then(|head| {
                 let is_shown = store.wait_until(Some(left()), || store.head() >= head)?;
                 if is_shown { Ok(()) } else { Err(refused(format!("this node has not got version {head} yet"))) }
             });
@@ -198,14 +223,31 @@ impl Client {
         follow(begin, written)
     }
 
-    /// How far the leader is; `confirmed` by a majority.
-    fn leader_head(&self, store: &Arc<Store>, confirmed: bool, within: Duration) -> Result<Version, StoreError> {
+    /// Has another process ask for it.
+    fn lease_elsewhere(
+        &self,
+        store: &Arc<Store>,
+        branch: BranchId,
+        patience: Duration,
+    ) -> Result<Option<Granted>, StoreError> {
+        let (threads, mut found) = self.standby(store).map_err(refused)?;
+        let ask = async move {
+            // The first time, that process has yet to be found.
+            drop(tokio::time::timeout(LOOK, found.wait_for(Result::is_ok)).await);
+            let peer = found.borrow().clone().map_err(Status::unavailable)?;
+            peer.lease(branch, None, patience).await
+        };
+        wait(&threads, ask)?.map_err(|status| refused(status.message()))
+    }
+
+    /// How far the leader is, confirmed by a majority.
+    fn leader_head(&self, store: &Arc<Store>, within: Duration) -> Result<Version, StoreError> {
         if let Some(member) = running(store) {
-            return member.leader_head(confirmed, within);
+            return member.leader_head(within);
         }
         let (threads, found) = self.standby(store).map_err(refused)?;
         let peer = found.borrow().clone().map_err(refused)?;
-        let answer = wait(&threads, async move { peer.leader_head(confirmed, within).await })?;
+        let answer = wait(&threads, async move { peer.leader_head(true, within).await })?;
         answer.map(|head| Version(head.version)).map_err(|status| refused(status.message()))
     }
 

@@ -11,6 +11,8 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 /// How long a commit waits for a majority, unless the node was told.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
+const CATCH_UP_MB: u64 = 1000;
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -33,6 +35,9 @@ pub struct Config {
     /// How long a commit waits for a majority.
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u64>,
+    /// Megabytes of log beyond the retention that the leader keeps for nodes that lag.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    catch_up_mb: Option<u64>,
 }
 
 /// How both sides of a connection prove who they are.
@@ -69,7 +74,7 @@ impl Config {
                 config.listen
             )));
         }
-        let addresses = [Some(config.address()), config.join.clone()];
+        let addresses = [Some(config.address()), Some(config.listen.to_string()), config.join.clone()];
         let far = addresses.into_iter().flatten().find(|address| !is_local(address));
         match far {
             Some(address) if config.certificate.is_none() => Err(misconfigured(format!(
@@ -94,6 +99,10 @@ impl Config {
 
     pub fn timeout(&self) -> Duration {
         self.timeout_ms.map_or(TIMEOUT, Duration::from_millis)
+    }
+
+    pub fn catch_up_bytes(&self) -> u64 {
+        self.catch_up_mb.unwrap_or(CATCH_UP_MB).saturating_mul(1_000_000)
     }
 
     /// Nothing for a cluster on one machine that goes without.

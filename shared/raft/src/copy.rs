@@ -12,9 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_base::Version;
+use maniac_base::{BranchId, Version};
 use maniac_log::{EntryCopy, LogPoint, Losses, ReplicaState, StoreId};
-use maniac_store::{Cluster, Incoming, KeyChoice, OpenOptions, Store, StoreError, TaskLock};
+use maniac_store::{Cluster, Incoming, KeyChoice, Lease, OpenOptions, Store, StoreError, TaskLock};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 
 use crate::config::refused;
 use crate::location::Location;
-use crate::net::{News, Peer, Since, doubt, identify};
+use crate::net::{Identified, News, Peer, Since, doubt, identify};
 use crate::threads::{Threads, wait};
 
 /// How long nodes may say nothing to one who waits.
@@ -88,15 +88,25 @@ impl Cluster for Copy {
         PATIENCE
     }
 
-    fn catch_up(&self, _: &Arc<Store>) -> Result<(), StoreError> {
-        Ok(())
+    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration) -> Result<Option<Lease>, StoreError> {
+        Ok(Some(Box::new(())))
+    }
+
+    fn leads(&self, _: &Store) -> bool {
+        false
     }
 
     fn read_within(&self, store: &Arc<Store>, _: Duration) -> Result<(), StoreError> {
         let nodes = self.nodes.clone();
-        let began = Instant::now();
+        let (began, had) = (Instant::now(), store.head());
         let head = wait(self.threads.handle(), async move { nodes.leader_head(began + PATIENCE).await })?;
         let head = head.map_err(|status| refused(format!("no node knows what is committed: {}", status.message())))?;
+        if had > head {
+            let path = store.path().display();
+            return Err(refused(format!(
+                "the copy {path} is ahead of the cluster, as after a restore: remove the copy"
+            )));
+        }
         while !store.wait_until(Some(PAUSE), || store.head() >= head)? {
             let (heard, failure) = self.nodes.heard.lock().clone();
             let is_final = failure.as_ref().is_some_and(|status| status.code() == Code::FailedPrecondition);
@@ -142,7 +152,7 @@ impl Nodes {
         for _ in &self.addresses {
             let address = &self.addresses[self.next.fetch_add(1, Relaxed) % self.addresses.len()];
             match identify(address, self.tls.as_ref()).await {
-                Ok((store, peer)) => {
+                Ok(Identified { store, peer, .. }) => {
                     let node = Node { address: address.clone(), store, peer };
                     *self.open.lock() = Some(node.clone());
                     return Ok(node);
@@ -284,7 +294,8 @@ impl Writer {
         let (before, entries) = news.open_entries()?;
         if let Some((term, _)) = entries.last() {
             let written = store.log().append_copies(before, &entries, 0).map_err(unavailable)?;
-            store.show_copied(written.end.version).map_err(unavailable)?;
+            store.log().publish_committed(written.end.version);
+            store.keep_up().map_err(unavailable)?;
             if written.end.version.0 >= self.noted.0 + NOTED {
                 self.note(store, LogPoint { term: *term, version: written.end.version })?;
             }

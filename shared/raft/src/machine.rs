@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use maniac_base::Version;
-use maniac_log::{Adopted, LogPoint};
+use maniac_base::{BranchId, Version};
+use maniac_log::{Adopted, BranchNote, EntryCopy, EntryKind, LogPoint, TagNote};
 use maniac_store::{Image, StoreError};
 use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
@@ -30,11 +30,22 @@ type Newest<R> = Arc<Mutex<Option<SnapshotOf<Types<R>, Checkpointed>>>>;
 pub struct Machine<R: AsyncRuntime> {
     node: Arc<Node>,
     newest: Newest<R>,
+    /// An entry behind the snapshot may refer to a version in front of it, which whoever begins with the snapshot would lack.
+    is_outdated: bool,
 }
 
 impl<R: AsyncRuntime> Machine<R> {
     pub fn new(node: Arc<Node>) -> Machine<R> {
-        Machine { node, newest: Newest::<R>::default() }
+        Machine { node, newest: Newest::<R>::default(), is_outdated: false }
+    }
+}
+
+/// The branch and version that a new branch or tag is of.
+pub fn referred_by(entry: &EntryCopy) -> Option<(BranchId, Version)> {
+    match entry.header().kind? {
+        EntryKind::BranchCreated => BranchNote::decode(entry.note()).map(|note| (note.parent, note.fork)),
+        EntryKind::Tagged => TagNote::decode(entry.note()).map(|note| (entry.header().branch, note.version)),
+        _ => None,
     }
 }
 
@@ -72,6 +83,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
                 })
                 .await?;
             }
+            self.is_outdated |= referred_by(&entry.payload.0).is_some();
             responders.extend(responder.map(|responder| (at.version, responder)));
             newest = Some(at.version);
         }
@@ -105,7 +117,11 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types<R>, Checkpointed>>> {
-        Ok(self.newest.lock().clone())
+        let newest = self.newest.lock().clone();
+        if newest.is_some() && std::mem::take(&mut self.is_outdated) {
+            return self.get_snapshot_builder().await.build_snapshot().await.map(Some);
+        }
+        Ok(newest)
     }
 }
 

@@ -6,31 +6,35 @@ use std::io;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_base::Version;
+use maniac_base::{BranchId, Version};
 use maniac_log::EntryCopy;
-use maniac_store::{Store, StoreError, StoreId, TaskLock};
+use maniac_store::{Store, StoreError, TaskLock};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{ChangeMembers, Instant as _, SnapshotPolicy};
+use openraft::{ChangeMembers, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-use crate::config::{Config, refused};
+use crate::config::{Config, misconfigured, refused};
 use crate::log_store::LogStore;
 use crate::machine::Machine;
 use crate::members::Address;
-use crate::net::{NOBODY_LEADS, Network, Peers, Proposer, Raft, Service, Undecided, doubt, identify};
+use crate::net::{
+    Granted, MemberState, NOBODY_LEADS, Network, PING, Peers, Proposer, Raft, SILENCE, Service, Undecided, doubt,
+    identify,
+};
 use crate::node::{Node, safe_settings};
 use crate::progress::{Teller, follow};
+use crate::purge::tend;
 use crate::settings::Settings;
 use crate::socket;
 use crate::threads::{threads, wait};
 use crate::worker::WorkerThread;
 use crate::written::Written;
 
-/// Threads that talk to other nodes.
-const THREADS: usize = 2;
+/// Threads that talk to other nodes. A commit passes through a dozen tasks, and waking another thread costs more than any of them.
+const THREADS: usize = 1;
 /// Another node stands for election when it has heard nothing for some of these.
 const HEARTBEAT_MS: u64 = 100;
 /// How long what is under way when the node is stopped has to end.
@@ -54,20 +58,6 @@ pub struct Member {
     _lock: TaskLock,
 }
 
-/// A node as it looks from here.
-#[derive(Clone, Debug)]
-pub struct MemberState {
-    pub id: u64,
-    pub address: String,
-    pub role: &'static str,
-    /// It is the one that was asked.
-    pub is_here: bool,
-    pub term: u64,
-    /// How far its log goes, and since when nothing was heard of it. Only the leader knows that of others.
-    pub version: Option<Version>,
-    pub silent: Option<Duration>,
-}
-
 /// Those of this process.
 static RUNNING: LazyLock<Mutex<Vec<Arc<Member>>>> = LazyLock::new(Mutex::default);
 
@@ -76,8 +66,9 @@ pub fn running(store: &Store) -> Option<Arc<Member>> {
     RUNNING.lock().iter().find(|member| std::ptr::eq(&*member.store, store)).cloned()
 }
 
-/// The identity that an empty store needs to become a node of the cluster that a configuration joins. Nothing if it has that.
-pub fn identity_to_take(store: &Store, config: &Config) -> Result<Option<StoreId>, StoreError> {
+/// Gives an empty store the identity and the keys of the cluster that a configuration joins, and opens it anew. Nothing if there
+/// is no need.
+pub fn ready_to_join(store: &Store, config: &Config) -> Result<Option<Arc<Store>>, StoreError> {
     let Some(join) = config.join.clone().filter(|_| !store.log().is_replica()) else { return Ok(None) };
     let (threads, tls) = (threads(1).map_err(refused)?, config.tls()?.map(|tls| tls.client));
     let (address, doubt) = (join.clone(), doubt(tls.as_ref()));
@@ -85,7 +76,10 @@ pub fn identity_to_take(store: &Store, config: &Config) -> Result<Option<StoreId
     threads.shutdown_background();
     let found =
         found?.map_err(|status| refused(format!("{address} does not answer, {doubt}: {}", status.message())))?;
-    Ok(Some(found.0).filter(|id| *id != store.id()))
+    if found.store == store.id() && store.log().head().written() == Version(0) {
+        return Ok(None);
+    }
+    store.take_identity(found.store, found.key_file.as_deref()).map(Some)
 }
 
 /// Looks again and again, and says whether it has come to that in time.
@@ -139,6 +133,10 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     let (tls, runtime) = (config.tls()?, threads(THREADS).map_err(refused)?);
     let peers = Peers { store: store.id(), tls: tls.as_ref().map(|tls| tls.client.clone()) };
     let (id, address, founds) = (config.id, Address(config.address()), config.join.is_none());
+    // First, so that a store stays as it is where the address is taken.
+    let listen = config.listen;
+    let incoming = wait(runtime.handle(), async move { TcpIncoming::bind(listen) })?;
+    let incoming = incoming.map_err(|error| refused(format!("{listen}: {error}")))?.with_nodelay(Some(true));
     let node = Node::open(store.clone(), Arc::new(WorkerThread::new().map_err(refused)?)).map_err(refused)?;
     if founds { node.found(id, address.clone()) } else { node.join() }.map_err(refused)?;
     let settings = openraft::Config {
@@ -146,21 +144,22 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         heartbeat_interval: HEARTBEAT_MS,
         election_timeout_min: 4 * HEARTBEAT_MS,
         election_timeout_max: 8 * HEARTBEAT_MS,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(5_000),
+        // See `purge`.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
         ..safe_settings()
     };
     let settings = Arc::new(settings.validate().map_err(refused)?);
     let written = node.written.clone();
-    let (network, listen, directory) = (Network(peers.clone()), config.listen, store.path().to_owned());
+    let (network, directory) = (Network(peers.clone()), store.path().to_owned());
     let begin = async move {
         let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
-        let incoming = TcpIncoming::bind(listen)?.with_nodelay(Some(true));
         let (listener, socket) = socket::listen(&directory)?;
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
-        let proposer = Proposer::new(id, raft.clone(), peers);
+        let proposer = Proposer::new(id, node.store.clone(), raft.clone(), peers);
         let service = Service::new(id, node, raft.clone(), proposer.clone());
-        let mut server = Server::builder();
+        let mut server = Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(SILENCE));
         if let Some(tls) = tls {
             server = server.tls_config(tls.server).map_err(io::Error::other)?;
         }
@@ -186,6 +185,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         _lock: lock,
     });
     RUNNING.lock().push(member.clone());
+    drop(member.handle.spawn(tend(member.raft.clone(), store.clone(), config.catch_up_bytes())));
     drop(member.handle.spawn(heal(member.raft.clone(), Arc::downgrade(&member))));
     Ok(())
 }
@@ -260,10 +260,20 @@ impl Member {
         self.proposer.leads()
     }
 
-    /// How far the leader is; `confirmed` by a majority.
-    pub fn leader_head(&self, confirmed: bool, within: Duration) -> Result<Version, StoreError> {
+    /// This node's turn to write on a branch; nothing if another one has it for longer than `patience`.
+    pub(crate) fn lease(&self, branch: BranchId, patience: Duration) -> Result<Option<Granted>, StoreError> {
+        if let Some(granted) = self.proposer.lease_at_once(branch) {
+            return Ok(Some(granted));
+        }
         let proposer = self.proposer.clone();
-        let ask = async move { tokio::time::timeout(within, proposer.leader_head(confirmed)).await };
+        let granted = wait(&self.handle, async move { proposer.lease(branch, None, patience).await })?;
+        granted.map_err(|status| refused(status.message()))
+    }
+
+    /// How far the leader is, confirmed by a majority.
+    pub fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
+        let proposer = self.proposer.clone();
+        let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
         let answer = wait(&self.handle, ask)?.map_err(|_| refused("no answer in time"))?;
         answer.map(|head| Version(head.version)).map_err(|status| refused(status.message()))
     }
@@ -300,7 +310,7 @@ impl Member {
             greeted.map_err(|status| format!("node {id} can't be reached at {address}: {}", status.message()))?;
             raft.add_learner(id, address, false).await.map_err(|error| error.to_string())
         })?;
-        let has_all = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head));
+        let has_all = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
         if !comes_to(Instant::now() + CHANGE, has_all) {
             return Err(refused(format!("node {id} has not got everything yet; promote it when it has")));
         }
@@ -315,6 +325,9 @@ impl Member {
 
     pub fn remove(&self, id: u64) -> Result<(), StoreError> {
         let (raft, voters) = (self.raft.clone(), self.raft.voter_ids().collect::<BTreeSet<u64>>());
+        if !self.nodes().iter().any(|node| node.id == id) {
+            return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
+        }
         let change = match voters.contains(&id) {
             true => ChangeMembers::RemoveVoters([id].into()),
             false => ChangeMembers::RemoveNodes([id].into()),
@@ -324,6 +337,9 @@ impl Member {
 
     /// Has another node lead, and returns when it does.
     pub fn transfer_leader(&self, to: u64) -> Result<(), StoreError> {
+        if !self.raft.voter_ids().any(|voter| voter == to) {
+            return Err(misconfigured(format!("node {to} is none of those that vote: see maniac_cluster")));
+        }
         let raft = self.raft.clone();
         self.change(async move { raft.trigger().transfer_leader(to).await })?;
         match comes_to(Instant::now() + self.timeout, || self.leader() == Some(to)) {
@@ -334,30 +350,6 @@ impl Member {
 
     /// The cluster's nodes, by their ids.
     pub fn nodes(&self) -> Vec<MemberState> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let membership = metrics.membership_config.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let state = |(id, Address(address)): (&u64, &Address)| {
-            let is_here = *id == self.id;
-            let matched = metrics.replication.as_ref().and_then(|matched| matched.get(id)?.as_ref());
-            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(id)?.as_ref());
-            MemberState {
-                id: *id,
-                address: address.clone(),
-                role: match () {
-                    () if metrics.current_leader == Some(*id) => "leader",
-                    () if voters.contains(id) => "follower",
-                    () => "learner",
-                },
-                is_here,
-                term: metrics.current_term,
-                version: match is_here {
-                    true => Some(self.store.head()),
-                    false => matched.map(|matched| Version(matched.index + 1)),
-                },
-                silent: heard.filter(|_| !is_here).map(|heard| heard.elapsed()),
-            }
-        };
-        membership.nodes().map(state).collect()
+        self.proposer.nodes()
     }
 }

@@ -5,29 +5,25 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_log::{EntryCopy, EntryKind, TransactionNote};
+use maniac_log::EntryCopy;
+use maniac_store::CommitId;
 use parking_lot::Mutex;
 
 type Tell = Box<dyn Fn(Version) + Send>;
 
 #[derive(Default)]
-pub struct Written(Mutex<HashMap<u128, Tell>>);
+pub struct Written(Mutex<HashMap<CommitId, Tell>>);
 
 /// As long as it is there, its owner is told.
 pub struct Awaited {
     written: Arc<Written>,
-    identity: Option<u128>,
-}
-
-fn identity(entry: &EntryCopy) -> Option<u128> {
-    let is_transaction = entry.header().kind == Some(EntryKind::Transaction);
-    TransactionNote::decode(entry.note()).filter(|_| is_transaction)?.identity
+    identity: Option<CommitId>,
 }
 
 impl Written {
     /// Has `tell` called with the version under which an entry is written, each time it is.
     pub fn expect(self: &Arc<Self>, entry: &EntryCopy, tell: impl Fn(Version) + Send + 'static) -> Awaited {
-        let identity = identity(entry);
+        let identity = CommitId::of(entry);
         self.0.lock().extend(identity.map(|identity| (identity, Box::new(tell) as Tell)));
         Awaited { written: self.clone(), identity }
     }
@@ -37,7 +33,7 @@ impl Written {
         let expected = self.0.lock();
         if !expected.is_empty() {
             for (entry, n) in entries.rev().zip(0..) {
-                let tell = identity(entry).and_then(|identity| expected.get(&identity));
+                let tell = CommitId::of(entry).and_then(|identity| expected.get(&identity));
                 tell.into_iter().for_each(|tell| tell(Version(last.0 - n)));
             }
         }

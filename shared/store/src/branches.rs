@@ -7,7 +7,7 @@ use std::sync::Arc;
 use maniac_base::{BranchId, PageSource, Term, Version};
 use maniac_log::{BranchNote, Draft, Durability, EntryKind};
 
-use crate::commit::append::Addition;
+use crate::commit::append::{Addition, MakeDraft};
 use crate::commit::tail::Tail;
 use crate::error::{StoreError, before_history};
 use crate::index::{BranchState, Index};
@@ -137,7 +137,7 @@ impl Store {
         let fork = at.map(|moment| self.resolve(parent, moment)).transpose()?;
         // The id of a branch that is yet to come: nothing unseen in the log can touch it.
         self.append_referring(BranchId(u32::MAX), &|index| {
-            if index.branches().any(|(_, state)| state.name == name) {
+            if index.is_taken(name, index.next_branch()) {
                 return Err(StoreError::BranchExists { name: name.to_owned() });
             }
             let state = self.known_branch(index, parent)?;
@@ -173,7 +173,7 @@ impl Store {
         let id = self.branch(from)?.id;
         self.append_one(id, |index, _| {
             let state = self.known_branch(index, id)?;
-            if index.branches().any(|(other, state)| state.name == to && other != id) {
+            if index.is_taken(to, id) {
                 return Err(StoreError::BranchExists { name: to.to_owned() });
             }
             Ok(plain(EntryKind::BranchRenamed, id, state.head(), to.as_bytes().to_vec()))
@@ -181,14 +181,26 @@ impl Store {
         Ok(())
     }
 
-    pub(crate) fn append_one<'a>(
+    /// Appends an entry that is no transaction. In a cluster it is drafted anew if another node's has come in its way.
+    pub(crate) fn append_one(
         self: &Arc<Self>,
         branch: BranchId,
-        draft: impl FnOnce(&Index, &Tail) -> Result<Draft<'a>, StoreError> + 'a,
+        draft: impl Fn(&Index, &Tail) -> Result<Plain, StoreError>,
     ) -> Result<Version, StoreError> {
-        let draft = Box::new(draft);
-        let addition = Addition { branch, about_branches: true, losses: None, prepared: None, draft };
-        self.append(Durability::Full, vec![addition], &mut |_, _| ())
+        let may_lose = Cell::new(false);
+        loop {
+            let draft: MakeDraft<'_> = Box::new(|index, tail| {
+                let draft = draft(index, tail)?;
+                let kinds = [EntryKind::BranchCreated, EntryKind::BranchDropped, EntryKind::BranchRenamed];
+                may_lose.set(self.log.is_replica() && kinds.contains(&draft.kind));
+                Ok(draft.into_draft())
+            });
+            let addition = Addition { branch, about_branches: true, losses: None, prepared: None, draft };
+            let version = self.append(Durability::Full, vec![addition], &mut |_, _| ())?;
+            if !may_lose.get() || self.has_counted(version)? {
+                return Ok(version);
+            }
+        }
     }
 
     /// Appends what refers to a branch at some version, if that is kept. A checkpoint that comes later sees to it that it
@@ -206,13 +218,7 @@ impl Store {
                 let checkpoints = catalog::list(&**self.log.disk(), self.path())?;
                 moved.set(checkpoints.last().is_some_and(|newest| *newest > index.start()));
                 let Reference { kind, branch, to: (referred, at), note } = refer(index)?;
-                let gone = match index.only_before(referred, at) {
-                    Some((of, at)) if checkpoints.first().is_none_or(|first| *first > at) => {
-                        self.oldest_like(&[(of, Version(u64::MAX))], at)?.is_none().then_some(at)
-                    }
-                    _ => None,
-                };
-                match gone {
+                match self.gone_of(index, &checkpoints, referred, at)? {
                     Some(at) if moved.get() || self.log.start()? > Version(0) => {
                         Err(self.forgotten(format!("version {at}"), checkpoints[0]))
                     }
@@ -225,6 +231,22 @@ impl Store {
                 done => return done,
             }
         }
+    }
+
+    /// The version that a branch at `at` needs, if that is in front of all checkpoints.
+    pub(crate) fn gone_of(
+        self: &Arc<Self>,
+        index: &Index,
+        checkpoints: &[Version],
+        branch: BranchId,
+        at: Version,
+    ) -> Result<Option<Version>, StoreError> {
+        Ok(match index.only_before(branch, at) {
+            Some((of, at)) if checkpoints.first().is_none_or(|first| *first > at) => {
+                self.oldest_like(&[(of, Version(u64::MAX))], at)?.is_none().then_some(at)
+            }
+            _ => None,
+        })
     }
 
     fn find_branch<'a>(&self, index: &'a Index, name: &str) -> Result<(BranchId, &'a BranchState), StoreError> {
@@ -254,20 +276,33 @@ pub(crate) struct Reference {
 }
 
 /// An entry without pages.
-pub(crate) fn plain<'a>(kind: EntryKind, branch: BranchId, base: Version, note: Vec<u8>) -> Draft<'a> {
-    Draft {
-        kind,
-        term: Term(0),
-        branch,
-        base,
-        page_size: 0,
-        page_count: 0,
-        pages: &[],
-        stored: Box::new(|n| unreachable!("page {n} of an entry without pages")),
-        schema: &[],
-        changeset: &[],
-        derived: false,
-        note: Cow::Owned(note),
+pub(crate) struct Plain {
+    kind: EntryKind,
+    branch: BranchId,
+    base: Version,
+    note: Vec<u8>,
+}
+
+pub(crate) fn plain(kind: EntryKind, branch: BranchId, base: Version, note: Vec<u8>) -> Plain {
+    Plain { kind, branch, base, note }
+}
+
+impl Plain {
+    fn into_draft<'a>(self) -> Draft<'a> {
+        Draft {
+            kind: self.kind,
+            term: Term(0),
+            branch: self.branch,
+            base: self.base,
+            page_size: 0,
+            page_count: 0,
+            pages: &[],
+            stored: Box::new(|n| unreachable!("page {n} of an entry without pages")),
+            schema: &[],
+            changeset: &[],
+            derived: false,
+            note: Cow::Owned(self.note),
+        }
     }
 }
 

@@ -11,17 +11,21 @@
 //! term may take it, whose log has the base: both are committed, or neither. Another leader may have something else there.
 
 use std::borrow::Cow;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::{Kind, Term, Version};
-use maniac_log::{Draft, EntryCopy, EntryKind, Log, LogError, Losses, StoreId};
+use maniac_base::{BranchId, Kind, Term, Version};
+use maniac_log::{Draft, EntryCopy, EntryKind, Log, LogError, Losses, StoreId, TransactionNote, open_key_file};
+use maniac_seal::KeyChoice;
 
 use crate::commit::admit;
 use crate::commit::append::Addition;
 use crate::commit::tail::Tail;
 use crate::error::StoreError;
 use crate::lock::{Task, TaskLock};
+use crate::manifests::catalog;
+use crate::open::OpenOptions;
 use crate::store::{Cluster, Store};
 
 /// What has become of the base of a transaction that only one leader could take.
@@ -33,6 +37,38 @@ pub enum Base {
     Committed,
     /// This node has another entry in its place, or none.
     Gone,
+}
+
+/// What a proposed transaction is known by, also to somebody who was not told what has become of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct CommitId {
+    branch: BranchId,
+    base: Version,
+    identity: u128,
+}
+
+impl CommitId {
+    /// Nothing for an entry that is no transaction.
+    pub fn of(entry: &EntryCopy) -> Option<CommitId> {
+        let header = Some(entry.header()).filter(|header| header.kind == Some(EntryKind::Transaction))?;
+        Some(CommitId {
+            branch: header.branch,
+            base: header.base,
+            identity: TransactionNote::decode(entry.note())?.identity?,
+        })
+    }
+
+    pub fn parse(text: &str) -> Option<CommitId> {
+        let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else { return None };
+        let identity = u128::from_str_radix(identity, 16).ok().filter(|_| identity.len() == 32)?;
+        Some(CommitId { branch: BranchId(branch.parse().ok()?), base: Version(base.parse().ok()?), identity })
+    }
+}
+
+impl fmt::Display for CommitId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{:032x}", self.branch.0, self.base.0, self.identity)
+    }
 }
 
 impl Store {
@@ -58,12 +94,9 @@ impl Store {
         self.cluster.get_or_init(cluster);
     }
 
-    /// Called by a writer who has the lock of its branch, before it looks whether it is at the head.
-    pub fn catch_up(self: &Arc<Self>) -> Result<(), StoreError> {
-        match self.cluster.get() {
-            Some(cluster) if self.log.is_replica() => cluster.catch_up(self),
-            _ => Ok(()),
-        }
+    /// Whether this process runs the node that leads the store's cluster.
+    pub fn leads(&self) -> bool {
+        self.cluster.get().is_some_and(|cluster| cluster.leads(self))
     }
 
     /// Called by a reader who begins, and has to see everything that was committed up to `age` ago. On one machine everybody
@@ -75,9 +108,8 @@ impl Store {
         }
     }
 
-    /// Shows what has been appended to a copy of a cluster's store, all of which is committed.
-    pub fn show_copied(self: &Arc<Self>, version: Version) -> Result<(), StoreError> {
-        self.log.publish_committed(version);
+    /// Takes in what others have committed, and has a checkpoint made if one is due.
+    pub fn keep_up(self: &Arc<Self>) -> Result<(), StoreError> {
         self.refresh()?;
         self.auto_checkpoint();
         Ok(())
@@ -97,20 +129,39 @@ impl Store {
         Ok(&**self.cluster.get().ok_or_else(none)?)
     }
 
-    /// Gives a store that nothing was ever written to the identity of another one, to become a copy of that. Whoever has it
-    /// open must open it again.
-    pub fn take_identity(&self, id: StoreId) -> Result<(), StoreError> {
+    /// The newest version that the log could do without, if no other node asked for it.
+    pub fn needless_log(&self) -> Result<Version, StoreError> {
+        // Those in front of the base have gone.
+        let Some(first) = catalog::list(&**self.log.disk(), self.path())?.first().copied() else {
+            return Ok(Version(0));
+        };
+        let first = [self.manifest(first)?];
+        Ok(self.base(&first)?.map_or(Version(0), |_| Version(first[0].segment.0.saturating_sub(1))))
+    }
+
+    /// Makes a store that nothing was ever written to a copy of another one, of this identity and with this file `KEY`. Gives
+    /// it opened anew, which everybody has to do who has it open.
+    pub fn take_identity(&self, id: StoreId, key_file: Option<&[u8]>) -> Result<Arc<Store>, StoreError> {
         let (disk, path) = (self.log.disk(), self.path());
-        if self.is_encrypted() {
-            let reason =
-                format!("{} is encrypted, and can only join with a copy of the cluster's store", path.display());
-            return Err(StoreError::Cluster { reason });
-        }
+        let choice = self.log.keys().map_or(KeyChoice::None, |keys| keys.choice().clone());
+        let given = choice.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
+        let refused = |reason: &str| StoreError::BadNode { reason: format!("{} {reason}", path.display()) };
+        let keys = match (key_file, &given) {
+            (None, None) => None,
+            (Some(file), Some(given)) => Some((file, open_key_file(path, file, Some(given))?)),
+            (Some(_), None) => {
+                return Err(refused(
+                    "is plain, and the cluster's store is encrypted: join with a new one that has its key",
+                ));
+            }
+            (None, Some(_)) => {
+                return Err(refused("is encrypted, and the cluster's store is not: join with a new one without a key"));
+            }
+        };
         self.log.while_nobody_appends(|| {
+            // Not even a copy of the cluster's store: who knows what was written to it since.
             if self.log.head().written() > Version(0) {
-                let reason =
-                    format!("{} holds something else than the cluster's store: join with a new one", path.display());
-                return Err(StoreError::Cluster { reason });
+                return Err(refused("holds something already: join with a new store"));
             }
             let (log, head) = (path.join("log"), path.join("HEAD"));
             disk.remove(&head).map_err(StoreError::io(&head, "remove"))?;
@@ -118,7 +169,8 @@ impl Store {
             self.log.head().set_replica();
             disk.remove_directory(&log).map_err(StoreError::io(&log, "remove"))
         })?;
-        Ok(Log::create(disk, path, None, Some(id))?)
+        Log::create_copy(disk, path, id, keys)?;
+        Store::open_with(path, OpenOptions::default(), &choice)
     }
 
     /// Appends an entry where the cluster's leader does. Gives the version of a transaction that counts.
@@ -134,25 +186,31 @@ impl Store {
         };
         let losses = self.log.losses();
         let entry = self.copy_for_cluster(addition)?;
-        let is_transaction = entry.header().kind == Some(EntryKind::Transaction);
+        let Some(id) = CommitId::of(&entry) else {
+            let version = cluster.commit(self, &entry, losses, &mut |_| ())?;
+            return self.refresh().map(|_| version);
+        };
         let mut is_told = false;
-        let mut version = cluster.commit(self, &entry, losses, &mut |version| {
+        let committed = cluster.commit(self, &entry, losses, &mut |version| {
             // If it can't be told yet, it will be when the entry is committed.
-            if is_transaction && !is_told && self.will_count(version).unwrap_or(false) {
+            if !is_told && self.will_count(version).unwrap_or(false) {
                 is_told = true;
                 appended(version, losses);
             }
-        })?;
-        if is_transaction {
-            let found = self.refresh().and_then(|_| self.find_again(&entry, losses));
-            version = found.map_err(|error| match error.kind() {
+        });
+        let found = committed.and_then(|_| {
+            self.find_again(id, entry.header().term, losses).map_err(|error| match error.kind() {
                 Kind::Stale | Kind::Undecided => error,
                 // It may count all the same.
                 _ => StoreError::Undecided { reason: error.to_string() },
-            })?;
-        } else {
-            self.refresh()?;
-        }
+            })
+        });
+        let version = found.map_err(|error| match error {
+            StoreError::Undecided { reason } => {
+                StoreError::Undecided { reason: format!("{reason}; maniac_committed('{id}') will tell") }
+            }
+            error => error,
+        })?;
         if !is_told {
             appended(version, losses);
         }
@@ -205,10 +263,37 @@ impl Store {
         Ok(Draft { note, term, ..draft }.copy(self.log.disk().now_ms())?)
     }
 
-    /// The version that a proposed transaction has become, if it is the one that followed its base. `losses`: what had been
-    /// lost when it was proposed.
-    fn find_again(self: &Arc<Self>, proposed: &EntryCopy, losses: Losses) -> Result<Version, StoreError> {
-        let (branch, base) = (proposed.header().branch, proposed.header().base);
+    /// The version that a transaction has become which the cluster has decided on, or why it has not. It was proposed for the
+    /// leader of `term`, when `losses` had been lost.
+    fn find_again(self: &Arc<Self>, id: CommitId, term: Term, losses: Losses) -> Result<Version, StoreError> {
+        // Before the search, so that what it says holds for all that was searched.
+        let is_lost = self.is_lost(id.base, losses);
+        let is_over = is_lost && self.term_of(self.refresh()?)? > Some(term);
+        match self.committed_as(id)? {
+            Some(version) => Ok(version),
+            // Behind an entry of a later term there is none of that leader's.
+            None if is_over => Err(self.lost(id.base).into()),
+            None if is_lost => Err(StoreError::Undecided { reason: "the leader that had it is gone".into() }),
+            None => {
+                let branch = self.branch_by_id(id.branch)?;
+                admit::propose(&branch.name, id.base, branch.head)?;
+                Err(StoreError::Cluster { reason: "a transaction that was committed is not in the log".into() })
+            }
+        }
+    }
+
+    /// The term of a visible version, if it is behind the newest checkpoint.
+    pub fn term_of(&self, version: Version) -> Result<Option<Term>, StoreError> {
+        let epoch = self.now();
+        let index = epoch.index.read();
+        let entry = index.entry(version).map(|at| epoch.stretch.segment(at.segment).entry(at.offset));
+        Ok(entry.transpose()?.map(|entry| entry.header.term))
+    }
+
+    /// The version that a proposed transaction has become, if it is the one that followed its base here.
+    pub fn committed_as(self: &Arc<Self>, id: CommitId) -> Result<Option<Version>, StoreError> {
+        let CommitId { branch, base, identity } = id;
+        self.refresh()?;
         let now = self.now();
         // A branch may have rested while checkpoints were made, and what is in front of them be gone.
         let mut from = {
@@ -219,30 +304,33 @@ impl Store {
         loop {
             let epoch = self.epoch_with(&now, from)?;
             let index = epoch.index.read();
-            let state = self.known_branch(&index, branch)?;
-            if let Some(next) = state.commit_after(base) {
+            // The branch may have been made behind this epoch, from a version in it.
+            if let Some(next) = index.branch_ever(branch).and_then(|state| state.commit_after(base)) {
                 let at = index.entry(next).expect("the index has its commits");
                 let found = epoch.stretch.segment(at.segment).entry(at.offset)?;
                 let note = found.note().map_err(|defect| defect.at(self.path(), at.offset))?;
-                if *note == *proposed.note() {
-                    return Ok(next);
-                }
+                let is_it = TransactionNote::decode(&note).is_some_and(|note| note.identity == Some(identity));
+                return Ok(is_it.then_some(next));
             }
             if Arc::ptr_eq(&epoch, &now) {
-                if self.is_lost(base, losses) {
-                    // Behind an entry of a later term there is none of that leader's.
-                    let newest = index.entry(index.last()).map(|at| epoch.stretch.segment(at.segment).entry(at.offset));
-                    let is_over = newest.transpose()?.is_some_and(|newest| newest.header.term > proposed.header().term);
-                    let reason = "the leader that had it is gone".into();
-                    return Err(if is_over { self.lost(base).into() } else { StoreError::Undecided { reason } });
-                }
-                admit::propose(&state.name, base, state.head())?;
-                return Err(StoreError::Cluster {
-                    reason: "a transaction that was committed is not in the log".into(),
-                });
+                return Ok(None);
             }
             from = index.last();
         }
+    }
+
+    /// Whether a branch at a version is on this node's disk, and not only in what this process has open.
+    pub fn has_version(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<bool, StoreError> {
+        if at > self.log.head().written() {
+            return Ok(false);
+        }
+        self.refresh()?;
+        self.begin_behind_newest()?;
+        let checkpoints = catalog::list(&**self.log.disk(), self.path())?;
+        let epoch = self.now();
+        let index = epoch.index.read();
+        let is_new = branch >= index.next_branch();
+        Ok(is_new || self.log.start()? == Version(0) || self.gone_of(&index, &checkpoints, branch, at)?.is_none())
     }
 
     /// Whether a visible version has an effect: it was built on what was its branch's head then.

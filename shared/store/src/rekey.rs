@@ -38,6 +38,10 @@ impl Store {
     /// From here on, the store opens with another master key, and no more with the one before; those who have it open go on.
     /// What is written is sealed with a new data key from now on, and what is there in the background.
     pub fn rekey(self: &Arc<Self>, master: &MasterKey) -> Result<(), StoreError> {
+        if self.log.is_replica() {
+            let reason = "the nodes of a cluster share their keys: give the new key to a backup, and start a new cluster from that";
+            return Err(StoreError::BadNode { reason: reason.into() });
+        }
         self.log.rekey(master)?;
         // The key is changed. If this fails, it is done by whoever seals the rest.
         let _ = self.leave_old_segment();

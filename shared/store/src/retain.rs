@@ -56,7 +56,13 @@ impl Store {
         self.refresh()?;
         let epoch = self.now();
         let index = epoch.index.read();
-        index.tag(name).cloned().ok_or_else(|| self.no_such_tag(&index, name))
+        let tag = index.tag(name).cloned().ok_or_else(|| self.no_such_tag(&index, name))?;
+        // Another node of a cluster may have been first.
+        if (tag.branch, tag.version) == (branch, version) {
+            Ok(tag)
+        } else {
+            Err(StoreError::TagExists { name: tag.name })
+        }
     }
 
     /// Takes a name away. The version that had it goes when nothing else keeps it.

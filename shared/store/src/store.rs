@@ -62,6 +62,9 @@ pub(crate) struct Tending {
     pub not_before: AtomicU64,
 }
 
+/// A node's turn to write on a branch, until it is dropped.
+pub type Lease = Box<dyn Send>;
+
 /// What brings entries into the log of a cluster.
 pub trait Cluster: Send + Sync {
     /// Returns the entry's version when it is committed, and this store shows it. If it was proposed more than once, that of
@@ -82,9 +85,15 @@ pub trait Cluster: Send + Sync {
     /// How long to wait for a majority.
     fn timeout(&self, store: &Store) -> Duration;
 
-    /// Waits a moment for what is committed by now on whatever node, until this store shows it. Nothing depends on it: a
-    /// transaction that builds on less is refused. An error says that nobody runs the node, nor is going to.
-    fn catch_up(&self, store: &Arc<Store>) -> Result<(), StoreError>;
+    /// Keeps the writers of other nodes from a branch, and waits a moment until this node's log has what they wrote. Nothing
+    /// if one of them has not done within `patience`.
+    ///
+    /// Safety does not depend on it: a transaction that builds on less than the head is refused. So where no leader answers,
+    /// the lease keeps nobody away. An error says that nobody runs the node, nor is going to.
+    fn lease(&self, store: &Arc<Store>, branch: BranchId, patience: Duration) -> Result<Option<Lease>, StoreError>;
+
+    /// Whether this process runs the node that leads, as far as it knows.
+    fn leads(&self, store: &Store) -> bool;
 
     /// Returns when this store shows everything that was committed up to `age` ago, on whatever node.
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError>;

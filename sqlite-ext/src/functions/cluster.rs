@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_raft::{Config, Member};
-use maniac_store::StoreError;
+use maniac_store::{CommitId, StoreError};
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
@@ -20,9 +20,8 @@ pub fn start(context: &Context<'_>) -> Result<i64> {
     check_writable(context, "maniac_cluster_start")?;
     on_store(context, |database| {
         let config = Config::parse(&config)?;
-        if let Some(id) = maniac_raft::identity_to_take(database.store(), &config)? {
-            database.store().take_identity(id)?;
-            database.open_again()?;
+        if let Some(store) = maniac_raft::ready_to_join(database.store(), &config)? {
+            database.go_on_with(store);
         }
         maniac_raft::start(database.store(), &config)?;
         database.store().stand_by()?;
@@ -72,6 +71,19 @@ pub fn change(
     let (node, id) = node(context)?;
     on_member(context, function, |member| change(member, node))?;
     Ok(id)
+}
+
+/// `maniac_committed(id)`: the version that a commit has become whose fate was open, or NULL if it has not so far.
+pub fn committed(context: &Context<'_>) -> Result<Option<i64>> {
+    let text: String = context.get(0)?;
+    let bad = || format!("{text:?} is not the id of a commit: maniac_last_error() has it after one whose fate is open");
+    let id = CommitId::parse(&text).ok_or_else(|| rusqlite::Error::UserFunctionError(bad().into()))?;
+    on_store(context, |database| {
+        // A writer may have begun on that very commit, before it has a majority.
+        database.version()?;
+        database.store().read_within(Duration::ZERO)?;
+        Ok(database.store().committed_as(id)?.map(|version| version.0 as i64))
+    })
 }
 
 /// Says whether there was something to stop.

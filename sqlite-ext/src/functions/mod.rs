@@ -147,6 +147,7 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
         cluster::change(context, "maniac_cluster_transfer_leader", Member::transfer_leader)
     })?;
     functions.add(c"maniac_cluster_stop", 0, CHANGES, cluster::stop)?;
+    functions.add(c"maniac_committed", 1, CHANGES, cluster::committed)?;
     functions.add(c"maniac_serve", 0, CHANGES, cluster::serve)?;
     functions.add(c"maniac_key", 1, CHANGES, |context| key::give(context.get_raw(0)))?;
     functions.add(c"maniac_rekey", 1, CHANGES, |context| {

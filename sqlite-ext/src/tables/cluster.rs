@@ -1,4 +1,5 @@
-//! `maniac_cluster`: the nodes of the store's cluster, as the one that this process runs sees them.
+//! `maniac_cluster`: the nodes of the store's cluster, as this one sees them. `maniac_durability`: how far each branch's commits
+//! have come here.
 
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use rusqlite::types::Value;
@@ -26,19 +27,44 @@ impl TableFunction for Cluster {
 
     fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
         let (store, head) = (database.store(), database.store().head());
-        let nodes = maniac_raft::running(store).map_or_else(Vec::new, |member| member.nodes());
+        let nodes = maniac_raft::nodes(store)?;
         let number = |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
         let rows = nodes.into_iter().map(move |node| {
             Ok(vec![
                 number(Some(node.id)),
-                Field::text(node.role),
+                Field::Text(node.role),
                 Field::Text(node.address),
                 number(Some(node.is_here.into())),
                 number(Some(node.term)),
-                number(node.version.map(|version| version.0)),
-                number(node.version.map(|version| head.0.saturating_sub(version.0))),
-                number(node.silent.map(|silent| silent.as_millis() as u64)),
+                number(node.version),
+                number(node.version.map(|version| head.0.saturating_sub(version))),
+                number(node.silent_ms),
             ])
+        });
+        Ok(Box::new(rows))
+    }
+}
+
+pub struct Durability;
+
+impl TableFunction for Durability {
+    const RELATION: Relation = Relation {
+        name: "maniac_durability",
+        columns: &[
+            ("branch", Type::Text),
+            ("written", Type::Integer),
+            ("durable", Type::Integer),
+            ("committed", Type::Integer),
+            ("checkpointed", Type::Integer),
+        ],
+    };
+
+    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+        let rows = database.store().stages()?.into_iter().map(|stages| {
+            let versions = [Some(stages.written), Some(stages.durable), Some(stages.committed), stages.checkpointed];
+            let versions =
+                versions.map(|version| version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));
+            Ok([Field::Text(stages.branch)].into_iter().chain(versions).collect())
         });
         Ok(Box::new(rows))
     }

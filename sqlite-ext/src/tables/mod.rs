@@ -22,6 +22,7 @@ pub fn register(connection: &Connection, newest: &Newest) -> Result<()> {
     register_table::<branches::Branches>(connection, newest)?;
     register_table::<changes::Changes>(connection, newest)?;
     register_table::<cluster::Cluster>(connection, newest)?;
+    register_table::<cluster::Durability>(connection, newest)?;
     register_table::<conflicts::Conflicts>(connection, newest)?;
     register_table::<diff::Diff>(connection, newest)?;
     register_table::<fsck::Fsck>(connection, newest)?;

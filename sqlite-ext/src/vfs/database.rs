@@ -68,13 +68,11 @@ impl Database {
         Ok(Database { connection, conflicts: Vec::new() })
     }
 
-    /// Opens what lies at the store's path now, where another store has taken the place of an empty one.
-    pub fn open_again(&mut self) -> VfsResult<()> {
-        let store = Store::open(self.store().path(), OpenOptions::default())?;
+    /// Goes on with the store that has taken the place of an empty one.
+    pub fn go_on_with(&mut self, store: Arc<Store>) {
         maniac_raft::attach(&store);
         let target = Target { branch: BranchId::MAIN, at: None, read_only: false };
         self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
-        Ok(())
     }
 
     /// What is left to do for a store when its last connection in this process closes.

@@ -93,7 +93,7 @@ impl Feed {
         let (version, image) = checkpoint(&self.node)?;
         if let Some(image) = image {
             let mut unheard = false;
-            let sent = image.pieces(self.node.log().id(), &mut |pack, bytes| {
+            let sent = image.pieces(self.node.log().id(), &[], &mut |pack, bytes| {
                 self.send(News::of_checkpoint(pack, bytes)).map_err(|_| {
                     unheard = true;
                     StoreError::Interrupted { what: "sending a checkpoint" }

@@ -3,29 +3,28 @@
 use std::future::Future;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use maniac_store::StoreError;
+use futures_util::future::{BoxFuture, Either, select};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use prost::Message;
-use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::messages::{About, Append, Appended, Ballot, Nothing, Piece, Transfer, Voted};
+use super::messages::{About, Ballot, Nothing, Transfer, Voted};
 use super::peer::{Peer, Peers};
-use super::{Config, path};
+use super::pipeline::Pipeline;
+use super::{Config, checkpoint, path};
+use crate::config::is_local;
 use crate::machine::Checkpointed;
 use crate::members::Address;
 
-/// A disk may be slow, or the machine busy: that is no reason to send the same again.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Time for each megabyte of entries, beside what a request without any has.
-const PER_MEGABYTE: Duration = Duration::from_secs(1);
+type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
 
 pub struct Network(pub Peers);
 
@@ -33,13 +32,16 @@ pub struct Network(pub Peers);
 pub struct Link {
     peers: Peers,
     peer: Result<Peer, Status>,
+    /// On one machine, compressing takes longer than sending.
+    is_far: bool,
+    pipeline: Option<Pipeline>,
 }
 
 impl RaftNetworkFactory<Config> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, to: u64, address: &Address) -> Link {
-        Link { peers: self.0.clone(), peer: self.0.at(to, &address.0) }
+        Link { peers: self.0.clone(), peer: self.0.at(to, &address.0), is_far: !is_local(&address.0), pipeline: None }
     }
 }
 
@@ -76,9 +78,34 @@ impl RaftNetworkV2<Config> for Link {
         request: AppendEntriesRequest<Config>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
-        let message = Append::new(&request);
-        let within = option.soft_ttl().max(PATIENCE) + PER_MEGABYTE * (message.encoded_len() >> 20) as u32;
-        self.ask(path::APPEND, message, within, Appended::open).await
+        let answer = self.stream_append(stream::iter([request]), option).await?.next().await;
+        answer.expect("each request has an answer").map(Into::into)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Config>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
+    {
+        Box::pin(async move {
+            if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
+                self.pipeline = None;
+                let opened = Pipeline::open(self.peer.as_ref().map_err(failed)?, self.is_far).await;
+                self.pipeline = Some(opened.map_err(|status| failed(&status))?);
+            }
+            let answers =
+                stream::unfold((&mut self.pipeline, requests.fuse()), |(pipeline, mut requests)| async move {
+                    let answer = pipeline.as_mut()?.next(&mut requests).await.transpose()?;
+                    if !matches!(answer, Ok(Ok(_))) {
+                        *pipeline = None;
+                    }
+                    Some((answer.map_err(|status| failed(&status)), (pipeline, requests)))
+                });
+            Ok(answers.boxed())
+        })
     }
 
     async fn vote(
@@ -106,27 +133,7 @@ impl RaftNetworkV2<Config> for Link {
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let peer = self.peer.as_ref().map_err(failed)?;
         let about = About::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
-        let (sender, pieces) = mpsc::channel(4);
-        let id = self.peers.store;
-        let read = move || {
-            // Whoever does not listen any more says why.
-            let send = |piece| sender.blocking_send(piece).map_err(drop);
-            if send(Piece { about: Some(about), ..Piece::default() }).is_err() {
-                return;
-            }
-            if let Some(image) = snapshot.snapshot {
-                let gone = || StoreError::Interrupted { what: "sending a checkpoint" };
-                let _ = image.pieces(id, &mut |pack, bytes| {
-                    send(Piece { about: None, pack, bytes: bytes.to_vec() }).map_err(|()| gone())
-                });
-            }
-        };
-        drop(tokio::task::spawn_blocking(read));
-        let pieces = futures_util::stream::unfold(pieces, async |mut pieces: mpsc::Receiver<Piece>| {
-            let piece = pieces.recv().await?;
-            Some((piece, pieces))
-        });
-        let sent = std::pin::pin!(peer.send::<Piece, Voted>(path::CHECKPOINT, pieces));
+        let sent = std::pin::pin!(checkpoint::send(peer, self.peers.store, about, snapshot.snapshot));
         match select(sent, std::pin::pin!(cancel)).await {
             Either::Left((answer, _)) => {
                 let answer = answer.and_then(Voted::open).map_err(|status| failed(&status))?;

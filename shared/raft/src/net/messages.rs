@@ -6,14 +6,17 @@ use maniac_base::{Term, Version};
 use maniac_log::{EntryCopy, EntryKind, LogPoint};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
+};
 use openraft::storage::SnapshotMeta;
 use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft_rt_tokio::TokioRuntime as Runtime;
 use prost::Message;
 use tonic::Status;
 
-use super::Config;
+use super::{Config, MOST_MESSAGE};
 use crate::members;
 use crate::point::{LogId, log_id, point};
 use crate::types::Payload;
@@ -43,6 +46,9 @@ pub struct Entry {
     at: Option<Point>,
     #[prost(bytes = "vec", tag = "2")]
     bytes: Vec<u8>,
+    /// If the bytes are a block of LZ4, how many are in it.
+    #[prost(uint32, optional, tag = "3")]
+    length: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -66,9 +72,6 @@ pub struct Appended {
     /// Somebody else has been elected, or stands for it.
     #[prost(message, optional, tag = "2")]
     higher: Option<Vote>,
-    /// Only entries up to this one are there.
-    #[prost(message, optional, tag = "3")]
-    part: Option<Point>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -125,6 +128,72 @@ pub struct About {
     /// The store has no pages yet, and no pieces follow.
     #[prost(bool, tag = "4")]
     pub empty: bool,
+    /// Packs that don't follow, since the node has said that it has them.
+    #[prost(message, repeated, tag = "5")]
+    pub there: Vec<Pack>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Pack {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// SHA-256 of its file.
+    #[prost(bytes = "vec", tag = "2")]
+    pub digest: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Packs {
+    #[prost(message, repeated, tag = "1")]
+    pub packs: Vec<Pack>,
+}
+
+/// Asks whether a node has a branch at a version; NOT_FOUND if it hasn't.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Has {
+    #[prost(uint32, tag = "1")]
+    pub branch: u32,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+}
+
+/// Asks for the turn to write on a branch. The answer is how far the leader's log goes, or none if the turn has not come.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct AskLease {
+    #[prost(uint32, tag = "1")]
+    pub branch: u32,
+    /// Who asks the leader; nobody if it is another process on the node's machine.
+    #[prost(uint64, optional, tag = "2")]
+    pub node: Option<u64>,
+    #[prost(uint64, tag = "3")]
+    pub patience_ms: u64,
+}
+
+/// A node as it looks from the one that was asked.
+#[derive(Clone, PartialEq, Message)]
+pub struct MemberState {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub address: String,
+    #[prost(string, tag = "3")]
+    pub role: String,
+    /// It is the one that was asked.
+    #[prost(bool, tag = "4")]
+    pub is_here: bool,
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
+    /// How far its log goes, and since when nothing was heard of it. Only the leader knows that of others.
+    #[prost(uint64, optional, tag = "6")]
+    pub version: Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub silent_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct MemberStates {
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: Vec<MemberState>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -178,6 +247,9 @@ pub struct Identity {
     pub store: Vec<u8>,
     #[prost(uint64, tag = "2")]
     pub node: u64,
+    /// The file `KEY` of an encrypted store: its data keys, wrapped with the master key.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub key_file: Option<Vec<u8>>,
 }
 
 /// Asks for all that is committed behind what a copy of the store has. The copy is no node.
@@ -260,20 +332,37 @@ pub fn copy(bytes: Vec<u8>) -> Result<EntryCopy, Status> {
     Ok(copy)
 }
 
+/// A shorter entry has no whole page, and fits into a packet as it is.
+const WORTH_COMPRESSING: usize = 1024;
+
 impl Entry {
-    fn new(entry: &EntryOf<Config>) -> Entry {
-        Entry { at: Some(Point::new(&entry.log_id())), bytes: entry.payload.0.bytes().to_vec() }
+    fn new(entry: &EntryOf<Config>, compresses: bool) -> Entry {
+        let (at, plain) = (Some(Point::new(&entry.log_id())), entry.payload.0.bytes());
+        let compressed = (compresses && plain.len() >= WORTH_COMPRESSING).then(|| lz4_flex::block::compress(plain));
+        match compressed.filter(|compressed| compressed.len() < plain.len()) {
+            Some(bytes) => Entry { at, bytes, length: Some(plain.len() as u32) },
+            None => Entry { at, bytes: plain.to_vec(), length: None },
+        }
+    }
+
+    fn open_all(entries: Vec<Entry>) -> Result<Vec<(LogId<Runtime>, EntryCopy)>, Status> {
+        if entries.iter().filter_map(|entry| entry.length).map(u64::from).sum::<u64>() > MOST_MESSAGE as u64 {
+            return Err(Status::invalid_argument("entries that are too large once they are decompressed"));
+        }
+        entries.into_iter().map(Entry::open).collect()
     }
 
     fn open(self) -> Result<(LogId<Runtime>, EntryCopy), Status> {
         let at = self.at.ok_or_else(|| missing("place"))?.open()?;
-        Ok((at, copy(self.bytes)?))
+        let Some(length) = self.length else { return Ok((at, copy(self.bytes)?)) };
+        let plain = lz4_flex::block::decompress(&self.bytes, length as usize);
+        Ok((at, copy(plain.map_err(|error| Status::invalid_argument(format!("an entry: {error}")))?)?))
     }
 }
 
 impl News {
     pub fn entries(entries: &[EntryOf<Config>]) -> News {
-        News { entries: entries.iter().map(Entry::new).collect(), ..News::default() }
+        News { entries: entries.iter().map(|entry| Entry::new(entry, true)).collect(), ..News::default() }
     }
 
     pub fn of_checkpoint(pack: Option<u32>, bytes: &[u8]) -> News {
@@ -290,7 +379,7 @@ impl News {
 
     /// The entries, which follow each other, with their terms; and the version in front of them.
     pub fn open_entries(self) -> Result<(Version, Vec<(Term, EntryCopy)>), Status> {
-        let entries = self.entries.into_iter().map(Entry::open).collect::<Result<Vec<_>, Status>>()?;
+        let entries = Entry::open_all(self.entries)?;
         let before = entries.first().map_or(Version(0), |(at, _)| Version(at.index));
         if entries.iter().zip(before.0..).any(|((at, _), index)| at.index != index) {
             return Err(Status::invalid_argument("entries that don't follow each other"));
@@ -301,37 +390,32 @@ impl News {
 }
 
 impl Append {
-    pub fn new(request: &AppendEntriesRequest<Config>) -> Append {
+    pub fn new(request: &AppendEntriesRequest<Config>, compresses: bool) -> Append {
         Append {
             vote: Some(Vote::new(&request.vote)),
             previous: request.prev_log_id.as_ref().map(Point::new),
-            entries: request.entries.iter().map(Entry::new).collect(),
+            entries: request.entries.iter().map(|entry| Entry::new(entry, compresses)).collect(),
             committed: request.leader_commit.as_ref().map(Point::new),
         }
     }
 
     pub fn open(self) -> Result<AppendEntriesRequest<Config>, Status> {
-        let entry = |entry: Entry| entry.open().map(|(at, copy)| EntryOf::<Config>::new(at, Payload(copy)));
+        let entry = |(at, copy)| EntryOf::<Config>::new(at, Payload(copy));
         Ok(AppendEntriesRequest {
             vote: Vote::open(self.vote)?,
             prev_log_id: self.previous.map(Point::open).transpose()?,
-            entries: self.entries.into_iter().map(entry).collect::<Result<_, Status>>()?,
+            entries: Entry::open_all(self.entries)?.into_iter().map(entry).collect(),
             leader_commit: self.committed.map(Point::open).transpose()?,
         })
     }
 }
 
 impl Appended {
-    pub fn new(response: &AppendEntriesResponse<Config>) -> Appended {
-        match response {
-            AppendEntriesResponse::Success => Appended::default(),
-            AppendEntriesResponse::PartialSuccess(last) => {
-                Appended { part: Some(last.as_ref().map(Point::new).unwrap_or_default()), ..Appended::default() }
-            }
-            AppendEntriesResponse::Conflict => Appended { conflict: true, ..Appended::default() },
-            AppendEntriesResponse::HigherVote(vote) => {
-                Appended { higher: Some(Vote::new(vote)), ..Appended::default() }
-            }
+    pub fn new(result: &StreamAppendResult<Config>) -> Appended {
+        match result {
+            Ok(_) => Appended::default(),
+            Err(StreamAppendError::Conflict(_)) => Appended { conflict: true, higher: None },
+            Err(StreamAppendError::HigherVote(vote)) => Appended { conflict: false, higher: Some(Vote::new(vote)) },
         }
     }
 
@@ -339,8 +423,6 @@ impl Appended {
         Ok(match self {
             Appended { higher: Some(vote), .. } => AppendEntriesResponse::HigherVote(Vote::open(Some(vote))?),
             Appended { conflict: true, .. } => AppendEntriesResponse::Conflict,
-            Appended { part: Some(Point { version: 0, .. }), .. } => AppendEntriesResponse::PartialSuccess(None),
-            Appended { part: Some(last), .. } => AppendEntriesResponse::PartialSuccess(Some(last.open()?)),
             _ => AppendEntriesResponse::Success,
         })
     }
@@ -392,23 +474,46 @@ impl Transfer {
 
 impl About {
     pub fn new(vote: &VoteOf<Config>, meta: &SnapshotMetaOf<Config>, empty: bool) -> About {
-        let membership = meta
-            .last_membership
-            .log_id()
-            .as_ref()
-            .map(|id| Entry { at: Some(Point::new(id)), bytes: members::encode(meta.last_membership.membership()) });
-        About { vote: Some(Vote::new(vote)), last: meta.last_log_id.as_ref().map(Point::new), membership, empty }
+        let membership = meta.last_membership.log_id().as_ref().map(|id| Entry {
+            at: Some(Point::new(id)),
+            bytes: members::encode(meta.last_membership.membership()),
+            length: None,
+        });
+        About {
+            vote: Some(Vote::new(vote)),
+            last: meta.last_log_id.as_ref().map(Point::new),
+            membership,
+            empty,
+            there: Vec::new(),
+        }
     }
 
     pub fn open(self) -> Result<(VoteOf<Config>, SnapshotMetaOf<Config>), Status> {
         let last_membership = match self.membership {
             None => StoredMembershipOf::<Config>::default(),
-            Some(Entry { at, bytes }) => {
+            Some(Entry { at, bytes, .. }) => {
                 let members = members::decode(&bytes).ok_or_else(|| missing("nodes"))?;
                 StoredMembershipOf::<Config>::new(Some(at.ok_or_else(|| missing("place"))?.open()?), members)
             }
         };
         let last_log_id = self.last.map(Point::open).transpose()?;
         Ok((Vote::open(self.vote)?, SnapshotMeta { last_log_id, last_membership }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_entries_are_the_same_and_bounded() {
+        let at = log_id::<Runtime>(LogPoint { term: Term(1), version: Version(1) });
+        let copy = members::entry(EntryKind::BranchRenamed, &[b'a'; 4000]);
+        let sent = Entry::new(&EntryOf::<Config>::new(at, Payload(copy.clone())), true);
+        assert!(sent.bytes.len() < 400);
+        assert_eq!(Entry::open_all(vec![sent.clone()]).unwrap(), [(at, copy)]);
+        assert!(Entry::open_all(vec![Entry { length: Some(100), ..sent.clone() }]).is_err());
+        let error = Entry::open_all(vec![sent; MOST_MESSAGE / 4000]).unwrap_err();
+        assert!(error.message().contains("too large"), "{error}");
     }
 }

@@ -10,20 +10,26 @@
 //! Each request says first which protocol it is in, of which store it speaks and which node it is for. A node that is
 //! something else refuses it before it reads on.
 
+mod checkpoint;
 mod feed;
+mod lease;
 mod link;
 mod messages;
 mod peer;
+mod pipeline;
 mod proposer;
 mod service;
 mod undecided;
 
+pub use lease::Granted;
 pub use link::Network;
-pub use messages::{News, Since, read_messages};
-pub use peer::{Peer, Peers, doubt, identify};
+pub use messages::{MemberState, News, Since, read_messages};
+pub use peer::{Identified, Peer, Peers, doubt, identify};
 pub use proposer::{NOBODY_LEADS, Proposer};
 pub use service::Service;
 pub use undecided::Undecided;
+
+use std::time::Duration;
 
 use openraft_rt_tokio::TokioRuntime;
 
@@ -34,10 +40,19 @@ pub type Config = Types<TokioRuntime>;
 pub type Raft = openraft::Raft<Config, Machine<TokioRuntime>>;
 
 /// It rises when an older node could not answer.
-pub const PROTOCOL: &str = "2";
+pub const PROTOCOL: &str = "3";
 /// The bytes of one entry. Others go with it, up to a few megabytes.
 pub const MOST_ENTRY: usize = 64 << 20;
 const MOST_MESSAGE: usize = MOST_ENTRY + (8 << 20);
+
+/// A connection that is in use is asked so often whether it is there, and ends after so long without an answer.
+pub const PING: Duration = Duration::from_secs(1);
+pub const SILENCE: Duration = Duration::from_secs(2);
+
+/// Time for a message of so many bytes, beside what an empty one has.
+fn time_for(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 >> 20)
+}
 
 /// Names of a request's headers.
 mod header {
@@ -48,11 +63,17 @@ mod header {
 
 /// What can be asked of a node.
 mod path {
+    /// A sequence of requests, each of which has an answer.
     pub const APPEND: &str = "/maniac.Node/Append";
     pub const VOTE: &str = "/maniac.Node/Vote";
     pub const PRE_VOTE: &str = "/maniac.Node/PreVote";
     pub const TRANSFER: &str = "/maniac.Node/Transfer";
     pub const CHECKPOINT: &str = "/maniac.Node/Checkpoint";
+    pub const PACKS: &str = "/maniac.Node/Packs";
+    pub const HAS: &str = "/maniac.Node/Has";
+    pub const NODES: &str = "/maniac.Node/Nodes";
+    /// Has one answer, and the lease lasts as long as the request.
+    pub const LEASE: &str = "/maniac.Node/Lease";
     pub const PROPOSE: &str = "/maniac.Node/Propose";
     pub const HEAD: &str = "/maniac.Node/Head";
     pub const COMMIT: &str = "/maniac.Node/Commit";

@@ -5,17 +5,21 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use http::uri::PathAndQuery;
-use maniac_base::Version;
+use maniac_base::{BranchId, Version};
 use maniac_log::{EntryCopy, StoreId};
 use prost::Message;
+use tokio::time::error::Elapsed;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::messages::{AskHead, Commit, Decision, Head, Identity, News, Nothing, Since};
+use super::lease::Granted;
+use super::messages::{
+    AskHead, AskLease, Commit, Decision, Head, Identity, MemberState, MemberStates, News, Nothing, Since,
+};
 use super::undecided::Undecided;
-use super::{MOST_MESSAGE, PROTOCOL, header, path};
+use super::{MOST_MESSAGE, PING, PROTOCOL, SILENCE, header, path};
 use crate::config::is_local;
 
 const CONNECT: Duration = Duration::from_secs(1);
@@ -44,7 +48,8 @@ fn channel(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Channel, Stat
     }
     let scheme = if tls.is_some() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(refused)?;
-    let mut endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
+    let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
+    let mut endpoint = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(SILENCE);
     if let Some(tls) = tls {
         endpoint = endpoint.tls_config(tls.clone()).map_err(refused)?;
     }
@@ -65,6 +70,14 @@ fn explained(status: Status) -> Status {
         Some(cause) => Status::new(status.code(), chain(cause)),
         None => status,
     }
+}
+
+pub fn late(_: Elapsed) -> Status {
+    Status::deadline_exceeded("no answer in time")
+}
+
+pub fn unavailable(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 impl Peers {
@@ -106,12 +119,33 @@ impl Peer {
         };
         // If it takes too long, that process knows best why.
         let decided = tokio::time::timeout(within + CONNECT, decide).await;
-        Ok(decided.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))?)
+        Ok(decided.map_err(late)??)
     }
 
     /// Asks that process how far the leader is; `confirmed` by a majority.
     pub async fn leader_head(&self, confirmed: bool, within: Duration) -> Result<Head, Status> {
         self.ask(path::LEADER_HEAD, AskHead { confirmed }, within).await
+    }
+
+    /// Asks the leader for a node's turn on a branch. Without a node, has that process ask for its own.
+    pub async fn lease(
+        &self,
+        branch: BranchId,
+        node: Option<u64>,
+        patience: Duration,
+    ) -> Result<Option<Granted>, Status> {
+        let ask = async {
+            let question = AskLease { branch: branch.0, node, patience_ms: patience.as_millis() as u64 };
+            let mut answers: Streaming<Head> = self.listen(path::LEASE, question).await?;
+            let head = answers.message().await?;
+            Ok(head.map(|head| Granted { lease: Box::new(answers), written: Version(head.version) }))
+        };
+        tokio::time::timeout(patience.saturating_add(CONNECT), ask).await.map_err(late)?
+    }
+
+    /// The cluster's nodes, as that process sees them.
+    pub async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
+        Ok(self.ask::<_, MemberStates>(path::NODES, Nothing {}, within).await?.nodes)
     }
 
     /// Everything that is committed behind what a copy has.
@@ -136,7 +170,7 @@ impl Peer {
             let answer = grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
             Ok(answer.await.map_err(explained)?.into_inner())
         };
-        tokio::time::timeout(within, ask).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+        tokio::time::timeout(within, ask).await.map_err(late)?
     }
 
     /// Asks what has more than one answer.
@@ -145,9 +179,22 @@ impl Peer {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
+        self.exchange(path, futures_util::stream::iter([question])).await
+    }
+
+    /// Sends a sequence of messages, which has a sequence of answers.
+    pub async fn exchange<Q, A>(
+        &self,
+        path: &'static str,
+        questions: impl Stream<Item = Q> + Send + 'static,
+    ) -> Result<Streaming<A>, Status>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
         let mut grpc = self.ready().await?;
-        let (request, path) = (self.introduce(Request::new(question)), PathAndQuery::from_static(path));
-        let answers = grpc.server_streaming(request, path, ProstCodec::<Q, A>::default());
+        let (request, path) = (self.introduce(Request::new(questions)), PathAndQuery::from_static(path));
+        let answers = grpc.streaming(request, path, ProstCodec::<Q, A>::default());
         Ok(answers.await.map_err(explained)?.into_inner())
     }
 
@@ -191,11 +238,18 @@ pub fn doubt(tls: Option<&ClientTlsConfig>) -> &'static str {
     }
 }
 
-/// Asks a node, whichever it is, of what store it is. Gives the way to it, too.
-pub async fn identify(address: &str, tls: Option<&ClientTlsConfig>) -> Result<(StoreId, Peer), Status> {
+/// A node, and the store that it is of.
+pub struct Identified {
+    pub peer: Peer,
+    pub store: StoreId,
+    pub key_file: Option<Vec<u8>>,
+}
+
+/// Asks a node, whichever it is, of what store it is.
+pub async fn identify(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Identified, Status> {
     let peer = Peer { channel: channel(address, tls)?, store: String::new(), node: String::new() };
-    let Identity { store, node } = peer.ask(path::IDENTIFY, Nothing {}, CONNECT * 5).await?;
+    let Identity { store, node, key_file } = peer.ask(path::IDENTIFY, Nothing {}, CONNECT * 5).await?;
     let store = store.try_into().map_err(|_| Status::internal("a node that does not know its store"))?;
     let store = StoreId(u128::from_be_bytes(store));
-    Ok((store, Peer::new(peer.channel, store, node)))
+    Ok(Identified { peer: Peer::new(peer.channel, store, node), store, key_file })
 }

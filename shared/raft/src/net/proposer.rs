@@ -4,17 +4,21 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use maniac_base::Version;
+use maniac_base::{BranchId, Term, Version};
 use maniac_log::EntryCopy;
-use openraft::ReadPolicy;
+use maniac_store::{Lease, Store};
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, LogIdOptionExt, ReadPolicy};
 use parking_lot::Mutex;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::messages::{AskHead, Decision, Head, Identity, Nothing, Proposal};
-use super::peer::{Peer, Peers};
+use super::lease::{Granted, Leases};
+use super::messages::{AskHead, Decision, Has, Head, Identity, MemberState, Nothing, Proposal};
+use super::peer::{Peer, Peers, unavailable};
 use super::undecided::Undecided;
-use super::{Raft, path};
+use super::{Raft, path, time_for};
+use crate::machine::referred_by;
+use crate::members::Address;
 use crate::point::version;
 use crate::propose::propose;
 
@@ -29,15 +33,17 @@ pub struct Proposer(Arc<Shared>);
 
 struct Shared {
     id: u64,
+    store: Arc<Store>,
     raft: Raft,
+    leases: Leases,
     peers: Peers,
     /// Connections to other nodes, by their ids and addresses.
     open: Mutex<HashMap<(u64, String), Peer>>,
 }
 
 impl Proposer {
-    pub fn new(id: u64, raft: Raft, peers: Peers) -> Proposer {
-        Proposer(Arc::new(Shared { id, raft, peers, open: Mutex::default() }))
+    pub fn new(id: u64, store: Arc<Store>, raft: Raft, peers: Peers) -> Proposer {
+        Proposer(Arc::new(Shared { id, store, raft, leases: Leases::default(), peers, open: Mutex::default() }))
     }
 
     /// Has the leader commit an entry, whoever that is. It may be proposed more than once. One that has a term is given up
@@ -49,6 +55,9 @@ impl Proposer {
             match self.ask_leader(&entry, until.saturating_duration_since(Instant::now())).await {
                 Ok(Decision { version: 0, .. }) => (),
                 Ok(Decision { version, .. }) => return Ok(Version(version)),
+                Err(status) if status.code() == Code::Aborted => {
+                    return Err(Undecided { is_open: unanswered.is_some(), reason: status.message().into() });
+                }
                 Err(status) => unanswered = Some(status),
             }
             let term = entry.header().term.0;
@@ -75,7 +84,9 @@ impl Proposer {
             return decided.unwrap_or_else(|_| Err(Status::deadline_exceeded("no majority of the nodes answers")));
         }
         let proposal = Proposal { entry: entry.bytes().to_vec() };
-        self.way_to(leader, &address)?.ask(path::PROPOSE, proposal, within.min(ANSWER)).await
+        self.way_to(leader, &address)?
+            .ask(path::PROPOSE, proposal, within.min(ANSWER + time_for(entry.bytes().len())))
+            .await
     }
 
     fn leader(&self) -> Option<(u64, String)> {
@@ -108,6 +119,96 @@ impl Proposer {
         Ok(Head { version: version(read.read_log_id().index()).0 })
     }
 
+    /// This node's turn to write on a branch, if it leads and nobody has that.
+    pub fn lease_at_once(&self, branch: BranchId) -> Option<Granted> {
+        self.leads().then(|| self.0.leases.try_take(branch, self.0.id))?.map(|lease| self.grant(lease))
+    }
+
+    /// The turn of this node, from whoever leads, or that of another one which takes this one for the leader.
+    pub async fn lease(
+        &self,
+        branch: BranchId,
+        other: Option<u64>,
+        patience: Duration,
+    ) -> Result<Option<Granted>, Status> {
+        match self.leader() {
+            Some((leader, _)) if leader == self.0.id => {
+                Ok(self.0.leases.take(branch, other.unwrap_or(leader), patience).await.map(|lease| self.grant(lease)))
+            }
+            Some((leader, address)) if other.is_none() => {
+                self.way_to(leader, &address)?.lease(branch, Some(self.0.id), patience).await
+            }
+            _ => Err(Status::unavailable(NOBODY_LEADS)),
+        }
+    }
+
+    fn grant(&self, lease: Lease) -> Granted {
+        Granted { lease, written: self.0.store.log().head().written() }
+    }
+
+    /// The cluster's nodes, by their ids.
+    pub fn nodes(&self) -> Vec<MemberState> {
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let membership = metrics.membership_config.membership();
+        let state = |(id, Address(address)): (&u64, &Address)| {
+            let is_here = *id == self.0.id;
+            let matched = metrics.replication.as_ref().and_then(|matched| matched.get(id)?.as_ref());
+            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(id)?.as_ref());
+            let role = match () {
+                () if metrics.current_leader == Some(*id) => "leader",
+                () if membership.voter_ids().any(|voter| voter == *id) => "follower",
+                () => "learner",
+            };
+            MemberState {
+                id: *id,
+                address: address.clone(),
+                role: role.into(),
+                is_here,
+                term: metrics.current_term,
+                version: if is_here { Some(self.0.store.head().0) } else { matched.map(|matched| matched.index + 1) },
+                silent_ms: heard.filter(|_| !is_here).map(|heard| heard.elapsed().as_millis() as u64),
+            }
+        };
+        membership.nodes().map(state).collect()
+    }
+
+    /// Refuses a version that not every node has or is going to get: one that has begun with a checkpoint lacks what was before.
+    async fn check_everywhere(&self, branch: BranchId, at: Version) -> Result<(), Status> {
+        if self.0.store.branch_head(branch).is_ok_and(|head| head <= at) {
+            return Ok(());
+        }
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let purged = metrics.purged.next_index();
+        // Only this leader can have sent it, and it has sent no checkpoint since.
+        let is_new = self.0.store.term_of(at).is_ok_and(|term| term == Some(Term(metrics.current_term)));
+        for MemberState { id, address, is_here, version, .. } in self.nodes() {
+            let is_behind = version.is_some_and(|version| version <= at.0);
+            let has = match () {
+                () if is_here => self.has(branch, at),
+                // It gets that with the log.
+                () if is_behind && version >= Some(purged) => continue,
+                () => {
+                    self.way_to(id, &address)?.ask(path::HAS, Has { branch: branch.0, version: at.0 }, ANSWER / 2).await
+                }
+            };
+            let reason = match has {
+                Err(status) if status.code() == Code::NotFound => format!("node {id} does not have version {at}"),
+                Err(_) if !is_behind && !is_new => {
+                    format!("node {id} does not say whether it has version {at}")
+                }
+                _ => continue,
+            };
+            return Err(Status::aborted(format!("{reason}: take a newer version")));
+        }
+        Ok(())
+    }
+
+    /// Fails unless this node has a branch at a version.
+    pub fn has(&self, branch: BranchId, at: Version) -> Result<Nothing, Status> {
+        let has = self.0.store.has_version(branch, at).map_err(unavailable)?;
+        if has { Ok(Nothing {}) } else { Err(Status::not_found("it is not here")) }
+    }
+
     /// Fails if no node of this store, and of that number, answers at an address.
     pub async fn greet(&self, id: u64, address: &str) -> Result<(), Status> {
         let greeted = self.0.peers.at(id, address)?.ask::<_, Identity>(path::IDENTIFY, Nothing {}, ANSWER).await;
@@ -126,6 +227,9 @@ impl Proposer {
 
     /// Has an entry committed if this node leads.
     pub async fn decide(&self, entry: EntryCopy) -> Result<Decision, Status> {
+        if let Some((branch, at)) = referred_by(&entry).filter(|_| self.leads()) {
+            self.check_everywhere(branch, at).await?;
+        }
         let version = propose(&self.0.raft, entry).await.map_err(Status::unavailable)?;
         Ok(Decision { version: version.unwrap_or_default().0, only_written: false })
     }

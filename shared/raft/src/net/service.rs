@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::stream::unfold;
 use http::{HeaderMap, Request, Response};
+use maniac_base::{BranchId, Version};
 use maniac_log::{EntryCopy, EntryKind};
 use openraft::storage::Snapshot;
 use prost::Message;
@@ -22,11 +24,12 @@ use tower::service_fn;
 
 use super::feed::Feed;
 use super::messages::{
-    Append, Appended, AskHead, Ballot, Commit, Decision, Identity, News, Nothing, Piece, Proposal, Since, Transfer,
-    Voted, copy,
+    Append, Appended, AskHead, AskLease, Ballot, Commit, Decision, Has, Head, Identity, MemberStates, News, Nothing,
+    Piece, Proposal, Since, Transfer, Voted, copy,
 };
+use super::peer::unavailable;
 use super::proposer::Proposer;
-use super::{MOST_MESSAGE, PROTOCOL, Raft, header, path};
+use super::{MOST_MESSAGE, PROTOCOL, Raft, checkpoint, header, path};
 use crate::node::Node;
 
 /// No commit waits longer.
@@ -63,10 +66,6 @@ impl tower::Service<Request<Body>> for Service {
         let shared = self.0.clone();
         Box::pin(async move { Ok(shared.answer(request).await) })
     }
-}
-
-fn unavailable(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(error.to_string())
 }
 
 fn grpc<Q, A>() -> Grpc<ProstCodec<A, Q>>
@@ -145,11 +144,29 @@ impl Shared {
         let raft = &self.raft;
         match path.as_str() {
             path::APPEND => {
-                let append = async |append: Append| {
-                    let appended = raft.append_entries(append.open()?).await.map_err(unavailable)?;
-                    Ok(Appended::new(&appended))
+                let append = service_fn(|batches: tonic::Request<Streaming<Append>>| {
+                    // The answers end with the first batch that is none.
+                    let batches = unfold(batches.into_inner(), |mut batches| async move {
+                        Some((batches.message().await.ok()??.open().ok()?, batches))
+                    });
+                    let answers =
+                        raft.stream_append(batches).map(|done| Ok(Appended::new(&done.map_err(unavailable)?)));
+                    std::future::ready(Ok::<_, Status>(tonic::Response::new(answers.boxed())))
+                });
+                grpc::<Append, Appended>().streaming(append, request).await
+            }
+            path::LEASE => many(request, |asked, sender| drop(tokio::spawn(self.clone().lease(asked, sender)))).await,
+            path::NODES => one(request, async |Nothing {}| Ok(MemberStates { nodes: self.proposer.nodes() })).await,
+            path::HAS => {
+                one(request, async |Has { branch, version }| self.proposer.has(BranchId(branch), Version(version)))
+                    .await
+            }
+            path::PACKS => {
+                let packs = async |Nothing {}| {
+                    let store = self.node.store.clone();
+                    spawn_blocking(move || checkpoint::packs_of(&store)).await.map_err(unavailable)
                 };
-                one(request, append).await
+                one(request, packs).await
             }
             path::VOTE | path::PRE_VOTE => {
                 let vote = async |ballot: Ballot| {
@@ -167,7 +184,11 @@ impl Shared {
                 one(request, transfer).await
             }
             path::PROPOSE => {
-                let propose = async |Proposal { entry }| self.proposer.decide(proposed(entry)?).await;
+                let propose = async |Proposal { entry }| {
+                    // Times never go back, so one node's wrong clock would stick to all that follows.
+                    let entry = proposed(entry)?.at_time(self.node.store.now_ms()).map_err(unavailable)?;
+                    self.proposer.decide(entry).await
+                };
                 one(request, propose).await
             }
             path::HEAD => one(request, async |AskHead { confirmed }| self.proposer.head(confirmed).await).await,
@@ -189,8 +210,11 @@ impl Shared {
                 many(request, follow).await
             }
             path::IDENTIFY => {
-                let store = self.node.log().id().0.to_be_bytes().to_vec();
-                one(request, async |Nothing {}| Ok(Identity { store: store.clone(), node: self.id })).await
+                let identify = async |Nothing {}| {
+                    let key_file = self.node.store.key_file().map_err(unavailable)?;
+                    Ok(Identity { store: self.node.log().id().0.to_be_bytes().to_vec(), node: self.id, key_file })
+                };
+                one(request, identify).await
             }
             path::CHECKPOINT => {
                 let receive = service_fn(async |pieces: tonic::Request<Streaming<Piece>>| {
@@ -218,21 +242,29 @@ impl Shared {
         let _ = sender.send(decided).await;
     }
 
+    /// Gets a lease, and keeps it until whoever has asked does not listen any more.
+    async fn lease(self: Arc<Self>, AskLease { branch, node, patience_ms }: AskLease, sender: Sender<Head>) {
+        match self.proposer.lease(BranchId(branch), node, Duration::from_millis(patience_ms).min(LONGEST)).await {
+            Ok(None) => (),
+            Ok(Some(granted)) => {
+                if sender.try_send(Ok(Head { version: granted.written.0 })).is_ok() {
+                    sender.closed().await;
+                }
+                drop(granted.lease);
+            }
+            Err(status) => drop(sender.try_send(Err(status))),
+        }
+    }
+
     async fn receive(&self, mut pieces: Streaming<Piece>) -> Result<Voted, Status> {
         let _alone = self.incoming.lock().await;
         let first = pieces.message().await?.and_then(|piece| piece.about);
         let about = first.ok_or_else(|| Status::invalid_argument("a checkpoint that does not say what it is"))?;
-        let empty = about.empty;
+        let (empty, there) = (about.empty, about.there.clone());
         let (vote, meta) = about.open()?;
         let image = match empty {
             true => None,
-            false => {
-                let mut incoming = self.node.store.incoming().map_err(unavailable)?;
-                while let Some(Piece { pack, bytes, .. }) = pieces.message().await? {
-                    incoming.write(pack, &bytes).map_err(unavailable)?;
-                }
-                Some(incoming.finish().map_err(unavailable)?)
-            }
+            false => Some(checkpoint::receive(self.node.store.clone(), there, pieces).await?),
         };
         let snapshot = Snapshot { meta, snapshot: image };
         let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;

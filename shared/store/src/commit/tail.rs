@@ -45,6 +45,20 @@ impl Tail {
     }
 }
 
+/// The newest version of a branch at each stage of its way.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stages {
+    pub branch: String,
+    /// In this store's log.
+    pub written: Version,
+    /// On this machine's disk.
+    pub durable: Version,
+    /// Visible: in a cluster, committed by a majority and applied here.
+    pub committed: Version,
+    /// Nothing if the branch is younger than the newest checkpoint.
+    pub checkpointed: Option<Version>,
+}
+
 /// An entry behind the index, and where it lies.
 pub(crate) struct Unseen<'a> {
     pub entry: EntryRef<'a>,
@@ -113,6 +127,32 @@ impl Store {
             Ok(true)
         })?;
         Ok(tail)
+    }
+
+    /// How far the commits of each branch have come.
+    pub fn stages(&self) -> Result<Vec<Stages>, StoreError> {
+        self.refresh()?;
+        self.begin_behind_newest()?;
+        let (durable, mut unseen) = (self.log.head().durable(), Vec::new());
+        let (epoch, visible) = self.visit_tail(&mut |Unseen { entry, commits, .. }| {
+            unseen.extend(commits.then_some((entry.header.branch, entry.header.version)));
+            Ok(true)
+        })?;
+        let index = epoch.index.read();
+        let stages = index.branches().map(|(id, state)| {
+            let newest = |most: Version| {
+                let ahead = unseen.iter().rfind(|(branch, version)| *branch == id && *version <= most);
+                ahead.map_or_else(|| index.version_at(id, most.min(visible)), |(_, version)| *version)
+            };
+            Stages {
+                branch: state.name.clone(),
+                written: newest(Version(u64::MAX)),
+                durable: newest(durable),
+                committed: newest(visible),
+                checkpointed: state.shown_before(),
+            }
+        });
+        Ok(stages.collect())
     }
 
     /// Whether entries of the tail bear on this branch. Those of other branches are commits under way, and none of its

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{BranchId, PageError, PageErrorKind, PageNo, PageSource};
 use maniac_log::{LockFile, LogError};
@@ -15,7 +16,7 @@ use crate::commit::write_queue::{Turn, hand_on, is_awaited};
 use crate::error::StoreError;
 use crate::lock::{pending, writer};
 use crate::snapshot::{Snapshot, StoredPage};
-use crate::store::Store;
+use crate::store::{Lease, Store};
 
 /// Bytes of pages that a transaction keeps in memory; what comes after goes to a file that has no name.
 const MEMORY_LIMIT: usize = 64 << 20;
@@ -23,6 +24,10 @@ const MEMORY_LIMIT: usize = 64 << 20;
 /// A transaction of more pages is large: it is stored as whole pages, in a segment of its own, and its changesets are
 /// better derived than held in memory and written beside the rows.
 pub(crate) const LARGE: usize = 4096;
+
+/// How long a writer waits for another node before it is told that the branch is busy: word that the other one has done may be on
+/// its way.
+const GRACE: Duration = Duration::from_millis(200);
 
 /// The right to write on a branch, which one connection of all processes can have at a time.
 pub struct WriteLock {
@@ -33,6 +38,9 @@ pub struct WriteLock {
     /// The lock was handed on before the commit was visible.
     pending: Cell<bool>,
     turn: Arc<Turn>,
+    /// In a cluster: the same right among the nodes, and whether that was refused the last time.
+    lease: Cell<Option<Lease>>,
+    was_refused: bool,
 }
 
 impl Store {
@@ -43,7 +51,16 @@ impl Store {
         }
         let file = Arc::new(LockFile::open(&**self.log.disk(), self.path())?);
         let turn = Arc::new(Turn::new(self.clone(), branch, file.clone()));
-        Ok(WriteLock { store: self.clone(), branch, file, held: Cell::new(false), pending: Cell::new(false), turn })
+        Ok(WriteLock {
+            store: self.clone(),
+            branch,
+            file,
+            held: Cell::new(false),
+            pending: Cell::new(false),
+            turn,
+            lease: Cell::default(),
+            was_refused: false,
+        })
     }
 }
 
@@ -70,10 +87,22 @@ impl WriteLock {
         Ok(self.held.get())
     }
 
+    /// Extends the lock, which is held, to the other nodes of a cluster. False if one of them writes to the branch for longer
+    /// than `patience`, or than a moment. See `Cluster::lease`.
+    pub fn extend_to_cluster(&mut self, patience: Option<Duration>) -> Result<bool, StoreError> {
+        let Some(cluster) = self.store.cluster.get().filter(|_| self.store.log.is_replica()) else { return Ok(true) };
+        let moment = if self.was_refused { Duration::ZERO } else { GRACE };
+        let lease = cluster.lease(&self.store, self.branch, patience.unwrap_or_default().max(moment))?;
+        self.was_refused = lease.is_none();
+        self.lease.set(lease);
+        Ok(!self.was_refused)
+    }
+
     /// Lets go of it. In a child of the process that took it this does nothing: a fork shares the lock, and letting go of
     /// it here would take it from the parent.
     pub fn release(&mut self) {
         if self.held.take() && self.store.check_process().is_ok() {
+            self.lease.set(None);
             self.file.unlock(writer(self.branch));
             hand_on(&self.store, self.branch);
         }
@@ -94,6 +123,7 @@ impl WriteLock {
         if self.held.get() && is_awaited(&self.store, self.branch) && self.file.share(pending(self.branch)).is_ok() {
             self.pending.set(true);
             self.held.set(false);
+            self.lease.set(None);
             self.file.unlock(writer(self.branch));
             hand_on(&self.store, self.branch);
         }

@@ -59,8 +59,8 @@ pub struct Turn {
     /// Only to see whether the lock is free.
     locks: Arc<LockFile>,
     place: Mutex<Option<Place>>,
-    /// When the last wait ended, by the monotonic clock in nanoseconds.
-    woken: Mutex<Option<u64>>,
+    /// When the last wait ended, and when it would have at the latest, by the monotonic clock in nanoseconds.
+    woken: Mutex<Option<(u64, u64)>>,
     /// The first and the last of the refusals that came one soon after the other.
     refusals: Mutex<Option<(u64, u64)>>,
 }
@@ -130,13 +130,14 @@ impl Turn {
         // It sleeps here, and can be woken.
         *self.refusals.lock() = None;
         let woken = disk.monotonic_ns();
-        *self.woken.lock() = Some(woken);
+        *self.woken.lock() = Some((woken, end));
         Duration::from_nanos(woken - start)
     }
 
-    /// Whether a wait has ended just now, and the connection has not been here since.
-    pub fn was_woken(&self) -> bool {
-        self.woken.lock().take().is_some_and(|woken| self.now() - woken < STALE_AWAKE)
+    /// What is left of the time of a wait that has ended just now, if the connection has not been here since.
+    pub fn woken_with(&self) -> Option<Duration> {
+        let (woken, end) = self.woken.lock().take()?;
+        (self.now() - woken < STALE_AWAKE).then(|| Duration::from_nanos(end.saturating_sub(woken)))
     }
 
     /// The lock was not to be had. Whoever asks often enough without ever sleeping here gets a place, too.

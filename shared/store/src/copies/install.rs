@@ -43,14 +43,26 @@ impl Image {
         self.manifest.version
     }
 
-    /// Hands over all that it is made of, for another machine: each pack with its number, in pieces, and the manifest.
-    pub fn pieces(&self, id: StoreId, take: &mut TakePiece<'_>) -> Result<(), StoreError> {
-        for number in &self.manifest.packs {
-            let pack = self.packs.pack(*number)?;
-            for at in (0..pack.length()).step_by(PIECE) {
-                take(Some(*number), pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?)?;
-            }
+    /// The numbers of its packs.
+    pub fn packs(&self) -> &[u32] {
+        &self.manifest.packs
+    }
+
+    /// Hands over one of them, in pieces.
+    pub fn pieces_of(&self, number: u32, take: &mut TakePiece<'_>) -> Result<(), StoreError> {
+        let pack = self.packs.pack(number)?;
+        for at in (0..pack.length()).step_by(PIECE) {
+            take(Some(number), pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?)?;
         }
+        Ok(())
+    }
+
+    /// Hands over what it is made of, for another machine: the packs that are not `there`, and the manifest.
+    pub fn pieces(&self, id: StoreId, there: &[u32], take: &mut TakePiece<'_>) -> Result<(), StoreError> {
+        self.packs()
+            .iter()
+            .filter(|number| !there.contains(number))
+            .try_for_each(|number| self.pieces_of(*number, take))?;
         self.manifest.encode(id).chunks(PIECE).try_for_each(|piece| take(None, piece))
     }
 }

@@ -245,16 +245,23 @@ impl Index {
                 if header.branch > self.next_branch() || note.parent.0 >= header.branch.0 {
                     return Err(format!("branch {} cannot be created from branch {}", header.branch, note.parent));
                 }
-                let is_next = header.branch == self.next_branch();
-                if is_next {
+                // In a cluster, another node's entry may have come between its draft and it.
+                let counts = header.branch == self.next_branch()
+                    && self.branch(note.parent).is_some()
+                    && !self.is_taken(&note.name, header.branch);
+                if counts {
                     self.branches.push(BranchState::new(note.name, Some(note.parent), note.fork, header.time_ms));
                 }
-                is_next
+                counts
             }
-            Some(EntryKind::BranchDropped) => self.change_branch(header.branch, |branch| branch.dropped = true)?,
+            Some(EntryKind::BranchDropped) => {
+                let has_child = self.branches().any(|(_, child)| child.parent == Some(header.branch));
+                !has_child && self.change_branch(header.branch, |branch| branch.dropped = true)?
+            }
             Some(EntryKind::BranchRenamed) => {
                 let name = String::from_utf8(note(entry)?.into_owned()).map_err(|_| "a branch's name is not UTF-8")?;
-                self.change_branch(header.branch, |branch| branch.name = name)?
+                !self.is_taken(&name, header.branch)
+                    && self.change_branch(header.branch, |branch| branch.name = name)?
             }
             Some(EntryKind::Retention | EntryKind::Tagged | EntryKind::Untagged | EntryKind::Compression) => {
                 self.apply_setting(entry)?;
@@ -303,6 +310,11 @@ impl Index {
             }
         }
         Ok(())
+    }
+
+    /// Whether another branch than this one has a name.
+    pub fn is_taken(&self, name: &str, beside: BranchId) -> bool {
+        self.branches().any(|(id, state)| state.name == name && id != beside)
     }
 
     /// False if the branch has been dropped.

@@ -1,0 +1,97 @@
+//! Entries on their way to another node: one request that stays open, on which the next batch goes before the last is answered.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::{Either, select};
+use futures_util::stream::{FusedStream, poll_fn};
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft_rt_tokio::TokioRuntime;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Status, Streaming};
+
+use super::messages::{Append, Appended};
+use super::peer::{Peer, late};
+use super::{Config, path, time_for};
+use crate::point::LogId;
+
+/// Batches without an answer. While there are so many, entries gather for the next one.
+const WINDOW: usize = 2;
+/// A disk may be slow, or the machine busy: that is no reason to send the same again.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub struct Pipeline {
+    batches: mpsc::UnboundedSender<Append>,
+    answers: Streaming<Appended>,
+    unanswered: VecDeque<Sent>,
+    compresses: bool,
+}
+
+struct Sent {
+    previous: Option<LogId<TokioRuntime>>,
+    last: Option<LogId<TokioRuntime>>,
+    until: Instant,
+}
+
+impl Pipeline {
+    pub async fn open(peer: &Peer, compresses: bool) -> Result<Pipeline, Status> {
+        let (batches, mut sent) = mpsc::unbounded_channel();
+        let answers = peer.exchange(path::APPEND, poll_fn(move |context| sent.poll_recv(context)));
+        let answers = timeout(PATIENCE, answers).await.map_err(late)??;
+        Ok(Pipeline { batches, answers, unanswered: VecDeque::new(), compresses })
+    }
+
+    /// Whether the next answer will be that of the next batch.
+    pub fn is_idle(&self) -> bool {
+        self.unanswered.is_empty() && !self.batches.is_closed()
+    }
+
+    /// Sends what comes until there is an answer. Nothing when all is sent and answered. After an error, or a batch that was
+    /// not taken, the pipeline is of no use.
+    pub async fn next(
+        &mut self,
+        requests: &mut (impl FusedStream<Item = AppendEntriesRequest<Config>> + Unpin),
+    ) -> Result<Option<StreamAppendResult<Config>>, Status> {
+        let answer = loop {
+            let request = match self.unanswered.front() {
+                None if requests.is_terminated() => return Ok(None),
+                None => requests.next().await,
+                Some(oldest) => {
+                    let answer = pin!(timeout_at(oldest.until, self.answers.message()));
+                    if requests.is_terminated() || self.unanswered.len() >= WINDOW {
+                        break answer.await;
+                    }
+                    match select(answer, requests.next()).await {
+                        Either::Left((answer, _)) => break answer,
+                        Either::Right((request, _)) => request,
+                    }
+                }
+            };
+            request.map_or(Ok(()), |request| self.send(&request))?;
+        };
+        let answer = answer.map_err(late)??.ok_or_else(stopped)?.open()?;
+        let Sent { previous, last, .. } = self.unanswered.pop_front().expect("it was waited for");
+        if matches!(answer, AppendEntriesResponse::Conflict) && previous.is_none() {
+            return Err(Status::invalid_argument("a conflict with the beginning of the log"));
+        }
+        Ok(Some(answer.into_stream_result(previous, last)))
+    }
+
+    fn send(&mut self, request: &AppendEntriesRequest<Config>) -> Result<(), Status> {
+        let (batch, previous) = (Append::new(request, self.compresses), request.prev_log_id);
+        let last = request.entries.last().map(RaftEntry::log_id).or(previous);
+        let until =
+            (Instant::now() + PATIENCE).max(self.unanswered.back().map_or_else(Instant::now, |sent| sent.until));
+        self.unanswered.push_back(Sent { previous, last, until: until + time_for(batch.encoded_len()) });
+        self.batches.send(batch).map_err(|_| stopped())
+    }
+}
+
+fn stopped() -> Status {
+    Status::unavailable("the node has stopped")
+}

@@ -1,0 +1,217 @@
+//! What operators do to a cluster: nodes come, go, lag and are replaced while others write.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use maniac_sql_tests::Tools;
+use maniac_sql_tests::cluster::{Node, PAUSE, agree, cluster_of, leader, unite};
+
+/// Sets the flag also when a test fails, so that it ends.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Does something while a node writes without pause, and adds the keys that it has written.
+fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnce()) {
+    let ends = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !ends.load(Ordering::Relaxed) {
+                writer.insert(keys.len());
+                keys.insert(keys.len());
+            }
+        });
+        let _ends = Ends(&ends);
+        run();
+    });
+}
+
+#[test]
+fn nodes_are_restarted_in_turn() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", ""), BTreeSet::new());
+    nodes[0].refuses("SELECT maniac_cluster_transfer_leader(99)", "node 99 is none of those that vote");
+    for _ in 0..3 {
+        let [node, next, writer] = &mut nodes[..] else { unreachable!() };
+        under_load(writer, &mut keys, || {
+            while node.leads() {
+                // The other one may lack the newest entry at that moment.
+                drop(node.session.run(&format!("SELECT maniac_cluster_transfer_leader({})", next.id)));
+            }
+            node.session.run("SELECT maniac_cluster_stop()").unwrap();
+            node.session.exit().unwrap();
+            node.start(None);
+        });
+        agree(&mut nodes, &keys);
+        nodes.rotate_left(1);
+    }
+}
+
+#[test]
+fn a_dead_node_is_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", ""), BTreeSet::new());
+    nodes[2].session.kill().unwrap();
+    nodes[2] = Node::new(&Tools::find(), directory.path(), 4);
+    let roles = "SELECT group_concat(node || ' ' || role, ', ') FROM maniac_cluster";
+    let [first, writer, new] = &mut nodes[..] else { unreachable!() };
+    under_load(writer, &mut keys, || {
+        first.comes_to("SELECT versions_behind > 10 AND silent_ms > 200 FROM maniac_cluster WHERE node = 3");
+        new.start(Some(&first.address));
+        new.session.send("SELECT maniac_serve()").unwrap();
+        first.session.run(&format!("SELECT maniac_cluster_add(4, '{}', 'learner')", new.address)).unwrap();
+        assert_eq!(first.text(roles), "1 leader, 2 follower, 3 follower, 4 learner");
+        first.session.run("SELECT maniac_cluster_promote(4); SELECT maniac_cluster_remove(3)").unwrap();
+        first.refuses("SELECT maniac_cluster_remove(3)", "has no node 3");
+    });
+    // Another process on the new machine, since the first one serves.
+    let mut server = std::mem::replace(&mut nodes[2], Node::new(&Tools::find(), directory.path(), 4));
+    nodes[2].comes_to(&format!("SELECT ({roles}) = '1 leader, 2 follower, 4 follower'"));
+    nodes[0].session.kill().unwrap();
+    nodes[1].insert(keys.len());
+    keys.insert(keys.len());
+    agree(&mut nodes[1..], &keys);
+    server.session.kill().unwrap();
+}
+
+/// The first version in a node's log.
+fn log_start(directory: &Path, node: &Node) -> u64 {
+    let segments = std::fs::read_dir(directory.join(format!("{}.maniac/log", node.id))).unwrap();
+    let first = |path: &Path| u64::from_str_radix(path.file_stem()?.to_str()?, 16).ok();
+    segments.filter_map(|segment| first(&segment.unwrap().path())).min().unwrap()
+}
+
+/// Bytes that a node's process has written, to files and to sockets.
+fn bytes_written(node: &Node) -> u64 {
+    let counts = std::fs::read_to_string(format!("/proc/{}/io", node.session.process_id().unwrap())).unwrap();
+    counts.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let before = "CREATE TABLE large AS SELECT randomblob(30000000); CREATE TABLE more(x); SELECT maniac_retain(0)";
+    let mut nodes = cluster_of(3, directory, before, r#", "catch_up_mb": 2"#);
+    assert!(bytes_written(&nodes[0]) > 110_000_000, "its log, its pack, and that for two nodes");
+    nodes[0].insert(0);
+    nodes[0].comes_to("SELECT max(versions_behind) = 0 FROM maniac_cluster");
+    let had: u64 = nodes[0].text("SELECT maniac_head()").parse().unwrap();
+    nodes[2].session.kill().unwrap();
+    // Some looks of the leader's at what may go.
+    for _ in 0..20 {
+        nodes[0].session.run("INSERT INTO more VALUES (1); SELECT maniac_gc()").unwrap();
+        std::thread::sleep(PAUSE * 5);
+    }
+    assert!(log_start(directory, &nodes[0]) <= had + 1);
+    nodes[0].session.run("INSERT INTO more VALUES (randomblob(3000000))").unwrap();
+    while log_start(directory, &nodes[0]) <= had + 21 {
+        nodes[0].session.run("SELECT maniac_gc()").unwrap();
+        std::thread::sleep(PAUSE);
+    }
+    nodes[0].insert(1);
+    let before = bytes_written(&nodes[0]);
+    nodes[2].start(None);
+    agree(&mut nodes, &BTreeSet::from([0, 1]));
+    let sent = bytes_written(&nodes[0]) - before;
+    assert!((3_000_000..15_000_000).contains(&sent), "{sent}");
+    assert_eq!(nodes[2].text("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
+fn no_branch_is_made_of_what_a_node_lacks() {
+    let directory = tempfile::tempdir().unwrap();
+    let before = "INSERT INTO t VALUES (1, 'a'); SELECT maniac_tag('kept'); UPDATE t SET x = 'b'; UPDATE t SET x = 'c'";
+    let mut nodes = cluster_of(2, directory.path(), before, r#", "timeout_ms": 2000"#);
+    nodes[0].refuses("SELECT maniac_branch_create('old', 'main', 4)", "node 2 does not have version 4");
+    nodes[0].insert(2);
+    let version = nodes[0].text("SELECT maniac_head()");
+    nodes[0].insert(3);
+    for (at, rows) in [("'kept'", 1), (&version, 2)] {
+        nodes[0].session.run(&format!("SELECT maniac_branch_create('b{rows}', 'main', {at})")).unwrap();
+        nodes[1].comes_to(&format!("SELECT count(*) FROM maniac_branches WHERE name = 'b{rows}'"));
+        nodes[1]
+            .session
+            .run(&format!("SELECT maniac_checkpoint(); ATTACH 'file:2.maniac?branch=b{rows}' AS b{rows}"))
+            .unwrap();
+        assert_eq!(nodes[1].text(&format!("SELECT count(*) FROM b{rows}.t")), rows.to_string());
+    }
+}
+
+#[test]
+fn a_backup_of_a_node_is_a_store_of_its_own() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(2, directory.path(), "SELECT 1", "");
+    nodes[1].insert(1);
+    nodes[1].session.run("SELECT maniac_backup('3.maniac')").unwrap();
+    let [mut backup, mut new] = [3, 4].map(|id| Node::new(&Tools::find(), directory.path(), id));
+    // It stays one where it can't become a node.
+    let own = std::mem::replace(&mut backup.address, nodes[0].address.clone());
+    assert!(backup.try_start(None, "").unwrap_err().contains("in use"));
+    backup.address = own;
+    backup.session.run("INSERT INTO t VALUES (2, 'alone')").unwrap();
+    assert!(backup.try_start(Some(&nodes[0].address), "").unwrap_err().contains("join with a new store"));
+    backup.start(None);
+    new.start(Some(&backup.address));
+    backup.session.run(&format!("SELECT maniac_cluster_add(4, '{}')", new.address)).unwrap();
+    new.insert(3);
+    agree(&mut [backup, new], &BTreeSet::from([1, 2, 3]));
+}
+
+#[test]
+fn nodes_of_an_encrypted_store_join_with_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let with_key = |id: usize, byte: u8| {
+        std::fs::write(directory.join(format!("{id}.key")), [byte; 32]).unwrap();
+        let mut node = Node::new(&Tools::find(), directory, id);
+        node.session.open(&format!("file:safe{id}.maniac?vfs=maniac&keyfile={id}.key")).unwrap();
+        node
+    };
+    let mut nodes = [with_key(1, 7), with_key(2, 7)];
+    nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (1, 'from before')").unwrap();
+    unite(&mut nodes, "");
+    nodes[1].insert(2);
+    agree(&mut nodes, &BTreeSet::from([1, 2]));
+    let grep = std::process::Command::new("grep")
+        .args(["-rl", "from ", "safe2.maniac"])
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    assert_eq!((grep.status.code(), String::from_utf8_lossy(&grep.stdout).as_ref()), (Some(1), ""));
+
+    for (mut node, words) in [(with_key(3, 8), "gave key"), (Node::new(&Tools::find(), directory, 4), "is plain")] {
+        let error = node.try_start(Some(&nodes[0].address), "").unwrap_err();
+        assert!(error.contains(words), "{error}");
+        node.session.run("CREATE TABLE untouched(x)").unwrap();
+    }
+    nodes[0].refuses("SELECT maniac_rekey(randomblob(32))", "share their keys");
+}
+
+#[test]
+fn a_wrong_clock_does_no_harm() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+    for (node, skew) in nodes[1..].iter_mut().zip(["+400d", "-400d"]) {
+        node.session.kill().unwrap();
+        node.session.set_clock(skew);
+        node.start(None);
+        node.insert(node.id);
+    }
+    let now = nodes[0].text("SELECT datetime()");
+    assert_eq!(nodes[1].text(&format!("SELECT julianday() - julianday('{now}') > 399")), "1");
+    agree(&mut nodes, &BTreeSet::from([2, 3]));
+    // Times are the leader's.
+    let times = "SELECT max(abs(julianday(time) - julianday())) < 1 FROM maniac_log";
+    assert!(leader(&mut nodes) != 0 || nodes[0].text(times) == "1");
+    nodes[0].session.kill().unwrap();
+    nodes[1].insert(4);
+    nodes[2].insert(5);
+    nodes[0].start(None);
+    agree(&mut nodes, &BTreeSet::from([2, 3, 4, 5]));
+}

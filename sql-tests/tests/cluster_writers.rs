@@ -1,0 +1,119 @@
+//! Writers on several nodes at once, and what they are told.
+
+use std::collections::BTreeSet;
+
+use maniac_sql_tests::Tools;
+use maniac_sql_tests::cluster::{Node, agree, cluster_of, leader};
+
+const LINEARIZABLE: &str = "PRAGMA maniac_read = 'linearizable'";
+
+/// Has all nodes do something at the same time.
+fn all<T: Send>(nodes: &mut [Node], run: impl Fn(&mut Node) -> T + Sync) -> Vec<T> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = nodes.iter_mut().map(|node| scope.spawn(|| run(node))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    })
+}
+
+#[test]
+fn writers_of_all_nodes_take_turns() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 0)", "");
+    // Other processes on the machines of the leader and of a follower.
+    nodes.extend([1, 2].map(|id| Node::new(&Tools::find(), directory.path(), id)));
+    let term = "SELECT max(term) FROM maniac_cluster";
+    let before = nodes[0].text(term);
+    let refused = all(&mut nodes, |node| {
+        node.session.run("PRAGMA busy_timeout = 60000").unwrap();
+        let forms = ["UPDATE t SET x = x + 1", "BEGIN IMMEDIATE; UPDATE t SET x = x + 1; COMMIT"];
+        (0..60).filter_map(|n| node.session.run(forms[n % 2]).err().map(|_| node.last_error())).collect::<Vec<_>>()
+    });
+    let refused = refused.concat();
+    nodes[2].session.run(LINEARIZABLE).unwrap();
+    assert_eq!(nodes[2].text("SELECT x FROM t"), (300 - refused.len()).to_string());
+    // Turns go with their leader.
+    assert!(refused.is_empty() || nodes[2].text(term) != before, "{refused:?}");
+}
+
+#[test]
+fn a_turn_ends_with_its_transaction_or_its_process() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('dev')", "");
+    nodes[1].session.run("BEGIN IMMEDIATE").unwrap();
+    nodes[0].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
+    nodes[2].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
+    nodes[2]
+        .session
+        .run("ATTACH 'file:3.maniac?branch=dev' AS dev; INSERT INTO dev.t VALUES (1, 'free'); DETACH dev")
+        .unwrap();
+    nodes[1].session.run("ROLLBACK").unwrap();
+    nodes[2].session.run("PRAGMA busy_timeout = 60000; BEGIN IMMEDIATE").unwrap();
+    nodes[2].session.kill().unwrap();
+    nodes[0].session.run("PRAGMA busy_timeout = 60000; INSERT INTO t VALUES (1, 'late')").unwrap();
+    agree(&mut nodes[..2], &BTreeSet::from([1]));
+}
+
+#[test]
+fn branches_are_made_on_all_nodes_at_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+    for round in 0..10 {
+        let won = all(&mut nodes, |node| {
+            let own = format!("b{round}-{}", node.id);
+            node.session.run(&format!("SELECT maniac_branch_create('{own}')")).unwrap();
+            let renamed = node.session.run(&format!("SELECT maniac_branch_rename('{own}', 'won{round}')"));
+            renamed.inspect_err(|error| assert!(error.to_string().contains("already"), "{error}")).is_ok()
+        });
+        assert_eq!(won.iter().filter(|won| **won).count(), 1, "round {round}");
+    }
+    for node in &mut nodes {
+        node.comes_to(
+            "SELECT count(*) = 31 AND count(DISTINCT name) = 31 AND sum(name LIKE 'won%') = 10 FROM maniac_branches",
+        );
+    }
+}
+
+/// Has a leader that is alone begin a commit, and gives the call that will tell its fate.
+fn commit_alone(node: &mut Node, key: usize) -> Option<String> {
+    node.refuses(&format!("INSERT INTO t VALUES ({key}, 'open')"), "disk I/O error");
+    let error = node.last_error();
+    // It may have noticed first that it is alone.
+    let call = &error[error.find("maniac_committed(")?..];
+    Some(call[..=call.find(')').unwrap()].to_owned())
+}
+
+#[test]
+fn the_fate_of_a_commit_can_be_asked_for() {
+    let directory = tempfile::tempdir().unwrap();
+    let short = r#", "timeout_ms": 1000"#;
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", short);
+    let mut keys = (1..).step_by(3);
+    for survives in [true, false] {
+        let (call, key) = loop {
+            let key = keys.next().unwrap();
+            let first = leader(&mut nodes);
+            nodes.swap(0, first);
+            nodes[0].insert(key);
+            nodes[1..].iter_mut().for_each(|node| node.session.kill().unwrap());
+            match commit_alone(&mut nodes[0], key + 1) {
+                Some(call) => break (call, key + 1),
+                None => nodes[1..].iter_mut().for_each(|node| node.start(None)),
+            }
+        };
+        nodes[0].comes_to("SELECT written > committed AND durable = written FROM maniac_durability");
+        // With one other node it has the longer log. Without it, the other two go on.
+        if !survives {
+            nodes[0].session.kill().unwrap();
+            nodes[2].start(None);
+        }
+        nodes[1].start(None);
+        nodes[1].insert(key + 1);
+        nodes[if survives { 2 } else { 0 }].start(None);
+        for node in &mut nodes {
+            node.comes_to(&format!("SELECT ({call} IS NOT NULL) = {survives}"));
+            assert_eq!(node.text(&format!("SELECT count(*) = {survives} FROM t WHERE k = {key}")), "1");
+            node.comes_to("SELECT written = committed FROM maniac_durability");
+        }
+    }
+    nodes[0].refuses("SELECT maniac_committed('7')", "is not the id of a commit");
+}
