@@ -71,6 +71,11 @@ pub(crate) trait Items {
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError>;
     fn corrupt(&self, place: Place, reason: &str) -> ChunkError;
 
+    /// Stored bytes for somebody who copies them once, and checks the copy: they may go meanwhile.
+    fn to_copy(&self, place: Place, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
+        self.stored(place, length)
+    }
+
     /// A node or a chunk, checked.
     fn item(&self, place: Place, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
         self.read_item(place, kind)
@@ -153,18 +158,23 @@ pub(crate) trait Items {
     /// Puts the page that a slot tells of into `page`.
     fn read_page(&self, slot: &Slot, page: &mut [u8]) -> Result<(), ChunkError> {
         let place = slot.place;
+        let seal = self.seal(place.pack())?;
         if slot.form == Form::Plain
-            && let Some((seal, _)) = self.seal(place.pack())?
+            && let Some((seal, _)) = seal
         {
-            // Its tag is proof enough that these are the bytes that were written.
-            let opened = sealed::open_into(seal, place.offset(), &self.stored(place, slot.bytes as usize + TAG)?, page);
+            let opened =
+                sealed::open_into(seal, place.offset(), &self.to_copy(place, slot.bytes as usize + TAG)?, page);
             return opened.map_err(|broken| self.corrupt(place, &broken.to_string()));
         }
         let dictionary = match slot.dictionary {
             0 => None,
             pack => Some(self.dictionary(pack)?),
         };
-        match codec::decode(&self.opened(slot)?, slot.form, dictionary, page) && checksum(page) == slot.checksum {
+        let stored =
+            if slot.form == Form::Plain { self.to_copy(place, slot.bytes as usize)? } else { self.opened(slot)? };
+        // A tag is proof enough that these are the bytes that were written, but not that this is their dictionary.
+        let is_proven = seal.is_some() && dictionary.is_none();
+        match codec::decode(&stored, slot.form, dictionary, page) && (is_proven || checksum(page) == slot.checksum) {
             true => Ok(()),
             false => Err(self.corrupt(place, "a page does not match its checksum")),
         }
@@ -172,12 +182,10 @@ pub(crate) trait Items {
 
     /// The page that a slot tells of.
     fn slot_page(&self, slot: &Slot) -> Result<Cow<'_, [u8]>, ChunkError> {
-        if slot.form == Form::Plain
-            && self.seal(slot.place.pack())?.is_none()
-            && let Cow::Borrowed(page) = self.stored(slot.place, slot.bytes as usize)?
-        {
-            return match checksum(page) == slot.checksum {
-                true => Ok(Cow::Borrowed(page)),
+        if slot.form == Form::Plain && self.seal(slot.place.pack())?.is_none() {
+            let page = self.stored(slot.place, slot.bytes as usize)?;
+            return match checksum(&page) == slot.checksum {
+                true => Ok(page),
                 false => Err(self.corrupt(slot.place, "a page does not match its checksum")),
             };
         }

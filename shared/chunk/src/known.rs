@@ -40,20 +40,17 @@ impl Checked {
 
 type Kept = Mutex<Option<(Place, Arc<[u8]>)>>;
 
-/// Those of sealed packs, opened and checked.
+/// Checked copies: of those in sealed packs, and in packs that are only cached here.
 #[derive(Default)]
 pub(crate) struct Opened(OnceLock<Box<[Kept]>>);
 
 impl Opened {
-    fn at(&self, place: Place) -> &Kept {
-        &self.0.get_or_init(|| (0..PLACES).map(|_| Kept::default()).collect())[at(place)]
-    }
-
     pub fn get(&self, place: Place) -> Option<Arc<[u8]>> {
-        self.at(place).lock().as_ref().filter(|(known, _)| *known == place).map(|(_, bytes)| bytes.clone())
+        self.0.get()?[at(place)].lock().as_ref().filter(|(known, _)| *known == place).map(|(_, bytes)| bytes.clone())
     }
 
     pub fn keep(&self, place: Place, bytes: &Arc<[u8]>) {
-        *self.at(place).lock() = Some((place, bytes.clone()));
+        let table = self.0.get_or_init(|| (0..PLACES).map(|_| Kept::default()).collect());
+        *table[at(place)].lock() = Some((place, bytes.clone()));
     }
 }

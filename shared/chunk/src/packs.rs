@@ -180,6 +180,10 @@ impl Items for Packs {
         Ok(if pack.keeps() { Cow::Borrowed(bytes) } else { Cow::Owned(bytes.to_vec()) })
     }
 
+    fn to_copy(&self, place: Place, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
+        self.pack(place.pack())?.bytes(place.offset(), length).map(Cow::Borrowed)
+    }
+
     fn seal(&self, pack: u32) -> Result<Option<(&Seal, bool)>, ChunkError> {
         if self.keys.is_none() {
             return Ok(None);
@@ -193,24 +197,18 @@ impl Items for Packs {
     }
 
     fn item(&self, place: Place, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
-        if self.keys.is_some() {
-            if let Some(opened) = self.opened.get(place) {
-                return Ok(Bytes::Opened(opened));
-            }
-            let bytes = self.lasting(|| self.read_item(place, kind))?;
-            if let Bytes::Opened(opened) = &bytes {
-                self.opened.keep(place, opened);
-            }
-            return Ok(bytes);
-        }
-        if self.checked.has(place) {
+        if self.keys.is_none() && self.checked.has(place) {
             let pack = self.pack(place.pack())?;
             let length = kind.length(pack.bytes(place.offset(), 8)?).map_err(|reason| self.corrupt(place, reason))?;
             return pack.bytes(place.offset(), length).map(Bytes::Mapped);
         }
+        if let Some(opened) = self.opened.get(place) {
+            return Ok(Bytes::Opened(opened));
+        }
         let bytes = self.lasting(|| self.read_item(place, kind))?;
-        if matches!(bytes, Bytes::Mapped(_)) {
-            self.checked.add(place);
+        match &bytes {
+            Bytes::Mapped(_) => self.checked.add(place),
+            Bytes::Opened(opened) => self.opened.keep(place, opened),
         }
         Ok(bytes)
     }
