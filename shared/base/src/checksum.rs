@@ -6,7 +6,7 @@ use crc_fast::Digest;
 
 /// The CRC64-NVME of `bytes`.
 pub fn checksum(bytes: &[u8]) -> u64 {
-    crc_fast::checksum(Crc64Nvme, bytes)
+    crc_fast::crc64_nvme(bytes)
 }
 
 /// A checksum over bytes that do not lie side by side. It has tables with it, and is not to be moved for each piece.

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 
 use crate::error::ConnectionError;
 use crate::group::{Member, SharedMember, commit_all};
@@ -37,7 +38,7 @@ struct Writer {
 
 /// Writers by their connection.
 #[derive(Default)]
-pub(crate) struct Writers(Mutex<FxHashMap<ConnectionId, Vec<Writer>>>);
+pub(crate) struct Writers(Mutex<FxHashMap<ConnectionId, SmallVec<[Writer; 1]>>>);
 
 /// A database that the others of its connection know as a writer, until this is dropped.
 pub(crate) struct Announced {

@@ -339,12 +339,11 @@ pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
     let Member { transaction, lock, version, .. } = member;
     let committed = version.map(|version| {
         hold.committed = true;
-        view.forget();
-        view.store().snapshot(view.branch(), version)
+        view.committed(version)
     });
     let (snapshot, outcome) = match committed {
         Some(Ok(snapshot)) => (snapshot, Ok(())),
-        Some(Err(error)) => (transaction.base().clone(), Err(error.into())),
+        Some(Err(error)) => (transaction.base().clone(), Err(error)),
         None => (transaction.base().clone(), Ok(())),
     };
     (State::Reserved(Reserved { snapshot, lock, hold }), outcome)

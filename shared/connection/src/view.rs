@@ -76,9 +76,12 @@ impl View {
         self.failed = true;
     }
 
-    /// The connection has made a newer version itself.
-    pub fn forget(&mut self) {
+    /// A version that the connection has made itself. Its next transaction is likely to begin there.
+    pub fn committed(&mut self, version: Version) -> Result<Snapshot, ConnectionError> {
         self.recent = None;
+        let snapshot = self.store.snapshot(self.branch, version)?;
+        self.recent = Some((version, snapshot.clone()));
+        Ok(snapshot)
     }
 
     /// Whether written entries were lost since this was last asked: what a host keeps of a version

@@ -282,14 +282,15 @@ pub(crate) fn zero(segment: &Segment, from: u64, to: u64) -> Result<(), LogError
 /// a large folio costs a walk over all its blocks.
 const PIECE: usize = 16 << 10;
 
-/// Makes the file longer than the next entry needs, by as much again as it holds, within bounds.
+/// Makes the file longer than the next entry needs, by a part of what it holds. What is left over when a checkpoint ends the
+/// segment was written in vain.
 fn zero_ahead(segment: &Segment, position: u64, length: u64) -> Result<(), LogError> {
     if segment.reaches(position + length) {
         return Ok(());
     }
     let have = segment.file_length()?;
     if position + length > have {
-        let more = position.clamp(64 << 10, 4 << 20).max(length);
+        let more = position.clamp(64 << 10, 256 << 10).max(position / 16).max(length);
         let (start, zeroes) = (have.max(position), [0; PIECE]);
         // A full disk may still have room for the entry itself, whose own write will tell.
         let mut pieces = (start..start + more).step_by(PIECE);

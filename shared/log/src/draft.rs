@@ -79,36 +79,19 @@ impl Draft<'_> {
         start: u64,
         write: &WriteAt<'_>,
     ) -> Result<u64, LogError> {
-        let (mut end, mut buffer) = (start, head);
-        let mut sink = |bytes: &[u8]| {
-            buffer.extend_from_slice(bytes);
-            if buffer.len() >= WRITE_BYTES {
-                write(&buffer, end)?;
-                end += buffer.len() as u64;
-                buffer.clear();
-            }
-            Ok(())
-        };
-        let mut writer = BodyWriter::new(header, &mut sink);
-        match seal {
-            None => {
-                self.pages.iter().try_for_each(|(page, _)| writer.page(&(self.stored)(*page)?))?;
-                writer.finish(self.schema, self.changeset, &self.note)?;
-            }
-            Some(seal) => {
-                let (mut offset, mut sealed) = (header.frames_start(), Vec::new());
-                for (page, stored) in self.frames(true) {
-                    writer.page(seal.seal_into(&mut sealed, Piece::Page(page), offset, &(self.stored)(page)?))?;
-                    offset += frame_bytes(stored);
-                }
-                let parts = [self.schema, self.changeset, &self.note];
-                let parts: Vec<Vec<u8>> =
-                    header.sealed_parts(parts, |part, offset, bytes| seal.seal(Piece::Part(part), offset, bytes));
-                writer.finish(&parts[0], &parts[1], &parts[2])?;
-            }
+        let (mut end, mut offset) = (start, header.frames_start());
+        let mut sink = |bytes: &[u8]| write(bytes, end).map(|()| end += bytes.len() as u64);
+        let mut writer = BodyWriter::new(head, &mut sink);
+        for (page, stored) in self.frames(header.sealed) {
+            let bytes = (self.stored)(page)?;
+            writer.page(|buffer| match seal {
+                Some(seal) => seal.append(buffer, Piece::Page(page), offset, &bytes),
+                None => buffer.extend_from_slice(&bytes),
+            })?;
+            offset += frame_bytes(stored);
         }
-        write(&buffer, end)?;
-        Ok(end + buffer.len() as u64)
+        writer.finish(&header, [self.schema, self.changeset, &self.note], seal)?;
+        Ok(end)
     }
 }
 
@@ -143,11 +126,8 @@ impl Log {
             return Ok(None);
         }
         let random = self.disk.random().map_err(LogError::io(&self.path, "find a random number for"))?;
-        let content = [header.version.0, header.base.0, header.time_ms as u64, header.length].map(u64::to_le_bytes);
+        // With the number and the time, this is one block of the hash.
+        let content = [header.version.0, header.time_ms as u64, header.length].map(u64::to_le_bytes);
         Ok(Some(fresh_nonce(random, self.disk.monotonic_ns(), content.as_flattened())))
     }
 }
-
-/// Bytes that are written at a time. Linux caches what one write brings as one folio where it can, and large folios come from
-/// memory that was not used of late: with 1 MiB the commit of 90 MB took 80 to 260 ms of processor time, so 61.
-const WRITE_BYTES: usize = 64 << 10;

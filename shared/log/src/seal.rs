@@ -69,20 +69,12 @@ impl Piece {
 }
 
 impl EntrySeal<'_> {
-    /// The sealed piece that goes to an offset in the entry.
-    pub fn seal(&self, piece: Piece, offset: u64, bytes: &[u8]) -> Vec<u8> {
-        let mut sealed = Vec::with_capacity(bytes.len() + TAG);
-        self.seal_into(&mut sealed, piece, offset, bytes);
-        sealed
-    }
-
-    /// Puts it into a buffer instead of what is there.
-    pub fn seal_into<'b>(&self, buffer: &'b mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) -> &'b [u8] {
-        buffer.clear();
+    /// Appends the sealed piece that goes to an offset in the entry.
+    pub fn append(&self, buffer: &mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) {
+        let start = buffer.len();
         buffer.extend_from_slice(bytes);
-        let tag = self.seal.seal(piece_nonce(self.nonce, offset), &piece.context(), buffer);
+        let tag = self.seal.seal(piece_nonce(self.nonce, offset), &piece.context(), &mut buffer[start..]);
         buffer.extend_from_slice(&tag);
-        buffer
     }
 
     /// Opens a piece into `out`, which has as many bytes as are in it.

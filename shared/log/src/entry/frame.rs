@@ -1,6 +1,6 @@
 //! One page in an entry: the form in which it is stored, and its bytes.
 
-use maniac_base::{Checksum, PageNo, checksum};
+use maniac_base::{PageNo, checksum};
 use maniac_seal::TAG;
 
 use super::layout::{CHECKSUM, Defect, pad8, read_u64};
@@ -116,9 +116,4 @@ pub fn check_frame(frame: &[u8], stored: Stored) -> Result<&[u8], Defect> {
         return Err(Defect::Damaged("a page does not match its checksum"));
     }
     Ok(&bytes[..stored.bytes() as usize])
-}
-
-/// The checksum of a frame, as it is stored.
-pub(super) fn frame_sum(stored: &[u8], padding: &[u8]) -> [u8; CHECKSUM] {
-    Checksum::default().with(stored).with(padding).value().to_le_bytes()
 }

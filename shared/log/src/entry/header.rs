@@ -146,14 +146,6 @@ impl Header {
         })
     }
 
-    /// The parts as they are stored, sealed by their number and offset; those that are empty stay so.
-    pub fn sealed_parts(&self, parts: [&[u8]; 3], seal: impl Fn(usize, u64, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
-        let sealed = [Part::Schema, Part::Changeset, Part::Note].into_iter().zip(parts).map(|(part, bytes)| {
-            if bytes.is_empty() { Vec::new() } else { seal(part as usize, self.part(part).0, bytes) }
-        });
-        sealed.collect()
-    }
-
     pub(super) fn parts_end(&self) -> u64 {
         let (start, length) = self.part(Part::Note);
         start + length

@@ -128,18 +128,15 @@ impl<'a> EntryRef<'a> {
     ) -> Result<(), E> {
         self.check_body().map_err(failed)?;
         let (old, new) = (self.pieces().expect("it is sealed"), EntrySeal { seal: place.seal, nonce });
-        sink(&self.header.resealed_head(self.bytes, place, nonce))?;
-        let (mut writer, mut sealed) = (BodyWriter::new(self.header, sink), Vec::new());
+        let mut writer = BodyWriter::new(self.header.resealed_head(self.bytes, place, nonce), sink);
         for frame in self.frames() {
             let stored = &self.bytes[frame.offset as usize..][..frame.bytes() as usize];
             let page = check_frame(stored, frame.stored).and_then(|stored| open_frame(&old, &frame, stored));
-            writer.page(new.seal_into(&mut sealed, Piece::Page(frame.page), frame.offset, &page.map_err(failed)?))?;
+            let page = page.map_err(failed)?;
+            writer.page(|buffer| new.append(buffer, Piece::Page(frame.page), frame.offset, &page))?;
         }
         let parts = [self.schema().map_err(failed)?, self.changeset().map_err(failed)?, self.note().map_err(failed)?];
-        let parts = self.header.sealed_parts(parts.each_ref().map(|part| &**part), |part, offset, bytes| {
-            new.seal(Piece::Part(part), offset, bytes)
-        });
-        writer.finish(&parts[0], &parts[1], &parts[2])
+        writer.finish(&self.header, parts.each_ref().map(|part| &**part), Some(new))
     }
 
     fn pieces(&self) -> Option<EntrySeal<'a>> {

@@ -1,40 +1,60 @@
 //! Writing what comes behind an entry's head.
 
-use maniac_base::Checksum;
+use maniac_base::{Checksum, checksum};
 
-use super::frame::frame_sum;
 use super::header::Header;
+use super::layout::{CHECKSUM, Part};
+use crate::seal::{EntrySeal, Piece};
 
-/// Writes what comes behind an entry's head piece by piece into `sink`, so that a transaction larger than memory can pass
-/// through.
+/// Bytes that are written at a time. Linux caches what one write brings as one folio where it can, and large folios come from
+/// memory that was not used of late: with 1 MiB the commit of 90 MB took 80 to 260 ms of processor time, so 61.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// Puts an entry together in a buffer, where its pieces are sealed and summed up. That goes to `sink` whenever it is full, so
+/// that a transaction larger than memory can pass through.
 pub struct BodyWriter<'a, E> {
     sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>,
-    header: Header,
+    buffer: Vec<u8>,
+    /// Of the frames' checksums, but for the last one: that is summed up with the parts, which lie behind it.
     sum: Checksum,
+    last: usize,
 }
 
 impl<'a, E> BodyWriter<'a, E> {
-    /// Of the header only the lengths count.
-    pub fn new(header: Header, sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>) -> Self {
-        BodyWriter { sink, header, sum: Checksum::default() }
+    /// `head` goes in front.
+    pub fn new(head: Vec<u8>, sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>) -> Self {
+        BodyWriter { sink, last: head.len(), buffer: head, sum: Checksum::default() }
     }
 
-    pub fn page(&mut self, stored: &[u8]) -> Result<(), E> {
-        let padding = &[0; 8][..stored.len().next_multiple_of(8) - stored.len()];
-        let sum = frame_sum(stored, padding);
-        self.sum.with(&sum);
-        for piece in [stored, padding, &sum] {
-            (self.sink)(piece)?;
+    /// Adds a frame, whose stored bytes `put` appends.
+    pub fn page(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), E> {
+        if self.last < self.buffer.len() {
+            self.sum.with(&self.buffer[self.last..]);
         }
+        if self.buffer.len() >= WRITE_BYTES {
+            (self.sink)(&self.buffer)?;
+            self.buffer.clear();
+        }
+        let start = self.buffer.len();
+        put(&mut self.buffer);
+        self.last = start + (self.buffer.len() - start).next_multiple_of(CHECKSUM);
+        self.buffer.resize(self.last, 0);
+        let sum = checksum(&self.buffer[start..]);
+        self.buffer.extend_from_slice(&sum.to_le_bytes());
         Ok(())
     }
 
-    pub fn finish(mut self, schema: &[u8], changeset: &[u8], note: &[u8]) -> Result<(), E> {
-        let padding = (self.header.body_end() - self.header.parts_end()) as usize;
-        for piece in [schema, changeset, note, &[0; 8][..padding]] {
-            self.sum.with(piece);
-            (self.sink)(piece)?;
+    /// Ends with the schema changeset, the row changeset and the note, which are sealed with `seal`.
+    pub fn finish(mut self, header: &Header, parts: [&[u8]; 3], seal: Option<EntrySeal<'_>>) -> Result<(), E> {
+        for (part, bytes) in [Part::Schema, Part::Changeset, Part::Note].into_iter().zip(parts) {
+            match seal.filter(|_| !bytes.is_empty()) {
+                Some(seal) => seal.append(&mut self.buffer, Piece::Part(part as usize), header.part(part).0, bytes),
+                None => self.buffer.extend_from_slice(bytes),
+            }
         }
-        (self.sink)(&self.sum.value().to_le_bytes())
+        self.buffer.resize(self.buffer.len() + (header.body_end() - header.parts_end()) as usize, 0);
+        let sum = self.sum.with(&self.buffer[self.last..]).value();
+        self.buffer.extend_from_slice(&sum.to_le_bytes());
+        (self.sink)(&self.buffer)
     }
 }

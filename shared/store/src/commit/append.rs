@@ -54,8 +54,8 @@ impl Store {
                 return Err(LogError::Lost { path: self.path().to_owned(), version }.into());
             }
         }
-        self.refresh()?;
-        let mut tail = self.tail()?;
+        let has_tail = self.refresh()? < self.log.head().written();
+        let mut tail = if has_tail { self.tail()? } else { Tail::default() };
         // Entries about branches are made from what the index knows; transactions from what the tail has, too.
         let lags = |addition: &Addition<'_>| addition.about_branches && tail.head(addition.branch).is_some();
         if tail.changes_branches || additions.iter().any(lags) {

@@ -12,8 +12,8 @@ use std::ops::Range;
 use maniac_log::Defect;
 
 const HEAD: usize = 4;
-/// A run goes on over so many equal bytes, because a new one would cost as much.
-const GAP: usize = HEAD;
+/// Bytes that are compared at a time. A run ends before so many equal ones.
+const WORD: usize = 8;
 
 /// Bytes set aside for a difference at once.
 const ROOM: usize = 512;
@@ -34,13 +34,10 @@ pub fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
     let mut at = 0;
     while let Some(start) = next_difference(before, now, at) {
         let mut end = start + 1;
-        let mut equal = 0;
-        while end + equal < now.len() && equal <= GAP && end - start < usize::from(u16::MAX) - GAP {
-            if before[end + equal] == now[end + equal] {
-                equal += 1;
-            } else {
-                end += equal + 1;
-                equal = 0;
+        while end - start <= limit.min(usize::from(u16::MAX) - WORD) {
+            match differing_bits(before, now, end) {
+                0 => break,
+                bits => end += WORD - bits.leading_zeros() as usize / 8,
             }
         }
         if out.len() + HEAD + (end - start) > limit {
@@ -60,8 +57,20 @@ pub fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
 /// Where the pages differ next.
 fn next_difference(before: &[u8], now: &[u8], from: usize) -> Option<usize> {
     // By long steps, which the C library compares with all that the processor has, then by shorter ones.
-    let at = equal_steps::<32>(before, now, equal_steps::<256>(before, now, from));
-    before[at..].iter().zip(&now[at..]).position(|(before, now)| before != now).map(|n| at + n)
+    let at = equal_steps::<32>(before, now, equal_steps::<512>(before, now, from));
+    (at..now.len()).step_by(WORD).find_map(|at| match differing_bits(before, now, at) {
+        0 => None,
+        bits => Some(at + bits.trailing_zeros() as usize / 8),
+    })
+}
+
+/// Of the word at an offset, or of what is left there; the first byte has the lowest bits.
+fn differing_bits(before: &[u8], now: &[u8], at: usize) -> u64 {
+    let word = |page: &[u8]| match page[at..].first_chunk::<WORD>() {
+        Some(word) => u64::from_le_bytes(*word),
+        None => page[at..].iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
+    word(before) ^ word(now)
 }
 
 /// Where the step begins that is the first to differ, or the rest that is shorter.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource, Term, Version};
 use maniac_log::{Draft, Durability, EntryCopy, EntryKind, Form, LogError, Losses, Stored, TransactionNote};
+use smallvec::SmallVec;
 
 use crate::commit::admit;
 use crate::commit::append::Addition;
@@ -51,9 +52,10 @@ impl Store {
         if let Some(other) = commits.iter().find(|commit| size(commit) != size(&commits[0])) {
             return Err(StoreError::PageSize { store: size(&commits[0]), asked: size(other) });
         }
-        let stored: Vec<Ready<'_>> = commits.iter().map(Ready::new).collect();
+        let stored: SmallVec<[Ready<'_>; 1]> = commits.iter().map(Ready::new).collect();
         let additions = stored.iter().map(|stored| stored.addition(commits.len() == 1)).collect::<Result<_, _>>()?;
-        let versions = |first: Version| (0..commits.len() as u64).map(|n| Version(first.0 + n)).collect::<Vec<_>>();
+        let versions =
+            |first: Version| (0..commits.len() as u64).map(|n| Version(first.0 + n)).collect::<SmallVec<[_; 1]>>();
         let outcome = self.append(durability, additions, &mut |first, losses| {
             appended(&versions(first), losses);
             // Without a wait for the disk, or for other nodes, there is nothing to be had from it.
@@ -64,7 +66,7 @@ impl Store {
         commits.iter().for_each(|commit| commit.lock.commit_is_over());
         let versions = versions(outcome?);
         stored.iter().zip(&versions).for_each(|(stored, version)| stored.keep_assembled(*version));
-        Ok(versions)
+        Ok(versions.into_vec())
     }
 }
 
@@ -80,7 +82,7 @@ impl Store {
 struct Ready<'a> {
     transaction: &'a Transaction,
     payload: &'a Payload,
-    pages: Vec<(PageNo, Stored)>,
+    pages: SmallVec<[(PageNo, Stored); 4]>,
 }
 
 impl<'a> Ready<'a> {

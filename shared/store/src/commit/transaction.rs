@@ -285,7 +285,7 @@ impl Transaction {
     /// the difference to it.
     pub fn changed(&mut self) -> Result<Vec<PageNo>, StoreError> {
         let mut changed = Vec::with_capacity(self.pages.len());
-        let (mut same, mut compared) = (Vec::new(), Vec::new());
+        let (mut same, mut compared) = (Vec::new(), Vec::with_capacity(self.pages.len().min(LARGE)));
         // A large transaction passes through as it is: its differences would have to be held in memory.
         let few = self.pages.len() <= LARGE;
         for no in self.pages.keys().copied() {
