@@ -25,6 +25,8 @@ command -v g++ >/dev/null || missing="$missing g++"
 command -v openssl >/dev/null || missing="$missing openssl"
 # Strangers to a node.
 command -v curl >/dev/null || missing="$missing curl"
+# Processes whose clocks are wrong, or an hour ahead.
+command -v faketime >/dev/null || missing="$missing faketime"
 command -v make >/dev/null || missing="$missing make"
 
 if [ -n "$missing" ]; then

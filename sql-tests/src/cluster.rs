@@ -7,6 +7,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use crate::expect::Expect;
 use crate::session::{Kind, Session};
 use crate::tools::Tools;
 use crate::value::Value;
@@ -25,6 +26,12 @@ pub fn number(session: &mut Session, sql: &str) -> Result<i64, String> {
     match &session.run(sql).map_err(|error| error.to_string())?[0][0] {
         Value::Integer(number) => Ok(number.parse().unwrap()),
         other => panic!("{sql}: {other:?}"),
+    }
+}
+
+impl Expect for Node {
+    fn session(&mut self) -> &mut Session {
+        &mut self.session
     }
 }
 
@@ -62,37 +69,6 @@ impl Node {
                 }
             }
         }
-    }
-
-    /// The one value that a query gives, as text.
-    #[track_caller]
-    pub fn text(&mut self, sql: &str) -> String {
-        match self.session.run(sql).unwrap().remove(0).remove(0) {
-            Value::Text(text) | Value::Integer(text) => text,
-            other => panic!("{sql}: {other:?}"),
-        }
-    }
-
-    pub fn last_error(&mut self) -> String {
-        self.text("SELECT maniac_last_error()")
-    }
-
-    /// Runs what has to fail, with these words in its message.
-    #[track_caller]
-    pub fn refuses(&mut self, sql: &str, words: &str) {
-        let error = self.session.run(sql).unwrap_err().to_string();
-        assert!(error.contains(words), "{sql}: {error}");
-    }
-
-    /// Asks until the answer is 1. The limit only keeps a failure from hanging.
-    #[track_caller]
-    pub fn comes_to(&mut self, sql: &str) {
-        let has_come = (0..6000).any(|_| {
-            let has_come = number(&mut self.session, sql) == Ok(1);
-            sleep(if has_come { Duration::ZERO } else { PAUSE });
-            has_come
-        });
-        assert!(has_come, "node {}: {sql}: {:?}", self.id, self.session.run(sql));
     }
 
     pub fn leads(&mut self) -> bool {

@@ -24,9 +24,12 @@ enum Fault {
     /// The request ends too early.
     RequestCut,
     Delayed,
+    /// The server hears the request once more, when the client has done with it.
+    Repeated,
 }
 
-const FAULTS: [Fault; 5] = [Fault::Closed, Fault::Refused, Fault::AnswerCut, Fault::RequestCut, Fault::Delayed];
+const FAULTS: [Fault; 6] =
+    [Fault::Closed, Fault::Refused, Fault::AnswerCut, Fault::RequestCut, Fault::Delayed, Fault::Repeated];
 
 /// What a server under load, or one whose keys are being changed, says though nothing is wrong with the request.
 const REFUSALS: [(u16, &str); 4] =
@@ -40,14 +43,28 @@ pub struct Proxy {
     trap: Arc<Trap>,
 }
 
-/// Kills a process at a certain piece of what it says to the server or hears from it. That piece gets lost.
+/// What happens to connections by a test's will. It kills a process at a certain piece of what that says to the server or hears
+/// from it; the piece gets lost.
 #[derive(Default)]
 struct Trap {
     /// Pieces until then, 0 for never, and the process.
     left: Mutex<(u64, Option<Pid>)>,
+    /// The first line of each request that was not asked for yet.
+    requests: Mutex<Vec<String>>,
+    /// Requests that have this in their first line, in lower case, are refused.
+    forbidden: Mutex<Option<&'static str>>,
+    is_closed: AtomicBool,
 }
 
 impl Trap {
+    /// Notes a piece that begins a request, and says whether that is forbidden.
+    fn forbids(&self, piece: &[u8]) -> bool {
+        let line = String::from_utf8_lossy(piece.split(|byte| *byte == b'\r').next().unwrap_or_default());
+        let Some(request) = line.strip_suffix(" HTTP/1.1") else { return false };
+        self.requests.lock().unwrap().push(request.to_owned());
+        self.forbidden.lock().unwrap().is_some_and(|word| request.to_lowercase().contains(word))
+    }
+
     /// Says whether this piece was the one.
     fn springs(&self) -> bool {
         let mut left = self.left.lock().unwrap();
@@ -73,6 +90,7 @@ impl Proxy {
                     break;
                 }
                 let fault = match dice.chance(failing.load(Ordering::Acquire)) {
+                    _ if set.is_closed.load(Ordering::Acquire) => Fault::Closed,
                     true => *dice.pick(&FAULTS),
                     false => Fault::None,
                 };
@@ -85,6 +103,21 @@ impl Proxy {
 
     pub fn fail(&self, percent: u64) {
         self.percent.store(percent, Ordering::Release);
+    }
+
+    /// Has every new connection closed at once, or no more.
+    pub fn close(&self, is_closed: bool) {
+        self.trap.is_closed.store(is_closed, Ordering::Release);
+    }
+
+    /// Method and path of each request since the last call.
+    pub fn requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.trap.requests.lock().unwrap())
+    }
+
+    /// Denies access to requests that have a word in their method or path.
+    pub fn forbid(&self, word: Option<&'static str>) {
+        *self.trap.forbidden.lock().unwrap() = word;
     }
 
     /// Kills a process when so many pieces have passed: requests, answers, and parts of long ones.
@@ -107,39 +140,55 @@ impl Drop for Proxy {
 }
 
 /// Errors end the connection, which is what they are for here.
-fn pass(mut client: TcpStream, server: &str, fault: Fault, cut: usize, trap: &Arc<Trap>) -> io::Result<()> {
+fn pass(mut client: TcpStream, address: &str, fault: Fault, cut: usize, trap: &Arc<Trap>) -> io::Result<()> {
     match fault {
         Fault::Closed => return client.shutdown(Shutdown::Both),
         Fault::Refused => {
             let _ = client.read(&mut [0; 4096])?;
-            let (status, code) = REFUSALS[cut % REFUSALS.len()];
-            let body = format!("<Error><Code>{code}</Code></Error>");
-            let answer = format!(
-                "HTTP/1.1 {status} {code}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
-                body.len()
-            );
-            client.write_all(answer.as_bytes())?;
-            return client.shutdown(Shutdown::Write);
+            return refuse(client, REFUSALS[cut % REFUSALS.len()]);
         }
         Fault::Delayed => thread::sleep(Duration::from_millis(300)),
         _ => (),
     }
-    let server = TcpStream::connect(server)?;
+    let server = TcpStream::connect(address)?;
     let most = |cuts: bool| if cuts { cut } else { usize::MAX };
     let (request, answer) = (most(matches!(fault, Fault::RequestCut)), most(matches!(fault, Fault::AnswerCut)));
     let (from, to) = (client.try_clone()?, server.try_clone()?);
     let set = trap.clone();
-    let there = thread::spawn(move || copy(from, to, request, &set));
-    copy(server, client, answer, trap);
-    let _ = there.join();
+    let there = thread::spawn(move || {
+        let mut heard = Vec::new();
+        copy(from, to, request, &set, matches!(fault, Fault::Repeated).then_some(&mut heard));
+        heard
+    });
+    copy(server, client, answer, trap, None);
+    if let Some(heard) = there.join().ok().filter(|heard| !heard.is_empty()) {
+        let mut again = TcpStream::connect(address)?;
+        again.write_all(&heard)?;
+        again.read_exact(&mut [0])?;
+    }
     Ok(())
 }
 
-/// Copies at most so many bytes, and closes both.
-fn copy(mut from: TcpStream, mut to: TcpStream, mut most: usize, trap: &Trap) {
+fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> {
+    let body = format!("<Error><Code>{code}</Code></Error>");
+    let answer =
+        format!("HTTP/1.1 {status} {code}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    client.write_all(answer.as_bytes())?;
+    client.shutdown(Shutdown::Write)?;
+    // A connection that is closed with something unread is reset, and the answer lost.
+    io::copy(&mut client, &mut io::sink()).map(drop)
+}
+
+/// Copies at most so many bytes, also to `kept`, and closes both.
+fn copy(mut from: TcpStream, mut to: TcpStream, mut most: usize, trap: &Trap, mut kept: Option<&mut Vec<u8>>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read) = from.read(&mut buffer) {
         let passed = read.min(most);
+        if trap.forbids(&buffer[..read]) {
+            let _ = from.try_clone().and_then(|client| refuse(client, REFUSALS[2]));
+            break;
+        }
+        kept.iter_mut().for_each(|kept| kept.extend_from_slice(&buffer[..passed]));
         if read == 0 || trap.springs() || to.write_all(&buffer[..passed]).is_err() || passed < read {
             break;
         }

@@ -9,9 +9,11 @@
 //! `README.md` in this folder describes the language of the .slt files. The process tests in `tests/` use [`Session`]
 //! directly, for what needs a loop or a clock.
 
+pub mod bucket;
 pub mod cluster;
 pub mod compare;
 pub mod dice;
+mod expect;
 pub mod faulty;
 pub mod histories;
 pub mod lakes;
@@ -24,6 +26,7 @@ pub mod tools;
 pub mod value;
 pub mod view_queries;
 
+pub use expect::Expect;
 pub use session::{Failure, Kind, Session};
 pub use tools::{Tools, workspace_root};
 pub use value::Value;

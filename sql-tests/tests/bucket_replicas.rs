@@ -8,15 +8,10 @@ use std::time::{Duration, Instant};
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
-use maniac_sql_tests::{Kind, Session, Tools, lakes};
+use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes};
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
-
-fn text(session: &mut Session, sql: &str) -> String {
-    let rows = session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
-    rows.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join("|")
 }
 
 /// A watchdog: nothing here takes anywhere near as long.
@@ -26,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(80);
 fn becomes(session: &mut Session, sql: &str, wanted: &str) {
     let start = Instant::now();
     loop {
-        let found = text(session, sql);
+        let found = session.text(sql);
         if found == wanted {
             return;
         }
@@ -60,15 +55,12 @@ fn they_follow_the_writer() {
 
         let mut writer = Session::new(Kind::Sqlite, &tools, directory);
         writer.open("file:bank.maniac?vfs=maniac").unwrap();
-        text(
-            &mut writer,
-            &format!(
-                "CREATE TABLE accounts(id INTEGER PRIMARY KEY, amount INTEGER, note BLOB); SELECT maniac_retain(0); \
+        writer.text(&format!(
+            "CREATE TABLE accounts(id INTEGER PRIMARY KEY, amount INTEGER, note BLOB); SELECT maniac_retain(0); \
                  INSERT INTO accounts WITH RECURSIVE g(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM g WHERE i < 1000) \
                    SELECT i, 100, randomblob(500) FROM g; \
                  SELECT maniac_remote('{url}', '{{\"flush_interval\": \"20ms\"}}'); SELECT maniac_wait_remote()"
-            ),
-        );
+        ));
         let mut readers = [Kind::Sqlite, Kind::Sqlite].map(|kind| Session::new(kind, &tools, directory));
         for reader in &mut readers {
             // Less than the table has, so that pages go while they are read.
@@ -83,47 +75,43 @@ fn they_follow_the_writer() {
                 // It starts again with its next statement, unless that was to be this one.
                 0 => drop(writer.kill()),
                 1 => drop(readers[dice.below(2) as usize].kill()),
-                2 => drop(text(&mut writer, "SELECT maniac_gc() IS NOT NULL")),
+                2 => drop(writer.text("SELECT maniac_gc() IS NOT NULL")),
                 // Enough for a checkpoint to be copied, and for the log to go that a reader may be about to take.
-                3 => drop(text(
-                    &mut writer,
+                3 => drop(writer.text(
                     "UPDATE accounts SET note = randomblob(110000) WHERE id % 3 = 0; SELECT maniac_gc() IS NOT NULL",
                 )),
                 4 => {
-                    let now = text(&mut writer, "SELECT maniac_wait_remote(); SELECT maniac_head()");
-                    let shown = text(&mut writer, SHOWN);
+                    let now = writer.text("SELECT maniac_wait_remote(); SELECT maniac_head()");
+                    let shown = writer.text(SHOWN);
                     println!("step {step}: version {now}");
                     readers.iter_mut().for_each(|reader| becomes(reader, SHOWN, &shown));
                 }
-                _ => drop(text(
-                    &mut writer,
-                    &format!(
-                        "BEGIN; UPDATE accounts SET amount = amount - {moved} WHERE id = {a}; \
+                _ => drop(writer.text(&format!(
+                    "BEGIN; UPDATE accounts SET amount = amount - {moved} WHERE id = {a}; \
                          UPDATE accounts SET amount = amount + {moved} WHERE id = {b}; COMMIT"
-                    ),
-                )),
+                ))),
             }
             for (reader, last) in readers.iter_mut().zip(&mut last) {
-                assert_eq!(text(reader, SUM), "100000");
-                let head: u64 = text(reader, "SELECT maniac_head()").parse().unwrap();
+                assert_eq!(reader.text(SUM), "100000");
+                let head: u64 = reader.text("SELECT maniac_head()").parse().unwrap();
                 assert!(head >= *last, "a reader has gone from version {last} back to {head}");
                 *last = head;
             }
         }
         proxy.fail(0);
-        text(&mut writer, "SELECT maniac_wait_remote()");
-        let shown = text(&mut writer, SHOWN);
+        writer.text("SELECT maniac_wait_remote()");
+        let shown = writer.text(SHOWN);
         readers.iter_mut().for_each(|reader| becomes(reader, SHOWN, &shown));
         let refused = readers[0].run("DELETE FROM accounts").unwrap_err().to_string();
         assert!(refused.contains("readonly database"), "{refused}");
 
         // A mirror has its first copy and all that follows from the bucket alone.
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
-        text(&mut duckdb, &format!("CALL maniac_attach('{url}', schema := 'bank')"));
+        duckdb.text(&format!("CALL maniac_attach('{url}', schema := 'bank')"));
         let sum = "SELECT count(*)::BIGINT, sum(id * amount)::BIGINT FROM bank.accounts";
-        becomes(&mut duckdb, sum, &text(&mut writer, "SELECT count(*), sum(id * amount) FROM accounts"));
-        text(&mut writer, "UPDATE accounts SET amount = amount + id; SELECT maniac_wait_remote()");
-        becomes(&mut duckdb, sum, &text(&mut writer, "SELECT count(*), sum(id * amount) FROM accounts"));
+        becomes(&mut duckdb, sum, &writer.text("SELECT count(*), sum(id * amount) FROM accounts"));
+        writer.text("UPDATE accounts SET amount = amount + id; SELECT maniac_wait_remote()");
+        becomes(&mut duckdb, sum, &writer.text("SELECT count(*), sum(id * amount) FROM accounts"));
     }
 }
 

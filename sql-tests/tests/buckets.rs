@@ -28,8 +28,8 @@ struct Case<'a> {
     directory: &'a Path,
     dice: Dice,
     url: String,
-    /// By way of the proxy, and around it.
-    options: [String; 2],
+    /// By way of the proxy.
+    options: String,
     /// Nothing of the past: then the log goes as soon as the bucket has it.
     forgets: bool,
 }
@@ -43,11 +43,13 @@ impl Case<'_> {
 
     /// Restores a version, or the newest one, and compares it with what it was.
     fn restore(&mut self, original: &mut Session, at: Option<i64>, name: &str) -> i64 {
-        let (url, options) = (&self.url, &self.options[1]);
+        let (url, options) = (&self.url, &self.options);
         let asked = at.map_or("NULL".to_owned(), |at| at.to_string());
         let mut host = self.open(":memory:");
-        let version =
-            one(&mut host, &format!("SELECT maniac_restore('{url}', '{name}', {asked}, '{options}')")).unwrap();
+        // What the network has spoilt is asked for again.
+        let restore = format!("SELECT maniac_restore('{url}', '{name}', {asked}, '{options}')");
+        let failed = |error: &String| assert!(error.contains(" failed: "), "{error}");
+        let version = (0..50).find_map(|_| one(&mut host, &restore).inspect_err(failed).ok()).expect("a restore");
         let mut restored = self.open(name);
         let shown = one(&mut restored, SHOWN).unwrap();
         let expected = if self.forgets {
@@ -67,7 +69,7 @@ impl Case<'_> {
     }
 
     fn run(&mut self, proxy: &Proxy, steps: u64) {
-        let connect = format!("SELECT maniac_remote('{}', '{}')", self.url, self.options[0]);
+        let connect = format!("SELECT maniac_remote('{}', '{}')", self.url, self.options);
         let mut writer = self.open("shop.maniac");
         writer.run("CREATE TABLE t(n INTEGER PRIMARY KEY, x)").unwrap();
         if self.forgets {
@@ -129,11 +131,10 @@ fn what_is_safe_there_is_restored() {
         println!("buckets: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this case alone");
         let directory = tempfile::tempdir().unwrap();
         let proxy = Proxy::before(server, seed).unwrap();
-        let options = [&proxy.address, server].map(|address| {
-            format!(
-                r#"{{"endpoint": "http://{address}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "flush_interval": "20ms"}}"#
-            )
-        });
+        let address = &proxy.address;
+        let options = format!(
+            r#"{{"endpoint": "http://{address}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "flush_interval": "20ms"}}"#
+        );
         let url = format!("s3://{bucket}/stores/{}-{seed}", std::process::id());
         let (dice, forgets) = (Dice::seeded(seed), seed % 2 == 0);
         let mut case = Case { tools: &tools, directory: directory.path(), dice, url, options, forgets };

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use maniac_sql_tests::cluster::{Node, agree, number, unite};
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Tools, Value};
+use maniac_sql_tests::{Expect, Tools};
 
 /// What a node can be asked.
 const PATHS: [&str; 17] = [

@@ -150,7 +150,8 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
     for (name, authority) in [("by-other", "ca"), ("old", "ca"), ("by-ca", "other")] {
         refused(&location(&node, name, authority), "don't trust each other's certificates");
     }
-    for (id, name) in [(2, "far"), (3, "old")] {
-        refused(&location(&start(id, name), "by-ca", "ca"), "don't trust each other's certificates");
+    refused(&location(&node, "by-ca", "other"), "UnknownIssuer");
+    for (id, name, reason) in [(2, "far", "certificate not valid for name"), (3, "old", "xpired")] {
+        refused(&location(&start(id, name), "by-ca", "ca"), reason);
     }
 }

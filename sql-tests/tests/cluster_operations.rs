@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use maniac_sql_tests::Tools;
 use maniac_sql_tests::cluster::{Node, PAUSE, agree, cluster_of, leader, unite};
+use maniac_sql_tests::{Expect, Tools};
 
 /// Sets the flag also when a test fails, so that it ends.
 struct Ends<'a>(&'a AtomicBool);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use maniac_sql_tests::Tools;
 use maniac_sql_tests::cluster::{Node, agree, cluster_of, leader};
+use maniac_sql_tests::{Expect, Tools};
 
 const LINEARIZABLE: &str = "PRAGMA maniac_read = 'linearizable'";
 

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use maniac_sql_tests::cluster::{Node, PAUSE, agree, certificates, number, unite};
-use maniac_sql_tests::{Kind, Session, Tools, Value};
+use maniac_sql_tests::{Expect, Kind, Session, Tools, Value};
 
 #[test]
 fn three_processes_agree_whoever_is_killed() {
@@ -150,7 +150,7 @@ fn a_branch_is_written_to_whose_past_is_gone() {
 
 /// Whether the node runs in this session's process.
 fn runs_here(node: &mut Node) -> bool {
-    number(&mut node.session, "SELECT count(*) FROM maniac_cluster WHERE is_here").unwrap() == 1
+    !node.refuses("SELECT maniac_cluster_remove(99)", "no node").contains("this process runs")
 }
 
 #[test]

@@ -36,10 +36,10 @@ pub struct Faults {
 impl Faults {
     /// For the store `name` in `directory`, which need not be there yet. Nothing fails until `arm`.
     pub fn new(directory: &Path, name: &str) -> Faults {
-        let control_path = directory.join("faults.control");
+        let control_path = directory.join(format!("faults-{name}.control"));
         let control = File::options().read(true).write(true).create(true).truncate(true).open(&control_path);
         let control = control.expect("a new file");
-        control.write_all_at(&[0; 48], 0).expect("room for six words");
+        control.write_all_at(&[0; 56], 0).expect("room for seven words");
         let directory = directory.canonicalize().expect("it is there");
         Faults { store: directory.join(name), control, control_path, notes: None }
     }
@@ -87,7 +87,13 @@ impl Faults {
         self.set(1, n);
     }
 
+    /// From now on, each sync takes so many milliseconds longer.
+    pub fn slow_down(&self, ms: u64) {
+        self.set(6, ms);
+    }
+
     pub fn disarm(&self) {
+        self.slow_down(0);
         self.set(1, 0);
     }
 

@@ -74,11 +74,15 @@ impl Network {
         ids
     }
 
-    /// A program that runs another one on a machine.
-    pub fn program(&self, machine: usize, program: &Path, directory: &Path) -> PathBuf {
+    /// A program that runs another one on a machine, under a wrapper.
+    pub fn program(&self, machine: usize, wrapper: &[String], program: &Path, directory: &Path) -> PathBuf {
         let path = directory.join(format!("on-{machine}"));
-        let script =
-            format!("#!/bin/sh\nexec ip netns exec {} {} \"$@\"\n", self.namespace(machine), program.display());
+        let script = format!(
+            "#!/bin/sh\nexec ip netns exec {} {} {} \"$@\"\n",
+            self.namespace(machine),
+            wrapper.join(" "),
+            program.display()
+        );
         std::fs::write(&path, script).expect("a script");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("the right to run it");
         path

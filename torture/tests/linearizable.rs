@@ -1,5 +1,6 @@
-//! Clients of three nodes, while processes are killed, machines stand still, and the network loses what one sends to another:
-//! all that they were told can be explained by one transaction after the other, each between its call and its answer.
+//! Clients of three nodes, while processes are killed, machines stand still, disks are slow or full, and the network loses what
+//! one sends to another: all that they were told can be explained by one transaction after the other, each between its call and
+//! its answer. Local reads are of one snapshot, which may be an older one.
 //!
 //! `MANIAC_SEED` decides what happens, `MANIAC_ROUNDS` how often. Network namespaces need root.
 
@@ -14,6 +15,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::session::Failure;
 use maniac_sql_tests::{Session, Tools, Value};
 use maniac_torture::engine::scratch;
+use maniac_torture::faults::{ENOSPC, Fault, Faults, WRITES};
 use maniac_torture::network::Network;
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
@@ -89,6 +91,16 @@ fn registers(rows: &[Vec<Value>]) -> Registers {
 
 const READ: &str = "SELECT v FROM r ORDER BY k";
 
+/// The registers as the node has them, by several statements of one transaction, between which others commit.
+fn read_one_by_one(session: &mut Session) -> Result<Registers, Failure> {
+    session.run("PRAGMA maniac_read = 'local'; BEGIN")?;
+    let read = (0..3).map(|register| {
+        sleep(Duration::from_millis(5));
+        session.run(&format!("PRAGMA shrink_memory; SELECT v FROM r WHERE k = {register}"))
+    });
+    Ok(registers(&read.collect::<Result<Vec<_>, _>>()?.concat()))
+}
+
 /// Whether the client was told that a write does not count. It is not asked again.
 fn is_refused(session: &mut Session, error: &Failure) -> bool {
     let Failure::Refused(error) = error else { return false };
@@ -104,6 +116,8 @@ impl History {
 
     /// One client's transactions, until the end.
     fn run(&self, client: usize, session: &mut Session, mut dice: Dice) {
+        // Its node never shows less than it has shown to a read that began then.
+        let mut has_read = 0;
         while !self.ends.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(dice.below(20)));
             // They are lost with a process.
@@ -115,7 +129,18 @@ impl History {
             if dice.chance(40) {
                 if let Ok(rows) = session.run(READ) {
                     done(Transaction { read: Some(registers(&rows)), write: None });
+                    has_read = call;
                 }
+                continue;
+            }
+            if has_read > 0 && dice.chance(40) {
+                if let Ok(read) = read_one_by_one(session) {
+                    let transaction = Transaction { read: Some(read), write: None };
+                    self.done.lock().unwrap().push(operation(client, transaction, has_read, self.now()));
+                    // So that few such reads overlap.
+                    has_read = 0;
+                }
+                let _ = session.run("ROLLBACK");
                 continue;
             }
             let value = self.last.fetch_add(1, Ordering::Relaxed) + 1;
@@ -168,8 +193,9 @@ fn every_history_has_an_order() {
     let directory = directory.path();
     certificates(directory);
     let tools = Tools::find();
+    let disks: Vec<Faults> = (1..=NODES).map(|n| Faults::new(directory, &format!("{n}.maniac"))).collect();
     let node = |n: usize| {
-        let sqlite3 = network.program(n, &tools.sqlite3, directory);
+        let sqlite3 = network.program(n, &disks[n - 1].wrapper(), &tools.sqlite3, directory);
         let mut node = Node::new(&Tools { sqlite3, ..tools.clone() }, directory, n);
         node.address = format!("{}:{PORT}", Network::address(n));
         node
@@ -207,11 +233,13 @@ fn every_history_has_an_order() {
             let other = if other < one { other } else { other + 1 };
             let length = Duration::from_millis(200 + dice.below(3000));
             let processes = network.processes(one);
-            match dice.below(5) {
+            match dice.below(7) {
                 0 => signal("KILL", &processes),
                 1 => signal("KILL", &processes[..1]),
                 2 => signal("STOP", &processes),
                 3 => network.cut(one, other).unwrap(),
+                4 => disks[one - 1].slow_down(dice.below(1000)),
+                5 => disks[one - 1].arm(1, WRITES, Fault { errno: ENOSPC, persistent: true, short: true }),
                 _ => (1..=NODES).filter(|n| *n != one).for_each(|n| {
                     network.cut(one, n).unwrap();
                     if length.as_millis().is_multiple_of(2) {
@@ -222,6 +250,7 @@ fn every_history_has_an_order() {
             sleep(length);
             signal("CONT", &processes);
             network.heal().unwrap();
+            disks[one - 1].disarm();
             // Whoever was killed comes back.
             for node in &mut nodes {
                 while node.session.run("SELECT 1").is_err() || node.try_start(None, settings).is_err() {

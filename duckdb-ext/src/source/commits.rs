@@ -42,7 +42,7 @@ impl LocalCommits {
             return Ok(Some(table.reason.clone()));
         }
         let Some(gap) = self.gap else { return Ok(None) };
-        let stream = &self.source.stream;
+        let stream = self.source.stream();
         match sound_difference(&stream.snapshot(gap)?, &stream.snapshot(entry.version)?, Selection::Changeset) {
             Ok(told) => {
                 (entry.schema, entry.changeset) = told;
@@ -117,7 +117,7 @@ fn broken(version: Version) -> impl Fn(ChangesetError) -> Error {
 }
 
 fn read(source: &LocalSource, mut entry: Entry, follows: Follows<'_>) -> Result<Commit> {
-    let schema = source.stream.schema_change(&entry).map_err(|error| source.of_history(error))?;
+    let schema = source.stream().schema_change(&entry).map_err(|error| source.of_history(error))?;
     let newer = schema.as_ref().map(|schema| &*schema.after);
     if let Some(changeset) = source.records.changeset(&entry, newer, |at| source.snapshot(at))? {
         entry.changeset = changeset;

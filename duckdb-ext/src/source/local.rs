@@ -37,30 +37,30 @@ impl Source for LocalSource {
 
     fn head(&self) -> Result<Version> {
         self.check_place()?;
-        Ok(self.store.branch_by_id(self.branch).map_err(of_store)?.head)
+        Ok(self.store().branch_by_id(self.branch).map_err(of_store)?.head)
     }
 
     fn catch_up(&self) -> Result<()> {
-        self.store.read_within(Duration::ZERO).map_err(of_store)
+        self.store().read_within(Duration::ZERO).map_err(of_store)
     }
 
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
         self.check_place()?;
-        self.store.wait_until(Some(timeout), || self.store.head() > after || done()).map_err(of_store)?;
-        Ok(self.store.head())
+        self.store().wait_until(Some(timeout), || self.store().head() > after || done()).map_err(of_store)?;
+        Ok(self.store().head())
     }
 
     fn interrupt(&self) {
-        self.store.interrupt();
+        self.store().interrupt();
     }
 
     fn commits(&self, after: Version, wanted: Wanted) -> Result<Box<dyn Commits>> {
-        let follower = self.stream.catch_up(after).map_err(|error| self.of_history(error))?;
+        let follower = self.stream().catch_up(after).map_err(|error| self.of_history(error))?;
         Ok(Box::new(LocalCommits::new(self.clone(), follower, wanted)))
     }
 
     fn differing(&self, (of, from): (&Identity, Version), to: Version, most_bytes: u64) -> Result<Option<Commit>> {
-        let before = match self.store.snapshot(BranchId(of.branch_id), from).map_err(of_store) {
+        let before = match self.store().snapshot(BranchId(of.branch_id), from).map_err(of_store) {
             Err(Error::Forgotten(_)) => return Ok(None),
             before => before?,
         };
@@ -73,7 +73,7 @@ impl Source for LocalSource {
     }
 
     fn ahead(&self, after: Version) -> Result<Option<Box<dyn Ahead>>> {
-        let ahead = self.stream.ahead(after).map_err(|error| self.of_history(error))?;
+        let ahead = self.stream().ahead(after).map_err(|error| self.of_history(error))?;
         Ok(ahead.map(|ahead| -> Box<dyn Ahead> { Box::new(LocalAhead::new(self.clone(), ahead)) }))
     }
 
@@ -169,29 +169,17 @@ impl Source for LocalSource {
 
     fn resolve(&self, moment: &str) -> Result<Version> {
         let moment = Moment::parse(moment).map_err(|error| Error::input(error.to_string()))?;
-        self.store.resolve(self.branch, moment).map_err(|error| Error::input(error.to_string()))
+        self.store().resolve(self.branch, moment).map_err(|error| Error::input(error.to_string()))
     }
 
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {
-        self.stream.pending(after, limit).map_err(|error| self.of_history(error))
+        self.stream().pending(after, limit).map_err(|error| self.of_history(error))
     }
 }
 
 impl LocalSource {
     fn schema(&self, at: Version) -> Result<Arc<Schema>> {
-        self.stream.schema(at).map_err(|error| self.of_history(error))
-    }
-
-    /// Fails if the store is gone from where it was opened: its writers are elsewhere then, and unheard.
-    fn check_place(&self) -> Result<()> {
-        match self.store.is_in_place() {
-            true => Ok(()),
-            false => Err(Error::source(format!(
-                "{} was deleted, moved or replaced after it was opened: put it back, or detach its mirrors, and attach what is \
-                 there now to another schema",
-                self.store.path().display()
-            ))),
-        }
+        self.stream().schema(at).map_err(|error| self.of_history(error))
     }
 
     fn rows_of(

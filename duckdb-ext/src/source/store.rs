@@ -10,6 +10,7 @@ use maniac_history::relations;
 use maniac_history::{HistoryError, Stream};
 use maniac_raft::{Location, open_copy};
 use maniac_store::{KeyChoice, LogError, OpenOptions, Snapshot, Store, StoreError};
+use parking_lot::RwLock;
 
 use super::records::Records;
 use super::{Identity, Rows};
@@ -18,11 +19,12 @@ use crate::schema::quote_text;
 
 #[derive(Clone)]
 pub struct LocalSource {
-    pub(super) store: Arc<Store>,
+    /// That of a bucket is exchanged when the bucket was sent anew.
+    opened: Arc<RwLock<(Arc<Store>, Stream)>>,
+    keyfile: Option<Arc<str>>,
     pub(super) branch: BranchId,
     pub(super) identity: Identity,
     pub(super) records: Arc<Records>,
-    pub(super) stream: Stream,
 }
 
 impl LocalSource {
@@ -38,7 +40,34 @@ impl LocalSource {
             directory: directory_of(location)?,
         };
         let stream = Stream::new(&store, branch.id);
-        Ok(LocalSource { store, branch: branch.id, identity, records: Arc::default(), stream })
+        let (opened, keyfile) = (Arc::new(RwLock::new((store, stream))), keyfile.map(Arc::from));
+        Ok(LocalSource { opened, keyfile, branch: branch.id, identity, records: Arc::default() })
+    }
+
+    pub(super) fn store(&self) -> Arc<Store> {
+        self.opened.read().0.clone()
+    }
+
+    pub(super) fn stream(&self) -> Stream {
+        self.opened.read().1.clone()
+    }
+
+    /// Fails if the store is gone from where it was opened: its writers are elsewhere then, and unheard.
+    pub(super) fn check_place(&self) -> Result<()> {
+        let (store, location) = (self.store(), &self.identity.location);
+        if store.is_in_place() {
+            return Ok(());
+        }
+        let again = maniac_remote::is_url(location).then(|| open_store(location, self.keyfile.as_deref()));
+        if let Some(again) = again.transpose().map_err(Error::source)?.filter(|again| again.id() == store.id()) {
+            *self.opened.write() = (again.clone(), Stream::new(&again, self.branch));
+            return Ok(());
+        }
+        Err(Error::source(format!(
+            "{} was deleted, moved or replaced after it was opened: put it back, or detach its mirrors, and attach what is there \
+             now to another schema",
+            store.path().display()
+        )))
     }
 
     /// Rows of a relation of this branch.
@@ -46,12 +75,12 @@ impl LocalSource {
         self,
         read: impl FnOnce(&Arc<Store>, BranchId) -> std::result::Result<relations::Rows, HistoryError>,
     ) -> Result<Rows> {
-        let rows = read(&self.store, self.branch).map_err(|error| self.of_history(error))?;
+        let rows = read(&self.store(), self.branch).map_err(|error| self.of_history(error))?;
         Ok(Box::new(rows.map(move |row| row.map_err(|error| self.of_history(error)))))
     }
 
     pub(super) fn snapshot(&self, at: Version) -> Result<Snapshot> {
-        self.stream.snapshot(at).map_err(|error| self.of_history(error))
+        self.stream().snapshot(at).map_err(|error| self.of_history(error))
     }
 
     pub(super) fn of_history(&self, error: HistoryError) -> Error {

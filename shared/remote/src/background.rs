@@ -1,4 +1,5 @@
 //! Uploads in the background: a thread for each store of this process that is to be copied. Of several processes one sends.
+//! In a cluster that is the leader's; the others look in the bucket how far it has come.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -6,6 +7,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
+use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_store::{LogPlace, Remote, Shipped, Store, Task, TaskLock};
 use parking_lot::{Condvar, Mutex};
@@ -20,8 +22,10 @@ use crate::upload::{GRACE_MS, Uploader};
 /// How often somebody who has nothing to send looks whether there is something.
 const LOOK: Duration = Duration::from_millis(200);
 /// After a failure; what fails again and again is tried half a minute apart.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// Or so long, while somebody waits.
+const URGENT_PAUSE: Duration = Duration::from_secs(1);
 /// How long the last connection that closes waits for what is still to be sent.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// What is interrupted where nobody waits any longer.
@@ -115,7 +119,7 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
     let _ = std::thread::Builder::new().name("maniac-upload".into()).spawn(run);
 }
 
-/// Returns when a version is safe in the bucket, or else when `go_on` says so, and gives the newest that is.
+/// Returns when a version is safe in the bucket, and gives the newest that is.
 pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Version, RemoteError> {
     loop {
         if store.remote()?.is_none() {
@@ -123,8 +127,11 @@ pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Ver
         }
         tend(store)?;
         let shipped = store.shipped()?;
-        if shipped.version >= version || !go_on() {
+        if shipped.version >= version {
             return Ok(shipped.version);
+        }
+        if !go_on() {
+            return Err(RemoteError::Interrupted { what: "waiting for the bucket" });
         }
         if shipped.refused {
             return Err(RemoteError::Refused { reason: shipped.error.unwrap_or_default() });
@@ -133,7 +140,7 @@ pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Ver
             *upload.urgent.lock() = true;
             upload.bell.notify_all();
         }
-        store.wait_until(Some(LOOK / 4), || false)?;
+        store.wait_until(Some(LOOK / 4), || store.shipped().is_ok_and(|now| now.version > shipped.version))?;
     }
 }
 
@@ -142,6 +149,11 @@ pub fn collect_garbage(store: &Arc<Store>, dry_run: bool, go_on: GoOn<'_>) -> Re
     tend(store)?;
     let no_remote = || RemoteError::NoRemote { path: store.path().display().to_string() };
     let upload = running(store).ok_or_else(no_remote)?;
+    if store.log().is_replica() && !store.leads() {
+        return Err(RemoteError::Refused {
+            reason: "in a cluster the leader writes to the bucket: ask in its process".into(),
+        });
+    }
     let uploader = upload.uploader.lock();
     let _lock = take_turn(store.path(), Task::Upload, WAITING, go_on)?;
     uploader.collect(dry_run, go_on)
@@ -191,7 +203,10 @@ impl Upload {
                 }
                 Ok(false) => self.sleep(LOOK),
                 Err(_) => {
-                    self.sleep(pause);
+                    // Half of it is left to chance, so that not all who have failed together come back together.
+                    let jittered = pause.mul_f64(0.5 + Os.random().map_or(0, |random| random % 500) as f64 / 1000.0);
+                    std::thread::sleep(jittered.min(URGENT_PAUSE));
+                    self.sleep(jittered.saturating_sub(URGENT_PAUSE));
                     pause = (pause * 2).min(LONGEST_PAUSE);
                 }
             }
@@ -211,7 +226,8 @@ impl Upload {
     /// Sends what is new, unless another process is at it, and tells all processes. Says whether there was something.
     fn send(&self, store: &Arc<Store>, uploader: &mut Uploader, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
         let before = store.shipped()?;
-        let nothing = store.head() <= before.version && !self.failed.load(Acquire);
+        let nothing =
+            store.head() <= before.version && !self.failed.load(Acquire) && !uploader.has_checkpoint_due(store);
         if nothing || before.refused {
             return Ok(false);
         }
@@ -222,7 +238,13 @@ impl Upload {
             return Ok(false);
         }
         let (requests, bytes) = uploader.bucket.totals();
-        let sent = uploader.flush(store, before.version, go_on);
+        // Another process may have been at it just now.
+        let (before, writes) = (store.shipped()?, !store.log().is_replica() || store.leads());
+        let sent = if writes {
+            uploader.flush(store, before.version, go_on).map(Some)
+        } else {
+            uploader.observe(store, go_on)
+        };
         let now = uploader.bucket.totals();
         let totals = Shipped {
             requests: before.requests + now.0 - requests,
@@ -231,12 +253,16 @@ impl Upload {
         };
         self.failed.store(sent.is_err(), Release);
         match sent {
-            Ok((LogPlace { version, segment, offset }, time_ms)) => {
-                let orphans_ms = self.without_orphans(before.orphans_ms, store.now_ms(), uploader, go_on);
-                let error = uploader.complaint.as_ref().map(ToString::to_string);
+            Ok(Some((LogPlace { version, segment, offset }, time_ms))) if writes || version > before.version => {
+                let since_ms = before.orphans_ms;
+                let orphans_ms =
+                    if writes { without_orphans(since_ms, store.now_ms(), uploader, go_on) } else { since_ms };
+                let error = uploader.complaint.as_ref().map(|(error, _)| error.to_string());
                 store.set_shipped(&Shipped { version, segment, offset, time_ms, error, orphans_ms, ..totals })?;
                 Ok(version > before.version)
             }
+            // The leader has yet to send it.
+            Ok(_) => Ok(store.set_shipped(&totals).map(|()| true)?),
             Err(error) => {
                 let (failures, refused) = (totals.failures + 1, error.kind() == Kind::Input);
                 let text = Some(error.to_string());
@@ -246,11 +272,15 @@ impl Upload {
             }
         }
     }
+}
 
-    /// Removes what a killed or failed upload has left, once it is old enough to be told from what is being written. Gives
-    /// since when there may be some.
-    fn without_orphans(&self, since_ms: i64, now_ms: i64, uploader: &Uploader, go_on: GoOn<'_>) -> i64 {
-        let is_due = since_ms > 0 && since_ms + GRACE_MS < now_ms;
-        if is_due && uploader.collect(false, go_on).is_ok() { 0 } else { since_ms }
+/// Removes what a killed or failed upload has left, once it is old enough to be told from what is being written. Gives since
+/// when there may be some.
+fn without_orphans(since_ms: i64, now_ms: i64, uploader: &mut Uploader, go_on: GoOn<'_>) -> i64 {
+    if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
+        return since_ms;
     }
+    let Err(error) = uploader.collect(false, go_on) else { return 0 };
+    uploader.complaint = Some((error, now_ms));
+    now_ms
 }

@@ -12,6 +12,7 @@ use object_store::path::Path;
 use object_store::{
     Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, WriteMultipart,
 };
+use tokio::runtime::Handle;
 
 use crate::error::{RemoteError, reason};
 use crate::place::{self, Place, WhenToFetch};
@@ -153,21 +154,32 @@ impl Bucket {
         }
         let what = "writing to object storage";
         let failed = |error: Error| self.failed("writing", name, &error);
+        // An upload that was cut short may have come so far, or another node's.
         let (storage, path) = (self.storage(), self.path(name));
-        let begin = async move { storage.put_multipart(&path).await };
-        let upload = self.wait(what, begin, go_on)?.map_err(failed)?;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, part as usize);
+        if self.wait(what, async move { storage.head(&path).await }, go_on)?.is_ok_and(|there| there.size == length) {
+            return Ok(());
+        }
+        let (storage, path) = (self.storage(), self.path(name));
+        let begin = async move {
+            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part as usize);
+            Ok(Unfinished { parts: Some(parts), runtime: Handle::current() })
+        };
+        let mut upload = self.wait(what, begin, go_on)?.map_err(failed)?;
         for at in (0..length).step_by(part as usize) {
             let bytes = piece(at)?;
             self.sent.fetch_add(bytes.len() as u64, Relaxed);
             let send = async move {
-                upload.wait_for_capacity(AT_ONCE).await?;
-                upload.put(Bytes::from(bytes));
+                upload.parts().wait_for_capacity(AT_ONCE).await?;
+                upload.parts().put(Bytes::from(bytes));
                 Ok(upload)
             };
             upload = self.wait(what, send, go_on)?.map_err(failed)?;
         }
-        self.wait(what, async move { upload.finish().await }, go_on)?.map(drop).map_err(failed)
+        let finish = async move {
+            upload.parts().wait_for_capacity(0).await?;
+            upload.parts.take().expect("it is unfinished").finish().await
+        };
+        self.wait(what, finish, go_on)?.map(drop).map_err(failed)
     }
 
     /// Exchanges an object, if it still is the one that was `seen`. Gives nothing if it isn't.
@@ -214,6 +226,24 @@ impl Bucket {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed("removing", name, &error)),
         }
+    }
+}
+
+/// An object that is sent in parts. If that is given up, the storage is told, which would keep them and charge for them.
+struct Unfinished {
+    parts: Option<WriteMultipart>,
+    runtime: Handle,
+}
+
+impl Unfinished {
+    fn parts(&mut self) -> &mut WriteMultipart {
+        self.parts.as_mut().expect("it is unfinished")
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        drop(self.parts.take().map(|parts| self.runtime.spawn(parts.abort())));
     }
 }
 

@@ -22,8 +22,8 @@ pub enum RemoteError {
     #[error("{url} has another store already: choose another prefix")]
     AnotherStore { url: String },
     #[error(
-        "{url} has versions up to {there}, and this store went another way after a version before that: another copy of it \
-         has written there. Choose another prefix, or restore that copy with maniac_restore"
+        "{url} has versions up to {there}, and this store went another way after a version before that, or keeps too \
+         little of its past to tell: another copy of it has written there. Choose another prefix, or restore that copy with maniac_restore"
     )]
     Diverged { url: String, there: Version },
     /// Somebody else writes there now.
@@ -37,6 +37,8 @@ pub enum RemoteError {
     Outrun { url: String },
     #[error("{url}/{object} is damaged: {reason}")]
     Damaged { url: String, object: String, reason: String },
+    #[error("{cause}. Version {whole} is the newest that is whole there: restore that one")]
+    Incomplete { cause: Box<RemoteError>, whole: Version },
     #[error("{url} was written by a newer Maniac (format {found}): this one reads formats up to {supported}")]
     NewerFormat { url: String, found: u32, supported: u32 },
     #[error("{url} has nothing at {asked}: it reaches from version {oldest} to version {newest}")]
@@ -51,12 +53,21 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
+    /// Whether it says that an object is missing or damaged.
+    pub(crate) fn is_loss_of(&self, name: &str) -> bool {
+        match self {
+            RemoteError::Damaged { object, .. } => object == name,
+            RemoteError::Storage { action, kind: Kind::NotFound | Kind::Corrupt, .. } => action.ends_with(name),
+            _ => false,
+        }
+    }
+
     pub fn kind(&self) -> Kind {
         match self {
             RemoteError::Store(error) => error.kind(),
             RemoteError::Storage { kind, .. } => *kind,
             RemoteError::Empty { .. } | RemoteError::NotThere { .. } => Kind::NotFound,
-            RemoteError::Damaged { .. } => Kind::Corrupt,
+            RemoteError::Damaged { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
             RemoteError::NewerFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
             RemoteError::Outrun { .. } => Kind::Busy,

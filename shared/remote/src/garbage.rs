@@ -1,33 +1,30 @@
 //! What is in a bucket and belongs to nothing there: what an upload had written when its process was killed.
 
-use std::collections::BTreeSet;
-
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 
 use crate::bucket::GoOn;
 use crate::error::RemoteError;
-use crate::root::{StoredCheckpoint, StoredPack, StoredPiece, index_name};
-use crate::upload::{GRACE_MS, Known, Uploader};
+use crate::upload::{GRACE_MS, Uploader};
 
-/// The folders that uploads write to. Whatever else is below the prefix is somebody else's.
-const OURS: [&str; 4] = ["log/", "catalog/", "chunks/", "index/"];
+/// The names that uploads give, with `#` for a hexadecimal digit. Whatever else is below the prefix is somebody else's.
+const OURS: [&str; 4] = [
+    "log/################/################-################",
+    "catalog/################-################.manifest",
+    "chunks/########-################.pack",
+    "index/################-################",
+];
+
+fn is_ours(name: &str) -> bool {
+    let fits = |(form, byte): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { form == byte };
+    OURS.iter().any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
+}
 
 /// Objects that nothing refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketGarbage {
     pub bytes: u64,
     pub objects: Vec<String>,
-}
-
-impl Known {
-    /// The names of everything that whoever restores may ask for.
-    pub fn referred(&self) -> BTreeSet<String> {
-        let checkpoints = &self.index.checkpoints;
-        let packs = checkpoints.iter().flat_map(|checkpoint| &checkpoint.packs).map(StoredPack::name);
-        let named = checkpoints.iter().map(StoredCheckpoint::name).chain(packs);
-        named.chain(self.pieces().map(StoredPiece::name)).chain(self.root.index.map(index_name)).collect()
-    }
 }
 
 impl Uploader {
@@ -40,9 +37,8 @@ impl Uploader {
         let since = |name: &str| known.index.garbage.iter().find(|(_, known)| known == name).map(|(since, _)| *since);
         let mut garbage = BucketGarbage::default();
         for object in self.bucket.list(go_on)? {
-            let is_ours = OURS.iter().any(|folder| object.name.starts_with(folder));
             let since = since(&object.name).unwrap_or(object.written_ms);
-            if is_ours && !referred.contains(&object.name) && since <= old {
+            if is_ours(&object.name) && !referred.contains(&object.name) && since <= old {
                 garbage.bytes += object.bytes;
                 garbage.objects.push(object.name);
             }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -56,9 +56,10 @@ static MEMORY: LazyLock<Mutex<BTreeMap<String, Arc<InMemory>>>> = LazyLock::new(
 
 /// `options` is a JSON object, or empty.
 pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
-    let bad = |reason: &str| RemoteError::BadUrl { url: text.to_owned(), reason: reason.to_owned() };
-    let bad_options = |reason: String| RemoteError::BadOptions { url: text.to_owned(), reason };
+    let bad = |reason: &str| RemoteError::BadUrl { url: without_secrets(text), reason: reason.to_owned() };
+    let bad_options = |reason: String| RemoteError::BadOptions { url: without_secrets(text), reason };
     let mut options = object(options).map_err(bad_options)?;
+    integrity_check(options.remove(INTEGRITY_CHECK)).map_err(bad_options)?;
     let shown: Map<String, Value> = options
         .iter()
         .filter(|(name, _)| !SECRET.iter().any(|secret| name.to_lowercase().contains(secret)))
@@ -88,6 +89,8 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
             let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry);
             let builder = with_profile(configured(builder, &options, with).map_err(bad_options)?);
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
+            // S3 takes nothing without a checksum into a bucket that locks its objects. Not all others know checksums.
+            let builder = if endpoint.is_none() { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
             let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
             builder.with_allow_http(plain).build().map(|built| Arc::new(built) as _)
         }
@@ -115,6 +118,26 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     let storage = built.map_err(|error| bad(&reason(&error)))?;
     let shown_options = if shown.is_empty() { String::new() } else { Value::Object(shown).to_string() };
     Ok(Place { storage, prefix, folder, interval, when_to_fetch, shown_options })
+}
+
+/// A URL as messages have it: without user, password and query.
+fn without_secrets(url: &str) -> String {
+    let scheme = url.find("://").map_or(0, |at| at + 3);
+    let rest = url[scheme..].rsplit('@').next().unwrap_or_default();
+    [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()
+}
+
+const INTEGRITY_CHECK: &str = "integrity_check";
+
+fn integrity_check(value: Option<String>) -> Result<bool, String> {
+    value.map_or(Ok(false), |value| {
+        value.parse().map_err(|_| format!("{INTEGRITY_CHECK} is true or false, not \"{value}\""))
+    })
+}
+
+/// Whether options ask the host to look through a store that it has restored.
+pub fn asks_for_integrity_check(options: &str) -> bool {
+    object(options).and_then(|mut options| integrity_check(options.remove(INTEGRITY_CHECK))) == Ok(true)
 }
 
 /// The options by name.

@@ -4,7 +4,8 @@
 //!   root, once a second ──> log behind ours, its newest checkpoint ──> a store in this machine's cache ──> readers
 //! ```
 //!
-//! Of several processes one follows. All of them read the same store, which nobody else may change.
+//! Of several processes one follows. All of them read the same store, which nobody else may change. When the bucket has
+//! another writer or key, its files are others: the store is removed, and its readers open the bucket again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
-use maniac_base::{Version, checksum};
+use maniac_base::{Kind, Version, checksum};
 use maniac_disk::os::Os;
 use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPlace, OpenOptions, Store, StoreError, Task, TaskLock};
 use parking_lot::Mutex;
@@ -22,11 +23,11 @@ use crate::bring::{Piece, Whole, begin_missing, bring, manifest_path};
 use crate::bucket::{Bucket, GoOn};
 use crate::error::{RemoteError, io};
 use crate::fetch::{Part, fetch};
+use crate::known::Known;
 use crate::partial::disk_to_follow;
 use crate::place::WhenToFetch;
-use crate::restore::make;
+use crate::restore::{GENERATION, make};
 use crate::root::StoredCheckpoint;
-use crate::upload::Known;
 
 /// How often somebody looks whether there is more.
 const LOOK: Duration = Duration::from_secs(1);
@@ -48,23 +49,22 @@ static FOLLOWED: LazyLock<Mutex<BTreeMap<String, Weak<Store>>>> = LazyLock::new(
 /// The store that a URL has, as it is now and will be. It can only be read.
 pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     let url = url.trim_end_matches('/');
-    let mut followed = FOLLOWED.lock();
-    followed.retain(|_, store| store.strong_count() > 0);
-    let known = followed.get(url).and_then(Weak::upgrade);
-    if let Some(store) = known.filter(|store| store.is_in_place() && store.check_process().is_ok()) {
-        return Ok(store);
+    let path = place_of(url)?;
+    let alone = lock(&path)?;
+    FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
+    let known = FOLLOWED.lock().get(url).and_then(Weak::upgrade);
+    if let Some(_open) = known.filter(|store| store.is_in_place() && store.check_process().is_ok()) {
+        // That one, if the key is right.
+        return Ok(Store::open_with(&path, OpenOptions::default(), key)?);
     }
     let bucket = Arc::new(Bucket::open(url, r#"{"fetch": "on_demand"}"#)?);
-    let path = place_of(url)?;
     let given = key.find().map_err(|reason| StoreError::BadKey { path: url.into(), reason })?;
-    let alone = path.with_extension("lock");
-    let alone = File::options().create(true).truncate(false).write(true).open(&alone).map_err(io(&alone, "open"))?;
-    alone.lock().map_err(io(&path, "lock"))?;
-    let go_on = || true;
-    let mut follower = Follower { bucket, path: path.clone(), key: given, store: None, known: None };
-    if !Store::is_at(&path) || !follower.follow(&go_on)? {
+    let mut follower = Follower { bucket, path: path.clone(), key: given, lock: None, store: None, known: None };
+    // Where the bucket can't be reached, readers have what is here.
+    let away = |error: RemoteError| if error.kind() == Kind::Unavailable { Ok(true) } else { Err(error) };
+    if !Store::is_at(&path) || !follower.follow(&|| true).or_else(away)? {
         // Nobody has been here, or the store was encrypted anew, or another one has taken its place.
-        follower.store = None;
+        (follower.lock, follower.store) = (None, None);
         if path.exists() {
             fs::remove_dir_all(&path).map_err(io(&path, "remove"))?;
         }
@@ -72,11 +72,19 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     }
     let store = Store::open_with(&path, OpenOptions::default(), key)?;
     drop(alone);
-    followed.insert(url.to_owned(), Arc::downgrade(&store));
+    FOLLOWED.lock().insert(url.to_owned(), Arc::downgrade(&store));
     let reader = Arc::downgrade(&store);
     // Where there can be no more threads, the store stays as it is now.
     let _ = std::thread::Builder::new().name("maniac-follow".into()).spawn(move || follower.run(&reader));
     Ok(store)
+}
+
+/// Keeps all others from making, opening or removing the store at a path.
+fn lock(store: &Path) -> Result<File, RemoteError> {
+    let path = store.with_extension("lock");
+    let file = File::options().create(true).truncate(false).write(true).open(&path).map_err(io(&path, "open"))?;
+    file.lock().map_err(io(&path, "lock"))?;
+    Ok(file)
 }
 
 /// Where a bucket's store is on this machine.
@@ -95,13 +103,14 @@ struct Follower {
     path: PathBuf,
     key: Option<GivenKey>,
     /// The store as it is changed, while this process is the one that does so.
-    store: Option<(TaskLock, Arc<Store>)>,
+    store: Option<Arc<Store>>,
+    lock: Option<TaskLock>,
     known: Option<Known>,
 }
 
 impl Follower {
     fn run(mut self, reader: &Weak<Store>) {
-        let is_read = || reader.strong_count() > 0;
+        let is_read = || reader.upgrade().is_some_and(|store| store.is_in_place());
         let mut passed = Duration::ZERO;
         while is_read() {
             if passed < LOOK {
@@ -112,27 +121,27 @@ impl Follower {
             passed = Duration::ZERO;
             // What can't be reached now may be there the next time, and until then readers have what is here.
             if matches!(self.follow(&is_read), Ok(false)) {
-                // Whoever opens the bucket next begins anew.
-                FOLLOWED.lock().retain(|_, store| !store.ptr_eq(reader));
-                break;
+                // If this fails, it is tried again.
+                let _ = lock(&self.path).map(|_alone| is_read().then(|| fs::remove_dir_all(&self.path)));
             }
         }
     }
 
     /// Takes in what is new in the bucket, unless another process is at it. False if what is there can't go on what is here.
     fn follow(&mut self, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
-        if self.store.is_none() {
-            let lock = TaskLock::take(&Os, &self.path, Task::Follow)?;
-            let Some(lock) = lock else { return Ok(true) };
-            let disk = disk_to_follow(&self.bucket);
-            let store = Store::open_on_with(disk, &self.path, OpenOptions::default(), self.key.as_ref())?;
-            self.store = Some((lock, store));
+        if self.lock.is_none() {
+            self.lock = TaskLock::take(&Os, &self.path, Task::Follow)?;
         }
-        let (_, store) = self.store.as_ref().expect("it is open");
-        let Some(known) = Known::read_since(&self.bucket, self.known.as_ref(), go_on)? else { return Ok(true) };
-        if known.root.store != store.id().0 || known.root.key != store.key_file()?.unwrap_or_default() {
+        let known = self.lock.as_ref().map(|_| Known::read_since(&self.bucket, self.known.as_ref(), go_on));
+        let Some(known) = known.transpose()?.flatten() else { return Ok(true) };
+        if fs::read_to_string(self.path.join(GENERATION)).ok() != Some(known.generation()) {
             return Ok(false);
         }
+        if self.store.is_none() {
+            let disk = disk_to_follow(&self.bucket);
+            self.store = Some(Store::open_on_with(disk, &self.path, OpenOptions::default(), self.key.as_ref())?);
+        }
+        let store = self.store.as_ref().expect("it is open");
         let checkpoint = known.index.checkpoints.last();
         if !self.take_log(store, &known, go_on)? {
             // The bucket's log doesn't reach back so far any more. Where it has no checkpoint yet, one is on its way.

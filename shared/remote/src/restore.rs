@@ -20,10 +20,13 @@ use maniac_store::{LogPiece, Moment, ORIGIN, OpenOptions, Store, StoreError, tim
 use crate::bring::{Whole, begin_missing, bring, manifest_path};
 use crate::bucket::Bucket;
 use crate::error::{RemoteError, io};
+use crate::known::Known;
 use crate::partial::{self, PartialPack, Progress, origin};
 use crate::place::WhenToFetch;
 use crate::root::{StoredCheckpoint, StoredPack, StoredPiece};
-use crate::upload::Known;
+
+/// The file in which a store that follows a bucket has `Known::generation`.
+pub const GENERATION: &str = "GENERATION";
 
 /// Makes the store that a URL has anew at `target`, where nothing is or an empty directory, and gives the version that it
 /// shows. All its branches are there. It is on disk when this returns.
@@ -87,46 +90,90 @@ pub fn make(
     progress: Progress<'_>,
 ) -> Result<Version, RemoteError> {
     let go_on = || progress(0, 0);
-    let known = Known::read(bucket, &go_on)?.ok_or_else(|| RemoteError::Empty { url: bucket.url().to_owned() })?;
+    let mut known = Known::read(bucket, &go_on)?.ok_or_else(|| RemoteError::Empty { url: bucket.url().to_owned() })?;
     let partial = partial_of(target)?;
-    let chosen = choose(bucket, &known, at)?;
+    // What is lost there is done without: a checkpoint with the help of an older one, and a piece of the log with all behind it.
+    let (mut earlier, mut loss) = (None, None);
+    let version = loop {
+        let error = match gather(bucket, &known, &partial, earlier.as_ref().or(at), fetch, follows, progress) {
+            Ok(version) => break version,
+            Err(error) => error,
+        };
+        let checkpoints = known.index.checkpoints.len();
+        let is_whole = |at: &StoredCheckpoint| {
+            !at.packs.iter().map(StoredPack::name).chain([at.name()]).any(|name| error.is_loss_of(&name))
+        };
+        known.index.checkpoints.retain(is_whole);
+        let before = known
+            .pieces()
+            .take_while(|stored| !error.is_loss_of(&stored.name()))
+            .last()
+            .map(|stored| stored.piece.last);
+        let before =
+            before.filter(|_| known.pieces().any(|stored| error.is_loss_of(&stored.name()))).map(Moment::Version);
+        if before.is_some() && before != earlier {
+            earlier = before;
+        } else if known.index.checkpoints.len() == checkpoints {
+            return Err(if matches!(error, RemoteError::NotThere { .. }) { loss.unwrap_or(error) } else { error });
+        }
+        loss = Some(error);
+    };
+    if let (Some(_), Some(cause)) = (earlier, loss) {
+        return Err(RemoteError::Incomplete { cause: cause.into(), whole: version });
+    }
+    fs::rename(&partial, target).map_err(io(target, "put the store in place"))?;
+    let parent = partial.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(parent).and_then(|dir| dir.sync_all()).map_err(io(parent, "fsync"))?;
+    Ok(version)
+}
 
+/// Makes a store of a directory that may have some of it already.
+fn gather(
+    bucket: &Arc<Bucket>,
+    known: &Known,
+    partial: &Path,
+    at: Option<&Moment>,
+    fetch: WhenToFetch,
+    follows: bool,
+    progress: Progress<'_>,
+) -> Result<Version, RemoteError> {
+    let chosen = choose(bucket, known, at)?;
     for dir in ["log", "chunks", "catalog"].map(|name| partial.join(name)) {
         fs::create_dir_all(&dir).map_err(io(&dir, "create the directory"))?;
     }
-    remove_left_over(&partial, &chosen)?;
+    remove_left_over(partial, &chosen)?;
     let mut wholes: Vec<Whole> = Vec::new();
     for stored in &chosen.pieces {
-        let (object, path) = (stored.name(), segment_path(&partial, stored.piece.segment));
+        let (object, path) = (stored.name(), segment_path(partial, stored.piece.segment));
         let length = stored.piece.end - stored.piece.start;
         wholes.push(Whole { object, path, at: stored.piece.start, length, checksum: stored.checksum, checked: length });
     }
     wholes.extend(
-        chosen.checkpoint.map(|checkpoint| Whole::manifest(checkpoint, manifest_path(&partial, checkpoint.version))),
+        chosen.checkpoint.map(|checkpoint| Whole::manifest(checkpoint, manifest_path(partial, checkpoint.version))),
     );
-    let packs = begin_packs(&partial, chosen.checkpoint.map_or(&[], |checkpoint| &checkpoint.packs))?;
+    let packs = begin_packs(partial, chosen.checkpoint.map_or(&[], |checkpoint| &checkpoint.packs))?;
     let fetches_all = fetch == WhenToFetch::Now;
     bring(bucket, &wholes, &packs, fetches_all, progress)?;
     if fetches_all {
         partial::finish(bucket, &packs)?;
     } else if follows || !packs.is_empty() {
         origin::remember(bucket);
-        origin::write(&partial, bucket, follows)?;
+        origin::write(partial, bucket, follows)?;
     }
     if let Some((piece, bytes)) = known.root.tail.as_ref().filter(|_| chosen.with_tail) {
-        let path = segment_path(&partial, piece.segment);
+        let path = segment_path(partial, piece.segment);
         let file = File::options().create(true).truncate(false).write(true).open(&path);
         file.and_then(|file| file.write_all_at(bytes, piece.start)).map_err(io(&path, "write"))?;
     }
     if !known.root.key.is_empty() {
         let path = partial.join("KEY");
-        fs::write(&path, &known.root.key).map_err(io(&path, "write"))?;
+        fs::write(&path, &known.root.key).and_then(|()| File::open(&path)?.sync_all()).map_err(io(&path, "write"))?;
     }
-    let version = finish(&partial, &chosen, at)?;
-    fs::rename(&partial, target).map_err(io(target, "put the store in place"))?;
-    let parent = partial.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|dir| dir.sync_all()).map_err(io(parent, "fsync"))?;
-    Ok(version)
+    if follows {
+        let path = partial.join(GENERATION);
+        fs::write(&path, known.generation()).map_err(io(&path, "write"))?;
+    }
+    finish(partial, &chosen, at)
 }
 
 /// Where files gather until they are a store.
@@ -156,7 +203,7 @@ fn choose<'a>(bucket: &Bucket, known: &'a Known, at: Option<&Moment>) -> Result<
     let end = known.root.end;
     let first = known.index.checkpoints.first();
     let tail = known.root.tail.as_ref().map(|(piece, _)| *piece);
-    let begins = known.pieces().map(|stored| stored.piece).chain(tail).next().map_or(Version(1), |piece| piece.segment);
+    let begins = known.log().next().map_or(Version(1), |piece| piece.segment);
     let not_there = |asked: String| RemoteError::NotThere {
         url: bucket.url().to_owned(),
         asked,

@@ -8,20 +8,19 @@
 //! Nothing refers to an object before it is there, and whoever reads finds all that its root refers to: what is not needed
 //! any more stays for an hour.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use maniac_base::{Checksum, Version, checksum};
+use maniac_base::Version;
+use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_disk::{Disk, File, Open};
 use maniac_log::{LogError, segment_path};
 use maniac_store::{CHECKPOINT_EVERY, CheckpointFiles, LogPiece, LogPlace, Store, StoreError};
 
 use crate::bucket::{Bucket, GoOn, ReadAt, Seen};
-use crate::error::{RemoteError, io};
-use crate::root::{
-    FORMAT, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, Unreadable, index_name, own_checksum,
-};
+use crate::error::RemoteError;
+use crate::known::{Known, NOT_YET};
+use crate::local_file::{LocalFile, checksum_of};
+use crate::root::{Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name, own_checksum};
 
 /// The end of the log is in the root while it is not longer: that is one request for each upload.
 const TAIL: u64 = 128 << 10;
@@ -29,108 +28,24 @@ const TAIL: u64 = 128 << 10;
 const PIECES: usize = 64;
 /// Objects that nothing refers to any more stay so long for those who found them in an earlier root.
 pub const GRACE_MS: i64 = 60 * 60 * 1000;
-/// The time of garbage that the newest root still refers to. The next index has the right one.
-const NOT_YET: i64 = i64::MAX;
-/// Bytes of a file that are read at a time.
-const READ: usize = 1 << 20;
-
-/// What is known of a bucket.
-pub struct Known {
-    pub root: Root,
-    pub index: Index,
-    seen: Seen,
-}
-
-impl Known {
-    /// What is there; nothing where there is no store.
-    pub fn read(bucket: &Bucket, go_on: GoOn<'_>) -> Result<Option<Known>, RemoteError> {
-        Known::read_since(bucket, None, go_on)
-    }
-
-    /// The same; nothing also where it is what was known `before`.
-    pub fn read_since(bucket: &Bucket, before: Option<&Known>, go_on: GoOn<'_>) -> Result<Option<Known>, RemoteError> {
-        let damaged = |object: &str, unreadable| match unreadable {
-            Unreadable::NewerFormat(found) => {
-                RemoteError::NewerFormat { url: bucket.url().to_owned(), found, supported: FORMAT }
-            }
-            Unreadable::Damaged(reason) => {
-                let (url, object) = (bucket.url().to_owned(), object.to_owned());
-                RemoteError::Damaged { url, object, reason: reason.to_owned() }
-            }
-        };
-        loop {
-            let last = before.map_or(&Seen::NOTHING, |before| &before.seen);
-            let Some((bytes, seen)) = bucket.get_other(ROOT_NAME, last, go_on)? else { return Ok(None) };
-            let root = Root::decode(&bytes).map_err(|unreadable| damaged(ROOT_NAME, unreadable))?;
-            if let Some(before) = before.filter(|before| before.root.index == root.index) {
-                return Ok(Some(Known { root, index: before.index.clone(), seen }));
-            }
-            let Some(named) = root.index else { return Ok(Some(Known { root, index: Index::default(), seen })) };
-            let name = index_name(named);
-            match bucket.get(&name, go_on)? {
-                Some((bytes, _)) => {
-                    let index = Index::decode(&bytes, root.store).map_err(|unreadable| damaged(&name, unreadable))?;
-                    return Ok(Some(Known { root, index, seen }));
-                }
-                // The root may have moved on since, an hour ago at least.
-                None if bucket.get(ROOT_NAME, go_on)?.is_some_and(|(_, now)| now != seen) => (),
-                None => return Err(damaged(&name, Unreadable::Damaged("it is missing"))),
-            }
-        }
-    }
-
-    pub fn pieces(&self) -> impl DoubleEndedIterator<Item = &StoredPiece> {
-        self.index.pieces.iter().chain(&self.root.pieces)
-    }
-
-    /// Where the pieces end, the root's own tail left aside.
-    fn behind_pieces(&self) -> Option<LogPlace> {
-        let last = self.pieces().next_back()?.piece;
-        Some(LogPlace { version: last.last, segment: last.segment, offset: last.end })
-    }
-
-    /// Whether the log begins behind a checkpoint, and there is none.
-    fn lacks_beginning(&self) -> bool {
-        let tail = self.root.tail.as_ref().map(|(piece, _)| *piece);
-        let first = self.pieces().map(|stored| stored.piece).chain(tail).next();
-        self.index.checkpoints.is_empty() && first.is_some_and(|piece| piece.segment > Version(1))
-    }
-
-    /// Whether a store goes on from where the log ends here. One that has lost that place can't tell.
-    pub fn is_continued_by(&self, store: &Store) -> Result<bool, RemoteError> {
-        let end = self.root.end;
-        if end.version == Version(0) {
-            return Ok(true);
-        }
-        if end.version > store.refresh()? {
-            return Ok(false);
-        }
-        let mut last = [0; 8];
-        match store.read_log(end.segment, end.offset - 8, &mut last) {
-            Ok(()) => Ok(last == self.root.last),
-            Err(StoreError::Log(LogError::Io { source, .. })) if source.kind() == std::io::ErrorKind::NotFound => {
-                Ok(store.log_start()? >= end.version)
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-}
 
 pub struct Uploader {
     pub bucket: Bucket,
     writer: u128,
+    /// What this one has written last, and what it has seen another node write.
     known: Option<Known>,
-    /// What could not be removed.
-    pub complaint: Option<RemoteError>,
+    observed: Option<Known>,
+    /// What could not be removed, and when that was tried.
+    pub complaint: Option<(RemoteError, i64)>,
 }
 
 impl Uploader {
     pub fn new(bucket: Bucket, writer: u128) -> Uploader {
-        Uploader { bucket, writer, known: None, complaint: None }
+        Uploader { bucket, writer, known: None, observed: None, complaint: None }
     }
 
     /// Makes a bucket this store's own, if it has nothing that the store lacks. The caller holds the lock for uploads.
-    pub fn claim(&mut self, store: &Store, go_on: GoOn<'_>) -> Result<(), RemoteError> {
+    pub fn claim(&mut self, store: &Arc<Store>, go_on: GoOn<'_>) -> Result<(), RemoteError> {
         let url = || self.bucket.url().to_owned();
         let mut known = match Known::read(&self.bucket, go_on)? {
             None => {
@@ -152,19 +67,23 @@ impl Uploader {
             Some(known) if known.root.store != store.id().0 => {
                 return Err(RemoteError::AnotherStore { url: url() });
             }
+            // Whichever node leads takes it when it has something to send.
+            Some(_) if store.log().is_replica() => return Ok(()),
             Some(known) if known.root.writer == self.writer => {
                 // Since then this directory may have got another key.
                 self.must_begin_anew(store, &known, &store.key_file()?.unwrap_or_default())?;
                 known
             }
-            Some(known) if !known.is_continued_by(store)? => {
-                return Err(RemoteError::Diverged { url: url(), there: known.root.end.version });
-            }
             Some(mut known) => {
-                // Another directory's packs may have the same numbers, and other content.
-                let packs = known.index.checkpoints.iter_mut().flat_map(|at| &mut at.packs);
-                packs.for_each(|pack| pack.mark = 0);
-                known.root.writer = self.writer;
+                let has_all = match known.is_continued_by(store)? {
+                    Some(true) => true,
+                    Some(false) if opens_the_same(&store.key_file()?.unwrap_or_default(), &known.root.key) => false,
+                    _ => known.end_in(store)?.is_some(),
+                };
+                if !has_all {
+                    return Err(RemoteError::Diverged { url: url(), there: known.root.end.version });
+                }
+                known.hand_to(self.writer);
                 known
             }
         };
@@ -184,36 +103,76 @@ impl Uploader {
     ) -> Result<(LogPlace, i64), RemoteError> {
         let known = match self.known.take() {
             Some(known) if known.root.end.version == shipped => known,
-            _ => self.own(go_on)?,
+            _ => self.writable(store, go_on)?,
         };
         match self.send(store, known, go_on) {
-            // A process of this store was killed after it had written there, and before it could tell.
+            // A process of this store was killed after it had written there, and before it could tell. Or somebody has taken over.
             Err(RemoteError::Outrun { .. }) => {
-                let known = self.own(go_on)?;
+                let known = self.writable(store, go_on)?;
                 self.send(store, known, go_on)
             }
             sent => sent,
         }
     }
 
+    /// The same for a node of a cluster that does not lead: it only looks how far the leader has come.
+    pub fn observe(&mut self, store: &Arc<Store>, go_on: GoOn<'_>) -> Result<Option<(LogPlace, i64)>, RemoteError> {
+        if let Some(known) = Known::read_since(&self.bucket, self.observed.as_ref(), go_on)? {
+            self.observed = Some(known);
+        }
+        self.known = None;
+        self.observed.as_ref().map_or(Ok(None), |known| known.end_in(store))
+    }
+
+    /// Whether a checkpoint has come since the last upload that is worth its copy. It takes no request to know.
+    pub fn has_checkpoint_due(&self, store: &Store) -> bool {
+        self.known.as_ref().is_some_and(|known| due(store, known).is_ok_and(|due| due.is_some()))
+    }
+
     fn send(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(LogPlace, i64), RemoteError> {
-        let begins_anew = self.send_log(store, &mut known, go_on)?;
-        match due(store, &known)? {
-            Some(checkpoint) => self.send_checkpoint(store, &mut known, checkpoint, go_on)?,
-            // A node of a cluster may have taken over a log that begins late, and made none yet.
-            None if known.lacks_beginning() => {
-                store.checkpoint()?;
-                return Err(RemoteError::Outrun { url: self.bucket.url().to_owned() });
-            }
-            None if begins_anew => {
-                self.write_index(&mut known, go_on)?;
-                self.publish(store, &mut known, go_on)?;
-            }
-            None => (),
+        let number = known.root.number;
+        let mut is_changed = self.send_log(store, &mut known, go_on)?;
+        while let Some(checkpoint) = due(store, &known)? {
+            self.send_checkpoint(store, &mut known, checkpoint, go_on)?;
+            is_changed = true;
+        }
+        // A node of a cluster may have taken over a log that begins late, and made none yet.
+        if known.lacks_beginning() {
+            store.checkpoint()?;
+            return Err(RemoteError::Outrun { url: self.bucket.url().to_owned() });
+        }
+        if expire(store, &mut known)? || is_changed {
+            self.write_index(&mut known, go_on)?;
+            self.publish(store, &mut known, go_on)?;
+        }
+        // Only whoever has just written the root knows that nobody else has.
+        if known.root.number > number {
+            self.remove_garbage(&mut known, go_on)?;
         }
         let there = (known.root.end, known.root.time_ms);
         self.known = Some(known);
         Ok(there)
+    }
+
+    /// What is there, if this directory may write it: a cluster's leader takes over from the one before.
+    fn writable(&self, store: &Arc<Store>, go_on: GoOn<'_>) -> Result<Known, RemoteError> {
+        if !store.log().is_replica() {
+            return self.own(go_on);
+        }
+        let url = self.bucket.url().to_owned();
+        let Some(mut known) = Known::read(&self.bucket, go_on)? else { return Err(RemoteError::Empty { url }) };
+        if known.root.writer != self.writer {
+            // It may have been deposed, or not show everything yet.
+            store.read_within(std::time::Duration::ZERO)?;
+            if known.root.store != store.id().0 || known.end_in(store)?.is_none() {
+                return Err(RemoteError::Diverged { url, there: known.root.end.version });
+            }
+            if !store.leads() {
+                return Err(RemoteError::Outrun { url });
+            }
+            known.hand_to(self.writer);
+        }
+        Ok(known)
     }
 
     /// What is there, if it is this directory that writes it.
@@ -296,13 +255,13 @@ impl Uploader {
         Ok(false)
     }
 
-    /// Whether what is there is of no use any more: files were sealed with another key since. A log that is another one is an
-    /// error.
+    /// Whether what is there is of no use any more: files were sealed with another key since, or are another node's. A log
+    /// that is another one is an error.
     fn must_begin_anew(&self, store: &Store, known: &Known, key: &[u8]) -> Result<bool, RemoteError> {
-        let is_continued = known.is_continued_by(store)?;
+        let is_continued = known.is_continued_by(store)?.unwrap_or(true);
         let has_rekeyed = !opens_the_same(key, &known.root.key);
         let is_ahead = known.root.end.version > store.head();
-        if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1) {
+        if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1 && !store.log().is_replica()) {
             return Err(RemoteError::Diverged { url: self.bucket.url().to_owned(), there: known.root.end.version });
         }
         Ok(has_rekeyed || !is_continued)
@@ -322,9 +281,9 @@ impl Uploader {
         Ok(stored)
     }
 
-    /// Sends a checkpoint, and lets go of what the store doesn't keep any more.
+    /// Sends a checkpoint, which the next index will have.
     fn send_checkpoint(
-        &mut self,
+        &self,
         store: &Store,
         known: &mut Known,
         files: CheckpointFiles,
@@ -364,15 +323,7 @@ impl Uploader {
         let checkpoint = StoredCheckpoint { version, time_ms, segment, length, checksum, packs };
         self.bucket.put_file(&checkpoint.name(), length, &|at, bytes| manifest.read(at, bytes), go_on)?;
         known.index.checkpoints.push(checkpoint);
-
-        let times: Vec<(Version, i64)> = known.index.checkpoints.iter().map(|at| (at.version, at.time_ms)).collect();
-        if let Some(base) = store.kept_since(&times)? {
-            let (version, segment) = (times[base].0, known.index.checkpoints[base].segment);
-            known.drop_where(|at| at.version < version, |stored| stored.piece.segment < segment);
-        }
-        self.write_index(known, go_on)?;
-        self.publish(store, known, go_on)?;
-        self.remove_garbage(known, go_on)
+        Ok(())
     }
 
     /// Puts the root's pieces into a new index, which the root names from its next version on.
@@ -409,11 +360,8 @@ impl Uploader {
             Some(seen) => known.seen = seen,
             // Somebody else has written it, or this was written and the answer got lost.
             None => {
-                let now = self.own(go_on)?;
-                if now.root != known.root {
-                    return Err(RemoteError::Outrun { url: self.bucket.url().to_owned() });
-                }
-                known.seen = now.seen;
+                let now = Known::read(&self.bucket, go_on)?.filter(|now| now.root == known.root);
+                known.seen = now.ok_or_else(|| RemoteError::Outrun { url: self.bucket.url().to_owned() })?.seen;
             }
         }
         Ok(())
@@ -422,68 +370,51 @@ impl Uploader {
     /// Removes what nothing has referred to for long. That this fails keeps nothing from being sent.
     fn remove_garbage(&mut self, known: &mut Known, go_on: GoOn<'_>) -> Result<(), RemoteError> {
         let old = Os.now_ms() - GRACE_MS;
-        let mut left = Vec::new();
+        if self.complaint.as_ref().is_some_and(|(_, tried_ms)| *tried_ms > old) {
+            return Ok(());
+        }
         self.complaint = None;
-        for (since_ms, name) in std::mem::take(&mut known.index.garbage) {
-            if since_ms > old || self.complaint.is_some() {
-                left.push((since_ms, name));
-                continue;
-            }
-            match self.bucket.delete(&name, go_on) {
-                Ok(()) => (),
+        let is_old = |(since_ms, _): &(i64, String)| *since_ms <= old;
+        let referred = if known.index.garbage.iter().any(is_old) { known.referred() } else { return Ok(()) };
+        while let Some(n) = known.index.garbage.iter().position(is_old) {
+            let (_, name) = &known.index.garbage[n];
+            match if referred.contains(name) { Ok(()) } else { self.bucket.delete(name, go_on) } {
+                // The next index has no more of it.
+                Ok(()) => drop(known.index.garbage.swap_remove(n)),
                 Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
                 Err(error) => {
-                    self.complaint = Some(error);
-                    left.push((since_ms, name));
+                    self.complaint = Some((error, Os.now_ms()));
+                    break;
                 }
             }
         }
-        // The next index has no more of it.
-        known.index.garbage = left;
         Ok(())
     }
 }
 
-impl Known {
-    /// Lets go of checkpoints and pieces, and of the packs that no other checkpoint has.
-    fn drop_where(&mut self, checkpoint: impl Fn(&StoredCheckpoint) -> bool, piece: impl Fn(&StoredPiece) -> bool) {
-        let mut gone = Vec::new();
-        let (old, kept): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.index.checkpoints).into_iter().partition(&checkpoint);
-        for at in old {
-            gone.push(at.name());
-            let is_needed =
-                |pack: &StoredPack| kept.iter().any(|kept| kept.packs.iter().any(|its| its.name() == pack.name()));
-            gone.extend(at.packs.iter().filter(|pack| !is_needed(pack)).map(StoredPack::name));
-        }
-        self.index.checkpoints = kept;
-        for pieces in [&mut self.index.pieces, &mut self.root.pieces] {
-            pieces.retain(|stored| {
-                let old = piece(stored);
-                if old {
-                    gone.push(stored.name());
-                }
-                !old
-            });
-        }
-        gone.sort_unstable();
-        gone.dedup();
-        self.index.garbage.extend(gone.into_iter().map(|name| (NOT_YET, name)));
-    }
+/// Lets go of what the store doesn't keep any more, and says whether there was something.
+fn expire(store: &Store, known: &mut Known) -> Result<bool, RemoteError> {
+    let times: Vec<(Version, i64)> = known.index.checkpoints.iter().map(|at| (at.version, at.time_ms)).collect();
+    let Some(base) = store.kept_since(&times)? else { return Ok(false) };
+    let (version, segment, before) = (times[base].0, known.index.checkpoints[base].segment, known.index.garbage.len());
+    known.drop_where(|at| at.version < version, |stored| stored.piece.segment < segment);
+    Ok(known.index.garbage.len() > before)
 }
 
-/// The checkpoint to send, if one is worth it: whoever restores reads all of the log behind it.
+/// The checkpoint to send, if one is worth it: whoever restores reads all of the log behind it, and nothing in front of the
+/// first one ever expires.
 fn due(store: &Store, known: &Known) -> Result<Option<CheckpointFiles>, RemoteError> {
     let newest = known.index.checkpoints.last().map(|at| at.version);
     let behind = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
     let bytes: u64 = known.pieces().filter(behind).map(|stored| stored.piece.end - stored.piece.start).sum();
-    if bytes < CHECKPOINT_EVERY && !known.lacks_beginning() {
-        return Ok(None);
-    }
-    // The first one is the oldest, so that all can be restored that the store still shows.
-    match newest {
-        None => Ok(store.oldest_checkpoint(known.root.end)?),
-        Some(newest) => Ok(store.newest_checkpoint(known.root.end)?.filter(|files| files.version > newest)),
+    let since_ms = known.index.checkpoints.last().map(|at| at.time_ms).or_else(|| Some(known.log().next()?.time_ms));
+    let step_ms = store.retention()?.step_ms(GRACE_MS as u64);
+    let is_old = since_ms.is_some_and(|since_ms| known.root.time_ms.saturating_sub(since_ms) >= step_ms as i64);
+    match () {
+        // The oldest, so that all can be restored that the store still shows.
+        () if known.lacks_beginning() => Ok(store.oldest_checkpoint(known.root.end)?),
+        () if bytes < CHECKPOINT_EVERY && !is_old => Ok(None),
+        () => Ok(store.newest_checkpoint(known.root.end)?.filter(|files| Some(files.version) > newest)),
     }
 }
 
@@ -496,48 +427,4 @@ fn opens_the_same(one: &[u8], other: &[u8]) -> bool {
 /// that their bytes change.
 fn data_keys(key: &[u8]) -> u16 {
     key.get(60..62).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
-}
-
-/// A file that doesn't change any more, though its name may go.
-struct LocalFile {
-    file: Box<dyn File>,
-    path: PathBuf,
-    length: u64,
-}
-
-impl LocalFile {
-    /// By the disk that the store is read from: not all of it need be here.
-    fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
-        let file = store.log().disk().open(&path, Open::Read).map_err(io(&path, "open"))?;
-        let length = file.stat().map_err(io(&path, "look at"))?.length;
-        Ok(LocalFile { file, path, length })
-    }
-
-    fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
-        self.file.read_exact_at(bytes, at).map_err(io(&self.path, "read"))
-    }
-
-    fn checksum(&self) -> Result<u64, RemoteError> {
-        checksum_of(self.length, &|at, bytes| self.read(at, bytes))
-    }
-
-    /// Never 0.
-    fn mark(&self) -> Result<u64, RemoteError> {
-        let mut ends = [0; 96];
-        let (header, footer) = ends.split_at_mut(64);
-        self.read(0, header)?;
-        self.read(self.length.saturating_sub(32), footer)?;
-        Ok(checksum(&ends).max(1))
-    }
-}
-
-fn checksum_of(length: u64, read: ReadAt<'_>) -> Result<u64, RemoteError> {
-    let mut sum = Checksum::default();
-    let mut buffer = vec![0; READ.min(length as usize)];
-    for at in (0..length).step_by(READ) {
-        let piece = &mut buffer[..(length - at).min(READ as u64) as usize];
-        read(at, piece)?;
-        sum.with(piece);
-    }
-    Ok(sum.value())
 }

@@ -31,7 +31,7 @@ pub(crate) const STEPS: u64 = 8;
 
 impl Retention {
     /// The time of such a step: at least `least_ms`, and a day at most.
-    pub(crate) fn step_ms(self, least_ms: u64) -> u64 {
+    pub fn step_ms(self, least_ms: u64) -> u64 {
         match self {
             Retention::Time(ms) => (ms / STEPS).min(DAY_MS).max(least_ms),
             Retention::Versions(_) => DAY_MS,

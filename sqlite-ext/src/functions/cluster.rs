@@ -99,6 +99,10 @@ pub fn serve(context: &Context<'_>) -> Result<Option<i64>> {
     let go_on = go_on(context)?;
     while go_on() {
         std::thread::sleep(LOOK);
+        on_store(context, |database| {
+            database.take_part_in_uploads();
+            Ok(())
+        })?;
     }
     Ok(None)
 }

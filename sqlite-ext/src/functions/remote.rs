@@ -4,13 +4,15 @@
 use std::path::Path;
 
 use maniac_base::Version;
-use rusqlite::Result;
+use maniac_store::{OpenOptions, Store};
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Result};
 
 use super::caller::{check_writable, go_on, moment, on_store};
 use super::transfer::Progress;
 use crate::errors::sql;
+use crate::vfs::percent;
 
 /// Has the store copied to a URL from now on, or nowhere if that is NULL. Gives the URL.
 pub fn connect(context: &Context<'_>) -> Result<Option<String>> {
@@ -55,8 +57,26 @@ pub fn restore(context: &Context<'_>) -> Result<i64> {
         progress.borrow_mut().tell(there, all);
         go_on()
     };
-    let restored = maniac_remote::restore(&url, options.as_deref().unwrap_or(""), Path::new(&path), at.as_ref(), &tell);
-    Ok(restored.map_err(sql)?.0 as i64)
+    let options = options.unwrap_or_default();
+    let version = maniac_remote::restore(&url, &options, Path::new(&path), at.as_ref(), &tell).map_err(sql)?;
+    if maniac_remote::asks_for_integrity_check(&options) {
+        let failed = |reason| format!("{path} is restored, but does not pass PRAGMA integrity_check: {reason}");
+        check_integrity(&path).map_err(|reason| rusqlite::Error::UserFunctionError(failed(reason).into()))?;
+    }
+    Ok(version.0 as i64)
+}
+
+/// Has SQLite look through each branch of a store.
+fn check_integrity(path: &str) -> std::result::Result<(), Box<dyn std::error::Error>> {
+    let store = Store::open(Path::new(path), OpenOptions::default())?;
+    for branch in store.branches()? {
+        let uri = format!("file:{}?vfs=maniac&mode=ro&branch={}", percent(path), percent(&branch.name));
+        let found: String = Connection::open(uri)?.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
+        if found != "ok" {
+            return Err(format!("branch \"{}\": {found}", branch.name).into());
+        }
+    }
+    Ok(())
 }
 
 /// Fetches what of the store is in its bucket only, and gives how many bytes that was.

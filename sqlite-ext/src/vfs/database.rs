@@ -1,7 +1,7 @@
 //! A database file as SQLite sees it: a connection to a store, with SQLite's numbers and words.
 
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Version};
 use maniac_connection::{ConnectionId, InStore, Journalled, Level, Process, Target};
@@ -32,6 +32,10 @@ pub struct Database {
     connection: maniac_connection::Database,
     /// What stood in the way of the last apply or merge.
     conflicts: Vec<Conflict>,
+    /// If it reads a bucket: how that is opened again when it was sent anew.
+    bucket: Option<Request>,
+    /// When it has last looked whether another process has asked for copies.
+    looked: Instant,
 }
 
 impl Database {
@@ -65,7 +69,7 @@ impl Database {
         let at = request.at.clone().map(|at| store.resolve(branch, at)).transpose()?;
         let target = Target { branch, at, read_only: request.read_only };
         let connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
-        Ok(Database { connection, conflicts: Vec::new() })
+        Ok(Database { connection, conflicts: Vec::new(), bucket: url.map(|_| request.clone()), looked: Instant::now() })
     }
 
     /// Goes on with the store that has taken the place of an empty one.
@@ -73,6 +77,15 @@ impl Database {
         maniac_raft::attach(&store);
         let target = Target { branch: BranchId::MAIN, at: None, read_only: false };
         self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
+    }
+
+    /// Looks whether another process has asked for copies since the store was opened: once a second at most.
+    pub fn take_part_in_uploads(&mut self) {
+        if self.looked.elapsed() >= Duration::from_secs(1) {
+            self.looked = Instant::now();
+            // Whoever waits for the bucket is told what is in the way.
+            let _ = maniac_remote::tend(self.store());
+        }
     }
 
     /// What is left to do for a store when its last connection in this process closes.
@@ -155,6 +168,17 @@ impl Database {
             ffi::SQLITE_LOCK_PENDING => Level::Pending,
             _ => Level::Exclusive,
         };
+        if let Some(request) = &self.bucket
+            && self.connection.level() == Level::Unlocked
+            && !self.store().is_in_place()
+        {
+            let again = Database::open(request)?;
+            if again.store().id() != self.store().id() {
+                let message = format!("{} has another store now: open it again", request.path.display());
+                return Err(VfsError::new(ffi::SQLITE_IOERR, message));
+            }
+            *self = again;
+        }
         Ok(self.connection.lock(level, connection.map(ConnectionId))?)
     }
 
@@ -200,6 +224,7 @@ impl Database {
             ffi::SQLITE_FULL => error,
             _ => VfsError::new(ffi::SQLITE_IOERR, error.message),
         };
+        self.take_part_in_uploads();
         self.connection.commit_is_over().map_err(|error| late(error.into()))
     }
 

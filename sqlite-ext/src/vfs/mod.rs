@@ -29,4 +29,5 @@ pub use behind::{NAME, platform_name};
 pub use database::Database;
 pub use file::database_of;
 pub use register::{become_default, register};
+pub use uri::percent;
 pub use waiting::{find_is_interrupted, is_interrupted, is_reader_interrupted};

@@ -10,6 +10,7 @@ use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult};
 
+#[derive(Clone)]
 pub struct Request {
     pub path: PathBuf,
     /// Without one, the branch of the tag that is asked for, or else `main`.

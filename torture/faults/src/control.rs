@@ -8,6 +8,7 @@
 //! | 24 | 8 | flags: 1 all later calls fail too, 2 a write is cut short instead |
 //! | 32 | 8 | what is counted: 1 writes, 2 syncs, 4 truncations, 8 renames |
 //! | 40 | 8 | calls that failed |
+//! | 48 | 8 | milliseconds that each sync takes longer |
 
 use std::ffi::c_int;
 use std::fs::File;
@@ -24,6 +25,7 @@ struct Words {
     flags: AtomicU64,
     counted: AtomicU64,
     failed: AtomicU64,
+    slower_ms: AtomicU64,
 }
 
 const PERSISTENT: u64 = 1;
@@ -67,6 +69,9 @@ fn words() -> Option<&'static Words> {
 /// Counts a call, and says whether it is to fail.
 pub fn next(call: Call) -> Option<Fault> {
     let words = words()?;
+    if matches!(call, Call::Sync) {
+        std::thread::sleep(std::time::Duration::from_millis(words.slower_ms.load(SeqCst)));
+    }
     if words.counted.load(SeqCst) & call as u64 == 0 {
         return None;
     }

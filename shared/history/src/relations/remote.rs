@@ -27,8 +27,10 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let Some(remote) = store.remote()? else { return Ok(Box::new(std::iter::empty())) };
     let (head, shipped) = (store.refresh()?, store.shipped()?);
     let versions = head.0.saturating_sub(shipped.version.0);
-    // As old as the oldest commit that is not there can be.
-    let ms = if versions == 0 { 0 } else { store.now_ms() - shipped.time_ms.max(store.created_ms()) };
+    // The age of the oldest commit that is not there, or what that can be at most.
+    let oldest = store.end_of(shipped.version.next()).ok().flatten();
+    let oldest_ms = oldest.map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| time_ms);
+    let ms = if versions == 0 { 0 } else { store.now_ms() - oldest_ms };
     let row = vec![
         Field::Text(remote.url),
         Field::count(shipped.version.0),

@@ -4,6 +4,8 @@ use std::fs::File as OsFile;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -17,9 +19,9 @@ use crate::fetch::fetch;
 
 /// Blocks that are fetched at least, and at most where their neighbours are here: a scan then goes on with what is behind.
 const LEAST: u64 = 4;
-const MOST: u64 = 128;
+const MOST: u64 = 512;
 /// Blocks of a request.
-const REQUEST: u64 = 16;
+const REQUEST: u64 = 64;
 /// How long a reader waits.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -52,6 +54,8 @@ impl Reader {
             return Ok(());
         }
         if let (Some(most), Some(chunks)) = (self.most, self.pack.path().parent())
+            // The store may have been removed under a reader.
+            && chunks.exists()
             && make_room(chunks, most)?
         {
             self.pack.forget();
@@ -135,7 +139,15 @@ impl File for PartialFile {
 
     fn map(&self, length: usize) -> io::Result<Box<dyn Map>> {
         let map = <OsFile as File>::map(self.0.pack.data(), length)?;
-        Ok(Box::new(PartialMap { reader: self.0.clone(), map }))
+        let pack = &self.0.pack;
+        let mut listed = Vec::new();
+        if self.0.most.is_some() {
+            // Nobody reads the ends again if they are not what they should be.
+            let [first, last] = pack.ends();
+            listed.resize(first.end as usize, false);
+            listed.extend(pack.sums(first.end..last.start)?.into_iter().map(|sum| sum != 0));
+        }
+        Ok(Box::new(PartialMap { reader: self.0.clone(), map, listed, doubts: AtomicBool::new(false) }))
     }
 
     fn words(&self, _: bool) -> io::Result<Box<dyn Words>> {
@@ -151,6 +163,10 @@ fn read_only() -> io::Error {
 struct PartialMap {
     reader: Arc<Reader>,
     map: Box<dyn Map>,
+    /// The blocks that a cache's table had when the pack was opened. Whoever reads a page there checks it, and has it read again
+    /// if it is wrong. So the blocks themselves are only checked from then on.
+    listed: Vec<bool>,
+    doubts: AtomicBool,
 }
 
 impl Map for PartialMap {
@@ -163,7 +179,10 @@ impl Map for PartialMap {
     }
 
     fn read(&self, offset: usize, length: usize) -> io::Result<&[u8]> {
-        self.reader.need(offset as u64..(offset + length) as u64)?;
+        let is_listed = |at: usize| self.listed.get(at / BLOCK as usize) == Some(&true);
+        if length as u64 > BLOCK || self.doubts.load(Relaxed) || !is_listed(offset) || !is_listed(offset + length) {
+            self.reader.need(offset as u64..(offset + length) as u64)?;
+        }
         Ok(self.map.slice(offset, length))
     }
 
@@ -173,6 +192,7 @@ impl Map for PartialMap {
 
     fn release(&self) {
         if !self.keeps() {
+            self.doubts.store(true, Relaxed);
             self.reader.pack.forget();
         }
         self.map.release();

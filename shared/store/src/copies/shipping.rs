@@ -2,6 +2,7 @@
 //! None of these bytes changes any more.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_chunk::pack_path;
@@ -102,6 +103,24 @@ impl Store {
         let path = segment_path(self.path(), segment);
         let file = self.log.disk().open(&path, Open::Read).map_err(StoreError::io(&path, "open"))?;
         file.read_exact_at(buffer, start).map_err(StoreError::io(&path, "read"))
+    }
+
+    /// Where a version ends in the log, and its time. Nothing if it is not here yet, or no more.
+    pub fn end_of(self: &Arc<Self>, version: Version) -> Result<Option<(LogPlace, i64)>, StoreError> {
+        self.refresh()?;
+        let epoch = match self.epoch_with(&self.now(), version) {
+            Err(StoreError::Forgotten { .. }) => return Ok(None),
+            epoch => epoch?,
+        };
+        let index = epoch.index.read();
+        if index.start() == version && index.checkpoint_ms().is_some() {
+            let Manifest { segment, offset, time_ms, .. } = self.manifest(version)?;
+            return Ok(Some((LogPlace { version, segment, offset }, time_ms)));
+        }
+        let Some(at) = index.entry(version) else { return Ok(None) };
+        let segment = epoch.stretch.segment(at.segment);
+        let offset = at.offset + segment.entry(at.offset)?.header.length;
+        Ok(Some((LogPlace { version, segment: segment.first, offset }, at.time_ms)))
     }
 
     /// The version that the log starts behind.

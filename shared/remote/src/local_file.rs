@@ -1,0 +1,57 @@
+//! Files of the store as they are read for an upload.
+
+use std::path::PathBuf;
+
+use maniac_base::{Checksum, checksum};
+use maniac_disk::{File, Open};
+use maniac_store::Store;
+
+use crate::bucket::ReadAt;
+use crate::error::{RemoteError, io};
+
+/// Bytes of a file that are read at a time.
+const READ: usize = 1 << 20;
+
+/// A file that doesn't change any more, though its name may go.
+pub struct LocalFile {
+    file: Box<dyn File>,
+    path: PathBuf,
+    pub length: u64,
+}
+
+impl LocalFile {
+    /// By the disk that the store is read from: not all of it need be here.
+    pub fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
+        let file = store.log().disk().open(&path, Open::Read).map_err(io(&path, "open"))?;
+        let length = file.stat().map_err(io(&path, "look at"))?.length;
+        Ok(LocalFile { file, path, length })
+    }
+
+    pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
+        self.file.read_exact_at(bytes, at).map_err(io(&self.path, "read"))
+    }
+
+    pub fn checksum(&self) -> Result<u64, RemoteError> {
+        checksum_of(self.length, &|at, bytes| self.read(at, bytes))
+    }
+
+    /// Never 0.
+    pub fn mark(&self) -> Result<u64, RemoteError> {
+        let mut ends = [0; 96];
+        let (header, footer) = ends.split_at_mut(64);
+        self.read(0, header)?;
+        self.read(self.length.saturating_sub(32), footer)?;
+        Ok(checksum(&ends).max(1))
+    }
+}
+
+pub fn checksum_of(length: u64, read: ReadAt<'_>) -> Result<u64, RemoteError> {
+    let mut sum = Checksum::default();
+    let mut buffer = vec![0; READ.min(length as usize)];
+    for at in (0..length).step_by(READ) {
+        let piece = &mut buffer[..(length - at).min(READ as u64) as usize];
+        read(at, piece)?;
+        sum.with(piece);
+    }
+    Ok(sum.value())
+}

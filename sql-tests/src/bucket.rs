@@ -1,0 +1,72 @@
+//! A prefix on the S3 server, behind a proxy, and a machine that has its credentials.
+
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::expect::Expect;
+use crate::faulty::Proxy;
+use crate::lakes;
+use crate::session::{Kind, Session};
+use crate::tools::{Tools, python, workspace_root};
+
+pub struct Bucket {
+    pub url: String,
+    pub proxy: Proxy,
+    home: TempDir,
+}
+
+impl Bucket {
+    /// Tests of one program need prefixes of their own.
+    pub fn new(prefix: &str) -> Bucket {
+        let (server, bucket) = lakes::s3().unwrap();
+        let (proxy, home) = (Proxy::before(server, 1).unwrap(), tempfile::tempdir().unwrap());
+        let profile = format!(
+            "[default]\nregion = us-east-1\nendpoint_url = http://{}\naws_access_key_id = test\naws_secret_access_key = test\n",
+            proxy.address
+        );
+        std::fs::create_dir(home.path().join(".aws")).unwrap();
+        std::fs::write(home.path().join(".aws/config"), profile).unwrap();
+        Bucket { url: format!("s3://{bucket}/{prefix}"), proxy, home }
+    }
+
+    /// Where the machine's processes work.
+    pub fn home(&self) -> &Path {
+        self.home.path()
+    }
+
+    /// A `sqlite3` that has a store open, with more parameters behind `&`.
+    pub fn open(&self, store: &str, more: &str) -> Session {
+        let mut session = Session::new(Kind::Sqlite, &Tools::find(), self.home());
+        session.open(&format!("file:{store}?vfs=maniac{more}")).unwrap();
+        session
+    }
+
+    /// The statement that has a store copied here.
+    pub fn connect(&self) -> String {
+        format!(r#"SELECT maniac_remote('{}', '{{"flush_interval": "20ms"}}')"#, self.url)
+    }
+
+    /// Restores the newest version, and opens it.
+    #[track_caller]
+    pub fn restore(&self, store: &str, more: &str) -> Session {
+        self.open(":memory:", "").text(&format!("SELECT maniac_restore('{}', '{store}')", self.url));
+        self.open(store, more)
+    }
+
+    /// What Python prints that has the server's own client as `s3`.
+    pub fn boto3(&self, script: &str) -> String {
+        let server = lakes::s3().unwrap().0;
+        let mut python = Command::new(python());
+        python
+            .args(["-c", &format!("import boto3\ns3 = boto3.client('s3', endpoint_url='http://{server}')\n{script}")]);
+        let output = python
+            .env("HOME", self.home())
+            .env("PYTHONPATH", workspace_root().join(".venv/hosts/s3"))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+}

@@ -1,0 +1,53 @@
+//! What tests expect of a command line. Everything here panics where it is disappointed.
+
+use std::time::Duration;
+
+use crate::session::Session;
+
+pub trait Expect {
+    fn session(&mut self) -> &mut Session;
+
+    /// The values that statements give, with `|` between them.
+    #[track_caller]
+    fn text(&mut self, sql: &str) -> String {
+        match try_text(self.session(), sql) {
+            Ok(text) => text,
+            Err(error) => panic!("{sql}: {error}"),
+        }
+    }
+
+    fn last_error(&mut self) -> String {
+        self.text("SELECT maniac_last_error()")
+    }
+
+    /// Runs what has to fail with these words in its message, and gives that.
+    #[track_caller]
+    fn refuses(&mut self, sql: &str, words: &str) -> String {
+        let error = try_text(self.session(), sql).expect_err(sql);
+        assert!(error.contains(words), "{sql}: {error}");
+        error
+    }
+
+    /// Asks until the answer is 1. The limit only keeps a failure from hanging.
+    #[track_caller]
+    fn comes_to(&mut self, sql: &str) {
+        for _ in 0..4000 {
+            if try_text(self.session(), sql).is_ok_and(|text| text == "1") {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        panic!("{sql}: {:?}", try_text(self.session(), sql));
+    }
+}
+
+impl Expect for Session {
+    fn session(&mut self) -> &mut Session {
+        self
+    }
+}
+
+fn try_text(session: &mut Session, sql: &str) -> Result<String, String> {
+    let rows = session.run(sql).map_err(|error| error.to_string())?;
+    Ok(rows.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join("|"))
+}
