@@ -5,6 +5,7 @@
 //! `HEAD.visible` moves, that is before anyone is told of the commit. With less durability an entry becomes visible at
 //! once, unless one in front of it waits for the disk: then it waits too.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use maniac_base::Version;
@@ -32,7 +33,7 @@ pub enum Durability {
 
 /// An entry of up to this size goes into zeroes that are in the file already: an fsync need not record a new length, and a
 /// write need not find room.
-const SMALL: u64 = 256 << 10;
+pub(crate) const SMALL: u64 = 256 << 10;
 
 /// Entries that are to be appended together.
 pub struct Proposal<'a> {
@@ -215,6 +216,8 @@ impl Log {
         }
         let old_key = segment.key() < self.keys.as_ref().map(|keys| keys.newest_number());
         let full = !empty && (older || old_key || start.position + bytes > TARGET_BYTES);
+        // Several small entries take one write.
+        let gathered = (!alone && bytes <= SMALL).then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
         for (header, draft, prepared) in entries {
             // Somebody may have changed the key since it was begun.
             let prepared = prepared.filter(|prepared| alone && !empty && prepared.segment.key() >= segment.key());
@@ -234,12 +237,21 @@ impl Log {
             } else if header.length <= SMALL {
                 zero_ahead(&segment, end.position, header.length)?;
             }
-            let write = |bytes: &[u8], offset| segment.write(bytes, offset);
+            let write = |bytes: &[u8], offset| match &gathered {
+                Some(gathered) => {
+                    gathered.borrow_mut().extend_from_slice(bytes);
+                    Ok(())
+                }
+                None => segment.write(bytes, offset),
+            };
             let (place, nonce) = (segment.place_at(end.position), self.nonce_for(&header)?);
             let head = header.head(draft.frames(header.sealed), place.zip(nonce));
             let seal = place.zip(nonce).map(|(place, nonce)| EntrySeal { seal: place.seal, nonce });
             end.position = draft.write_body(header, seal, head, end.position, &write)?;
             end.version = header.version;
+        }
+        if let Some(gathered) = gathered {
+            segment.write(&gathered.borrow(), end.position - bytes)?;
         }
         Ok(end)
     }

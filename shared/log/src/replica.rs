@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use maniac_base::{Term, Version};
 
-use crate::append::Written;
+use crate::append::{SMALL, Written};
 use crate::copy::EntryCopy;
 use crate::draft::Draft;
 use crate::entry::Header;
@@ -69,24 +69,25 @@ impl Log {
             if self.head.sync_has_failed() || start.version != last {
                 return Err(self.cannot_sync());
             }
-            let mut time_ms = not_before_ms;
+            let (mut version, mut time_ms) = (last, not_before_ms);
+            let (mut entries, mut bytes) = (Vec::new(), 0);
             for (term, copy) in copies {
-                let mut draft: Draft<'_> = copy.draft();
-                draft.term = *term;
-                time_ms = time_ms.max(copy.header().time_ms);
-                self.write_copy(draft, time_ms)?;
+                let draft = Draft { term: *term, ..copy.draft() };
+                (version, time_ms) = (version.next(), time_ms.max(copy.header().time_ms));
+                let header = draft.header(version, time_ms, Version(0), false, self.data_keys().is_some());
+                // Those that are written together stay in one segment.
+                if bytes > 0 && bytes + header.length > SMALL {
+                    self.write_headed(self.head.end(), std::mem::take(&mut entries))?;
+                    bytes = 0;
+                }
+                bytes += header.length;
+                // What else was on disk differs from node to node, and the entry does not.
+                entries.push((Header { unsynced: 0, ..header }, draft, None));
             }
+            self.write_headed(self.head.end(), entries)?;
             let end = self.head.end();
             Ok(Written { start, end, losses: self.head.losses(), published: false })
         })
-    }
-
-    fn write_copy(self: &Arc<Self>, draft: Draft<'_>, time_ms: i64) -> Result<(), LogError> {
-        let end = self.head.end();
-        // What else was on disk differs from node to node, and the entry does not.
-        let header = draft.header(end.version.next(), time_ms, Version(0), false, self.data_keys().is_some());
-        self.write_headed(end, vec![(Header { unsynced: 0, ..header }, draft, None)])?;
-        Ok(())
     }
 
     /// Shows what is committed up to a version to readers.

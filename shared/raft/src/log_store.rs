@@ -11,7 +11,7 @@
 use std::io;
 use std::sync::Arc;
 
-use maniac_base::{Term, Version};
+use maniac_base::{BranchId, Term, Version};
 use maniac_log::{Ballot, LogPoint, Losses};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::entry::RaftEntry;
@@ -21,11 +21,14 @@ use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::{LogState, OptionalSend};
 use parking_lot::Mutex;
 
-use crate::node::Node;
+use crate::node::{LINGER, Node};
 use crate::point::{LogId, log_id, point};
 use crate::reader::{Reader, point_at};
 use crate::types::Types;
 use crate::worker::run;
+
+/// How often it is looked within `LINGER` whether more entries are about to come.
+const LOOKS: u32 = 5;
 
 pub struct LogStore<R: AsyncRuntime> {
     node: Arc<Node>,
@@ -67,8 +70,8 @@ impl<R: AsyncRuntime> LogStore<R> {
         Ok(())
     }
 
-    /// Has everything up to the newest entry brought to the disk, unless that is going to happen.
-    fn sync(&self, callback: IOFlushed<Types<R>>, version: Version, losses: Losses) {
+    /// Has everything up to the newest entry, which is of `branch`, brought to the disk, unless that is going to happen.
+    fn sync(&self, callback: IOFlushed<Types<R>>, branch: BranchId, version: Version, losses: Losses) {
         let is_first = {
             let mut waiting = self.waiting.lock();
             (waiting.version, waiting.losses) = (version, losses);
@@ -78,6 +81,9 @@ impl<R: AsyncRuntime> LogStore<R> {
         if is_first {
             let (node, waiting) = (self.node.clone(), self.waiting.clone());
             self.node.worker.begin(Box::new(move || {
+                for _ in (0..LOOKS).take_while(|_| node.store.has_queue(branch)) {
+                    node.log().disk().sleep(LINGER / LOOKS);
+                }
                 let (callbacks, version, losses) = {
                     let mut waiting = waiting.lock();
                     (std::mem::take(&mut waiting.callbacks), waiting.version, waiting.losses)
@@ -120,6 +126,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
             callback.io_completed(Ok(()));
             return Ok(());
         };
+        let branch = last.payload.0.header().branch;
         let (first, last) = (point::<R>(&first.log_id()), point::<R>(&last.log_id()));
         let before = Version(first.version.0 - 1);
         if self.last.is_none() && before > Version(0) {
@@ -133,7 +140,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
         self.last_time_ms = times.fold(self.last_time_ms, i64::max);
         self.last = Some(last);
         self.node.written.tell(copies.iter().map(|(_, copy)| copy), last.version);
-        self.sync(callback, written.end.version, written.losses);
+        self.sync(callback, branch, written.end.version, written.losses);
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use crate::log_store::LogStore;
 use crate::machine::Machine;
 use crate::members::Address;
 use crate::net::{
-    Granted, MemberState, NOBODY_LEADS, Network, PING, Peers, Proposer, Raft, SILENCE, Service, Undecided, doubt,
+    Granted, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service, Undecided, doubt,
     identify,
 };
 use crate::node::{Node, safe_settings};
@@ -152,13 +152,14 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     };
     let settings = Arc::new(settings.validate().map_err(refused)?);
     let written = node.written.clone();
-    let (network, directory) = (Network(peers.clone()), store.path().to_owned());
+    let pace = Arc::new(Pace::new(store.clone()));
+    let (network, directory) = (Network { peers: peers.clone(), pace: pace.clone() }, store.path().to_owned());
     let begin = async move {
         let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
         let (listener, socket) = socket::listen(&directory)?;
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
         let proposer = Proposer::new(id, node.store.clone(), raft.clone(), peers);
-        let service = Service::new(id, node, raft.clone(), proposer.clone());
+        let service = Service::new(id, node, raft.clone(), proposer.clone(), pace);
         let mut server = Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(SILENCE));
         if let Some(tls) = tls {
             server = server.tls_config(tls.server).map_err(io::Error::other)?;

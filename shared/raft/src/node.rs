@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{Term, Version};
 use maniac_log::{Log, LogError, LogPoint, MembershipAt, ReplicaState};
@@ -13,6 +14,10 @@ use parking_lot::Mutex;
 use crate::members::{self, Address};
 use crate::worker::{Worker, run};
 use crate::written::Written;
+
+/// How long an entry waits at most for those of the writers who queue behind it, before it goes to the disk and to other nodes.
+/// A round costs as much as five commits do.
+pub const LINGER: Duration = Duration::from_millis(2);
 
 pub struct Node {
     pub(crate) store: Arc<Store>,

@@ -22,6 +22,7 @@ use maniac_seal::KeyChoice;
 use crate::commit::admit;
 use crate::commit::append::Addition;
 use crate::commit::tail::Tail;
+use crate::commit::write_queue::is_awaited;
 use crate::error::StoreError;
 use crate::lock::{Task, TaskLock};
 use crate::manifests::catalog;
@@ -97,6 +98,11 @@ impl Store {
     /// Whether this process runs the node that leads the store's cluster.
     pub fn leads(&self) -> bool {
         self.cluster.get().is_some_and(|cluster| cluster.leads(self))
+    }
+
+    /// Whether writers of this machine wait for their turn on a branch.
+    pub fn has_queue(&self, branch: BranchId) -> bool {
+        is_awaited(self, branch)
     }
 
     /// Called by a reader who begins, and has to see everything that was committed up to `age` ago. On one machine everybody

@@ -1,6 +1,7 @@
 //! openraft's requests to other nodes.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
@@ -17,6 +18,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::messages::{About, Ballot, Nothing, Transfer, Voted};
+use super::pace::Pace;
 use super::peer::{Peer, Peers};
 use super::pipeline::Pipeline;
 use super::{Config, checkpoint, path};
@@ -26,13 +28,16 @@ use crate::members::Address;
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
 
-pub struct Network(pub Peers);
+pub struct Network {
+    pub peers: Peers,
+    pub pace: Arc<Pace>,
+}
 
 /// A node that can't be named is as good as one that is not there.
 pub struct Link {
     peers: Peers,
     peer: Result<Peer, Status>,
-    /// On one machine, compressing takes longer than sending.
+    pace: Arc<Pace>,
     is_far: bool,
     pipeline: Option<Pipeline>,
 }
@@ -41,7 +46,13 @@ impl RaftNetworkFactory<Config> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, to: u64, address: &Address) -> Link {
-        Link { peers: self.0.clone(), peer: self.0.at(to, &address.0), is_far: !is_local(&address.0), pipeline: None }
+        Link {
+            peers: self.peers.clone(),
+            pace: self.pace.clone(),
+            peer: self.peers.at(to, &address.0),
+            is_far: !is_local(&address.0),
+            pipeline: None,
+        }
     }
 }
 
@@ -93,7 +104,7 @@ impl RaftNetworkV2<Config> for Link {
         Box::pin(async move {
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
                 self.pipeline = None;
-                let opened = Pipeline::open(self.peer.as_ref().map_err(failed)?, self.is_far).await;
+                let opened = Pipeline::open(self.peer.as_ref().map_err(failed)?, self.pace.clone(), self.is_far).await;
                 self.pipeline = Some(opened.map_err(|status| failed(&status))?);
             }
             let answers =

@@ -27,6 +27,7 @@ use super::messages::{
     Append, Appended, AskHead, AskLease, Ballot, Commit, Decision, Has, Head, Identity, MemberStates, News, Nothing,
     Piece, Proposal, Since, Transfer, Voted, copy,
 };
+use super::pace::Pace;
 use super::peer::unavailable;
 use super::proposer::Proposer;
 use super::{MOST_MESSAGE, PROTOCOL, Raft, checkpoint, header, path};
@@ -43,13 +44,14 @@ struct Shared {
     node: Arc<Node>,
     raft: Raft,
     proposer: Proposer,
+    pace: Arc<Pace>,
     /// One checkpoint comes at a time.
     incoming: tokio::sync::Mutex<()>,
 }
 
 impl Service {
-    pub fn new(id: u64, node: Arc<Node>, raft: Raft, proposer: Proposer) -> Service {
-        Service(Arc::new(Shared { id, node, raft, proposer, incoming: tokio::sync::Mutex::default() }))
+    pub fn new(id: u64, node: Arc<Node>, raft: Raft, proposer: Proposer, pace: Arc<Pace>) -> Service {
+        Service(Arc::new(Shared { id, node, raft, proposer, pace, incoming: tokio::sync::Mutex::default() }))
     }
 }
 
@@ -140,6 +142,9 @@ impl Shared {
         let path = request.uri().path().to_owned();
         if let Err(status) = self.check(request.headers(), path == path::IDENTIFY) {
             return status.into_http();
+        }
+        if [path::PROPOSE, path::HEAD].contains(&path.as_str()) {
+            self.pace.hurry();
         }
         let raft = &self.raft;
         match path.as_str() {
