@@ -12,7 +12,7 @@ case " ${*:-cluster} " in *" cluster "*)
     [ -x "$MANIAC_ETCD" ] || (cd bench/target && apt-get download -q etcd-server && dpkg -x etcd-server_*.deb etcd)
 esac
 # A server of object storage that costs less than what it measures, and a peer.
-case " ${*:-remote} " in *" remote "*)
+case " ${*:-remote} " in *" remote "* | *" lazy "*)
     export MANIAC_S3S_FS="$PWD/bench/target/s3s-fs/bin/s3s-fs"
     [ -x "$MANIAC_S3S_FS" ] || cargo install --locked --quiet --root bench/target/s3s-fs s3s-fs@0.14.1 --features binary
     export MANIAC_LITESTREAM="$PWD/bench/target/litestream/bin/litestream"
@@ -21,7 +21,7 @@ case " ${*:-remote} " in *" remote "*)
 esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
-for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote cluster lake scan analytics branches updates views schema pages sizes large}; do
+for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake scan analytics branches updates views schema pages sizes large}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg)
     report=$("$bin" $(echo "$what" | tr = " "))
     {

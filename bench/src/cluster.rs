@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use maniac_sql_tests::cluster::{Node, PAUSE, number as one_number, unite};
+use maniac_sql_tests::cluster::{Node, PAUSE, number as one_number, under_load, unite};
 use maniac_sql_tests::{Kind, Session, Tools};
 use rusqlite::Connection;
 
@@ -29,7 +29,7 @@ const FOLLOWERS: [usize; 3] = [0, 1, 4];
 const SETUPS: [(&str, usize, usize); 3] =
     [("1 writer", 1, 1), ("16 writers, one branch", WRITERS, 1), ("16 writers, 16 branches", WRITERS, WRITERS)];
 
-/// The milliseconds of each commit, and all of them in a second.
+/// The microseconds of each commit, and all of them in a second.
 struct Figures {
     times: Vec<f64>,
     rate: f64,
@@ -42,7 +42,7 @@ pub fn run() -> Outcome<String> {
     let others = cluster.found()?;
     let etcd = Etcd::start(&directory.path().join("etcd"))?;
     let mut table =
-        Table::new(&["", "one node, p50 ms", "three nodes", "etcd", "one node, commits/s", "three nodes", "etcd"]);
+        Table::new(&["", "one node, p50 us", "three nodes", "etcd", "one node, commits/s", "three nodes", "etcd"]);
     for (title, writers, places) in SETUPS {
         let mut rounds: [Vec<Figures>; 3] = Default::default();
         for round in 0..ROUNDS {
@@ -63,7 +63,7 @@ pub fn run() -> Outcome<String> {
         let (p50, rate) = (of(|figures| percentile(&figures.times, 50.0)), of(|figures| figures.rate));
         table.row(&[title, &p50[0], &p50[1], &p50[2], &rate[0], &rate[1], &rate[2]]);
     }
-    let mut followed = Table::new(&["DuckDBs that follow", "p50 ms", "commits/s", "ms until one shows a commit"]);
+    let mut followed = Table::new(&["DuckDBs that follow", "p50 us", "commits/s", "ms until one shows a commit"]);
     let mut mirrors = Vec::new();
     for count in FOLLOWERS {
         while mirrors.len() < count {
@@ -85,13 +85,13 @@ pub fn run() -> Outcome<String> {
          majority; the writers are threads of the leader's process, and etcd's clients speak gRPC to its first node. {:.1} s \
          a round; medians of {ROUNDS} rounds, all three in each.\n\n{}\nOne writer, while DuckDBs follow the second node, \
          each with a copy of its own:\n\n{}\n\
-         The leader is killed {} times while another node writes: it writes again after {} ms (median), at most {} ms.\n",
+         The leader is killed {} times while another node writes without pause. The third one has its next commit after {} ms \
+         (least, quartiles and most).\n",
         seconds(),
         table.finish(),
         followed.finish(),
         stops.len(),
-        number(median(&stops)),
-        number(percentile(&stops, 100.0)),
+        [0.0, 25.0, 50.0, 75.0, 100.0].map(|percent| number(percentile(&stops, percent))).join(", "),
     ))
 }
 
@@ -113,7 +113,7 @@ fn measure(writers: usize, writer: impl Fn(usize) -> Outcome<Write> + Sync) -> O
         while start.elapsed() < length {
             let begin = Instant::now();
             write().map_err(|error| error.to_string())?;
-            times.push(begin.elapsed().as_secs_f64() * 1000.0);
+            times.push(begin.elapsed().as_secs_f64() * 1e6);
         }
         Ok(times)
     };
@@ -198,7 +198,7 @@ fn failover() -> Outcome<Vec<f64>> {
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
     nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").map_err(|error| error.to_string())?;
     unite(&mut nodes, "");
-    let mut stops = Vec::new();
+    let (mut stops, mut keys) = (Vec::new(), BTreeSet::new());
     for kill in 0..KILLS.div_ceil(scale() as usize) {
         // One that has come back may take itself for the leader for a moment.
         let leader = loop {
@@ -211,13 +211,18 @@ fn failover() -> Outcome<Vec<f64>> {
                 _ => std::thread::sleep(PAUSE),
             }
         };
-        let heir = (leader + 1) % nodes.len();
-        nodes[heir].insert(2 * kill);
-        nodes[leader].session.kill().map_err(|error| error.to_string())?;
-        let killed = Instant::now();
-        nodes[heir].insert(2 * kill + 1);
-        stops.push(killed.elapsed().as_secs_f64() * 1000.0);
-        nodes[leader].start(None);
+        let [leader, heir, busy] = nodes.get_disjoint_mut([leader, (leader + 1) % 3, (leader + 2) % 3])?;
+        // Far from the keys of the one that writes without pause.
+        let key = (1 << 40) + 2 * kill;
+        under_load(busy, &mut keys, || {
+            std::thread::sleep(10 * PAUSE);
+            heir.insert(key);
+            leader.session.kill().expect("it runs");
+            let killed = Instant::now();
+            heir.insert(key + 1);
+            stops.push(killed.elapsed().as_secs_f64() * 1000.0);
+        });
+        leader.start(None);
     }
     Ok(stops)
 }

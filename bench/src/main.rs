@@ -13,6 +13,7 @@
 //! maniac-bench hattrick [orders]  clients that write and clients that ask, against other ways to have both
 //! maniac-bench cluster  three nodes, against one and against etcd, and a leader that is killed
 //! maniac-bench remote   a store that is copied to an S3 server, and restored from it
+//! maniac-bench lazy     a store of ten gigabytes, opened while its pages are in the bucket
 //! maniac-bench lake     files and queries of a lake under updates, with and without maintenance
 //! maniac-bench scan     a table read and copied into DuckDB, against sqlite_scanner
 //! maniac-bench analytics  queries of a mirror, against stock SQLite
@@ -99,6 +100,7 @@ fn main() -> ExitCode {
         Some("hattrick") => rows(arguments.get(1)).and_then(hattrick::run),
         Some("lake") => lake::run(),
         Some("remote") => remote::run(),
+        Some("lazy") => remote::lazy(),
         Some("cluster") => cluster::run(),
         Some("scan") => scan::run(),
         Some("analytics") => analytics::run(),
@@ -110,7 +112,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|cluster|lake|scan|analytics|branches|updates|views|schema|pages|sizes|large";
+            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|scan|analytics|branches|updates|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

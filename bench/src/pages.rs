@@ -4,6 +4,7 @@
 
 use maniac_sql_tests::dice::Dice;
 use rusqlite::{Connection, params};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::engine::{Engine, scratch};
 use crate::figures::{Table, median, number};
@@ -11,6 +12,8 @@ use crate::sizes::checkpoint;
 use crate::{Outcome, scale};
 
 const ROUNDS: usize = 7;
+/// The sides take so many turns at each piece of work: a machine's speed changes from one second to the next.
+const TURNS: u64 = 20;
 const NOTE: &str = "a note of some sixty bytes, as long as an address or a short comment";
 
 /// What is compared, and which of them it is held against beside stock SQLite.
@@ -27,11 +30,28 @@ const SIDES: &[(&str, Engine, &str, usize)] = &[
 struct Side {
     name: String,
     stored: f64,
-    measured: [Vec<f64>; 4],
+    measured: [Vec<f64>; MEASURED.len()],
 }
 
+/// One side in one round.
+struct Work {
+    reader: Connection,
+    writer: Connection,
+    rows: u64,
+    dice: Dice,
+}
+
+/// Does the work of a turn, and gives how many units that was.
+type Turn = fn(&mut Work, u64) -> Outcome<u64>;
+
 /// What is measured, in the order of `Side::measured`.
-const MEASURED: [&str; 4] = ["point reads/s", "scanned rows/s", "single-row commits/s", "inserted rows/s"];
+const MEASURED: [(&str, Turn); 5] = [
+    ("point reads/s", points),
+    ("scanned rows/s", scan),
+    ("single-row commits/s, NORMAL", |work, _| commits(work, "NORMAL", 20_000)),
+    ("single-row commits/s, FULL", |work, _| commits(work, "FULL", 2_000)),
+    ("inserted rows/s", bulk),
+];
 
 pub fn run() -> Outcome<String> {
     let directory = scratch()?;
@@ -46,7 +66,7 @@ pub fn run() -> Outcome<String> {
     for (side, (_, engine, ..)) in SIDES.iter().enumerate() {
         let name = format!("side{side}");
         let connection = open(side, &name)?;
-        fill(&connection, rows)?;
+        fill(&connection, "orders", rows)?;
         let stored = match engine {
             Engine::Stock => {
                 connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))?;
@@ -57,27 +77,40 @@ pub fn run() -> Outcome<String> {
                 connection.query_row("SELECT pack_bytes FROM maniac_store", [], |row| row.get(0))?
             }
         };
-        sides.push(Side { name, stored, measured: [const { Vec::new() }; 4] });
+        sides.push(Side { name, stored, measured: [const { Vec::new() }; MEASURED.len()] });
     }
     for round in 0..ROUNDS {
         eprintln!("pages: round {} of {ROUNDS}", round + 1);
-        for n in 0..sides.len() {
-            // The order changes from round to round.
-            let side = (n + round) % sides.len();
-            let connection = open(side, &sides[side].name)?;
-            let measured = &mut sides[side].measured;
-            measured[0].push(points(&connection, rows, round as u64)?);
-            measured[1].push(scan(&connection, rows)?);
-            let connection = open(side, &format!("writes{side}-{round}"))?;
-            measured[2].push(commits(&connection)?);
-            measured[3].push(bulk(&connection, rows / 10)?);
+        let begin = |side: usize| {
+            let (reader, writer) = (open(side, &sides[side].name)?, open(side, &format!("writes{side}-{round}"))?);
+            writer.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY, customer INTEGER, amount REAL, note TEXT)")?;
+            Ok(Work { reader, writer, rows, dice: Dice::seeded(round as u64) })
+        };
+        let mut works = (0..sides.len()).map(begin).collect::<Outcome<Vec<Work>>>()?;
+        for (what, (_, work)) in MEASURED.iter().enumerate() {
+            let mut done = vec![(0, 0.0); sides.len()];
+            for turn in 0..TURNS {
+                // The order changes from turn to turn.
+                for side in (0..sides.len()).map(|n| (n + turn as usize) % SIDES.len()) {
+                    let start = processor_seconds();
+                    done[side].0 += work(&mut works[side], turn)?;
+                    done[side].1 += processor_seconds() - start;
+                }
+            }
+            sides
+                .iter_mut()
+                .zip(done)
+                .for_each(|(side, (units, seconds))| side.measured[what].push(units as f64 / seconds));
         }
     }
     let mut table = Table::new(&["", "", "median", "against SQLite", "against the same unencrypted or uncompressed"]);
-    for (what, name) in MEASURED.iter().enumerate() {
+    for (what, (name, _)) in MEASURED.iter().enumerate() {
         let medians: Vec<f64> = sides.iter().map(|side| median(&side.measured[what])).collect();
         for (side, (label, _, _, against)) in SIDES.iter().enumerate() {
-            let ratio = |other: usize| format!("{:.2}x", medians[side] / medians[other]);
+            let ratio = |other: usize| {
+                let rounds = sides[side].measured[what].iter().zip(&sides[other].measured[what]);
+                format!("{:.2}x", median(&rounds.map(|(own, other)| own / other).collect::<Vec<_>>()))
+            };
             table.row(&[name, label, &number(medians[side]), &ratio(0), &ratio(*against)]);
         }
     }
@@ -86,8 +119,8 @@ pub fn run() -> Outcome<String> {
         sizes.row(&[label, &number(side.stored / 1e6), &format!("{:.2}", side.stored / sides[0].stored)]);
     }
     Ok(format!(
-        "## Pages at rest\n\n{} rows, read from checkpoints in the system's cache; by the reading thread's processor time. \
-         Medians of {ROUNDS} rounds, all sides in each; higher is better.\n\n{}\n{}\n",
+        "## Pages at rest\n\n{} rows, read from checkpoints in the system's cache; by the working thread's processor time. \
+         Medians of {ROUNDS} rounds, in which all sides take turns; higher is better.\n\n{}\n{}\n",
         number(rows as f64),
         table.finish(),
         sizes.finish()
@@ -95,58 +128,52 @@ pub fn run() -> Outcome<String> {
 }
 
 /// How long this thread has been on a processor.
-fn processor_ns() -> Outcome<u64> {
-    let stat = std::fs::read_to_string("/proc/thread-self/schedstat")?;
-    Ok(stat.split(' ').next().ok_or("no schedstat")?.parse()?)
+fn processor_seconds() -> f64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-fn seconds_since(start: u64) -> Outcome<f64> {
-    Ok((processor_ns()? - start) as f64 / 1e9)
-}
-
-fn fill(connection: &Connection, rows: u64) -> Outcome<()> {
+fn fill(connection: &Connection, table: &str, rows: u64) -> Outcome<()> {
     connection.execute_batch(&format!(
-        "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer INTEGER, amount REAL, note TEXT);
-         INSERT INTO orders WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
+        "CREATE TABLE {table}(id INTEGER PRIMARY KEY, customer INTEGER, amount REAL, note TEXT);
+         INSERT INTO {table} WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
            SELECT i, i * 7919 % 100000, i / 8.0, 'note ' || (i * 7919 % 1000003) || ' of ' || hex(i * 104729) || ', {NOTE}' FROM n"
     ))?;
     Ok(())
 }
 
-fn points(connection: &Connection, rows: u64, seed: u64) -> Outcome<f64> {
-    let (count, mut dice) = (100_000 / scale(), Dice::seeded(seed));
-    let mut select = connection.prepare("SELECT amount FROM orders WHERE id = ?1")?;
-    let start = processor_ns()?;
+fn points(work: &mut Work, _: u64) -> Outcome<u64> {
+    let count = 100_000 / TURNS / scale();
+    let mut select = work.reader.prepare("SELECT amount FROM orders WHERE id = ?1")?;
     for _ in 0..count {
-        let id = dice.below(rows) as i64 + 1;
+        let id = work.dice.below(work.rows) as i64 + 1;
         let amount: f64 = select.query_row([id], |row| row.get(0))?;
         assert_eq!(amount, id as f64 / 8.0, "the row that was asked for");
     }
-    Ok(count as f64 / seconds_since(start)?)
+    Ok(count)
 }
 
-fn scan(connection: &Connection, rows: u64) -> Outcome<f64> {
-    let start = processor_ns()?;
-    let sum: i64 = connection.query_row("SELECT sum(customer) FROM orders", [], |row| row.get(0))?;
+/// All of the table, in every fourth turn.
+fn scan(work: &mut Work, turn: u64) -> Outcome<u64> {
+    if !turn.is_multiple_of(4) {
+        return Ok(0);
+    }
+    let sum: i64 = work.reader.query_row("SELECT sum(customer) FROM orders", [], |row| row.get(0))?;
     assert!(sum > 0);
-    Ok(rows as f64 / seconds_since(start)?)
+    Ok(work.rows)
 }
 
-fn commits(connection: &Connection) -> Outcome<f64> {
-    connection.execute_batch(
-        "PRAGMA synchronous = normal; CREATE TABLE t(id INTEGER PRIMARY KEY, customer INTEGER, amount REAL, note TEXT)",
-    )?;
-    let count = 20_000 / scale();
-    let mut insert = connection.prepare("INSERT INTO t(customer, amount, note) VALUES (?1, ?2, ?3)")?;
-    let start = processor_ns()?;
+fn commits(work: &mut Work, synchronous: &str, all: u64) -> Outcome<u64> {
+    work.writer.pragma_update(None, "synchronous", synchronous)?;
+    let count = all / TURNS / scale();
+    let mut insert = work.writer.prepare("INSERT INTO t(customer, amount, note) VALUES (?1, ?2, ?3)")?;
     for n in 0..count {
         insert.execute(params![(n % 1000) as i64, n as f64 / 8.0, NOTE])?;
     }
-    Ok(count as f64 / seconds_since(start)?)
+    Ok(count)
 }
 
-fn bulk(connection: &Connection, rows: u64) -> Outcome<f64> {
-    let start = processor_ns()?;
-    fill(connection, rows)?;
-    Ok(rows as f64 / seconds_since(start)?)
+fn bulk(work: &mut Work, turn: u64) -> Outcome<u64> {
+    let rows = work.rows / 5 / TURNS;
+    fill(&work.writer, &format!("orders{turn}"), rows).map(|()| rows)
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use maniac_sql_tests::bucket::write_profile;
 use maniac_sql_tests::{Kind, Session, Tools, lakes};
 use rusqlite::Connection;
 
@@ -22,9 +23,7 @@ const ROUNDS: u64 = 3;
 
 pub fn run() -> Outcome<String> {
     let (server, bucket) = lakes::s3()?;
-    let options = format!(
-        r#"{{"endpoint": "http://{server}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test"}}"#
-    );
+    let options = options(server);
     let mut latency = [const { Vec::new() }; 4];
     let mut behind = Vec::new();
     for round in 0..ROUNDS {
@@ -98,20 +97,51 @@ fn write(connection: &Connection, mut behind: Option<&mut Vec<f64>>) -> Outcome<
     Ok(took)
 }
 
-/// A store of a gigabyte: restored, opened before its pages are here, and read in the bucket.
-fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
-    let directory = scratch()?;
-    let connection = Engine::Maniac.open(directory.path(), "large")?;
-    let rows = 1_000_000 / scale();
+/// A store of so many rows of a kilobyte that is all in a bucket, and a profile for that. It keeps no log, so that a restore
+/// fetches all that is there.
+fn upload(directory: &Path, rows: u64, server: &str, url: &str, options: &str) -> Outcome<Connection> {
+    let connection = Engine::Maniac.open(directory, "large")?;
     connection.execute_batch(&format!(
         "PRAGMA synchronous=NORMAL; CREATE TABLE t(id INTEGER PRIMARY KEY, body BLOB);
          WITH RECURSIVE g(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM g WHERE i < {rows})
          INSERT INTO t SELECT i, randomblob(1000) FROM g;"
     ))?;
+    connection.query_row("SELECT maniac_retain(0), maniac_gc()", [], |_| Ok(()))?;
+    connect(&connection, url, options)?;
+    connection.query_row("SELECT maniac_wait_remote()", [], |_| Ok(()))?;
+    write_profile(directory, server)?;
+    Ok(connection)
+}
+
+/// A store of ten gigabytes, opened before its pages are here.
+pub fn lazy() -> Outcome<String> {
+    let ((server, bucket), directory, rows) = (lakes::s3()?, scratch()?, 10_000_000 / scale());
+    let url = format!("s3://{bucket}/lazy");
+    let connection = upload(directory.path(), rows, server, &url, &options(server))?;
+    let bytes: f64 = connection.query_row("SELECT pack_bytes FROM maniac_store", [], |row| row.get(0))?;
+    let mut times = Vec::new();
+    for round in 1..=5 {
+        let mut lazy = session(directory.path());
+        let began = Instant::now();
+        lazy.run(&format!("SELECT maniac_restore('{url}', '{round}.maniac', NULL, '{{\"fetch\": \"on_demand\"}}')"))?;
+        lazy.open(&format!("file:{round}.maniac?vfs=maniac"))?;
+        assert_eq!(lazy.run(&format!("SELECT body FROM t WHERE id = {}", rows / 6 * round))?.len(), 1);
+        times.push(number(began.elapsed().as_secs_f64() * 1e3));
+    }
+    Ok(format!(
+        "## A lazy restore\n\nA store of {} MB in s3s-fs. From the start of `sqlite3`, over `maniac_restore` with `fetch` \
+         `on_demand`, to a row found by its key, five times: {} ms.\n",
+        number(bytes / 1e6),
+        times.join(", ")
+    ))
+}
+
+/// A store of a gigabyte: restored, and read in the bucket.
+fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
+    let directory = scratch()?;
     let prefix = format!("large-{}", std::process::id());
     let url = format!("s3://{bucket}/{prefix}");
-    connect(&connection, &url, options)?;
-    connection.query_row("SELECT maniac_wait_remote()", [], |_| Ok(()))?;
+    let connection = upload(directory.path(), 1_000_000 / scale(), server, &url, options)?;
     let target = directory.path().join("again.maniac");
     let began = Instant::now();
     connection.query_row(
@@ -132,11 +162,6 @@ fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
     let (fetched, plain) = fetch(server, bucket, directory.path(), "plain.db")?;
     add("boto3, the database as one plain file", fetched, plain);
     add("litestream restore, of the same", litestream::restore(directory.path(), "plain.db", server, bucket)?, plain);
-    let profile = format!(
-        "[default]\nregion = us-east-1\nendpoint_url = http://{server}\naws_access_key_id = test\naws_secret_access_key = test\n"
-    );
-    std::fs::create_dir(directory.path().join(".aws"))?;
-    std::fs::write(directory.path().join(".aws/config"), profile)?;
     let scan = |name: &str| -> Outcome<f64> {
         let mut reader = session(directory.path());
         reader.open(&format!("file:{name}?vfs=maniac&mode=ro"))?;
@@ -146,23 +171,24 @@ fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
         Ok(began.elapsed().as_secs_f64())
     };
     add("a scan of the bucket, nothing cached", scan(&url)?, plain);
-    add("the same again", scan(&url)?, plain);
-    scan("again.maniac")?;
-    add("a scan of the restored store", scan("again.maniac")?, plain);
-
-    let mut lazy = session(directory.path());
-    let began = Instant::now();
-    lazy.run(&format!("SELECT maniac_restore('{url}', 'lazy.maniac', NULL, '{{\"fetch\": \"on_demand\"}}')"))?;
-    lazy.open("file:lazy.maniac?vfs=maniac")?;
-    lazy.run(&format!("SELECT body FROM t WHERE id = {}", rows / 2))?;
-    let answered = began.elapsed().as_secs_f64() * 1e3;
+    let (mut cached, mut local) = (Vec::new(), Vec::new());
+    for _ in 0..7 {
+        cached.push(scan(&url)?);
+        local.push(scan("again.maniac")?);
+    }
+    add("the same again, by a new process (median of 7)", percentile(&cached, 50.0), plain);
+    add("a scan of the restored store, in turns with that", percentile(&local, 50.0), plain);
     Ok(format!(
-        "A store of {} MB, with its log, made anew from the bucket and read there.\n\n{}\nWith `fetch` `on_demand`, its first \
-         answer comes {} ms after `maniac_restore` was called.\n",
+        "A store of {} MB, made anew from the bucket and read there.\n\n{}",
         number(bytes / 1e6),
-        table.finish(),
-        number(answered)
+        table.finish()
     ))
+}
+
+fn options(server: &str) -> String {
+    format!(
+        r#"{{"endpoint": "http://{server}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test"}}"#
+    )
 }
 
 /// A command line with a cache of its own.

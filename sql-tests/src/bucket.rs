@@ -17,17 +17,21 @@ pub struct Bucket {
     home: TempDir,
 }
 
+/// Gives a home directory the credentials for a server.
+pub fn write_profile(home: &Path, server: &str) -> std::io::Result<()> {
+    let profile = format!(
+        "[default]\nregion = us-east-1\nendpoint_url = http://{server}\naws_access_key_id = test\naws_secret_access_key = test\n"
+    );
+    std::fs::create_dir_all(home.join(".aws"))?;
+    std::fs::write(home.join(".aws/config"), profile)
+}
+
 impl Bucket {
     /// Tests of one program need prefixes of their own.
     pub fn new(prefix: &str) -> Bucket {
         let (server, bucket) = lakes::s3().unwrap();
         let (proxy, home) = (Proxy::before(server, 1).unwrap(), tempfile::tempdir().unwrap());
-        let profile = format!(
-            "[default]\nregion = us-east-1\nendpoint_url = http://{}\naws_access_key_id = test\naws_secret_access_key = test\n",
-            proxy.address
-        );
-        std::fs::create_dir(home.path().join(".aws")).unwrap();
-        std::fs::write(home.path().join(".aws/config"), profile).unwrap();
+        write_profile(home.path(), &proxy.address).unwrap();
         Bucket { url: format!("s3://{bucket}/{prefix}"), proxy, home }
     }
 

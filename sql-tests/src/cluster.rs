@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -103,6 +104,30 @@ pub fn leader(nodes: &mut [Node]) -> usize {
         }
         sleep(PAUSE);
     }
+}
+
+/// Sets the flag also when a test fails, so that it ends.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Does something while a node writes without pause, and adds the keys that it has written.
+pub fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnce()) {
+    let ends = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !ends.load(Ordering::Relaxed) {
+                writer.insert(keys.len());
+                keys.insert(keys.len());
+            }
+        });
+        let _ends = Ends(&ends);
+        run();
+    });
 }
 
 /// Waits until all nodes have what any of them has, and compares it.

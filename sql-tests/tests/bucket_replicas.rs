@@ -6,6 +6,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use maniac_sql_tests::bucket::write_profile;
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes};
@@ -44,13 +45,7 @@ fn they_follow_the_writer() {
         let (mut dice, directory) = (Dice::seeded(seed), tempfile::tempdir().unwrap());
         let directory = directory.path();
         let proxy = Proxy::before(server, seed).unwrap();
-        fs::create_dir_all(directory.join(".aws")).unwrap();
-        let profile = format!(
-            "[default]\nregion = us-east-1\nendpoint_url = http://{}\naws_access_key_id = test\n\
-             aws_secret_access_key = test\n",
-            proxy.address
-        );
-        fs::write(directory.join(".aws/config"), profile).unwrap();
+        write_profile(directory, &proxy.address).unwrap();
         let url = format!("s3://{bucket}/replicas/{}-{seed}", std::process::id());
 
         let mut writer = Session::new(Kind::Sqlite, &tools, directory);

@@ -2,34 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use maniac_sql_tests::cluster::{Node, PAUSE, agree, cluster_of, leader, unite};
+use maniac_sql_tests::cluster::{Node, PAUSE, agree, cluster_of, leader, under_load, unite};
 use maniac_sql_tests::{Expect, Tools};
-
-/// Sets the flag also when a test fails, so that it ends.
-struct Ends<'a>(&'a AtomicBool);
-
-impl Drop for Ends<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Does something while a node writes without pause, and adds the keys that it has written.
-fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnce()) {
-    let ends = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !ends.load(Ordering::Relaxed) {
-                writer.insert(keys.len());
-                keys.insert(keys.len());
-            }
-        });
-        let _ends = Ends(&ends);
-        run();
-    });
-}
 
 #[test]
 fn nodes_are_restarted_in_turn() {
