@@ -116,6 +116,12 @@ fn no_branch_is_made_of_what_a_node_lacks() {
             .unwrap();
         assert_eq!(nodes[1].text(&format!("SELECT count(*) FROM b{rows}.t")), rows.to_string());
     }
+    // A node that joins later has them too, though they are older than what it begins with.
+    let mut late = Node::new(&Tools::find(), directory.path(), 3);
+    late.start(Some(&nodes[0].address));
+    nodes[0].text(&format!("SELECT maniac_cluster_add(3, '{}')", late.address));
+    late.comes_to("SELECT count(*) = 3 FROM maniac_branches");
+    assert_eq!(late.text("ATTACH 'file:3.maniac?branch=b2' AS b2; SELECT count(*) FROM b2.t"), "2");
 }
 
 #[test]

@@ -30,6 +30,9 @@ use crate::worker::run;
 /// How often it is looked within `LINGER` whether more entries are about to come.
 const LOOKS: u32 = 5;
 
+/// While more bytes are written, another thread takes the place of the node's.
+const LONG: usize = 1 << 20;
+
 pub struct LogStore<R: AsyncRuntime> {
     node: Arc<Node>,
     /// The newest entry, if there is one, and its time.
@@ -135,7 +138,9 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
         }
         let copy = |entry: EntryOf<Types<R>>| (point::<R>(&entry.log_id()).term, entry.payload.0);
         let copies: Vec<_> = entries.into_iter().map(copy).collect();
-        let written = self.node.log().append_copies(before, &copies, self.last_time_ms).map_err(io::Error::other)?;
+        let append = || self.node.log().append_copies(before, &copies, self.last_time_ms);
+        let is_long = copies.iter().map(|(_, copy)| copy.bytes().len()).sum::<usize>() > LONG;
+        let written = if is_long { tokio::task::block_in_place(append) } else { append() }.map_err(io::Error::other)?;
         let times = copies.iter().map(|(_, copy)| copy.header().time_ms);
         self.last_time_ms = times.fold(self.last_time_ms, i64::max);
         self.last = Some(last);

@@ -30,13 +30,11 @@ type Newest<R> = Arc<Mutex<Option<SnapshotOf<Types<R>, Checkpointed>>>>;
 pub struct Machine<R: AsyncRuntime> {
     node: Arc<Node>,
     newest: Newest<R>,
-    /// An entry behind the snapshot may refer to a version in front of it, which whoever begins with the snapshot would lack.
-    is_outdated: bool,
 }
 
 impl<R: AsyncRuntime> Machine<R> {
     pub fn new(node: Arc<Node>) -> Machine<R> {
-        Machine { node, newest: Newest::<R>::default(), is_outdated: false }
+        Machine { node, newest: Newest::<R>::default() }
     }
 }
 
@@ -71,7 +69,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
     where
         S: Stream<Item = io::Result<EntryResponder<Types<R>>>> + Unpin + OptionalSend,
     {
-        let (mut newest, mut responders) = (None, Vec::new());
+        let (mut newest, mut responders, mut referred) = (None, Vec::new(), Vec::new());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let at = point::<R>(&entry.log_id());
@@ -83,12 +81,15 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
                 })
                 .await?;
             }
-            self.is_outdated |= referred_by(&entry.payload.0).is_some();
+            referred.extend(referred_by(&entry.payload.0));
             responders.extend(responder.map(|responder| (at.version, responder)));
             newest = Some(at.version);
         }
         let Some(newest) = newest else { return Ok(()) };
         self.node.log().publish_committed(newest);
+        if referred.into_iter().any(|(branch, at)| self.node.store.branch_head(branch).ok() != Some(at)) {
+            *self.node.looked_back.lock() = newest;
+        }
         for (version, responder) in responders {
             responder.send(version);
         }
@@ -117,11 +118,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types<R>, Checkpointed>>> {
-        let newest = self.newest.lock().clone();
-        if newest.is_some() && std::mem::take(&mut self.is_outdated) {
-            return self.get_snapshot_builder().await.build_snapshot().await.map(Some);
-        }
-        Ok(newest)
+        Ok(self.newest.lock().clone())
     }
 }
 

@@ -151,9 +151,10 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         ..safe_settings()
     };
     let settings = Arc::new(settings.validate().map_err(refused)?);
-    let written = node.written.clone();
+    let (written, tended) = (node.written.clone(), node.clone());
     let pace = Arc::new(Pace::new(store.clone()));
-    let (network, directory) = (Network { peers: peers.clone(), pace: pace.clone() }, store.path().to_owned());
+    let (network, directory) =
+        (Network { node: node.clone(), peers: peers.clone(), pace: pace.clone() }, store.path().to_owned());
     let begin = async move {
         let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
         let (listener, socket) = socket::listen(&directory)?;
@@ -186,7 +187,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         _lock: lock,
     });
     RUNNING.lock().push(member.clone());
-    drop(member.handle.spawn(tend(member.raft.clone(), store.clone(), config.catch_up_bytes())));
+    drop(member.handle.spawn(tend(member.raft.clone(), tended, config.catch_up_bytes())));
     drop(member.handle.spawn(heal(member.raft.clone(), Arc::downgrade(&member))));
     Ok(())
 }

@@ -26,6 +26,8 @@ pub struct Node {
     state: Mutex<ReplicaState>,
     /// Held while a checkpoint is made, or comes from another node.
     pub(crate) checkpoint: Mutex<()>,
+    /// The newest entry that refers to an older version than its branch's head.
+    pub(crate) looked_back: Mutex<Version>,
 }
 
 impl Node {
@@ -56,6 +58,7 @@ impl Node {
             written: Arc::default(),
             state: Mutex::new(state),
             checkpoint: Mutex::default(),
+            looked_back: Mutex::default(),
         };
         if node.adopted().map_err(io::Error::other)?.is_some() {
             node.change_now(take_adopted_membership)?;
@@ -88,6 +91,11 @@ impl Node {
         let (Some(point), None) = (state.purged, &state.membership) else { return Ok(()) };
         let members = Membership::new(vec![[id].into()], BTreeMap::from([(id, address)])).map_err(io::Error::other)?;
         self.change_now(|state| state.membership = Some((point, members::encode(&members))))
+    }
+
+    /// Whether a node that began with a snapshot of so many entries might lack what a later one refers to.
+    pub(crate) fn is_outdated(&self, snapshot: u64) -> bool {
+        Version(snapshot) < *self.looked_back.lock()
     }
 
     pub(crate) fn log(&self) -> &Arc<Log> {

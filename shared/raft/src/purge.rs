@@ -12,27 +12,35 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_log::segment_path;
 use maniac_store::{Store, StoreError};
-use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant, LogIdOptionExt};
 use tokio::task::spawn_blocking;
 
-use crate::net::Raft;
+use crate::net::{Raft, SILENCE};
+use crate::node::Node;
 
 const LOOK: Duration = Duration::from_millis(500);
 
 /// Keeps a node's store up to date with its log, and its log short, until the node stops. `most`: bytes of log that are kept for
 /// nodes that lag.
-pub async fn tend(raft: Raft, store: Arc<Store>, most: u64) {
+pub async fn tend(raft: Raft, node: Arc<Node>, most: u64) {
     loop {
         tokio::time::sleep(LOOK).await;
         let metrics = raft.metrics().borrow_watched().clone();
-        // Only the leader knows. An entry's version is the index behind it.
-        let others = metrics.replication.iter().flatten().map(|(_, matched)| Version(matched.next_index()));
-        let (others, store) = (others.collect::<Vec<_>>(), store.clone());
+        // An entry's version is the index behind it. Only the leader knows those of others.
         let purged = Version(metrics.purged.next_index());
+        let (store, mut others, mut is_sent) = (node.store.clone(), Vec::new(), false);
+        for (id, matched) in metrics.replication.iter().flatten() {
+            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(id)?.as_ref());
+            let has = Version(matched.next_index());
+            is_sent |= has < purged;
+            // One that is getting a snapshot will need what follows that.
+            others.push(if heard.is_some_and(|heard| heard.elapsed() < SILENCE) { has.max(purged) } else { has });
+        }
         // The log has everything, and what has failed is tried again.
         let Ok(Ok(needless)) = spawn_blocking(move || needless(&store, purged, &others, most)).await else { continue };
         let done = match () {
+            () if is_sent && node.is_outdated(metrics.snapshot.next_index()) => raft.trigger().snapshot().await,
             () if needless <= purged => Ok(()),
             () if metrics.snapshot.next_index() <= purged.0 => raft.trigger().snapshot().await,
             // No further than the snapshot.

@@ -142,7 +142,7 @@ impl Store {
             return Ok(Version(0));
         };
         let first = [self.manifest(first)?];
-        Ok(self.base(&first)?.map_or(Version(0), |_| Version(first[0].segment.0.saturating_sub(1))))
+        Ok(self.base(&first, 0)?.map_or(Version(0), |_| Version(first[0].segment.0.saturating_sub(1))))
     }
 
     /// Makes a store that nothing was ever written to a copy of another one, of this identity and with this file `KEY`. Gives

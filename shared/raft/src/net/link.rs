@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
+use openraft::LogIdOptionExt;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -25,17 +26,19 @@ use super::{Config, checkpoint, path};
 use crate::config::is_local;
 use crate::machine::Checkpointed;
 use crate::members::Address;
+use crate::node::Node;
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
 
 pub struct Network {
+    pub node: Arc<Node>,
     pub peers: Peers,
     pub pace: Arc<Pace>,
 }
 
 /// A node that can't be named is as good as one that is not there.
 pub struct Link {
-    peers: Peers,
+    node: Arc<Node>,
     peer: Result<Peer, Status>,
     pace: Arc<Pace>,
     is_far: bool,
@@ -47,7 +50,7 @@ impl RaftNetworkFactory<Config> for Network {
 
     async fn new_client(&mut self, to: u64, address: &Address) -> Link {
         Link {
-            peers: self.peers.clone(),
+            node: self.node.clone(),
             pace: self.pace.clone(),
             peer: self.peers.at(to, &address.0),
             is_far: !is_local(&address.0),
@@ -103,9 +106,8 @@ impl RaftNetworkV2<Config> for Link {
     {
         Box::pin(async move {
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
-                self.pipeline = None;
-                let opened = Pipeline::open(self.peer.as_ref().map_err(failed)?, self.pace.clone(), self.is_far).await;
-                self.pipeline = Some(opened.map_err(|status| failed(&status))?);
+                let peer = self.peer.as_ref().map_err(failed)?.clone();
+                self.pipeline = Some(Pipeline::new(peer, self.pace.clone(), self.is_far));
             }
             let answers =
                 stream::unfold((&mut self.pipeline, requests.fuse()), |(pipeline, mut requests)| async move {
@@ -143,8 +145,11 @@ impl RaftNetworkV2<Config> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let peer = self.peer.as_ref().map_err(failed)?;
+        if self.node.is_outdated(snapshot.meta.last_log_id.next_index()) {
+            return Err(failed(&Status::unavailable("a newer checkpoint is about to be made")).into());
+        }
         let about = About::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
-        let sent = std::pin::pin!(checkpoint::send(peer, self.peers.store, about, snapshot.snapshot));
+        let sent = std::pin::pin!(checkpoint::send(peer, self.node.store.id(), about, snapshot.snapshot));
         match select(sent, std::pin::pin!(cancel)).await {
             Either::Left((answer, _)) => {
                 let answer = answer.and_then(Voted::open).map_err(|status| failed(&status))?;

@@ -5,16 +5,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::{Either, select};
-use futures_util::stream::{FusedStream, poll_fn};
+use futures_util::stream::{BoxStream, FusedStream, once, poll_fn};
+use futures_util::{StreamExt, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Status, Streaming};
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
 
 use super::messages::{Append, Appended};
 use super::pace::Pace;
@@ -32,7 +33,8 @@ type Batch = AppendEntriesRequest<Config>;
 
 pub struct Pipeline {
     batches: mpsc::UnboundedSender<Append>,
-    answers: Streaming<Appended>,
+    /// Never locked: openraft asks for a network that threads could share.
+    answers: Mutex<BoxStream<'static, Result<Appended, Status>>>,
     unanswered: VecDeque<Sent>,
     pace: Arc<Pace>,
     /// The node is on another machine. On this one there is no wire to wait for, and processors are the limit: neither a second
@@ -47,11 +49,14 @@ struct Sent {
 }
 
 impl Pipeline {
-    pub async fn open(peer: &Peer, pace: Arc<Pace>, is_far: bool) -> Result<Pipeline, Status> {
+    /// The request goes out with the first batch.
+    pub fn new(peer: Peer, pace: Arc<Pace>, is_far: bool) -> Pipeline {
         let (batches, mut sent) = mpsc::unbounded_channel();
-        let answers = peer.exchange(path::APPEND, poll_fn(move |context| sent.poll_recv(context)));
-        let answers = timeout(PATIENCE, answers).await.map_err(late)??;
-        Ok(Pipeline { batches, answers, unanswered: VecDeque::new(), pace, is_far })
+        let open = async move {
+            peer.exchange::<Append, Appended>(path::APPEND, poll_fn(move |context| sent.poll_recv(context))).await
+        };
+        let answers = Mutex::new(once(open).try_flatten().boxed());
+        Pipeline { batches, answers, unanswered: VecDeque::new(), pace, is_far }
     }
 
     /// Whether the next answer will be that of the next batch.
@@ -84,7 +89,7 @@ impl Pipeline {
                 None if requests.is_terminated() => return Ok(None),
                 None => self.gather(requests).await?,
                 Some(oldest) => {
-                    let answer = pin!(timeout_at(oldest.until, self.answers.message()));
+                    let answer = pin!(timeout_at(oldest.until, self.answers.get_mut().try_next()));
                     if requests.is_terminated() || !self.is_far || self.unanswered.len() >= WINDOW {
                         break answer.await;
                     }

@@ -174,7 +174,9 @@ impl Proposer {
 
     /// Refuses a version that not every node has or is going to get: one that has begun with a checkpoint lacks what was before.
     async fn check_everywhere(&self, branch: BranchId, at: Version) -> Result<(), Status> {
-        if self.0.store.branch_head(branch).is_ok_and(|head| head <= at) {
+        let has_tag =
+            self.0.store.tags().is_ok_and(|tags| tags.iter().any(|tag| (tag.branch, tag.version) == (branch, at)));
+        if has_tag || self.0.store.branch_head(branch).is_ok_and(|head| head <= at) {
             return Ok(());
         }
         let metrics = self.0.raft.metrics().borrow_watched().clone();
@@ -184,16 +186,16 @@ impl Proposer {
         for MemberState { id, address, is_here, version, .. } in self.nodes() {
             let is_behind = version.is_some_and(|version| version <= at.0);
             let has = match () {
-                () if is_here => self.has(branch, at),
+                () if is_here => self.has(branch, at).await,
                 // It gets that with the log.
-                () if is_behind && version >= Some(purged) => continue,
+                () if is_new && is_behind && version >= Some(purged) => continue,
                 () => {
                     self.way_to(id, &address)?.ask(path::HAS, Has { branch: branch.0, version: at.0 }, ANSWER / 2).await
                 }
             };
             let reason = match has {
                 Err(status) if status.code() == Code::NotFound => format!("node {id} does not have version {at}"),
-                Err(_) if !is_behind && !is_new => {
+                Err(_) if !is_new => {
                     format!("node {id} does not say whether it has version {at}")
                 }
                 _ => continue,
@@ -204,8 +206,10 @@ impl Proposer {
     }
 
     /// Fails unless this node has a branch at a version.
-    pub fn has(&self, branch: BranchId, at: Version) -> Result<Nothing, Status> {
-        let has = self.0.store.has_version(branch, at).map_err(unavailable)?;
+    pub async fn has(&self, branch: BranchId, at: Version) -> Result<Nothing, Status> {
+        let store = self.0.store.clone();
+        let has = tokio::task::spawn_blocking(move || store.has_version(branch, at)).await.map_err(unavailable)?;
+        let has = has.map_err(unavailable)?;
         if has { Ok(Nothing {}) } else { Err(Status::not_found("it is not here")) }
     }
 

@@ -163,8 +163,10 @@ impl Shared {
             path::LEASE => many(request, |asked, sender| drop(tokio::spawn(self.clone().lease(asked, sender)))).await,
             path::NODES => one(request, async |Nothing {}| Ok(MemberStates { nodes: self.proposer.nodes() })).await,
             path::HAS => {
-                one(request, async |Has { branch, version }| self.proposer.has(BranchId(branch), Version(version)))
-                    .await
+                one(request, async |Has { branch, version }| {
+                    self.proposer.has(BranchId(branch), Version(version)).await
+                })
+                .await
             }
             path::PACKS => {
                 let packs = async |Nothing {}| {

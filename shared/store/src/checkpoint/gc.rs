@@ -56,7 +56,7 @@ impl Store {
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
             }
-            let (retained, landmarks) = (self.base(&checkpoints)?, self.landmarks(&checkpoints, 0)?);
+            let (retained, landmarks) = (self.base(&checkpoints, 0)?, self.landmarks(&checkpoints, 0)?);
             let (kept, end) = self.log.while_nobody_appends(|| {
                 Ok::<_, StoreError>((self.kept(&checkpoints, retained, &landmarks)?, self.log.head().end()))
             })?;

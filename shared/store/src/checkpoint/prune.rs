@@ -48,7 +48,7 @@ impl Store {
         if checkpoints.is_empty() {
             return Ok(Vec::new());
         }
-        let (retained, landmarks) = (self.base(&checkpoints)?, self.landmarks(&checkpoints, copied_ms)?);
+        let (retained, landmarks) = (self.base(&checkpoints, copied_ms)?, self.landmarks(&checkpoints, copied_ms)?);
         // Whoever gives a branch or a tag to an older version does so with the same lock, and looks whether that is there.
         let kept = self.log.while_nobody_appends(|| {
             let kept = self.kept(&checkpoints, retained, &landmarks)?;
@@ -168,18 +168,24 @@ impl Store {
         disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))
     }
 
-    /// Which of the checkpoints is the newest that has all that is retained behind it.
-    pub(crate) fn base(&self, checkpoints: &[Manifest]) -> Result<Option<usize>, StoreError> {
-        let behind = match self.retention()? {
+    /// How many of the checkpoints have all that is retained behind them.
+    ///
+    /// A node of a cluster goes by its log's time, and keeps `slack_ms` more. Then it has what an entry may refer to, however
+    /// late it gets that, and whatever its clock says.
+    fn expired(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<usize, StoreError> {
+        let (retention, is_node) = (self.retention()?, self.log.is_replica());
+        let now_ms = if is_node { self.last_time_ms() - slack_ms } else { self.log.disk().now_ms() };
+        Ok(checkpoints.partition_point(|at| match retention {
             Retention::Versions(versions) => {
-                let oldest = self.head().0.saturating_sub(versions);
-                checkpoints.partition_point(|checkpoint| checkpoint.version.0 <= oldest)
+                at.version.0 <= self.head().0.saturating_sub(versions) && (!is_node || at.time_ms <= now_ms)
             }
-            Retention::Time(ms) => {
-                let oldest = self.log.disk().now_ms().saturating_sub_unsigned(ms);
-                checkpoints.partition_point(|checkpoint| checkpoint.time_ms <= oldest)
-            }
-        };
+            Retention::Time(ms) => at.time_ms <= now_ms.saturating_sub_unsigned(ms),
+        }))
+    }
+
+    /// Which of the checkpoints is the newest that has all behind it that is needed.
+    pub(crate) fn base(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<Option<usize>, StoreError> {
+        let behind = self.expired(checkpoints, slack_ms)?;
         // Nothing goes that is to be copied elsewhere and is not there yet.
         let may_go = self.may_go()?;
         Ok(behind.min(checkpoints.partition_point(|checkpoint| checkpoint.version <= may_go)).checked_sub(1))
@@ -196,6 +202,7 @@ impl Store {
             Retention::Versions(versions) => at.version.0 / (versions / STEPS).max(1),
             Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
         };
+        let expired = self.expired(checkpoints, copied_ms)?;
         let (mut landmarks, mut bytes) = (BTreeSet::new(), 0);
         let mut segments = self.log.list()?.into_iter().peekable();
         for (n, checkpoint) in checkpoints.iter().enumerate() {
@@ -203,7 +210,8 @@ impl Store {
                 let path = segment_path(self.path(), first);
                 bytes += self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
             }
-            let ends_step = checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
+            let ends_step =
+                n + 1 >= expired && checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
             if ends_step || checkpoint.time_ms > lately || bytes >= TARGET_BYTES {
                 landmarks.insert(checkpoint.version);
                 bytes = 0;
