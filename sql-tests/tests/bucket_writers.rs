@@ -92,4 +92,10 @@ fn of_a_cluster_the_leader_writes_whichever_that_is() {
         duckdb.comes_to(&format!("SELECT count(*) - {round} FROM shop.t"));
         nodes[old].start(None);
     }
+    // A copy that is no node takes the bucket from all of them.
+    let first = leader(&mut nodes);
+    nodes[first].text(WAIT);
+    bucket.restore("alone.maniac", "").text(&bucket.connect());
+    nodes[first].insert(5);
+    nodes[first].refuses(WAIT, "has taken over");
 }

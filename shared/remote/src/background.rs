@@ -231,20 +231,21 @@ impl Upload {
         if nothing || before.refused {
             return Ok(false);
         }
+        let ((requests, bytes), writes) = (uploader.bucket.totals(), !store.log().is_replica() || store.leads());
+        // Without the lock, which the leader may need, and not more often for those who wait.
+        let observed = (!writes).then(|| {
+            std::thread::sleep(SHORTEST_PAUSE);
+            uploader.observe(store, go_on)
+        });
         let Some(_lock) = TaskLock::take(&Os, store.path(), Task::Upload)? else {
             return Ok(false);
         };
         if store.remote()?.as_ref() != Some(&self.remote) {
             return Ok(false);
         }
-        let (requests, bytes) = uploader.bucket.totals();
         // Another process may have been at it just now.
-        let (before, writes) = (store.shipped()?, !store.log().is_replica() || store.leads());
-        let sent = if writes {
-            uploader.flush(store, before.version, go_on).map(Some)
-        } else {
-            uploader.observe(store, go_on)
-        };
+        let before = store.shipped()?;
+        let sent = observed.unwrap_or_else(|| uploader.flush(store, before.version, go_on).map(Some));
         let now = uploader.bucket.totals();
         let totals = Shipped {
             requests: before.requests + now.0 - requests,

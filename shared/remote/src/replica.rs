@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use maniac_base::{Kind, Version, checksum};
 use maniac_disk::os::Os;
+use maniac_disk::{Disk, Locks};
 use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPlace, OpenOptions, Store, StoreError, Task, TaskLock};
 use parking_lot::Mutex;
 
@@ -24,10 +25,10 @@ use crate::bucket::{Bucket, GoOn};
 use crate::error::{RemoteError, io};
 use crate::fetch::{Part, fetch};
 use crate::known::Known;
-use crate::partial::disk_to_follow;
+use crate::partial::{PartialPack, disk_to_follow};
 use crate::place::WhenToFetch;
 use crate::restore::{GENERATION, make};
-use crate::root::StoredCheckpoint;
+use crate::root::{StoredCheckpoint, StoredPack};
 
 /// How often somebody looks whether there is more.
 const LOOK: Duration = Duration::from_secs(1);
@@ -80,11 +81,11 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
 }
 
 /// Keeps all others from making, opening or removing the store at a path.
-fn lock(store: &Path) -> Result<File, RemoteError> {
+fn lock(store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
     let path = store.with_extension("lock");
-    let file = File::options().create(true).truncate(false).write(true).open(&path).map_err(io(&path, "open"))?;
-    file.lock().map_err(io(&path, "lock"))?;
-    Ok(file)
+    let locks = Os.locks(&path).map_err(io(&path, "open"))?;
+    locks.lock(0).map_err(io(&path, "lock"))?;
+    Ok(locks)
 }
 
 /// Where a bucket's store is on this machine.
@@ -143,6 +144,13 @@ impl Follower {
         }
         let store = self.store.as_ref().expect("it is open");
         let checkpoint = known.index.checkpoints.last();
+        // The first one of a new writer, who numbers packs as the one before did.
+        let is_other = |pack: &StoredPack| {
+            PartialPack::open(&store.pack_path(pack.number)).is_ok_and(|here| here.object() != pack.name())
+        };
+        if checkpoint.is_some_and(|checkpoint| checkpoint.packs.iter().any(is_other)) {
+            return Ok(false);
+        }
         if !self.take_log(store, &known, go_on)? {
             // The bucket's log doesn't reach back so far any more. Where it has no checkpoint yet, one is on its way.
             let skipped = checkpoint.map_or(Ok(false), |checkpoint| self.skip_to(store, &known, checkpoint, go_on))?;

@@ -29,6 +29,15 @@ const PIECES: usize = 64;
 /// Objects that nothing refers to any more stay so long for those who found them in an earlier root.
 pub const GRACE_MS: i64 = 60 * 60 * 1000;
 
+/// What a directory is known by once it is a node of a cluster.
+fn as_node(writer: u128) -> u128 {
+    u128::from(u32::from_be_bytes(*b"NODE")) << 96 | writer << 32 >> 32
+}
+
+fn is_node(writer: u128) -> bool {
+    as_node(writer) == writer
+}
+
 pub struct Uploader {
     pub bucket: Bucket,
     writer: u128,
@@ -68,7 +77,7 @@ impl Uploader {
                 return Err(RemoteError::AnotherStore { url: url() });
             }
             // Whichever node leads takes it when it has something to send.
-            Some(_) if store.log().is_replica() => return Ok(()),
+            Some(known) if store.log().is_replica() && is_node(known.root.writer) => return Ok(()),
             Some(known) if known.root.writer == self.writer => {
                 // Since then this directory may have got another key.
                 self.must_begin_anew(store, &known, &store.key_file()?.unwrap_or_default())?;
@@ -87,6 +96,7 @@ impl Uploader {
                 known
             }
         };
+        self.sign(store, &mut known);
         self.write_index(&mut known, go_on)?;
         self.write_root(&mut known, go_on)?;
         self.known = Some(known);
@@ -131,6 +141,7 @@ impl Uploader {
 
     fn send(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(LogPlace, i64), RemoteError> {
         let number = known.root.number;
+        self.sign(store, &mut known);
         let mut is_changed = self.send_log(store, &mut known, go_on)?;
         while let Some(checkpoint) = due(store, &known)? {
             self.send_checkpoint(store, &mut known, checkpoint, go_on)?;
@@ -147,11 +158,25 @@ impl Uploader {
         }
         // Only whoever has just written the root knows that nobody else has.
         if known.root.number > number {
+            let listed = known.index.garbage.len();
             self.remove_garbage(&mut known, go_on)?;
+            // Or the next process would remove it again.
+            if known.index.garbage.len() < listed {
+                self.write_index(&mut known, go_on)?;
+                self.publish(store, &mut known, go_on)?;
+            }
         }
         let there = (known.root.end, known.root.time_ms);
         self.known = Some(known);
         Ok(there)
+    }
+
+    fn sign(&self, store: &Store, known: &mut Known) {
+        known.root.writer = if store.log().is_replica() { as_node(self.writer) } else { self.writer };
+    }
+
+    fn has_written(&self, known: &Known) -> bool {
+        [self.writer, as_node(self.writer)].contains(&known.root.writer)
     }
 
     /// What is there, if this directory may write it: a cluster's leader takes over from the one before.
@@ -161,14 +186,19 @@ impl Uploader {
         }
         let url = self.bucket.url().to_owned();
         let Some(mut known) = Known::read(&self.bucket, go_on)? else { return Err(RemoteError::Empty { url }) };
-        if known.root.writer != self.writer {
-            // It may have been deposed, or not show everything yet.
-            store.read_within(std::time::Duration::ZERO)?;
-            if known.root.store != store.id().0 || known.end_in(store)?.is_none() {
-                return Err(RemoteError::Diverged { url, there: known.root.end.version });
+        // It may have been deposed, or not show everything yet.
+        store.read_within(std::time::Duration::ZERO)?;
+        if !store.leads() {
+            return Err(RemoteError::Outrun { url });
+        }
+        if !self.has_written(&known) {
+            let there = known.root.end.version;
+            if known.root.store != store.id().0 || !is_node(known.root.writer) {
+                return Err(RemoteError::Fenced { url, there });
             }
-            if !store.leads() {
-                return Err(RemoteError::Outrun { url });
+            // A node that has begun with a later checkpoint can't compare.
+            if there >= store.log_start()? && known.end_in(store)?.is_none() {
+                return Err(RemoteError::Diverged { url, there });
             }
             known.hand_to(self.writer);
         }
@@ -179,7 +209,7 @@ impl Uploader {
     pub fn own(&self, go_on: GoOn<'_>) -> Result<Known, RemoteError> {
         let url = self.bucket.url().to_owned();
         match Known::read(&self.bucket, go_on)? {
-            Some(known) if known.root.writer == self.writer => Ok(known),
+            Some(known) if self.has_written(&known) => Ok(known),
             Some(known) => Err(RemoteError::Fenced { url, there: known.root.end.version }),
             None => Err(RemoteError::Empty { url }),
         }
@@ -379,7 +409,6 @@ impl Uploader {
         while let Some(n) = known.index.garbage.iter().position(is_old) {
             let (_, name) = &known.index.garbage[n];
             match if referred.contains(name) { Ok(()) } else { self.bucket.delete(name, go_on) } {
-                // The next index has no more of it.
                 Ok(()) => drop(known.index.garbage.swap_remove(n)),
                 Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
                 Err(error) => {
@@ -410,11 +439,15 @@ fn due(store: &Store, known: &Known) -> Result<Option<CheckpointFiles>, RemoteEr
     let since_ms = known.index.checkpoints.last().map(|at| at.time_ms).or_else(|| Some(known.log().next()?.time_ms));
     let step_ms = store.retention()?.step_ms(GRACE_MS as u64);
     let is_old = since_ms.is_some_and(|since_ms| known.root.time_ms.saturating_sub(since_ms) >= step_ms as i64);
+    // The log there may be another node's, whose segments end elsewhere.
+    let fits = |files: &CheckpointFiles| {
+        known.log().any(|piece| piece.segment == files.segment && piece.last >= files.version)
+    };
     match () {
         // The oldest, so that all can be restored that the store still shows.
         () if known.lacks_beginning() => Ok(store.oldest_checkpoint(known.root.end)?),
         () if bytes < CHECKPOINT_EVERY && !is_old => Ok(None),
-        () => Ok(store.newest_checkpoint(known.root.end)?.filter(|files| Some(files.version) > newest)),
+        () => Ok(store.newest_checkpoint(known.root.end)?.filter(|files| Some(files.version) > newest && fits(files))),
     }
 }
 
