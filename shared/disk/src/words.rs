@@ -39,9 +39,11 @@ pub struct HeadWords {
     /// How many fsyncs have begun.
     pub syncs: AtomicU32,
     pub sync_waiters: AtomicU32,
-    /// The queue of writers: places taken, and the number of the last ticket.
+    /// The queue of writers: places taken.
     pub queued: AtomicU32,
-    pub unused: AtomicU32,
+    /// Who appends; a futex.
+    pub append_lock: AtomicU32,
+    /// The last number that was given to a place in the queue, or to an open log.
     pub tickets: AtomicU64,
     pub slots: Slots,
 }

@@ -14,7 +14,6 @@ use crate::draft::{Draft, Prepared};
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::head::{LogEnd, Losses};
-use crate::lock::LockName;
 use crate::log::Log;
 use crate::seal::EntrySeal;
 use crate::segment::{self, FORMAT, Segment, TARGET_BYTES};
@@ -63,7 +62,6 @@ impl Log {
         durability: Durability,
         propose: impl FnOnce() -> Result<Proposal<'a>, E>,
     ) -> Result<Written, E> {
-        self.check_process()?;
         self.with_append_lock(|| {
             if self.is_replica() {
                 return Err(LogError::Replica { path: self.path.clone() }.into());
@@ -105,11 +103,13 @@ impl Log {
 
     /// Does something while nobody appends.
     pub(crate) fn with_append_lock<T, E: From<LogError>>(&self, run: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        // A child of a fork would take it in its parent's name.
+        self.check_process()?;
         let appender = self.appender.lock();
         let lock = appender.as_ref().ok_or_else(|| LogError::ReadOnly { path: self.path.clone() })?;
-        lock.lock(LockName::Append)?;
+        let held = lock.take(&self.head, &*self.disk)?;
         let outcome = run();
-        lock.unlock(LockName::Append);
+        held.release();
         outcome
     }
 
@@ -124,14 +124,15 @@ impl Log {
         when: impl FnOnce(&crate::LockFile) -> Result<bool, E>,
         run: impl FnOnce() -> Result<T, E>,
     ) -> Result<Option<T>, E> {
+        self.check_process()?;
         let Some(appender) = self.appender.try_lock() else { return Ok(None) };
         let Some(lock) = appender.as_ref() else { return Ok(None) };
-        if !when(lock)? {
+        if !when(&lock.locks)? {
             return Ok(None);
         }
-        lock.lock(LockName::Append)?;
+        let held = lock.take(&self.head, &*self.disk)?;
         let outcome = self.mend().map_err(E::from).and_then(|()| run());
-        lock.unlock(LockName::Append);
+        held.release();
         outcome.map(Some)
     }
 

@@ -5,8 +5,8 @@
 //! durable before it is visible if it, or one in front of it, was written to be; checked where the words move.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use maniac_disk::{CUTS, Disk, HEAD_BYTES, HeadWords, Open, SLOTS, Slot, Words};
 use crate::error::LogError;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
-/// 2 had entries of format 1 behind it.
-const FORMAT: u64 = 3;
+/// 2 had entries of format 1 behind it. With 3 and 4, appenders took a lock in `LOCK`.
+const FORMAT: u64 = 5;
 /// The same words, where the log is a cluster's. Builds that know of no clusters must not write to it.
-const REPLICA_FORMAT: u64 = 4;
+const REPLICA_FORMAT: u64 = 6;
 /// Bytes of a `HEAD` of format 1, whose words come first in format 2.
 const FORMAT_1_BYTES: usize = 112;
 
@@ -118,7 +118,7 @@ impl Head {
         })
     }
 
-    /// Replaces `HEAD` by one that ends where the log does. The caller holds the append lock. `committed` is there for a
+    /// Replaces `HEAD` by one that ends where the log does. The caller holds the lock for that. `committed` is there for a
     /// cluster's log: as much of it is known to count.
     pub fn create(
         disk: &Arc<dyn Disk>,
@@ -277,6 +277,10 @@ impl Head {
 
     pub fn set_replica(&self) {
         self.writable_words().format.store(REPLICA_FORMAT, SeqCst);
+    }
+
+    pub(crate) fn append_lock(&self) -> &AtomicU32 {
+        &self.writable_words().append_lock
     }
 
     /// How many wait for their turn, on whatever branch.

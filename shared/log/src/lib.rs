@@ -9,6 +9,7 @@
 //! It knows entries, versions and what is on disk. It knows nothing of branches, nor of what lies in a page.
 
 mod append;
+mod append_lock;
 mod copy;
 mod cursor;
 mod draft;

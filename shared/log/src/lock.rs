@@ -9,8 +9,10 @@ use crate::error::LogError;
 /// What a byte of the `LOCK` file stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockName {
-    /// Appending to the log.
-    Append,
+    /// Making the log, or a new `HEAD`.
+    Recover,
+    /// Having the log open under this number. See `append_lock`.
+    Alive(u32),
     /// Being in fsync for all processes.
     Sync,
     /// Having the store open for writing. Shared.
@@ -26,7 +28,8 @@ pub enum LockName {
 impl LockName {
     fn byte(self) -> u64 {
         match self {
-            LockName::Append => 1,
+            LockName::Recover => 1,
+            LockName::Alive(n) => (1 << 42) + u64::from(n),
             LockName::Sync => 2,
             LockName::Open => 3,
             LockName::Keys => 5,

@@ -8,6 +8,7 @@ use maniac_disk::{Disk, File};
 use maniac_seal::DataKeys;
 use parking_lot::{Condvar, Mutex};
 
+use crate::append_lock::AppendLock;
 use crate::error::LogError;
 use crate::head::{Head, Losses};
 use crate::key::{self, Keys};
@@ -33,7 +34,7 @@ pub struct Log {
     pub(crate) open: Mutex<Vec<Weak<Segment>>>,
     pub(crate) head: Head,
     /// What is taken to append; nothing where the log cannot be written.
-    pub(crate) appender: Mutex<Option<LockFile>>,
+    pub(crate) appender: Mutex<Option<AppendLock>>,
     pub(crate) syncer: Arc<Syncer>,
 }
 

@@ -8,6 +8,7 @@ use maniac_disk::{Disk, Open};
 use maniac_seal::{DataKey, DataKeys, GivenKey, OpenEnvelope};
 use parking_lot::Mutex;
 
+use crate::append_lock::AppendLock;
 use crate::error::LogError;
 use crate::head::{Head, LogEnd};
 use crate::key::{self, Keys};
@@ -60,8 +61,8 @@ impl Log {
             created_ms,
             directory,
             open: Mutex::default(),
+            appender: Mutex::new(lock.map(|lock| AppendLock::new(lock, &head)).transpose()?),
             head,
-            appender: Mutex::new(lock),
             syncer: Arc::new(Syncer::default()),
             disk,
         })
@@ -105,7 +106,7 @@ impl Log {
         data_key: impl FnOnce(StoreId) -> Result<Option<DataKey>, LogError>,
     ) -> Result<(), LogError> {
         let lock = LockFile::open(&**disk, path)?;
-        lock.lock(LockName::Append)?;
+        lock.lock(LockName::Recover)?;
         let dir = segment::log_dir(path);
         match disk.create_directory(&dir) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {

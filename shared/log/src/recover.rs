@@ -35,7 +35,7 @@ pub fn open_head(
         let end = find_end(&**disk, path, id, false, keys)?;
         return Ok(Head::private(disk, id, end, committed(&**disk, path, id)?));
     };
-    lock.lock(LockName::Append)?;
+    lock.lock(LockName::Recover)?;
     let opened = (|| {
         // Two builds that tell each other different things would write over each other.
         if Head::is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
@@ -48,7 +48,7 @@ pub fn open_head(
         let end = find_end(&**disk, path, id, true, keys)?;
         Head::create(disk, path, id, end, committed(&**disk, path, id)?)
     })();
-    lock.unlock(LockName::Append);
+    lock.unlock(LockName::Recover);
     opened
 }
 

@@ -78,6 +78,9 @@ impl BranchState {
 
     /// The branch's newest transaction at or below `at`, if it has one of its own there.
     pub(super) fn commit_at(&self, at: Version) -> Option<Version> {
+        if let Some(newest) = self.commits.last().filter(|newest| **newest <= at) {
+            return Some(*newest);
+        }
         let n = self.commits.partition_point(|version| *version <= at);
         n.checked_sub(1).map(|n| self.commits[n])
     }
