@@ -99,6 +99,7 @@ impl Store {
     pub(crate) fn examine(self: &Arc<Self>, seen: Version) -> Result<Vec<Flaw>, StoreError> {
         let (disk, path, keys) = (self.log.disk(), self.path(), self.log.shared_keys());
         let there = || Ok::<_, StoreError>((catalog::list(&**disk, path)?, self.log.start()?));
+        let mut earlier: Vec<Flaw> = Vec::new();
         loop {
             let before = there()?;
             let mut examined = Examination { disk, path, keys: keys.clone(), flaws: Vec::new() }.run()?;
@@ -110,10 +111,14 @@ impl Store {
             if examined.flaws.is_empty() {
                 self.compare_checkpoints(&mut examined.flaws)?;
             }
+            // Damage stays where it is. What a writer takes back at the log's end only looks like it, once.
+            let was_there = |flaw: &Flaw| earlier.iter().any(|other| other.file == flaw.file);
+            let lasts = examined.flaws.iter().any(was_there);
             // Whoever can't take the lock may have looked for what has gone meanwhile.
-            if examined.flaws.is_empty() || self.is_writable() || there()? == before {
+            if examined.flaws.is_empty() || lasts && (self.is_writable() || there()? == before) {
                 return Ok(examined.flaws);
             }
+            earlier = examined.flaws;
         }
     }
 
