@@ -19,7 +19,7 @@ impl Store {
             return Ok(epoch.clone());
         }
         let has = |index: &Index| index.start() <= version && version < index.last();
-        self.past_epoch(&has, version, &|_| true, &|| format!("version {version}"))
+        self.past_epoch(epoch, &has, version, &|_| true, &|| format!("version {version}"))
     }
 
     /// Reads checkpoints again that could not be read, and may have been mended since.
@@ -35,15 +35,16 @@ impl Store {
             return Ok(epoch.clone());
         }
         let has = |index: &Index| begins_by(index) && time_ms < index.last_time_ms();
-        self.past_epoch(&has, Version(u64::MAX), &|manifest| manifest.time_ms <= time_ms, &|| {
+        self.past_epoch(epoch, &has, Version(u64::MAX), &|manifest| manifest.time_ms <= time_ms, &|| {
             format!("what was at {}", time_text(time_ms))
         })
     }
 
-    /// An epoch in front of the present one: one that is in memory and `has` what is looked for, or else the one behind the
+    /// An epoch in front of another: one that is in memory and `has` what is looked for, or else the one behind the
     /// newest checkpoint that `fits`.
     fn past_epoch(
         &self,
+        later: &Epoch,
         has: &dyn Fn(&Index) -> bool,
         most: Version,
         fits: &dyn Fn(&Manifest) -> bool,
@@ -56,6 +57,8 @@ impl Store {
             return Ok(epoch.clone());
         }
         let begins_now = self.now.read().index.read().start();
+        // That may be behind another process's checkpoint, which this one has not gone on from yet.
+        let begins_now = begins_now.max(later.index.read().start());
         let most = most.min(Version(begins_now.0.saturating_sub(1)));
         let epoch = Arc::new(while_files_go(&self.log, || self.read_past(most, fits, begins_now, asked))?);
         let start = epoch.index.read().start();
