@@ -275,6 +275,8 @@ impl World {
         debug_assert!(unwound.is_err_and(|panic: Box<dyn std::any::Any + Send>| panic.is::<Kill>()));
         let mut state = self.state();
         state.processes.clear();
+        // Also those of files that a message on its way, or another machine's task, still refers to.
+        state.locks.0.clear();
         let stopped = stop || state.stopped;
         state.after(stopped);
     }
