@@ -3,7 +3,6 @@
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::bucket::write_profile;
