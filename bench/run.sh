@@ -21,7 +21,7 @@ case " ${*:-remote} " in *" remote "* | *" lazy "*)
 esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
-for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake scan analytics branches updates views schema pages sizes large}; do
+for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake scan analytics branches mappings updates views schema pages sizes large}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg)
     report=$("$bin" $(echo "$what" | tr = " "))
     {

@@ -23,6 +23,10 @@ const QUERIES: [(&str, &str); 3] = [
 ];
 
 pub fn run() -> Outcome<String> {
+    Ok(format!("## Branches over others\n\n{}{}", measure(false)?, measure(true)?))
+}
+
+fn measure(in_lake: bool) -> Outcome<String> {
     let rows = (ROWS / scale()).max(10 * CHANGED);
     let directory = scratch()?;
     let main = Engine::Maniac.open(directory.path(), "shop")?;
@@ -39,7 +43,14 @@ pub fn run() -> Outcome<String> {
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
     duckdb.open("olap.db")?;
     duckdb.set_patience(PATIENCE);
-    duckdb.run("CALL maniac_attach('shop.maniac', mode := 'streaming')")?;
+    let (kind, lake) = if in_lake { ("DuckLake", ", lake := 'lake'") } else { ("native", "") };
+    if in_lake {
+        let extension = Tools::find().ducklake.display().to_string();
+        duckdb.run(&format!(
+            "LOAD '{extension}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); USE lake"
+        ))?;
+    }
+    duckdb.run(&format!("CALL maniac_attach('shop.maniac', mode := 'streaming'{lake})"))?;
     let mut columns = vec!["mirror of the branch", "attach, ms"];
     columns.extend(QUERIES.map(|(name, _)| name));
     columns.push("a change of `main`, ms");
@@ -47,7 +58,7 @@ pub fn run() -> Outcome<String> {
     let mut figures = Vec::new();
     for (name, over) in MIRRORS {
         eprintln!("branches: {name}");
-        let attach = format!("CALL maniac_attach('shop.maniac', branch := 'dev', schema := '{name}'{over})");
+        let attach = format!("CALL maniac_attach('shop.maniac', branch := 'dev', schema := '{name}'{over}{lake})");
         let mut of_mirror = vec![milliseconds(&mut duckdb, &attach)?];
         for (_, query) in QUERIES {
             let sql = query.replace("FROM t", &format!("FROM {name}.orders"));
@@ -74,7 +85,7 @@ pub fn run() -> Outcome<String> {
     }
     duckdb.exit()?;
     Ok(format!(
-        "## Branches over others\n\nA native table of {rows} rows, of which a branch has changed {CHANGED}, spread over the table. \
+        "A {kind} table of {rows} rows, of which a branch has changed {CHANGED}, spread over the table. \
          Attach: `maniac_attach` of the branch while `main` is mirrored. A change of `main`: {CHANGED} more rows, from the commit until \
          `maniac_wait` returns. Medians of {ROUNDS}, but for attaching.\n\n{}\n",
         table.finish()

@@ -8,6 +8,7 @@
 //! maniac-bench capture  differences, merges and changesets
 //! maniac-bench delay    from a commit in SQLite until DuckDB's answer shows it
 //! maniac-bench backlog  a mirror that comes back to a million transactions
+//! maniac-bench mappings   mapped tables against plain ones, and their evolution
 //! maniac-bench sustained  a mirror that follows a writer which never rests
 //! maniac-bench mixed    a client that commits and one that asks a mirror, by DuckDB's threads
 //! maniac-bench hattrick [orders]  clients that write and clients that ask, against other ways to have both
@@ -42,6 +43,7 @@ mod lake;
 mod large;
 mod life;
 mod litestream;
+mod mappings;
 mod mirrors;
 mod mixed;
 mod pages;
@@ -95,6 +97,7 @@ fn main() -> ExitCode {
         Some("capture") => capture::run(),
         Some("delay") => delay::run(),
         Some("backlog") => backlog::run(),
+        Some("mappings") => mappings::run(),
         Some("sustained") => sustained::run(),
         Some("mixed") => mixed::run(),
         Some("hattrick") => rows(arguments.get(1)).and_then(hattrick::run),
@@ -112,7 +115,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|scan|analytics|branches|updates|views|schema|pages|sizes|large";
+            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|scan|analytics|branches|mappings|updates|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

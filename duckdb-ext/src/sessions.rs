@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -42,6 +42,9 @@ pub struct Lease {
     session: Option<Session>,
     sessions: Weak<Sessions>,
 }
+
+/// The only value of a query, when it has come.
+pub type Answer = mpsc::Receiver<Result<Option<String>>>;
 
 /// Proof that a mirror's transaction is announced to the reaper and to the process's exit.
 pub struct Work<'a> {
@@ -154,6 +157,21 @@ impl Lease {
     /// Another connection of the instance, if one is left.
     pub fn another(&self) -> Option<Lease> {
         self.sessions.upgrade()?.lease().ok()
+    }
+
+    /// Runs a query by another connection and thread, as any reader would.
+    pub fn ask_aside(&self, query: String) -> Result<Answer> {
+        let session = self.another().ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
+        let (answered, answer) = mpsc::channel();
+        let ask = move || match busy() {
+            Some(_busy) => {
+                drop(answered.send(session.value(&query)));
+                drop(session);
+            }
+            None => std::mem::forget(session),
+        };
+        std::thread::Builder::new().name("maniac check".to_string()).spawn(ask).map_err(Error::source)?;
+        Ok(answer)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Random histories of two branches, the mirror of one standing over that of the other: both go on, with changes of the schema,
 //! pauses, detaches and kills. Whatever version a mirror shows, its tables are those of SQLite in its branch at that version, and
 //! `maniac_query_at` shows those of any other. What `maniac_branch_diff` tells of the two is what a comparison of all rows finds.
+//! Every third case is in a lake.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
 
@@ -18,6 +19,9 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Branches and the schemas of their mirrors.
 const BRANCHES: [(&str, &str); 2] = [("main", "shop"), ("side", "shop__side")];
 
+/// How often in a row a reader may meet what passes with its transaction.
+const MOST_RETRIES: usize = 3;
+
 struct Case {
     dice: Dice,
     historian: Historian,
@@ -29,7 +33,10 @@ struct Case {
     paused: [bool; 2],
     /// The mirrors that have been made.
     made: [bool; 2],
+    /// What attaches the lake, and makes it the default database.
+    lake: Option<String>,
     terms: Terms,
+    retries: usize,
     compared: usize,
     /// Tables that were found to stand on others.
     standing: usize,
@@ -58,7 +65,12 @@ impl Case {
             attached: [false; 2],
             paused: [false; 2],
             made: [false; 2],
+            lake: seed.is_multiple_of(3).then(|| {
+                let extension = tools.ducklake.display();
+                format!("LOAD '{extension}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); USE lake")
+            }),
             terms: Terms { all_fit, rounds: false, rejects: false },
+            retries: 0,
             compared: 0,
             standing: 0,
             dice,
@@ -70,6 +82,7 @@ impl Case {
         }
         (0..8).for_each(|_| case.write(0));
         case.duckdb.open("olap.db").unwrap();
+        case.open_lake();
         if case.dice.chance(50) {
             case.attach(0);
         }
@@ -98,6 +111,9 @@ impl Case {
                 7..=12 => {
                     let meanwhile = self.dice.chance(50);
                     self.check(place, meanwhile);
+                }
+                13 if self.attached[place] && self.lake.is_some() => {
+                    self.duck(&format!("CALL maniac_maintain('{}')", BRANCHES[place].1));
                 }
                 _ => {}
             }
@@ -142,7 +158,9 @@ impl Case {
         let (branch, schema) = BRANCHES[place];
         let over = if place == 1 && self.attached[0] { ", over := 'shop'" } else { "" };
         let mode = self.dice.pick(&["", ", mode := 'streaming'", ", batch_size := 3, batch_timeout_ms := 20"]);
-        let sql = format!("CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode})");
+        let lake = if self.lake.is_some() { ", lake := 'lake'" } else { "" };
+        let sql =
+            format!("CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode}{lake})");
         if self.dice.chance(10) {
             self.log.add(format!("{sql} -- killed"));
             self.duckdb.send(&sql).unwrap();
@@ -158,8 +176,15 @@ impl Case {
         if self.duckdb.process_id().is_some() {
             self.log.add("-- duckdb is killed");
             self.duckdb.kill().unwrap();
+            self.open_lake();
         }
         (self.attached, self.paused) = ([false; 2], [false; 2]);
+    }
+
+    fn open_lake(&mut self) {
+        if let Some(lake) = self.lake.clone() {
+            self.duck(&lake);
+        }
     }
 
     fn duck(&mut self, sql: &str) -> Vec<Vec<Value>> {
@@ -179,13 +204,26 @@ impl Case {
         }
         let schema = BRANCHES[place].1;
         self.duckdb.run("BEGIN").unwrap();
-        let version = integer(&self.duckdb.run(&format!("SELECT version FROM {schema}._maniac_state")).unwrap()[0][0]);
+        let version = match self.lake {
+            None => format!("SELECT version FROM {schema}._maniac_state"),
+            Some(_) => content::version_in_lake(schema),
+        };
+        let version = integer(&self.duckdb.run(&version).unwrap()[0][0]);
         if meanwhile {
             (0..2).for_each(|place| self.write(place));
         }
-        let shown = content::shown(&mut self.duckdb, schema, "").unwrap_or_else(|error| panic!("{schema}: {error}"));
-        let views = format!("SELECT count(*) FROM duckdb_views() WHERE schema_name = '{schema}'");
-        self.standing += if place == 1 { integer(&self.duckdb.run(&views).unwrap()[0][0]) as usize } else { 0 };
+        let shown = match content::shown(&mut self.duckdb, schema, "") {
+            // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035). The next transaction is well.
+            Err(error) if error.to_string().contains("ducklake_inlined_") && self.retries < MOST_RETRIES => {
+                self.retries += 1;
+                self.duck("ROLLBACK");
+                return self.check(place, false);
+            }
+            shown => shown.unwrap_or_else(|error| panic!("{schema}: {error}")),
+        };
+        self.retries = 0;
+        let overlays = self.duckdb.run(&format!("SELECT count(*) FROM {schema}._maniac_overlays"));
+        self.standing += overlays.map_or(0, |rows| integer(&rows[0][0]) as usize);
         self.duckdb.run("COMMIT").unwrap();
         self.log.add(format!("-- {schema} shows version {version}"));
         let source = self.source(place, version);

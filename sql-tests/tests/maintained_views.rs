@@ -1,7 +1,8 @@
 //! Views that maintain themselves: random queries within what is claimed, over tables that change at random. After each batch a
 //! view shows what its query does, as DuckDB computes it from the mirror's tables: `EXCEPT ALL` both ways.
 //!
-//! Some views read others. Between batches mirrors are paused, detached and killed, and tables altered.
+//! Some views read others. Between batches mirrors are paused, detached and killed, and tables altered. Views evolve
+//! meanwhile, to the query that they have: so they must show the same at whatever step that is.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how many batches each has.
 
@@ -88,6 +89,14 @@ fn run(seed: u64, steps: u64) {
     for step in 0..steps {
         let upheaves = dice.chance(if large { 30 } else { 6 });
         let statements = if upheaves { upheaval(&mut dice, large, step) } else { changes(&mut dice, 6) };
+        let evolving = "SELECT state, error FROM maniac_evolve_status('shop') WHERE state <> 'Done'";
+        if dice.chance(25) && duckdb.run(evolving).unwrap().is_empty() {
+            let view = dice.below(6) as usize;
+            let quoted = checks[view].1.replace('\'', "''");
+            duckdb
+                .run(&format!("CALL maniac_evolve('shop', 'v{view}', query := '{quoted}', keep := '1 second')"))
+                .unwrap();
+        }
         let between = dice.below(30);
         match between {
             0 => drop(duckdb.run("SET search_path = 'main'; CALL maniac_detach('shop')").unwrap()),
@@ -114,6 +123,10 @@ fn run(seed: u64, steps: u64) {
         let repaired = duckdb.run("SELECT repaired_tables, last_error FROM maniac_status()").unwrap();
         assert_eq!(repaired[0][0].to_string(), "0", "in {schema} after step {step}: {repaired:?}\n{statements}");
     }
+    // One fails for as long as a column has another name.
+    let failed =
+        "FROM maniac_evolve_status('shop', wait := true) WHERE NOT regexp_matches(error, 'weight|rank|stopped')";
+    assert_eq!(duckdb.run(failed).unwrap(), Vec::<Vec<Value>>::new());
     let stopped = duckdb.run("SELECT count(*) FROM maniac_views() WHERE NOT offered").unwrap();
     assert_eq!(stopped[0][0].to_string(), "0");
     duckdb.exit().unwrap();

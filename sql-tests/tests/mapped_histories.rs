@@ -1,7 +1,7 @@
 //! Random mappings over random histories: columns that are left out, renamed, cast and computed, and rows that enter, leave and come
 //! back. At each version that is read, a mapped table is what the same query gives over SQLite's rows of that version, `EXCEPT ALL`
-//! both ways, natively and in a lake, through other mappings, changes of the schema, pauses and kills. A table whose mapping no longer
-//! fits shows what it had before, until it fits again.
+//! both ways, natively and in a lake, through other mappings, evolutions, changes of the schema, pauses and kills. A table whose
+//! mapping no longer fits shows what it had before, until it fits again.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::mapping::{self, Column, Mapping};
-use maniac_sql_tests::histories::{Log, literal, quote};
+use maniac_sql_tests::histories::{Log, content, literal, quote};
 use maniac_sql_tests::{Failure, Kind, Session, Tools, Value};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -175,6 +175,16 @@ impl Case {
             }
         };
         let call = mapping.call(MIRRORS[mirror].0, table);
+        if self.dice.chance(50) {
+            let (before, _) = self.mappings.get(&(table, mirror)).cloned().unwrap_or_default();
+            self.evolve(mirror, table, &call.replacen("maniac_map", "maniac_evolve", 1), "Done", mapping);
+            if before.fits(&columns) && self.dice.chance(50) {
+                self.write();
+                let call = format!("CALL maniac_evolve_rollback('{}', '{table}')", MIRRORS[mirror].0);
+                self.evolve(mirror, table, &call, "RolledBack", before);
+            }
+            return;
+        }
         if self.dice.chance(15) {
             // Killed somewhere on its way.
             self.log.add(format!("-- duckdb: {call} -- killed"));
@@ -185,6 +195,29 @@ impl Case {
         self.duck(&call);
         let head = self.head();
         self.mappings.insert((table, mirror), (mapping, head));
+    }
+
+    /// Has a table come to a mapping while rows change, and perhaps through a kill.
+    fn evolve(&mut self, mirror: usize, table: &'static str, call: &str, end: &str, mapping: Mapping) {
+        let (name, _) = MIRRORS[mirror];
+        self.duck(call);
+        for _ in 0..self.dice.below(8) {
+            self.write();
+            std::thread::sleep(Duration::from_millis(self.dice.below(5 + 80 * mirror as u64)));
+        }
+        if self.dice.chance(30) {
+            self.log.add("-- duckdb is killed");
+            self.duckdb.kill().unwrap();
+            self.attach_all();
+        }
+        let status = format!("SELECT state, error FROM maniac_evolve_status('{name}', wait := true)");
+        assert_eq!(
+            self.duck(&format!("{status} WHERE \"table\" = '{table}'")),
+            [[Value::Text(end.into()), Value::Null]]
+        );
+        let head = self.head();
+        self.mappings.insert((table, mirror), (mapping, head));
+        self.check(mirror);
     }
 
     fn kill(&mut self) {
@@ -241,10 +274,7 @@ impl Case {
         let (name, schema) = MIRRORS[mirror];
         let version = match mirror {
             0 => format!("SELECT version FROM {schema}._maniac_state"),
-            _ => format!(
-                "SELECT max((info->>'version')::BIGINT) FROM (SELECT TRY_CAST(commit_extra_info AS JSON) AS info \
-                 FROM lake.snapshots() WHERE snapshot_id <= (SELECT id FROM lake.current_snapshot())) WHERE info->>'schema' = '{name}'"
-            ),
+            _ => content::version_in_lake(name),
         };
         let version = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
         self.log.add(format!("-- {schema} shows version {version}"));

@@ -150,6 +150,11 @@ fn views() {
 }
 
 #[test]
+fn evolution() {
+    assert_eq!(run("docs/evolution.md"), 3);
+}
+
+#[test]
 fn mappings() {
     assert!(run("docs/mappings.md") >= 4);
 }
@@ -179,6 +184,7 @@ fn every_page_is_run() {
         "types.md",
         "views.md",
         "mappings.md",
+        "evolution.md",
         "branches.md",
         "lakes.md",
         "cluster.md",

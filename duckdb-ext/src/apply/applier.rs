@@ -9,10 +9,12 @@ use super::configured::Mapped;
 use super::copy::{Copied, Tally, copy_table};
 use super::copy_cost::CopyCosts;
 use super::rejects::{self, Rejects};
+use super::shadow::Shadow;
 use super::views::{OfferedView, Views};
 use crate::error::{Error, Result};
 use crate::materialized::MaintainedViews;
 use crate::schema::Tables;
+use crate::sessions::Answer;
 use crate::source::{Commit, Source, SourceTable, Wanted, parts};
 use crate::target::netting::net;
 use crate::target::state::{self, Terms};
@@ -101,6 +103,11 @@ pub struct Applier {
     pub(super) maintained: MaintainedViews,
     pub(super) copy_costs: CopyCosts,
     pub(super) mapped: Arc<Mapped>,
+    /// Of the evolution that is under way, and how many before it have failed.
+    pub(super) shadow: Option<Shadow>,
+    pub(super) failed_shadows: u32,
+    /// Whether the shadow of a view has the right rows.
+    pub(super) view_check: Option<Answer>,
 }
 
 impl Applier {
@@ -157,7 +164,7 @@ impl Applier {
     /// Does the steps of the order. Errors name the step; what was done before it stays done.
     pub fn maintain(&mut self, order: &Order) -> Result<Vec<Done>> {
         self.make_sure()?;
-        let others = [self.maintained.tables(), self.histories()].concat();
+        let others = [self.maintained.tables(), self.histories(), self.tables_beside()].concat();
         self.writer.maintain(order, self.terms.upkeep.keep, (&self.tables, &others), self.version)
     }
 

@@ -82,6 +82,9 @@ impl Applier {
             maintained: MaintainedViews::default(),
             copy_costs: CopyCosts::default(),
             mapped: Arc::<Mapped>::default(),
+            shadow: None,
+            failed_shadows: 0,
+            view_check: None,
         };
         let attached = match state {
             Some(state) => {
@@ -161,7 +164,8 @@ impl Applier {
     fn first_copy(&mut self, schema_exists: bool, over: Option<&Over>, progress: Progress) -> Result<Vec<Attached>> {
         // What differs from the other mirror is known of one version.
         let at = over.map_or_else(|| self.source.head(), |over| Ok(over.at()))?;
-        let tables = self.fresh_tables(at, &FailedMappings::default())?;
+        let failed = self.stopped_before_copy();
+        let tables = self.fresh_tables(at, &failed)?;
         if tables.is_empty() {
             self.refuse_empty_choice(at)?;
         }
@@ -174,10 +178,16 @@ impl Applier {
         }
         state::create(session, target, branch, at, owner, &self.terms)?;
         Rejects::create(session, target)?;
+        self.maintained.remember(&mut *self.writer)?;
         if *self.config() != Config::default() {
             self.write_config()?;
         }
         self.copy_all(tables, at, over, progress)
+    }
+
+    /// Mappings that were taken over from another branch's mirror, and don't fit this branch.
+    fn stopped_before_copy(&self) -> FailedMappings {
+        self.mapped.stopped.iter().map(|(table, stopped)| (table.clone(), stopped.reason.clone())).collect()
     }
 
     /// Fails if there are tables, of which none was chosen.

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use maniac_base::Version;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Document};
 use crate::error::{Error, Result};
 use crate::host::Session;
+use crate::materialized::{OLD, SHADOW};
+use crate::schema::Mapping;
+use crate::source::now_ms;
 use crate::target::{Target, state};
 
 /// What was configured for a mirror, and the mapped tables that have stopped, by their names in the source in lower case.
@@ -14,6 +18,8 @@ use crate::target::{Target, state};
 pub struct Mapped {
     pub config: Config,
     pub stopped: BTreeMap<String, Stopped>,
+    /// The last one of each table that has had one, from old to new.
+    pub evolutions: Vec<Evolution>,
 }
 
 impl Mapped {
@@ -21,7 +27,9 @@ impl Mapped {
     pub fn find(session: &Session, target: &Target) -> Result<Option<Mapped>> {
         let Some((config, stopped)) = state::read_config(session, target)? else { return Ok(None) };
         let stopped = serde_json::from_str(&stopped).map_err(Error::source)?;
-        Ok(Some(Mapped { config: Document::stored(&config).read()?, stopped }))
+        let evolutions = state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
+        let evolutions = evolutions.transpose().map_err(Error::source)?.unwrap_or_default();
+        Ok(Some(Mapped { config: Document::stored(&config).read()?, stopped, evolutions }))
     }
 }
 
@@ -31,4 +39,48 @@ pub struct Stopped {
     /// Its name in the mirror, if it is there.
     pub table: Option<String>,
     pub reason: String,
+}
+
+/// A table's way to another form, and back.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Evolution {
+    pub number: u64,
+    /// The table's name in the source, or the view's.
+    pub table: String,
+    pub is_view: bool,
+    pub stage: Stage,
+    /// Of the table beside the mirror's own: first the new one, then the old one.
+    pub mapping: Mapping,
+    pub keep_ms: i64,
+    /// The version at which the two were exchanged, and the time.
+    pub exchanged: Option<(u64, i64)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Stage {
+    /// The table beside is made ready to take the place of the mirror's own.
+    Building,
+    /// The old one is there still.
+    Kept,
+    Done,
+    RolledBack,
+    Failed(String),
+}
+
+impl Evolution {
+    /// The name of the table beside the mirror's own.
+    pub fn beside(&self) -> String {
+        format!("{}{}", if self.exchanged.is_some() { OLD } else { SHADOW }, self.number)
+    }
+
+    /// What it is after an exchange.
+    pub fn exchanged_at(&self, version: Version) -> Evolution {
+        let stage = if self.exchanged.is_some() { Stage::RolledBack } else { Stage::Kept };
+        Evolution { stage, exchanged: Some((version.0, now_ms())), ..self.clone() }
+    }
+
+    /// Until when it can be rolled back.
+    pub fn kept_until_ms(&self) -> Option<i64> {
+        self.exchanged.filter(|_| self.stage == Stage::Kept).map(|(_, time_ms)| time_ms.saturating_add(self.keep_ms))
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Applier;
 use crate::error::{Error, Result};
-use crate::materialized::{Asked, Functions, MaintainedView, PlannedView};
+use crate::materialized::{Asked, Functions, MaintainedView, OLD, PlannedView, SHADOW};
 
 impl Applier {
     /// The mirror's views that maintain themselves.
@@ -21,24 +21,19 @@ impl Applier {
 
     /// Makes such a view, or gives one another query.
     pub fn make_view(&mut self, asked: &Asked<'_>, functions: Arc<Functions>) -> Result<MaintainedView> {
-        let Asked { name, sql, .. } = *asked;
+        let name = asked.name;
         self.make_sure()?;
         self.maintained.learn(functions);
         if !self.maintained.has(self.writer.connection(), asked) {
+            self.check_not_evolving(name)?;
             let shown = self.writer.connection().target.shown();
-            if !self.maintained.knows(name) && !self.tables.names().is_free(name) {
+            let is_kept_free = name.starts_with(SHADOW) || name.starts_with(OLD);
+            if is_kept_free || !self.maintained.knows(name) && !self.tables.names().is_free(name) {
                 return Err(Error::input(format!(
                     "{shown} has a table {name} already: choose another name for the view"
                 )));
             }
-            let plan = self.maintained.plan_asked(self.writer.connection(), &self.tables, asked);
-            let plan = plan.map_err(|refusal| {
-                let way_out = match refusal.is_final {
-                    true => "",
-                    false => ". With refresh := '1 minute' the query runs anew as often as that",
-                };
-                Error::input(format!("view {name}: {}{way_out}", refusal.shown(sql)))
-            })?;
+            let plan = self.maintained.plan_or_refuse(self.writer.connection(), &self.tables, asked)?;
             self.change_maintained(&format!("view {name} made"), name, &|applier| {
                 applier.maintained.add(&mut *applier.writer, asked, plan.clone())?;
                 applier.maintained.finish(&mut *applier.writer, &applier.tables, true).map(drop)
@@ -51,6 +46,7 @@ impl Applier {
 
     pub fn drop_maintained(&mut self, name: &str) -> Result<()> {
         self.make_sure()?;
+        self.check_not_evolving(name)?;
         let found = self.change_maintained(&format!("view {name} dropped"), name, &|applier| {
             applier.maintained.remove(&mut *applier.writer, name)
         })?;
@@ -97,7 +93,12 @@ impl Applier {
     }
 
     /// Changes views in a transaction of their own, which is begun anew when other views fail in it than `own`.
-    fn change_maintained<T>(&mut self, what: &str, own: &str, change: &dyn Fn(&mut Applier) -> Result<T>) -> Result<T> {
+    pub(super) fn change_maintained<T>(
+        &mut self,
+        what: &str,
+        own: &str,
+        change: &dyn Fn(&mut Applier) -> Result<T>,
+    ) -> Result<T> {
         loop {
             let before = self.maintained.clone();
             let changed = self.transaction(|applier| {

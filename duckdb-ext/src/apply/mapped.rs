@@ -43,7 +43,16 @@ impl Applier {
     pub fn configure(&mut self, config: Config, progress: Progress) -> Result<Vec<Attached>> {
         self.make_sure()?;
         let asked = |source: &str, before: &Mappings| config.tables.get(source) != before.get(source);
-        let made = self.stopping(&asked, |applier, failed| applier.make_mapped(config.clone(), failed, progress));
+        self.reconfigure(&asked, |applier, failed| applier.make_mapped(config.clone(), failed, progress))
+    }
+
+    /// Changes tables and what is written down of them in a transaction, as `stopping` does.
+    pub(super) fn reconfigure<T>(
+        &mut self,
+        asked: &dyn Fn(&str, &Mappings) -> bool,
+        work: impl Fn(&mut Applier, &FailedMappings) -> Result<T>,
+    ) -> Result<T> {
+        let made = self.stopping(asked, work);
         if made.is_err() {
             (self.unsure, self.config_unsure) = (true, true);
         }
@@ -237,7 +246,7 @@ impl Applier {
     }
 
     /// Drops a table by its name in the mirror, which is free then.
-    fn drop_named(&mut self, name: &str) -> Result<()> {
+    pub(super) fn drop_named(&mut self, name: &str) -> Result<()> {
         self.tables.names().release(name);
         let Connection { session, target, .. } = self.writer.connection();
         self.rejects.forget(session, target, name)?;

@@ -8,10 +8,12 @@
 //! ```
 //!
 //! `mapped` are the tables that mappings make of the source's, `transform` their rows in a batch, and `expressions` what DuckDB
-//! says of a mapping. `history` keeps what their rows were.
+//! says of a mapping. `history` keeps what their rows were. `evolve` changes a mapping by way of a `shadow`, and
+//! `evolve_view` a view's query. `aliases` are mapped tables in other schemas.
 //!
 //! How rows get into native tables or a lake is the matter of `target::Writer`.
 
+mod aliases;
 mod applier;
 mod attach;
 mod batch;
@@ -19,6 +21,8 @@ mod configured;
 mod copy;
 mod copy_cost;
 mod current;
+mod evolve;
+mod evolve_view;
 mod expressions;
 mod follow;
 mod history;
@@ -28,15 +32,19 @@ mod over;
 mod rejects;
 mod repair;
 mod resume;
+mod shadow;
 mod transform;
 mod view_refresh;
 mod views;
+mod whole_rows;
 
 use applier::FailedMappings;
 pub use applier::{Applied, Applier, Differing};
 pub use attach::{Choices, ForkTables};
+pub use configured::Stage;
 pub use copy::{Attached, CopyJob, CopyOutput, Tally, widen};
 pub use current::{Current, current};
+pub use evolve::Evolving;
 pub use expressions::{bind, check as check_mapping, form};
 pub use transform::RowsJob;
 pub use views::OfferedView;

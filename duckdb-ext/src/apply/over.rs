@@ -6,9 +6,12 @@ use maniac_base::Version;
 
 use super::Applier;
 use super::copy::Copied;
+use super::transform::transform;
 use crate::error::{Error, Result};
-use crate::schema::{MirrorTable, OnMismatch, Selection, fit};
+use crate::materialized::MaintainedViews;
+use crate::schema::{Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
 use crate::source::{Commit, Identity, Row, RowChange, TableChanges, Value};
+use crate::target::netting::{Net, NetTable};
 use crate::target::state;
 use crate::target::{Connection, Fork};
 
@@ -21,6 +24,8 @@ pub struct Forked {
     version: Version,
     selection: Selection,
     on_mismatch: OnMismatch,
+    mappings: Mappings,
+    views: MaintainedViews,
     tables: Vec<(MirrorTable, Fork)>,
     /// Until it is dropped, the forks stay though nobody reads them.
     _begun: Arc<()>,
@@ -46,7 +51,7 @@ impl Applier {
         let selection = if selection.is_all() { self.terms.selection.clone() } else { selection.clone() };
         let can_be = |table: &MirrorTable| {
             let is_whole = self.writer.is_intact(table) && !self.rejects.may_have(&table.name);
-            selection.has(&table.source) && table.key_is_rowid && table.projection.is_none() && is_whole
+            selection.has(&table.source) && table.key_is_rowid && table.history().is_none() && is_whole
         };
         let tables: Vec<MirrorTable> =
             self.tables.iter().filter(|table| can_be(table)).map(|table| (**table).clone()).collect();
@@ -58,15 +63,21 @@ impl Applier {
                 let fork = applier.writer.fork(&table, reader, &begun)?;
                 Ok((table, fork))
             });
-            forked.collect::<Result<Vec<_>>>()
+            let forked = forked.collect::<Result<Vec<_>>>()?;
+            applier.writer.mark(&format!("forked for {reader}"), Some(applier.version)).map(|()| forked)
         });
         self.unsure |= forked.is_err();
+        let tables = forked?;
+        self.writer.forget();
+        self.writer.changed_tables(self.version);
         Ok(Forked {
             of: self.source.identity(),
             version: self.version,
             selection,
             on_mismatch: self.terms.on_mismatch,
-            tables: forked?,
+            mappings: self.mappings().clone(),
+            views: self.maintained.as_queries(),
+            tables,
             _begun: begun,
         })
     }
@@ -80,7 +91,20 @@ impl Applier {
             )));
         }
         (self.terms.selection, self.terms.on_mismatch) = (forked.selection.clone(), forked.on_mismatch);
-        let differing = self.source.differing((&forked.of, forked.version), self.source.head()?, MOST_DIFFERING)?;
+        let head = self.source.head()?;
+        if self.mappings().is_empty() {
+            for (table, mapping) in forked.mappings.iter() {
+                // Its name in another schema is taken.
+                Arc::make_mut(&mut self.mapped).config.tables.set(table, Mapping { schema: None, ..mapping.clone() });
+            }
+            for source in self.selected(head)? {
+                if let Err(error @ Error::Mapping { .. }) = self.form(&source, None) {
+                    self.stop(&source.name, &source.name, &error.to_string());
+                }
+            }
+        }
+        self.maintained = forked.views.clone();
+        let differing = self.source.differing((&forked.of, forked.version), head, MOST_DIFFERING)?;
         Ok(differing.map(|differing| Over { forked, differing }))
     }
 
@@ -109,11 +133,22 @@ impl Applier {
             }
         }
         let columns = base.columns.clone();
-        let rows: Vec<(i64, Option<Row>)> = keys.into_iter().zip(rows).collect();
+        let nets = rows.into_iter().map(|row| row.map_or(Net::Delete, Net::Replace));
+        let changes = keys.into_iter().map(|key| vec![Value::Integer(key)]).zip(nets).collect();
+        let mut changes = NetTable { changes, mapped: None };
         let table = self.tables.table(place);
         table.columns = columns;
-        self.writer.lay_over(fork, table, &rows)?;
-        Ok(Some(Copied { rows: count - gone, ..Copied::default() }))
+        self.writer.lay_over(fork, table)?;
+        self.writer.choose_storage(table, &changes)?;
+        let Connection { session, target, .. } = self.writer.connection();
+        let lent = transform(session, target, table, &mut self.rejects, &mut changes, forked.on_mismatch, over.at())?;
+        self.writer.write(table, &changes)?;
+        if table.projection.as_ref().is_some_and(|projection| projection.condition.is_some()) {
+            let Connection { session, target, .. } = self.writer.connection();
+            let counted = session.value(&format!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name)))?;
+            (count, gone) = (counted.and_then(|rows| rows.parse().ok()).unwrap_or(0), 0);
+        }
+        Ok(Some(Copied { rows: count - gone, failed: lent.map_or(0, |(_, failed)| failed), ..Copied::default() }))
     }
 }
 
@@ -122,7 +157,10 @@ fn has_form_of(base: &MirrorTable, table: &MirrorTable) -> bool {
     let columns = |table: &MirrorTable| -> Vec<_> {
         table.columns.iter().map(|column| (column.source.clone(), column.declared.clone())).collect()
     };
-    table.key_is_rowid && table.projection.is_none() && base.key == table.key && columns(base) == columns(table)
+    table.key_is_rowid
+        && table.projection == base.projection
+        && base.key == table.key
+        && columns(base) == columns(table)
 }
 
 /// The rowids of changed rows.

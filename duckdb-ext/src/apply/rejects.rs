@@ -73,6 +73,16 @@ impl Rejects {
         Ok(())
     }
 
+    /// A table has got another name.
+    pub fn rename(&mut self, session: &Session, target: &Target, from: &str, to: &str) -> Result<()> {
+        if self.may_have(from) {
+            let (rejects, old, new) = (target.table(REJECTS_TABLE), quote_text(from), quote_text(to));
+            session.run(&format!("UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"))?;
+            self.note(to);
+        }
+        Ok(())
+    }
+
     /// Rounds the changes' values that do not fit or takes them out, as the policy wants it, and the rejects of rows that
     /// changed out of the table.
     pub fn settle(
@@ -105,6 +115,16 @@ impl Rejects {
             self.note(&table.name);
         }
         Ok(Settled::Fitting { rounded, rejected: misfits.len() as u64 })
+    }
+}
+
+/// Makes of new rows what a table has of them, and puts nothing aside.
+pub fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatch) {
+    round(table, rows, on_mismatch);
+    for (change, column) in misfits(table, rows) {
+        if let (_, Net::Insert(row)) = &mut rows.changes[change] {
+            row[column] = Value::Null;
+        }
     }
 }
 

@@ -18,6 +18,24 @@ pub struct RowsJob {
     pub rows: Vec<Row>,
 }
 
+impl RowsJob {
+    /// Takes the whole rows out of changes.
+    pub fn take(table: &MirrorTable, changes: &mut NetTable) -> Arc<RowsJob> {
+        let rows = changes.changes.iter_mut().filter_map(|(_, net)| match net {
+            Net::Insert(row) | Net::Replace(row) => Some(std::mem::take(row)),
+            Net::Patch(_) | Net::Delete => None,
+        });
+        Arc::new(RowsJob { rows: rows.collect(), table: table.clone() })
+    }
+
+    /// What one statement reads them from, as long as the loan is there.
+    pub fn lend(self: &Arc<Self>, session: &Session) -> (Loan, String) {
+        let lent = session.lend(self.clone());
+        let from = format!("_maniac_rows({})", lent.number);
+        (lent, from)
+    }
+}
+
 /// Where the rows come from that expressions are tried on: anew for each statement.
 pub type Rows<'a> = &'a dyn Fn() -> Result<(Loan, String)>;
 
@@ -35,18 +53,9 @@ pub fn transform(
     if table.projection.is_none() || changes.inserted() == 0 {
         return Ok(None);
     }
-    let rows = changes.changes.iter_mut().filter_map(|(_, net)| match net {
-        Net::Insert(row) | Net::Replace(row) => Some(std::mem::take(row)),
-        Net::Patch(_) | Net::Delete => None,
-    });
-    let job = Arc::new(RowsJob { rows: rows.collect(), table: table.clone() });
-    let lend = || {
-        let lent = session.lend(job.clone());
-        let from = format!("_maniac_rows({})", lent.number);
-        Ok((lent, from))
-    };
-    let failed = put_failures_aside(session, target, table, rejects, on_mismatch, at, &lend)?;
-    let (lent, from) = lend()?;
+    let job = RowsJob::take(table, changes);
+    let failed = put_failures_aside(session, target, table, rejects, on_mismatch, at, &|| Ok(job.lend(session)))?;
+    let (lent, from) = job.lend(session);
     changes.mapped = Some(table.rows_of(&from));
     Ok(Some((lent, failed)))
 }

@@ -50,7 +50,7 @@ impl Applier {
             let reason = reasons.remove(&view.name);
             OfferedView { name: view.name, sql: view.sql, reason }
         });
-        self.views.offered = offered.collect();
+        self.views.offered = offered.chain(self.refresh_aliases()).collect();
         Some(self.views.offered())
     }
 
@@ -112,7 +112,7 @@ impl Applier {
         }
     }
 
-    fn change_view(&mut self, what: &str, statements: &[String]) -> Result<()> {
+    pub(super) fn change_view(&mut self, what: &str, statements: &[String]) -> Result<()> {
         self.transaction(|applier| {
             applier.writer.check_owner()?;
             applier.writer.pin_schema();

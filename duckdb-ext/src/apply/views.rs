@@ -5,7 +5,7 @@
 //! DuckDB looks for a name in the view's own schema first, and then where the user who asks looks. So a view that reads
 //! anything that the mirror does not have is not made, though DuckDB may find something else of that name.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::Value as Json;
 
@@ -16,6 +16,11 @@ use crate::target::Target;
 
 /// What the comment of a mirror's view begins with.
 pub const MARK: &str = "view of the source: ";
+
+/// The comment of a view that shows a mirror's table in another schema, as a literal.
+pub fn alias_mark(target: &Target) -> String {
+    quote_text(&format!("table of the mirror {}", target.schema))
+}
 
 /// A view of the source, and why the mirror does not have it, if so.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +35,8 @@ pub struct OfferedView {
 pub struct Views {
     pub made: BTreeMap<String, (String, String)>,
     pub offered: Vec<OfferedView>,
+    /// Those that show mapped tables in other schemas: the schema in lower case, and the name.
+    pub aliases: BTreeSet<(String, String)>,
     /// The schema has changed: views may bind that didn't, or the other way round.
     pub are_due: bool,
 }
@@ -48,7 +55,16 @@ impl Views {
             Ok([Some(name), Some(sql)]) => Some((name.to_lowercase(), (name, sql))),
             _ => None,
         });
-        Ok(Views { made: made.collect(), ..Views::default() })
+        let aliases = session.query(&format!(
+            "SELECT schema_name, view_name FROM duckdb_views() WHERE lower(database_name) = lower({}) AND comment = {}",
+            quote_text(&target.catalog),
+            alias_mark(target)
+        ))?;
+        let aliases = aliases.into_iter().filter_map(|row| {
+            let [schema, name] = <[Option<String>; 2]>::try_from(row).ok()?;
+            Some((schema?.to_ascii_lowercase(), name?))
+        });
+        Ok(Views { made: made.collect(), aliases: aliases.collect(), ..Views::default() })
     }
 
     pub fn offered(&self) -> Vec<OfferedView> {

@@ -35,7 +35,10 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         config.maintenance.direct_writes = Some(mirror.settings().direct_writes);
     }
     let views = mirror.report().maintained_views.into_iter().map(|view| {
-        let refresh = view.refresh.map(|refresh| format!("{} seconds", refresh.as_secs()));
+        let refresh = view.refresh.map(|refresh| match refresh.as_secs() {
+            0 => "always".to_string(),
+            seconds => format!("{seconds} seconds"),
+        });
         (view.name, ViewText { query: view.sql, refresh })
     });
     config.views = Pairs(views.collect());

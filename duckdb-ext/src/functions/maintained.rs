@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
-use crate::materialized::{Asked, Functions, MaintainedView};
+use crate::materialized::{ALWAYS, Asked, Functions, MaintainedView};
 use crate::mirror::Mirror;
 use crate::schema::quote_text;
 
@@ -51,7 +51,7 @@ const MIRROR: &str = "the mirror's name";
 const VIEW_NAME: &str = "the view's name";
 const QUERY: &str = "the view's query";
 
-fn functions(instance: &Instance) -> Result<Arc<Functions>> {
+pub fn functions(instance: &Instance) -> Result<Arc<Functions>> {
     instance.sessions.lease()?.look_around(Functions::read).map(Arc::new)
 }
 
@@ -73,17 +73,21 @@ pub fn make_view(
     sql: &str,
     refresh: Option<&str>,
 ) -> Result<MaintainedView> {
-    let refresh = refresh.map(|text| period(instance, text)).transpose()?;
+    let refresh = refresh_of(instance, refresh)?;
     let (name, sql, functions) = (name.to_string(), sql.to_string(), functions(instance)?);
     mirror.on_thread(move |applier| applier.make_view(&Asked { name: &name, sql: &sql, refresh }, functions))
 }
 
+pub fn refresh_of(instance: &Instance, text: Option<&str>) -> Result<Option<Duration>> {
+    text.map(|text| if text == "always" { Ok(ALWAYS) } else { period(instance, "refresh", text) }).transpose()
+}
+
 /// A period in DuckDB's words, such as `1 minute`.
-fn period(instance: &Instance, text: &str) -> Result<Duration> {
+pub fn period(instance: &Instance, parameter: &str, text: &str) -> Result<Duration> {
     let seconds = format!("SELECT epoch(TRY_CAST({} AS INTERVAL))::BIGINT::VARCHAR", quote_text(text));
     let seconds = instance.sessions.lease()?.value(&seconds)?.and_then(|seconds| seconds.parse().ok());
     let seconds = seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs);
-    seconds.ok_or_else(|| Error::input(format!("refresh := '{text}' is no period: give one such as '1 minute'")))
+    seconds.ok_or_else(|| Error::input(format!("{parameter} := '{text}' is no period: give one such as '1 minute'")))
 }
 
 fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {

@@ -8,25 +8,32 @@ use crate::apply::{Tally, check_mapping};
 use crate::error::{Error, Result};
 use crate::host::{Args, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
-use crate::mirror::tables_of;
+use crate::mirror::{Mirror, tables_of};
 use crate::schema::{Mapping, Pairs};
 use crate::source::Value;
 
+/// The last three are `maniac_evolve`'s alone.
+pub const PARAMETERS: &[Parameter] = &[
+    Parameter::Positional(Kind::Text),
+    Parameter::Positional(Kind::Text),
+    Parameter::Named("target", Kind::Text),
+    Parameter::Named("schema", Kind::Text),
+    Parameter::Named("columns", Kind::Texts),
+    Parameter::Named("exclude", Kind::Texts),
+    Parameter::Named("rename", Kind::Any),
+    Parameter::Named("computed", Kind::Any),
+    Parameter::Named("where", Kind::Text),
+    Parameter::Named("partition_by", Kind::Texts),
+    Parameter::Named("sort_by", Kind::Texts),
+    Parameter::Named("history", Kind::Text),
+    Parameter::Named("keep", Kind::Text),
+    Parameter::Named("query", Kind::Text),
+    Parameter::Named("refresh", Kind::Text),
+];
+
 pub static MAP: Function<Instance> = Function {
     name: "maniac_map",
-    parameters: &[
-        Parameter::Positional(Kind::Text),
-        Parameter::Positional(Kind::Text),
-        Parameter::Named("target", Kind::Text),
-        Parameter::Named("columns", Kind::Texts),
-        Parameter::Named("exclude", Kind::Texts),
-        Parameter::Named("rename", Kind::Any),
-        Parameter::Named("computed", Kind::Any),
-        Parameter::Named("where", Kind::Text),
-        Parameter::Named("partition_by", Kind::Texts),
-        Parameter::Named("sort_by", Kind::Texts),
-        Parameter::Named("history", Kind::Text),
-    ],
+    parameters: PARAMETERS.split_at(PARAMETERS.len() - 3).0,
     columns: &[("table", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
     is_long: |_, _| true,
     start: map,
@@ -34,12 +41,10 @@ pub static MAP: Function<Instance> = Function {
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The mapping is what the call says, whatever it was before: without any, the table is what it is in the source.
-fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let table = args.text_at(1, "the table's name in the source")?;
-    let mapping = Mapping {
+pub fn mapping_of(args: &Args) -> Result<Mapping> {
+    Ok(Mapping {
         target: args.text("target"),
+        schema: args.text("schema"),
         columns: args.texts("columns"),
         exclude: args.texts("exclude"),
         condition: args.text("where"),
@@ -48,7 +53,14 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         history: args.text("history"),
         rename: pairs(args, "rename", "{old: 'new'}")?,
         computed: pairs(args, "computed", "{name: 'expression'}")?,
-    };
+    })
+}
+
+/// The mirror, the source's table and the mapping that a call names.
+pub fn asked(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, String, Mapping)> {
+    let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
+    let table = args.text_at(1, "the table's name in the source")?;
+    let mapping = mapping_of(args)?;
     let head = mirror.source.head()?;
     let sources = mirror.source.tables(head)?;
     let Some(source) = sources.iter().find(|source| source.name.eq_ignore_ascii_case(&table)) else {
@@ -58,12 +70,20 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     check_mapping(&instance.sessions.lease()?, source, &mapping)?;
     // The mapping is for the table as it is now. A mirror that is paused, or has stopped, has to take it as it stands.
     drop(mirror.wait(head, PATIENCE));
-    let (shown, table) = (mirror.clone(), source.name.clone());
+    Ok((mirror, source.name.clone(), mapping))
+}
+
+/// The mapping is what the call says, whatever it was before: without any, the table is what it is in the source.
+fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let (mirror, table, mapping) = asked(instance, args)?;
+    let shown = mirror.clone();
     let (made, version, tell) = mirror.on_thread(move |applier| {
         if !applier.terms().selection.has(&table) {
             let message = "the mirror's choice of tables leaves it out: attach another one under another schema";
             return Err(Error::input(format!("table {table}: {message}")));
         }
+        applier.check_not_evolving(&table)?;
+        applier.check_alias(&table, &mapping)?;
         let mut config = applier.config().clone();
         config.tables.set(&table, mapping);
         let made = applier.configure(config, &|table: &str, tally: Arc<Tally>| shown.copying(table, tally));

@@ -7,6 +7,7 @@ mod config;
 mod configured;
 mod control;
 mod copy;
+mod evolve;
 mod fill;
 mod history;
 mod limits;
@@ -46,6 +47,9 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
         &status::STATUS,
         &maintain::MAINTAIN,
         &map::MAP,
+        &evolve::EVOLVE,
+        &evolve::ROLLBACK,
+        &evolve::STATUS,
         &snapshot::SNAPSHOT,
         &history::CHANGES,
         &history::DIFF,

@@ -22,9 +22,6 @@ pub fn fork_of(instance: &Arc<Instance>, over: String, of: &Identity, target: &T
         if of.branch_id == identity.branch_id {
             return refuse(format!("it mirrors branch {} itself", of.branch));
         }
-        if base.target.lake || target.lake {
-            return refuse(format!("in a lake, the snapshot that the mirror would stand on expires. {WAY_OUT}"));
-        }
         if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
             return refuse(format!("it is in another database, {}. {WAY_OUT}", base.target.catalog));
         }

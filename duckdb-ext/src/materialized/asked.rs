@@ -41,7 +41,7 @@ pub struct PlannedView {
 
 impl MaintainedViews {
     pub fn told(&self, target: &Target) -> Vec<MaintainedView> {
-        let told = self.list.iter().map(|view| {
+        let told = self.list.iter().filter(|view| !view.is_beside_another()).map(|view| {
             let plan = view.plan.as_ref();
             let reason = match &view.standing {
                 Standing::Failed(reason) | Standing::Stopped(reason) => reason.clone(),
@@ -61,12 +61,22 @@ impl MaintainedViews {
     }
 
     /// A plan for what a call asks for, or why there is none.
-    pub fn plan_asked(&self, connection: &Connection, tables: &Tables, asked: &Asked<'_>) -> Outcome<Plan> {
+    fn plan_asked(&self, connection: &Connection, tables: &Tables, asked: &Asked<'_>) -> Outcome<Plan> {
         // Those behind it may read it, if any does.
         let known = self.list.iter().position(|view| view.is_named(asked.name));
         let end = known.filter(|at| self.read(&self.list[*at].name)).unwrap_or(self.list.len());
-        let others = self.list.iter().take(end).filter(|view| !view.is_named(asked.name));
+        let others = self.list.iter().take(end).filter(|view| !view.is_named(asked.name) && !view.is_beside_another());
         self.plan_of(connection, tables, &others.collect::<Vec<_>>(), asked)
+    }
+
+    pub fn plan_or_refuse(&self, connection: &Connection, tables: &Tables, asked: &Asked<'_>) -> Result<Plan> {
+        self.plan_asked(connection, tables, asked).map_err(|refusal| {
+            let way_out = match refusal.is_final {
+                true => "",
+                false => ". With refresh := '1 minute' the query runs anew as often as that",
+            };
+            Error::input(format!("view {}: {}{way_out}", asked.name, refusal.shown(asked.sql)))
+        })
     }
 
     /// What a query would be as a view. One that is refused has no statements.

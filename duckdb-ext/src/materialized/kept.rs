@@ -4,11 +4,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::plan::{Plan, Shape};
+use super::slices::Slices;
 use super::store::Stored;
 use super::view::ViewTable;
 use crate::error::Result;
 use crate::host::columns;
+use crate::schema::quote;
 use crate::target::{Connection, Writer};
+
+/// The `refresh` of a view that keeps no rows.
+pub const ALWAYS: Duration = Duration::ZERO;
+/// How the names begin of what stands beside a view or table that evolves.
+pub const SHADOW: &str = "_maniac_shadow_";
+pub const OLD: &str = "_maniac_old_";
 
 /// A view as a call asks for it.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +55,8 @@ pub struct View {
     /// When it did, and whether rows that it reads have changed since.
     refreshed: Instant,
     pub is_stale: bool,
+    /// What it has so far, if that is not all.
+    pub slices: Option<Slices>,
 }
 
 impl View {
@@ -62,6 +72,7 @@ impl View {
             refresh: None,
             refreshed: Instant::now(),
             is_stale: false,
+            slices: None,
         }
     }
 
@@ -79,9 +90,10 @@ impl View {
         }
     }
 
-    /// The view as an earlier applier has left it. One without a table is still to be made.
+    /// The view as an earlier applier has left it. One without a table is still to be made, and so is a shadow.
     pub fn of_stored(stored: Stored) -> View {
-        let made = if stored.kept_in.is_empty() { Standing::Due } else { Standing::Live };
+        let made =
+            if stored.kept_in.is_empty() || stored.name.starts_with(SHADOW) { Standing::Due } else { Standing::Live };
         View {
             sql: stored.sql,
             kept_in: stored.kept_in,
@@ -94,6 +106,20 @@ impl View {
 
     pub fn asked(&self) -> Asked<'_> {
         Asked { name: &self.name, sql: &self.sql, refresh: self.refresh }
+    }
+
+    pub fn is_beside_another(&self) -> bool {
+        self.name.starts_with(SHADOW) || self.name.starts_with(OLD)
+    }
+
+    pub fn keeps_rows(&self) -> bool {
+        self.refresh != Some(ALWAYS)
+    }
+
+    /// The plan of the rows that it has.
+    pub fn plan_so_far(&self) -> Option<Arc<Plan>> {
+        let plan = self.plan.as_ref()?;
+        Some(self.slices.as_ref().map_or_else(|| plan.clone(), |slices| Arc::new(slices.done_of(plan))))
     }
 
     pub fn is_named(&self, name: &str) -> bool {
@@ -116,7 +142,7 @@ impl View {
     /// How long until it is to be computed anew, if it is.
     pub fn left(&self) -> Option<Duration> {
         match self.standing {
-            Standing::Live if self.is_whole() && self.is_stale => {
+            Standing::Live if self.is_whole() && self.is_stale && self.keeps_rows() => {
                 self.refresh.map(|refresh| refresh.saturating_sub(self.refreshed.elapsed()))
             }
             Standing::Live | Standing::Stopped(_) => None,
@@ -127,9 +153,9 @@ impl View {
     /// Whether the view can be read, and is its own: somebody may have dropped or replaced it.
     pub fn is_intact(&self, connection: &Connection) -> bool {
         let Connection { session, target, .. } = connection;
-        is_table(connection, &self.kept_in)
+        (!self.keeps_rows() || is_table(connection, &self.kept_in))
             && (self.kept_in == self.name || !is_table(connection, &self.name))
-            && session.query(&format!("SELECT 1 FROM {} LIMIT 0", target.table(&self.name))).is_ok()
+            && session.bind(&format!("FROM {}", target.table(&self.name))).is_ok()
     }
 
     pub fn drop(&mut self, writer: &mut dyn Writer) -> Result<()> {
@@ -153,7 +179,8 @@ impl View {
 
     pub fn make(&mut self, writer: &mut dyn Writer) -> Result<()> {
         self.drop(writer)?;
-        let Some(plan) = self.plan.clone() else { return Ok(()) };
+        self.slices = (self.name.starts_with(SHADOW) && !self.is_whole()).then(Slices::default);
+        let Some(plan) = self.plan_so_far() else { return Ok(()) };
         writer.choose_view_storage(plan.has_fractions())?;
         let Connection { session, target, .. } = writer.connection();
         let rows = ViewTable { session, target, name: &self.name, plan: &plan };
@@ -168,9 +195,27 @@ impl View {
         Ok(())
     }
 
+    /// Gives one that is live another name.
+    pub fn rename(&mut self, writer: &mut dyn Writer, name: &str) -> Result<()> {
+        let Some(plan) = &self.plan else { return Ok(()) };
+        writer.pin_schema();
+        let Connection { session, target, .. } = writer.connection();
+        let kept_in = plan.kept_in(name, target);
+        if self.keeps_rows() {
+            session.run(&format!("ALTER TABLE {} RENAME TO {}", target.table(&self.kept_in), quote(&kept_in)))?;
+        }
+        if let Some(shown) = plan.shown(name, target) {
+            session.run(&format!("DROP VIEW {}", target.table(&self.name)))?;
+            session.run(&format!("CREATE VIEW {} AS {shown}", target.table(name)))?;
+        }
+        writer.pin_schema();
+        (self.name, self.kept_in) = (name.to_string(), kept_in);
+        Ok(())
+    }
+
     /// Applies a batch's changes. `is_followed`: other views follow those of this one. Returns whether there were any.
     pub fn update(&mut self, writer: &mut dyn Writer, changes: &str, is_followed: bool) -> Result<bool> {
-        let Some(plan) = self.plan.as_ref().filter(|_| self.has_changes) else { return Ok(false) };
+        let Some(plan) = &self.plan_so_far().filter(|_| self.has_changes) else { return Ok(false) };
         writer.choose_view_storage(plan.has_fractions())?;
         let Connection { session, target, .. } = writer.connection();
         let rows = ViewTable { session, target, name: &self.name, plan };

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::change::{Changed, keep_rows, keys};
 use super::functions::Functions;
-use super::kept::{Asked, Standing, View};
-use super::plan::{Plan, fill};
+use super::kept::{ALWAYS, Asked, Standing, View};
+use super::plan::{Class, Plan, Shape, fill};
 use super::planner::Planner;
 use super::source::Relation;
 use super::store;
-use super::tree::{Outcome, said};
+use super::tree::{Outcome, Refusal, said};
 use super::view::ViewTable;
 use crate::error::{Error, Result};
 use crate::schema::{MirrorTable, Tables, VIEWS_TABLE};
@@ -48,6 +48,26 @@ impl MaintainedViews {
         views.claim(tables);
         views.plan(connection, tables);
         Ok(views)
+    }
+
+    /// The same views for another mirror, where they keep no rows, and are still to be made.
+    pub fn as_queries(&self) -> MaintainedViews {
+        let list = self.list.iter().filter(|view| !view.is_beside_another()).map(|view| {
+            let mut query = View::new(&view.name);
+            (query.sql, query.refresh) = (view.sql.clone(), Some(ALWAYS));
+            query
+        });
+        MaintainedViews { list: list.collect(), functions: self.functions.clone(), running: None }
+    }
+
+    /// Writes down those that a new mirror begins with.
+    pub fn remember(&self, writer: &mut dyn Writer) -> Result<()> {
+        if self.list.is_empty() {
+            return Ok(());
+        }
+        store::create(&writer.connection().session, &writer.connection().target)?;
+        writer.pin_schema();
+        self.write(writer)
     }
 
     /// Keeps the source's tables from taking the views' names.
@@ -89,7 +109,18 @@ impl MaintainedViews {
             });
         }
         let planner = Planner { session, target, functions: &self.functions, relations: &relations };
-        planner.plan(asked.sql, asked.refresh.is_some())
+        let plan = planner.plan(asked.sql, asked.refresh.is_some())?;
+        if asked.refresh == Some(ALWAYS) {
+            let reason = "it keeps no rows: whoever reads it runs its query".to_string();
+            return Ok(Plan { class: Class::Query, reason, joined: Vec::new(), shape: Shape::Whole, ..plan });
+        }
+        match views.iter().find(|view| !view.keeps_rows() && plan.reads(&view.name)) {
+            Some(View { name, .. }) => {
+                let why = format!("it reads {name}, which keeps no rows: make that one with maniac_view first");
+                Err(Refusal { why, at: None, is_final: true })
+            }
+            None => Ok(plan),
+        }
     }
 
     /// Makes the plans anew: the tables are not as they were. Views whose plan has changed are due, others stop or go on.
@@ -121,7 +152,8 @@ impl MaintainedViews {
 
     /// The tables that there are for views: their own, and what the mirror remembers of them.
     pub fn tables(&self) -> Vec<String> {
-        let own = self.list.iter().map(|view| &view.kept_in).filter(|table| !table.is_empty()).cloned();
+        let own = self.list.iter().filter(|view| view.keeps_rows() && !view.kept_in.is_empty());
+        let own = own.map(|view| view.kept_in.clone());
         own.chain((!self.list.is_empty()).then(|| VIEWS_TABLE.to_string())).collect()
     }
 
@@ -172,7 +204,7 @@ impl MaintainedViews {
         let Connection { session, target, .. } = connection;
         for (at, view) in self.list.iter_mut().enumerate().filter(|(_, view)| view.reads(&table.name)) {
             view.is_stale = true;
-            let Some(plan) = view.plan.clone().filter(|_| view.follows(&table.name)) else { continue };
+            let Some(plan) = view.plan_so_far().filter(|_| view.follows(&table.name)) else { continue };
             let rows = ViewTable { session, target, name: &view.name, plan: &plan };
             let statements = rows.follow(&Changed { target, table }, &changes_of(at), !view.has_changes);
             view.has_changes = true;
@@ -247,7 +279,7 @@ impl MaintainedViews {
         }
     }
 
-    pub(super) fn write(&self, writer: &dyn Writer) -> Result<()> {
+    pub fn write(&self, writer: &dyn Writer) -> Result<()> {
         let Connection { session, target, .. } = writer.connection();
         store::write(session, target, &self.list.iter().map(View::stored).collect::<Vec<_>>())
     }

@@ -13,6 +13,7 @@
 //! - `change`: the statements that follow a table's change through joins; `touched` finds what they change
 //! - `view`: one view's rows; `kept`: how it stands with them; `maintained`: all views of a mirror in a batch; `asked`: what calls
 //!   ask of them
+//! - `shadows`: views that are to take the place of others, and are filled in `slices`
 //! - `store`: what a mirror remembers of its views
 //!
 //! Nothing here knows an applier, or the source.
@@ -28,6 +29,8 @@ mod plan;
 mod planner;
 mod scope;
 mod select;
+mod shadows;
+mod slices;
 mod source;
 mod store;
 mod sums;
@@ -37,6 +40,7 @@ mod view;
 
 pub use asked::{MaintainedView, PlannedView};
 pub use functions::Functions;
-pub use kept::Asked;
+pub use kept::{ALWAYS, Asked, OLD, SHADOW};
 pub use maintained::MaintainedViews;
+pub use shadows::Readiness;
 pub use store::exist;

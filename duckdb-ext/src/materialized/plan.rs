@@ -26,6 +26,8 @@ pub enum Class {
     Groups,
     /// Everything would be.
     Whole,
+    /// Nothing: no rows are kept, and whoever reads the view runs its query.
+    Query,
 }
 
 impl Class {
@@ -34,6 +36,7 @@ impl Class {
             Class::Additive => "additive",
             Class::Groups => "groups",
             Class::Whole => "whole",
+            Class::Query => "query",
         }
     }
 }
@@ -168,6 +171,9 @@ impl Plan {
 
     /// The query of a view of DuckDB's over the table that is kept, unless that has the columns itself.
     pub fn shown(&self, name: &str, target: &Target) -> Option<String> {
+        if self.class == Class::Query {
+            return Some(fill(&self.query, &|at| target.table_in_view(&self.reads[at])));
+        }
         let columns = |texts: &mut dyn Iterator<Item = String>| {
             let shown = texts
                 .zip(&self.columns)

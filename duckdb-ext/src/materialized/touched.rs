@@ -53,9 +53,8 @@ impl Touched {
         if rows.is_empty() {
             return Ok(None);
         }
-        let written = |kind: &str| READ_BACK.contains(&kind) || kind.starts_with("DECIMAL(");
         let can_be_listed = rows.len() <= LISTED
-            && columns.iter().all(|column| written(&column.kind))
+            && columns.iter().all(|column| can_be_read_back(&column.kind))
             && !rows.iter().flatten().flatten().any(|text| text.contains('\0'));
         let lists = can_be_listed.then(|| {
             let of_column = |(at, column): (usize, &Column)| {
@@ -90,6 +89,10 @@ impl Touched {
         let names: Vec<String> = self.columns.iter().map(|column| format!("_maniac_t.{}", column.name)).collect();
         format!("EXISTS (SELECT 1 FROM {} AS _maniac_t WHERE {})", self.relation, same(&names, texts))
     }
+}
+
+pub fn can_be_read_back(kind: &str) -> bool {
+    READ_BACK.contains(&kind) || kind.starts_with("DECIMAL(")
 }
 
 /// A value from its text.

@@ -2,7 +2,7 @@
 
 use super::change::{Changed, keep};
 use super::column::{Column, stored_kind};
-use super::plan::{Plan, Shape};
+use super::plan::{Class, Plan, Shape};
 use super::touched::{Touched, same};
 use crate::error::Result;
 use crate::host::Session;
@@ -54,6 +54,7 @@ impl ViewTable<'_> {
         let order = if keys.is_empty() { String::new() } else { format!(" ORDER BY {}", keys.join(", ")) };
         let kept_in = self.kept_in();
         let mut statements = match &plan.shape {
+            _ if plan.class == Class::Query => Vec::new(),
             Shape::Sums(sums) if !target.lake => vec![
                 format!("CREATE TABLE {kept_in} ({})", sums.definition(target)),
                 format!("INSERT INTO {kept_in} {query}{order}"),

@@ -110,6 +110,9 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
         };
         let outcome = match outcome {
             Err(Error::Forgotten(_)) => catch_up(sessions, mirror, &mut applier),
+            Ok(ControlFlow::Continue(())) if applier.due_evolution().is_some() => {
+                evolve(sessions, mirror, &mut applier)
+            }
             outcome => outcome,
         };
         match outcome {
@@ -141,6 +144,19 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
 fn tell_views(mirror: &Mirror, applier: &Applier) {
     let views = applier.maintained_views();
     mirror.update(|report| report.maintained_views = views);
+}
+
+/// One step of an evolution, between two batches.
+fn evolve(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> Result<ControlFlow<()>> {
+    let stepped = at_work(sessions, mirror, || Ok(applier.step_evolution()?.then(|| applier.refresh_views())))?;
+    let ControlFlow::Continue(Some(views)) = stepped else { return Ok(stepped.map_continue(drop)) };
+    let tables = tables_of(applier);
+    mirror.update(|report| {
+        tables(report);
+        report.views = views.unwrap_or_default();
+    });
+    tell_views(mirror, applier);
+    Ok(ControlFlow::Continue(()))
 }
 
 /// Copies the tables anew, since the store does not keep what follows the version that they show.
@@ -189,6 +205,7 @@ fn step(
     // What has failed is tried again whether there is something new or not.
     let sleep = applier.next_refresh().map_or(LONGEST_SLEEP, |left| left.min(LONGEST_SLEEP));
     let sleep = mirror.report().retry.map_or(sleep, |_| Duration::ZERO);
+    let sleep = applier.due_evolution().map_or(sleep, |_| Duration::ZERO);
     let head = source.wait(*seen, sleep, &|| mirror.is_called())?;
     if mirror.is_called() {
         return Ok(ControlFlow::Continue(()));
@@ -198,6 +215,10 @@ fn step(
     let due = last_batch.map(|last| last + mirror.settings().batch_timeout);
     let left = due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
     if !behind && !left.is_zero() {
+        // An evolution has use for that time.
+        if applier.due_evolution().is_some() && !mirror.is_urgent() {
+            return Ok(ControlFlow::Continue(()));
+        }
         let whole = Version(applier.version().0 + mirror.settings().batch_size as u64 - 1);
         source.wait(whole, left, &|| mirror.is_called() || mirror.is_urgent())?;
         if mirror.is_called() {

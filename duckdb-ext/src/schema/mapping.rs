@@ -17,6 +17,9 @@ pub struct Mapping {
     /// What the table is called in the mirror, if not as in the source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// Another schema that shows the table too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
     /// The columns to show, by names or patterns; none for all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<String>,

@@ -13,6 +13,7 @@ pub const COLUMNS_TABLE: &str = "_maniac_columns";
 pub const REJECTS_TABLE: &str = "_maniac_rejects";
 pub const VIEWS_TABLE: &str = "_maniac_views";
 pub const CONFIG_TABLE: &str = "_maniac_config";
+pub const EVOLUTIONS_TABLE: &str = "_maniac_evolutions";
 pub const FORKS_TABLE: &str = "_maniac_forks";
 pub const OVERLAYS_TABLE: &str = "_maniac_overlays";
 
@@ -150,9 +151,18 @@ impl MirrorTable {
 /// The names in use in a mirror's schema.
 pub fn names_of(tables: &[MirrorTable]) -> Names {
     let mut names = Names::default();
-    for name in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE, VIEWS_TABLE, CONFIG_TABLE, FORKS_TABLE, OVERLAYS_TABLE]
-        .into_iter()
-        .chain(tables.iter().map(|table| table.name.as_str()))
+    for name in [
+        STATE_TABLE,
+        COLUMNS_TABLE,
+        REJECTS_TABLE,
+        VIEWS_TABLE,
+        CONFIG_TABLE,
+        EVOLUTIONS_TABLE,
+        FORKS_TABLE,
+        OVERLAYS_TABLE,
+    ]
+    .into_iter()
+    .chain(tables.iter().map(|table| table.name.as_str()))
     {
         names.claim(name);
     }

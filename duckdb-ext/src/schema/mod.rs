@@ -23,8 +23,8 @@ pub use decimal::{SHOWN, has_short_text};
 pub use mapped_table::map_table;
 pub use mapping::{Complaint, Mapping, Mappings, Pairs};
 pub use mirror_table::{
-    COLUMNS_TABLE, CONFIG_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable, OVERLAYS_TABLE, REJECTS_TABLE, STATE_TABLE,
-    VIEWS_TABLE, names_of,
+    COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable, OVERLAYS_TABLE,
+    REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE, names_of,
 };
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::{Names, quote, quote_text, quote_texts};

@@ -26,6 +26,3 @@ impl Fork {
         format!("_maniac_own_{}_{}", self.number, self.schema)
     }
 }
-
-/// In the tables of kept and of own rows: there is no row of the key, whatever is below.
-pub const GONE: &str = "_maniac_gone";

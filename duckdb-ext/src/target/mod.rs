@@ -7,7 +7,8 @@
 //!   netting     a batch as one change per key
 //!   upsert      netted changes as statements; key_filter finds the rows of many keys
 //!   fork        a table of a mirror as it stays for another branch's
-//!   native/     primary keys, bloat, compression, branches over others
+//!   shared/     how forks are kept, and branches stand on them
+//!   native/     primary keys, bloat, compression
 //!   lake/       the applied version, the catalog and what is written into it directly, inlining, maintenance
 //! ```
 //!
@@ -24,6 +25,7 @@ pub mod netting;
 mod open;
 mod owner;
 mod place;
+mod shared;
 pub mod state;
 pub mod upsert;
 mod writer;

@@ -13,8 +13,8 @@ use super::{MaintenanceSettings, Owner, Target};
 use crate::error::{Error, Result};
 use crate::host::{Session, TableWriter, columns};
 use crate::schema::{
-    COLUMNS_TABLE, CONFIG_TABLE, Cell, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection, Tables,
-    quote_text,
+    COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,
+    Tables, quote_text,
 };
 use crate::source::Identity;
 
@@ -104,6 +104,20 @@ pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String,
         Ok([Some(config), Some(stopped)]) => Some((config, stopped)),
         _ => None,
     }))
+}
+
+/// Writes down how the mirror's evolutions stand, as JSON.
+pub fn write_evolutions(session: &Session, target: &Target, evolutions: &str) -> Result<()> {
+    let (name, evolutions) = (target.table(EVOLUTIONS_TABLE), quote_text(evolutions));
+    session.run(&format!("CREATE TABLE IF NOT EXISTS {name} (number BIGINT, evolutions VARCHAR)"))?;
+    session.run(&format!("INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {evolutions} FROM {name}")).map(drop)
+}
+
+pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<String>> {
+    if columns(session, &target.catalog, &target.schema, EVOLUTIONS_TABLE).is_none() {
+        return Ok(None);
+    }
+    session.value(&format!("SELECT arg_max(evolutions, number) FROM {}", target.table(EVOLUTIONS_TABLE)))
 }
 
 /// The state of a mirror that is there.

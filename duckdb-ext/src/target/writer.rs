@@ -14,11 +14,11 @@ use maniac_base::Version;
 
 use super::netting::NetTable;
 use super::state::Moved;
-use super::upsert::{self, Outcome};
+use super::upsert::Outcome;
 use super::{Connection, Costs, Done, Fork, Order};
 use crate::error::{Error, Result};
 use crate::schema::{MirrorTable, Step, Tables};
-use crate::source::{Commit, Row, Source, TableScan};
+use crate::source::{Commit, Source, TableScan};
 
 /// A batch that is about to be written.
 pub struct Batch<'b> {
@@ -121,15 +121,10 @@ pub trait Writer: Send {
     }
 
     /// Whether a table is there as the mirror has made it.
-    fn is_intact(&self, table: &MirrorTable) -> bool {
-        let Connection { session, target, .. } = self.connection();
-        upsert::is_intact(session, target, table)
-    }
+    fn is_intact(&self, table: &MirrorTable) -> bool;
 
     /// Whether a table can take the steps of a changed schema. If not, it is dropped and copied.
-    fn can_alter(&self, _table: &str) -> bool {
-        true
-    }
+    fn can_alter(&self, table: &str) -> bool;
 
     // ---- In a transaction
 
@@ -150,21 +145,14 @@ pub trait Writer: Send {
     fn alter(&mut self, step: &Step) -> Result<()>;
 
     /// Drops a table that is to be made anew. `is_right`: it has the rows that it should.
-    fn drop_table(&mut self, table: &str, _is_right: bool) -> Result<()> {
-        let Connection { session, target, .. } = self.connection();
-        session.run(&format!("DROP TABLE IF EXISTS {}", target.table(table))).map(drop)
-    }
+    fn drop_table(&mut self, table: &str, is_right: bool) -> Result<()>;
 
     /// Has a table stay as it is for another mirror, that in the schema `reader`, while this one goes on. It stays for as long as
     /// that mirror uses it, and at least until `begun` is dropped.
-    fn fork(&mut self, table: &MirrorTable, _reader: &str, _begun: &Arc<()>) -> Result<Fork> {
-        Err(Error::input(format!("table {} can't be read by another mirror", table.name)))
-    }
+    fn fork(&mut self, table: &MirrorTable, reader: &str, begun: &Arc<()>) -> Result<Fork>;
 
-    /// Makes a table that stands on a fork. `rows`: what it has under the keys that differ.
-    fn lay_over(&mut self, _fork: &Fork, table: &MirrorTable, _rows: &[(i64, Option<Row>)]) -> Result<()> {
-        Err(Error::input(format!("table {} can't stand on another mirror's", table.name)))
-    }
+    /// Makes a table that stands on a fork, and shows its rows.
+    fn lay_over(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()>;
 
     /// Makes a table that is about to be filled from the scan.
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()>;
@@ -178,9 +166,7 @@ pub trait Writer: Send {
     }
 
     /// Whether a table had better be copied anew than changed further. Counts the changes.
-    fn is_bloated(&mut self, _table: &MirrorTable, _changes: &NetTable) -> Result<bool> {
-        Ok(false)
-    }
+    fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool>;
 
     /// Chooses where the rows go that are written next: those of a table, and its rejects.
     fn choose_storage(&mut self, _table: &MirrorTable, _changes: &NetTable) -> Result<()> {

@@ -330,3 +330,12 @@ pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<S
     expected.retain(|name| !listed.contains(name));
     Ok(stray.into_iter().chain(expected).collect())
 }
+
+/// The query for the version that the mirror in a schema of `lake` shows to the transaction.
+pub fn version_in_lake(schema: &str) -> String {
+    format!(
+        "SELECT max((info->>'version')::BIGINT) FROM (SELECT TRY_CAST(commit_extra_info AS JSON) AS info \
+         FROM lake.snapshots() WHERE snapshot_id <= (SELECT id FROM lake.current_snapshot())) \
+         WHERE info->>'schema' = '{schema}'"
+    )
+}

@@ -201,14 +201,14 @@ pub fn marked_by(target: &Target, of: &Identity, info: &str) -> String {
 }
 
 /// Alters the tables by giving each the comment that it has: batches of another applier that are under way conflict.
-pub fn bar(session: &Session, target: &Target, tables: &Tables) -> Result<()> {
+pub fn bar(session: &Session, target: &Target, tables: &Tables, others: &[String]) -> Result<()> {
     let comments = session.query(&format!(
         "SELECT table_name, comment FROM duckdb_tables() WHERE lower(database_name) = lower({}) \
          AND lower(schema_name) = lower({})",
         quote_text(&target.catalog),
         quote_text(&target.schema)
     ))?;
-    let names: HashSet<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+    let names: HashSet<&str> = tables.iter().map(|table| &table.name).chain(others).map(String::as_str).collect();
     for row in comments {
         let [Some(name), comment] = row.as_slice() else { continue };
         if names.contains(name.as_str()) {

@@ -1,7 +1,7 @@
 //! Writes batches into a lake.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
@@ -16,11 +16,15 @@ use crate::host::Session;
 use crate::schema::{MirrorTable, Step, Tables, quote_text};
 use crate::source::{Source, TableScan};
 use crate::target::netting::NetTable;
+use crate::target::shared::SharedTables;
 use crate::target::state::Moved;
 use crate::target::upsert::{self, Outcome};
 use crate::target::{
-    Batch, Committed, Connection, Costs, Damage, Done, LAKE, Order, Prepared, Target, Writer, versions,
+    Batch, Committed, Connection, Costs, Damage, Done, Fork, LAKE, Order, Prepared, Target, Writer, versions,
 };
+
+/// How often forks and overlays are looked after, which in a lake takes milliseconds for each.
+const LOOK: Duration = Duration::from_secs(5);
 
 pub struct LakeWriter {
     lake: LakeConnection,
@@ -31,6 +35,10 @@ pub struct LakeWriter {
     /// Of the transaction under way.
     pin: SchemaPin,
     flushes: FlushCheck,
+    shared: SharedTables,
+    /// The same before the transaction under way.
+    shared_before: SharedTables,
+    looked: Option<Instant>,
 }
 
 impl LakeWriter {
@@ -39,6 +47,8 @@ impl LakeWriter {
         let inlining = Inlining::new(session)?;
         let (direct, direct_writes) = CatalogWriter::new(session, target, direct_writes);
         let faults = Faults::of(&session.value("SELECT version()")?.unwrap_or_default());
+        let mut shared = SharedTables::default();
+        shared.read(&connection)?;
         Ok(LakeWriter {
             lake: LakeConnection { connection, applied: AppliedVersion::default(), direct, faults },
             direct_writes,
@@ -46,7 +56,37 @@ impl LakeWriter {
             upkeep: Upkeep::new(),
             pin: SchemaPin::default(),
             flushes: FlushCheck::default(),
+            shared,
+            shared_before: SharedTables::default(),
+            looked: None,
         })
+    }
+
+    /// Makes, alters or drops tables, which others may stand on. Rows that are copied for those go into files.
+    fn change<T>(&mut self, change: impl FnOnce(&mut SharedTables, &Connection) -> Result<T>) -> Result<T> {
+        self.pin_schema();
+        let (connection, inlines) = (&self.lake.connection, self.inlining.is_on());
+        self.inlining.set(&connection.session, inlines && self.shared.forks.tables().is_empty())?;
+        let changed = change(&mut self.shared, connection)?;
+        self.inlining.set(&connection.session, inlines)?;
+        self.pin_schema();
+        Ok(changed)
+    }
+
+    fn remove_idle_forks(&mut self, version: Version) -> Result<()> {
+        let idle = self.shared.forks.idle(&self.lake.connection.session, &self.lake.connection.target);
+        if idle.is_empty() {
+            return Ok(());
+        }
+        self.begin()?;
+        let removed = self.check_owner().and_then(|()| {
+            self.change(|shared, to| shared.forks.remove(&to.session, &to.target, &idle))?;
+            self.mark("forks removed", Some(version))
+        });
+        self.end(removed.is_ok()).and(removed)?;
+        self.forget();
+        self.changed_tables(version);
+        Ok(())
     }
 
     /// Adds new rows to the lake directly, if that can be done; see `catalog_writer`.
@@ -93,7 +133,7 @@ impl Writer for LakeWriter {
 
     fn learn(&mut self, tables: &Tables) -> Result<()> {
         self.upkeep.note_all(tables);
-        Ok(())
+        self.shared.read(&self.lake.connection)
     }
 
     fn forget(&mut self) {
@@ -120,7 +160,8 @@ impl Writer for LakeWriter {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
         self.upkeep.note(batch.commits, batch.tables);
-        let rows = insertions(batch);
+        let is_shared = |place: usize| self.shared.has(&batch.tables[place].name);
+        let rows = insertions(batch).filter(|rows| !rows.iter().any(|(place, _)| is_shared(*place)));
         let prepared = rows.as_ref().map_or(Ok(Prepared::Ready), |rows| self.add(rows, batch))?;
         if !matches!(prepared, Prepared::Written(_)) {
             self.lake.direct.offer(self.lake.faults, rows.as_ref(), batch.tables);
@@ -129,6 +170,7 @@ impl Writer for LakeWriter {
     }
 
     fn begin(&mut self) -> Result<()> {
+        self.shared_before = self.shared.clone();
         self.lake.connection.begin()
     }
 
@@ -137,6 +179,7 @@ impl Writer for LakeWriter {
         let ended = self.lake.connection.end(commit);
         if !commit || ended.is_err() {
             drop(self.inlining.set(session, true));
+            self.shared = std::mem::take(&mut self.shared_before);
         }
         self.pin.release();
         self.flushes.ended(commit && ended.is_ok());
@@ -188,7 +231,7 @@ impl Writer for LakeWriter {
     fn fence(&mut self, tables: &Tables) -> Result<()> {
         self.pin_schema();
         let Connection { session, target, .. } = &self.lake.connection;
-        session.look_around(|session| applied_version::bar(session, target, tables))?;
+        session.look_around(|session| applied_version::bar(session, target, tables, &self.shared.tables()))?;
         self.pin_schema();
         Ok(())
     }
@@ -198,11 +241,31 @@ impl Writer for LakeWriter {
     }
 
     fn alter(&mut self, step: &Step) -> Result<()> {
-        let statement = self.lake.connection.target.statement(step)?;
-        self.pin_schema();
-        self.lake.connection.session.run(&statement)?;
-        self.pin_schema();
-        Ok(())
+        self.change(|shared, connection| shared.alter(connection, step))
+    }
+
+    fn drop_table(&mut self, table: &str, is_right: bool) -> Result<()> {
+        self.change(|shared, connection| shared.drop_table(connection, table, is_right))
+    }
+
+    fn fork(&mut self, table: &MirrorTable, reader: &str, begun: &Arc<()>) -> Result<Fork> {
+        self.change(|shared, to| shared.forks.add(&to.session, &to.target, table, reader, begun))
+    }
+
+    fn lay_over(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
+        self.change(|shared, to| shared.overlays.add(&to.session, &to.target, table, fork))
+    }
+
+    fn is_intact(&self, table: &MirrorTable) -> bool {
+        self.shared.is_intact(&self.lake.connection, table)
+    }
+
+    fn can_alter(&self, table: &str) -> bool {
+        !self.shared.is_overlay(table)
+    }
+
+    fn is_bloated(&mut self, table: &MirrorTable, _: &NetTable) -> Result<bool> {
+        self.shared.is_far(&self.lake.connection, &table.name)
     }
 
     fn create_table(&mut self, table: &MirrorTable, _: &Arc<dyn TableScan>) -> Result<()> {
@@ -240,6 +303,15 @@ impl Writer for LakeWriter {
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         let Connection { session, target, .. } = &self.lake.connection;
         let (inlining, faults) = (&mut self.inlining, self.lake.faults);
+        if self.shared.has(&table.name) {
+            let (inlines, shown) = (inlining.is_on(), table.shown());
+            let has_fractions = shown.iter().any(|(_, kind)| kind.contains("DOUBLE") || kind.contains("FLOAT"));
+            inlining.set(session, inlines && !(has_fractions && faults.rounds_fractions))?;
+            if let Some(outcome) = self.shared.write(&self.lake.connection, table, changes)? {
+                return Ok(outcome);
+            }
+            inlining.set(session, inlines)?;
+        }
         upsert::apply(session, target, table, false, changes, &mut |completed, statement| {
             if inlining.is_on() && rounded_rows(faults, session, table, completed)? {
                 inlining.set(session, false)?;
@@ -259,7 +331,15 @@ impl Writer for LakeWriter {
     }
 
     fn damage(&mut self, tables: &Tables, version: Version) -> Result<Damage> {
-        self.flushes.look(&mut self.lake, tables, version)
+        let mut lost = Default::default();
+        if self.looked.is_none_or(|looked| looked.elapsed() >= LOOK) {
+            self.looked = Some(Instant::now());
+            self.remove_idle_forks(version)?;
+            lost = self.shared.lost(&self.lake.connection, tables, true)?;
+        }
+        let mut damage = self.flushes.look(&mut self.lake, tables, version)?;
+        damage.tables.extend(lost);
+        Ok(damage)
     }
 
     fn is_open(&self) -> bool {
@@ -278,10 +358,14 @@ impl Writer for LakeWriter {
         &mut self,
         order: &Order,
         keep: Duration,
-        tables: (&Tables, &[String]),
+        (tables, others): (&Tables, &[String]),
         version: Version,
     ) -> Result<Vec<Done>> {
-        maintenance::run(&mut self.lake, &mut self.upkeep, order, keep, tables, version)
+        let (mut stored, others) = (tables.clone(), [others, &self.shared.tables()].concat());
+        for overlay in tables.iter().filter(|table| self.shared.is_overlay(&table.name)) {
+            stored.take(&overlay.source);
+        }
+        maintenance::run(&mut self.lake, &mut self.upkeep, order, keep, (&stored, &others), version)
     }
 
     fn direct_writes(&self) -> Option<String> {

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use super::bloat::Bloat;
 use super::compression::fsst_columns;
-use super::forks::Forks;
-use super::overlays::{self, Overlays};
 use super::primary_key::PrimaryKeys;
 use crate::error::Result;
 use crate::schema::{MirrorTable, Step, Tables};
-use crate::source::{Row, Source, TableScan};
+use crate::source::{Source, TableScan};
 use crate::target::netting::NetTable;
+use crate::target::shared::{SharedTables, schemas_and_views};
 use crate::target::state::{self, Moved};
 use crate::target::upsert::{self, Outcome};
 use crate::target::{Batch, Connection, Costs, Damage, Fork, NATIVE, Prepared, Writer};
@@ -29,30 +28,15 @@ pub struct NativeWriter {
 #[derive(Clone, Default)]
 struct Known {
     keys: PrimaryKeys,
-    forks: Forks,
-    overlays: Overlays,
+    shared: SharedTables,
 }
 
 impl NativeWriter {
     pub fn new(connection: Connection) -> Result<NativeWriter> {
         let (known, before) = Default::default();
         let mut writer = NativeWriter { connection, known, before, bloat: Bloat::default(), seen: None };
-        writer.find_shared()?;
+        writer.known.shared.read(&writer.connection)?;
         Ok(writer)
-    }
-
-    /// Learns what other mirrors stand on, and what this one stands on.
-    fn find_shared(&mut self) -> Result<()> {
-        let Connection { session, target, .. } = &self.connection;
-        self.known.forks.read(session, target)?;
-        self.known.overlays = Overlays::read(session, target)?;
-        Ok(())
-    }
-
-    /// To be called before a table is dropped or altered.
-    fn leave(&mut self, table: &str, is_right: bool) -> Result<()> {
-        let Connection { session, target, .. } = &self.connection;
-        self.known.forks.leave(session, target, table, is_right)
     }
 }
 
@@ -66,16 +50,21 @@ impl Writer for NativeWriter {
     }
 
     fn learn(&mut self, tables: &Tables) -> Result<()> {
-        self.find_shared()?;
-        let Known { keys, overlays, .. } = &mut self.known;
-        let own = tables.iter().filter(|table| overlays.fork(&table.name).is_none());
+        let Known { keys, shared } = &mut self.known;
+        shared.read(&self.connection)?;
+        let own = tables.iter().filter(|table| !shared.is_overlay(&table.name));
         let own: Vec<&MirrorTable> = own.map(|table| &**table).collect();
         keys.refresh(&self.connection.session, &self.connection.target, &own)
     }
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
+        let idle = self.known.shared.forks.idle(&self.connection.session, &self.connection.target);
+        if !idle.is_empty() {
+            self.begin()?;
+            let removed = self.known.shared.forks.remove(&self.connection.session, &self.connection.target, &idle);
+            self.end(removed.is_ok()).and(removed)?;
+        }
         let Connection { session, target, .. } = &self.connection;
-        self.known.forks.clean(session, target)?;
         self.known.keys.add_due(session, target, batch.tables, batch.commits);
         Ok(Prepared::Ready)
     }
@@ -94,66 +83,48 @@ impl Writer for NativeWriter {
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {
-        let Connection { session, target, .. } = &self.connection;
-        match self.known.overlays.fork(&table.name) {
-            Some(_) => overlays::is_whole(session, target, &table.name),
-            None => upsert::is_intact(session, target, table),
-        }
+        self.known.shared.is_intact(&self.connection, table)
     }
 
     fn can_alter(&self, table: &str) -> bool {
-        self.known.overlays.fork(table).is_none()
+        !self.known.shared.is_overlay(table)
     }
 
     /// Overlays that have lost what they stand on.
     fn damage(&mut self, tables: &Tables, _: maniac_base::Version) -> Result<Damage> {
-        let Connection { session, target, .. } = &self.connection;
-        if self.known.overlays.is_empty() {
+        if self.known.shared.overlays.is_empty() {
             return Ok(Damage::default());
         }
         // To bind a view takes a millisecond, and only what was made or dropped meanwhile can have changed the answer.
-        let there = overlays::schemas_and_views(session)?;
-        let lost = self.known.overlays.lost(session, target, there != self.seen)?;
+        let there = schemas_and_views(&self.connection.session)?;
+        let tables = self.known.shared.lost(&self.connection, tables, there != self.seen)?;
         // What is lost is to be found again if it can't be repaired now.
-        self.seen = there.filter(|_| lost.is_empty());
-        let lost = tables.iter().filter(|table| lost.contains(table.name.as_str()));
-        let tables = lost.map(|table| table.source.clone()).collect();
+        self.seen = there.filter(|_| tables.is_empty());
         Ok(Damage { tables, ..Damage::default() })
     }
 
     fn alter(&mut self, step: &Step) -> Result<()> {
         match step {
-            Step::Drop { table } => return self.drop_table(table, true),
-            Step::RenameTable { from, to } => {
-                self.leave(from, true)?;
-                self.known.keys.renamed(from, Some(to));
-            }
-            Step::RenameColumn { table, .. } | Step::DropColumn { table, .. } => self.leave(table, true)?,
-            // Who stands on the table names its columns.
-            Step::AddColumn { .. } => {}
+            Step::Drop { table } => self.known.keys.renamed(table, None),
+            Step::RenameTable { from, to } => self.known.keys.renamed(from, Some(to)),
+            _ => {}
         }
-        self.connection.session.run(&self.connection.target.statement(step)?).map(drop)
+        self.known.shared.alter(&self.connection, step)
     }
 
     fn drop_table(&mut self, table: &str, is_right: bool) -> Result<()> {
-        self.leave(table, is_right)?;
         self.known.keys.renamed(table, None);
-        let Connection { session, target, .. } = &self.connection;
-        match self.known.overlays.remove(session, target, table)? {
-            true => Ok(()),
-            // Somebody may have dropped it here already.
-            false => session.run(&format!("DROP TABLE IF EXISTS {}", target.table(table))).map(drop),
-        }
+        self.known.shared.drop_table(&self.connection, table, is_right)
     }
 
     fn fork(&mut self, table: &MirrorTable, reader: &str, begun: &Arc<()>) -> Result<Fork> {
         let Connection { session, target, .. } = &self.connection;
-        self.known.forks.add(session, target, table, reader, begun)
+        self.known.shared.forks.add(session, target, table, reader, begun)
     }
 
-    fn lay_over(&mut self, fork: &Fork, table: &MirrorTable, rows: &[(i64, Option<Row>)]) -> Result<()> {
+    fn lay_over(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
         let Connection { session, target, .. } = &self.connection;
-        self.known.overlays.add(session, target, table, fork, rows)
+        self.known.shared.overlays.add(session, target, table, fork)
     }
 
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
@@ -176,23 +147,21 @@ impl Writer for NativeWriter {
 
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
         let Connection { session, target, .. } = &self.connection;
-        match self.known.overlays.fork(&table.name) {
-            Some(fork) => overlays::is_far(session, target, fork),
-            None => self.bloat.count(session, target, table, changes),
+        match self.known.shared.is_overlay(&table.name) {
+            true => self.known.shared.is_far(&self.connection, &table.name),
+            false => self.bloat.count(session, target, table, changes),
         }
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         let Connection { session, target, .. } = &self.connection;
-        let Known { keys, forks, overlays } = &mut self.known;
-        if let Some(fork) = overlays.fork(&table.name) {
-            forks.keep(session, target, table, changes)?;
-            return overlays::write(session, target, table, fork, changes);
-        }
-        if !keys.check(session, target, table, changes)? {
+        let Known { keys, shared } = &mut self.known;
+        if !shared.is_overlay(&table.name) && !keys.check(session, target, table, changes)? {
             return Ok(Outcome::Diverged);
         }
-        forks.keep(session, target, table, changes)?;
+        if let Some(outcome) = shared.write(&self.connection, table, changes)? {
+            return Ok(outcome);
+        }
         let by_index = keys.by_index(table, self.bloat.rows(&table.name), changes.deleted());
         let mut insert = |_: &str, statement: &str| session.run(statement).map(drop);
         upsert::apply(session, target, table, by_index, changes, &mut insert)

@@ -11,11 +11,12 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
+use super::delta::{self, key_of};
 use crate::error::Result;
-use crate::host::{Session, TableWriter, columns};
-use crate::schema::{Cell, FORKS_TABLE, MirrorTable, quote, quote_text};
+use crate::host::{Session, columns};
+use crate::schema::{FORKS_TABLE, MirrorTable, quote, quote_text};
 use crate::source::Value;
-use crate::target::fork::{Fork, GONE};
+use crate::target::fork::Fork;
 use crate::target::key_filter::KeyFilter;
 use crate::target::netting::{Net, NetTable};
 use crate::target::{Target, upsert};
@@ -87,10 +88,8 @@ impl Forks {
             quote_text(reader),
             quote_text(&table.name)
         ))?;
-        let typed = table.columns.iter().map(|column| format!("{} {}", quote(&column.name), column.column_type));
-        let typed = typed.collect::<Vec<_>>().join(", ");
-        session.run(&format!("CREATE TABLE {} ({GONE} BOOLEAN, {typed})", target.table(&fork.kept())))?;
-        let names = table.columns.iter().map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ");
+        delta::create(session, target, table, &fork.kept())?;
+        let names = delta::columns_of(table);
         let rows = format!("SELECT {names} FROM {} WHERE {key} <= {bound}", target.table_in_view(&table.name));
         session.run(&format!("CREATE VIEW {} AS {rows}", target.table(&fork.unchanged())))?;
         self.begun.push((fork.number, Arc::downgrade(begun)));
@@ -99,24 +98,29 @@ impl Forks {
         Ok(fork)
     }
 
-    /// Removes those that nobody reads any more, in a transaction of its own.
-    pub fn clean(&mut self, session: &Session, target: &Target) -> Result<()> {
+    pub fn has(&self, table: &str) -> bool {
+        self.list.iter().any(|forked| forked.table.as_deref() == Some(table))
+    }
+
+    pub fn tables(&self) -> Vec<String> {
+        let filled = self.list.iter().filter(|forked| forked.table.is_none()).map(|forked| forked.fork.unchanged());
+        self.list.iter().map(|forked| forked.fork.kept()).chain(filled).collect()
+    }
+
+    /// Those that nobody reads any more.
+    pub fn idle(&mut self, session: &Session, target: &Target) -> Vec<Fork> {
         // Asked first: a mirror that has come to be by now is seen below.
         self.begun.retain(|(_, begun)| begun.strong_count() > 0);
         let is_idle = |forked: &&Forked| {
             let is_begun = self.begun.iter().any(|(number, _)| *number == forked.fork.number);
             !is_begun && columns(session, &target.catalog, &forked.reader, &forked.fork.own()).is_none()
         };
-        let idle: Vec<Forked> = self.list.iter().filter(is_idle).cloned().collect();
-        if idle.is_empty() {
-            return Ok(());
-        }
-        session.run("BEGIN")?;
-        let removed = idle.iter().try_for_each(|forked| forked.remove(session, target));
-        let ended = session.run(if removed.is_ok() { "COMMIT" } else { "ROLLBACK" });
-        removed.and(ended)?;
-        self.list.retain(|forked| !idle.iter().any(|idle| idle.fork == forked.fork));
-        Ok(())
+        self.list.iter().filter(is_idle).map(|forked| forked.fork.clone()).collect()
+    }
+
+    pub fn remove(&mut self, session: &Session, target: &Target, forks: &[Fork]) -> Result<()> {
+        let mut removed = self.list.extract_if(.., |forked| forks.contains(&forked.fork));
+        removed.try_for_each(|forked| forked.remove(session, target))
     }
 
     /// Keeps the rows that are about to change.
@@ -158,21 +162,15 @@ impl Forked {
         let is_known = |key: &[Value]| key.first().and_then(Value::as_integer).is_some_and(|key| known.contains(&key));
         let (new, changed): (Vec<_>, Vec<_>) =
             old.into_iter().filter(|(key, _)| !is_known(key)).partition(|(_, net)| matches!(net, Net::Insert(_)));
-        // Columns may have been added to the table since.
-        let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
-        let columns: Vec<String> = columns.into_iter().skip(1).map(|(name, _)| quote(&name)).collect();
-        if !new.is_empty() {
-            let mut writer = TableWriter::open(session, &target.catalog, &target.schema, &kept)?;
-            for (key, _) in new {
-                let key = key.first().and_then(Value::as_integer).unwrap_or_default();
-                let cell = |place| if table.in_key(place) { Cell::Integer(key) } else { Cell::Null };
-                writer.push(std::iter::once(Cell::Bool(true)).chain((0..columns.len()).map(cell)))?;
-            }
-            writer.finish()?;
-        }
+        let hidden = new.iter().chain(changed.iter().filter(|_| delta::lacks_rows(table)));
+        let hidden: Vec<i64> = hidden.filter_map(|(key, _)| key.first()?.as_integer()).collect();
+        delta::hide(session, target, table, &kept, &hidden)?;
         if changed.is_empty() {
             return Ok(());
         }
+        // Columns may have been added to the table since.
+        let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
+        let columns: Vec<String> = columns.into_iter().skip(1).map(|(name, _)| quote(&name)).collect();
         let keys: Vec<&[Value]> = changed.iter().map(|(key, _)| key.as_slice()).collect();
         let (names, kept) = (columns.join(", "), target.table(&kept));
         upsert::of_keys(session, target, table, &keys, |rows| {
@@ -200,9 +198,4 @@ impl Forked {
         session.run(&format!("DELETE FROM {} WHERE number = {}", target.table(FORKS_TABLE), self.fork.number))?;
         Ok(())
     }
-}
-
-/// The name of the one column of a table's key.
-pub fn key_of(table: &MirrorTable) -> String {
-    table.key.first().map_or_else(String::new, |place| quote(&table.columns[*place].name))
 }

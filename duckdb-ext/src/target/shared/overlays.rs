@@ -11,17 +11,16 @@
 
 use std::collections::{HashMap, HashSet};
 
+use super::delta::{self, GONE, key_of};
 use crate::error::Result;
 use crate::host::{Session, TableWriter, columns};
-use crate::schema::{Cell, ColumnType, FORKS_TABLE, Fitted, MirrorTable, OVERLAYS_TABLE, quote, quote_text};
+use crate::schema::{Cell, ColumnType, FORKS_TABLE, Fitted, MirrorTable, OVERLAYS_TABLE, quote_text};
 use crate::source::{Row, Value};
 use crate::target::Target;
-use crate::target::fork::{Fork, GONE};
+use crate::target::fork::Fork;
 use crate::target::key_filter::KeyFilter;
 use crate::target::netting::{Net, NetTable};
 use crate::target::upsert::{Outcome, fitted};
-
-use super::forks::key_of;
 
 /// So many rows of a table may differ, whatever its size.
 const TOLERATED: u64 = 100_000;
@@ -54,6 +53,10 @@ impl Overlays {
         self.0.get(table)
     }
 
+    pub fn tables(&self) -> Vec<String> {
+        self.0.values().map(Fork::own).collect()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -78,15 +81,8 @@ impl Overlays {
         Ok(self.0.iter().filter(is_lost).map(|(table, _)| table.as_str()).collect())
     }
 
-    /// Makes a table over a fork. `rows`: what the branch has under the keys that differ.
-    pub fn add(
-        &mut self,
-        session: &Session,
-        target: &Target,
-        table: &MirrorTable,
-        fork: &Fork,
-        rows: &[(i64, Option<Row>)],
-    ) -> Result<()> {
+    /// Makes a table over a fork.
+    pub fn add(&mut self, session: &Session, target: &Target, table: &MirrorTable, fork: &Fork) -> Result<()> {
         let list = target.table(OVERLAYS_TABLE);
         session.run(&format!(
             "CREATE TABLE IF NOT EXISTS {list} (table_name VARCHAR, fork_schema VARCHAR, fork_number BIGINT, \
@@ -99,12 +95,10 @@ impl Overlays {
             fork.number,
             fork.rows
         ))?;
-        let typed = table.columns.iter().map(|column| format!("{} {}", quote(&column.name), column.column_type));
-        let typed = typed.collect::<Vec<_>>().join(", ");
-        session.run(&format!("CREATE TABLE {} ({GONE} BOOLEAN, {typed})", target.table(&fork.own())))?;
+        delta::create(session, target, table, &fork.own())?;
         session.run(&format!("CREATE VIEW {} AS {}", target.table(&table.name), view(target, table, fork)))?;
         self.0.insert(table.name.clone(), fork.clone());
-        append(session, target, table, fork, rows.iter().map(|(key, row)| (Value::Integer(*key), row.as_ref())))
+        Ok(())
     }
 
     /// Drops a table if it is an overlay, and returns whether it was.
@@ -133,6 +127,15 @@ pub fn write(
         return Ok(Outcome::Diverged);
     }
     session.run(&format!("DELETE FROM {} WHERE {}", target.table(&fork.own()), filter.condition(&key_of(table))))?;
+    if table.projection.is_some() {
+        let hidden = changes.changes.iter().filter(|(_, net)| matches!(net, Net::Delete) || delta::lacks_rows(table));
+        let hidden: Vec<i64> = hidden.filter_map(|(key, _)| key.first()?.as_integer()).collect();
+        delta::hide(session, target, table, &fork.own(), &hidden)?;
+        if let Some(rows) = &changes.mapped {
+            session.run(&format!("INSERT INTO {} SELECT false, * FROM {rows}", target.table(&fork.own())))?;
+        }
+        return Ok(Outcome::Applied);
+    }
     let rows = changes.changes.iter().filter_map(|(key, net)| {
         let row = match net {
             Net::Insert(row) | Net::Replace(row) => Some(row),
@@ -170,7 +173,7 @@ pub fn is_far(session: &Session, target: &Target, fork: &Fork) -> Result<bool> {
 /// The query of the view. One join finds the rows of the fork that others hide.
 fn view(target: &Target, table: &MirrorTable, fork: &Fork) -> String {
     let key = key_of(table);
-    let names = table.columns.iter().map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ");
+    let names = delta::columns_of(table);
     let below = target.beside(&fork.schema);
     let (unchanged, kept) = (below.table_in_view(&fork.unchanged()), below.table_in_view(&fork.kept()));
     let own = target.table_in_view(&fork.own());

@@ -1,0 +1,14 @@
+//! Tables that the mirrors of two branches share, natively or in a lake. See docs/design/056-branches-over-others.md.
+//!
+//! - `forks`: tables as they were, for the mirrors of other branches
+//! - `overlays`: a branch's tables over such forks
+//! - `delta`: the tables in which both have the rows that differ
+//! - `tables`: what a writer has to do for them
+
+mod delta;
+mod forks;
+mod overlays;
+mod tables;
+
+pub use overlays::schemas_and_views;
+pub use tables::SharedTables;
