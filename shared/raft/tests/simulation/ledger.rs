@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_base::{Checksum, Version};
+use maniac_base::{BranchId, Checksum, Version};
 use maniac_log::EntryKind;
-use maniac_store::Store;
+use maniac_store::{Store, StoreError};
 
 /// What a client was told of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub struct Ledger {
     found: BTreeMap<Version, (u64, u64, bool)>,
     /// Who led, by term.
     leaders: BTreeMap<u64, u64>,
+    /// A mirror that follows whichever node is ahead of it: its version, and the last transaction that it has applied.
+    mirror: (Version, Option<u64>),
 }
 
 impl Ledger {
@@ -68,7 +70,26 @@ impl Ledger {
                 }
             }
         }
+        self.follow(node, store);
         visible
+    }
+
+    /// The mirror goes on by its version, and misses no transaction, nor gets one twice.
+    fn follow(&mut self, node: usize, store: &Arc<Store>) {
+        if store.head() <= self.mirror.0 {
+            return;
+        }
+        let entries =
+            match store.entries(BranchId::MAIN, self.mirror.0).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+                // It begins anew with a copy.
+                Err(StoreError::Forgotten { oldest, .. }) => return self.mirror = (oldest, None),
+                entries => entries.unwrap(),
+            };
+        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Transaction) {
+            let number = |n: usize| u64::from_le_bytes(entry.changeset[8 * n..][..8].try_into().unwrap());
+            assert_eq!(self.mirror.1.unwrap_or(number(1)), number(1), "version {} from node {node}", entry.version);
+            self.mirror = (entry.version, Some(number(0)));
+        }
     }
 
     /// How many transactions have an effect.
@@ -91,6 +112,7 @@ impl Ledger {
                 assert_ne!(last, Some(*before), "transaction {id} was built on the newest one, and doesn't count");
             }
         }
+        assert_eq!(self.mirror.1.or(last), last, "the mirror ends with another transaction");
         for (id, told) in &self.transactions {
             match told {
                 Told::Committed { version, once } => {
