@@ -160,12 +160,12 @@ impl State {
     /// From SHARED to RESERVED, if what is read is still the branch's head.
     pub fn reserve(self) -> Step {
         let State::Reading(Reading { snapshot, mut lock, .. }) = self else { return (self, Ok(())) };
-        match reserve(&snapshot, lock.take()) {
+        match reserve(&snapshot, &mut lock) {
             Ok(lock) => {
                 let hold = Hold { level: Level::Reserved, announced: None, committed: false };
                 (State::Reserved(Reserved { snapshot, lock, hold }), Ok(()))
             }
-            Err((lock, error)) => {
+            Err(error) => {
                 let refused = error.is_busy();
                 (State::Reading(Reading { snapshot, lock, refused }), Err(error))
             }
@@ -240,11 +240,11 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
 }
 
 /// Takes the branch's lock, unless the snapshot is no longer its head.
-fn reserve(snapshot: &Snapshot, lock: Option<WriteLock>) -> Result<WriteLock, (Option<WriteLock>, ConnectionError)> {
+fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLock, ConnectionError> {
     let (store, branch) = (snapshot.store(), snapshot.branch());
-    let mut lock = match lock {
+    let mut lock = match kept.take() {
         Some(lock) => lock,
-        None => store.write_lock(branch).map_err(|error| (None, error.into()))?,
+        None => store.write_lock(branch)?,
     };
     let taken = (|| {
         if lock.is_held() {
@@ -266,7 +266,8 @@ fn reserve(snapshot: &Snapshot, lock: Option<WriteLock>) -> Result<WriteLock, (O
         Ok(()) => Ok(lock),
         Err(error) => {
             lock.release();
-            Err((Some(lock), error))
+            *kept = Some(lock);
+            Err(error)
         }
     }
 }
