@@ -112,6 +112,19 @@ pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Ve
     let mut query = Query { dice, relations, tables: Vec::new() };
     let from = query.from(joins);
     match query.dice.below(10) {
+        // Groups of the first tables, and aggregates of the last one.
+        4..=6 if query.tables.len() > 1 => {
+            let last = query.tables.split_off(query.tables.len() - 1);
+            let (keys, columns) = query.keys("r", 2);
+            query.tables = last;
+            let (sums, more) =
+                query.list("a", 2, &mut |query| match (query.dice.below(5), query.column(&Fill::is_exact)) {
+                    (0, (column, _)) => (format!("count(coalesce({column}, 1))"), Fill::Number),
+                    (1, (column, _)) => (format!("count({column} * 1)"), Fill::Number),
+                    (_, (column, fill)) => (format!("sum({column})"), fill),
+                });
+            (format!("SELECT {keys}, {sums} {from} GROUP BY ALL"), [columns, more].concat())
+        }
         0..=2 => {
             let distinct = if query.dice.chance(25) { "DISTINCT " } else { "" };
             let (list, columns) = query.keys("r", 3);

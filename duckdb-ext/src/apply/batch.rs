@@ -4,13 +4,15 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use maniac_base::Version;
+
 use super::applier::Learnt;
 use super::copy::widen;
 use super::expressions::bind;
 use super::rejects::Settled;
 use super::transform::transform;
 use super::whole_rows::complete;
-use super::{Applied, Applier};
+use super::{Applied, Applier, changed_rows};
 use crate::error::Result;
 use crate::schema::{MirrorTable, Step, plan};
 use crate::source::{Commit, TableChange, Value};
@@ -71,6 +73,7 @@ impl Applier {
             applied.add(self.copy_at(place, at, &|_| {})?);
         }
         let mut copied = copies;
+        let keeps_schema = commits.iter().all(|commit| commit.schema.is_none());
         for name in &unfollowed {
             if !netted.iter().any(|(table, _)| table == name) {
                 netted.push((name.to_string(), NetTable::default()));
@@ -87,29 +90,7 @@ impl Applier {
                 unfollowed.contains(name.as_str()) || !lost && self.writer.is_bloated(&self.tables[place], &changes)?;
             let outcome = match copied_anew || lost {
                 true => Outcome::Diverged,
-                false => {
-                    complete(&*self.source, &self.tables[place], &mut changes, at)?;
-                    let table = &self.tables[place];
-                    let on_mismatch = self.terms.on_mismatch;
-                    self.writer.choose_storage(table, &changes)?;
-                    let Connection { session, target, .. } = self.writer.connection();
-                    match self.rejects.settle(session, target, table, &mut changes, on_mismatch, at)? {
-                        Settled::Widen(columns) => Outcome::Misfits(columns),
-                        Settled::Fitting { rounded, rejected } => {
-                            self.maintained.before(self.writer.connection(), table, &changes)?;
-                            let rejects = &mut self.rejects;
-                            let mapped = transform(session, target, table, rejects, &mut changes, on_mismatch, at)?;
-                            applied.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
-                            let outcome = self.writer.write(table, &changes)?;
-                            if outcome == Outcome::Applied {
-                                self.maintained.after(self.writer.connection(), table, &changes)?;
-                                applied.rounded += rounded;
-                                applied.rejected += rejected;
-                            }
-                            outcome
-                        }
-                    }
-                }
+                false => self.write_rows(place, &mut changes, at, keeps_schema, &mut applied)?,
             };
             match outcome {
                 Outcome::Applied => {
@@ -153,6 +134,45 @@ impl Applier {
         }
         self.writer.mark(&versions(commits), Some(at))?;
         Ok(applied)
+    }
+
+    /// Writes the changes of a table, and has its views follow.
+    fn write_rows(
+        &mut self,
+        place: usize,
+        changes: &mut NetTable,
+        at: Version,
+        keeps_schema: bool,
+        applied: &mut Applied,
+    ) -> Result<Outcome> {
+        let (table, on_mismatch) = (&self.tables[place], self.terms.on_mismatch);
+        complete(&*self.source, table, changes, at)?;
+        self.writer.choose_storage(table, changes)?;
+        let Connection { session, target, .. } = self.writer.connection();
+        let (rounded, rejected) = match self.rejects.settle(session, target, table, changes, on_mismatch, at)? {
+            Settled::Widen(columns) => return Ok(Outcome::Misfits(columns)),
+            Settled::Fitting { rounded, rejected } => (rounded, rejected),
+        };
+        let for_views = keeps_schema && self.maintained.follow_any(&table.name);
+        let known =
+            for_views.then(|| changed_rows::lend(session, &*self.source, table, changes, self.version)).flatten();
+        if known.is_none() {
+            self.maintained.before(self.writer.connection(), table, changes)?;
+        }
+        let mapped = transform(session, target, table, &mut self.rejects, changes, on_mismatch, at)?;
+        applied.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
+        let outcome = self.writer.write(table, changes)?;
+        if outcome == Outcome::Applied {
+            match &known {
+                Some([(_, old), (_, new)]) => {
+                    self.maintained.changed(self.writer.connection(), table, changes, [old, new])?
+                }
+                None => self.maintained.after(self.writer.connection(), table, changes)?,
+            }
+            applied.rounded += rounded;
+            applied.rejected += rejected;
+        }
+        Ok(outcome)
     }
 
     /// Makes the batch's changes of the schema, but for tables that are to be copied, and nets those of the rows.

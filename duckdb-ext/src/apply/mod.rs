@@ -17,6 +17,7 @@ mod aliases;
 mod applier;
 mod attach;
 mod batch;
+mod changed_rows;
 mod configured;
 mod copy;
 mod copy_cost;

@@ -95,7 +95,7 @@ impl<'f> Calls<'f> {
             }
             parts.push(part);
         }
-        Ok(Sums { keys, places: Vec::new(), parts, shown, having })
+        Ok(Sums { keys, places: Vec::new(), parts, shown, having, is_split: false })
     }
 }
 

@@ -148,6 +148,11 @@ pub fn keep(rows: &str, weight: i8, is_new: bool) -> String {
     }
 }
 
+/// The statement that makes `DELTA` of all its rows.
+pub fn keep_both(old: &str, new: &str) -> String {
+    format!("{} UNION ALL SELECT *, 1 FROM {new}", keep(old, -1, true))
+}
+
 /// Puts the rows of some keys into `DELTA`.
 pub fn keep_rows(
     connection: &Connection,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::change::{Changed, keep_rows, keys};
+use super::change::{Changed, keep_both, keep_rows, keys};
 use super::functions::Functions;
 use super::kept::{ALWAYS, Asked, Standing, View};
 use super::plan::{Class, Plan, Shape, fill};
@@ -131,7 +131,8 @@ impl MaintainedViews {
             let view = &mut self.list[at];
             match plan {
                 Ok(plan) => {
-                    let same = view.plan.as_deref().is_none_or(|before| *before == plan);
+                    let same = view.plan.as_deref().is_none_or(|before| *before == plan)
+                        && view.kept_in == plan.kept_in(&view.name, &connection.target);
                     // One that has just failed would do so again.
                     let is_due = !same || matches!(view.standing, Standing::Stopped(_));
                     if is_due && !matches!(view.standing, Standing::Failed(_)) {
@@ -163,7 +164,7 @@ impl MaintainedViews {
     }
 
     /// Whether the rows of a view change with those of the table.
-    fn follow_any(&self, table: &str) -> bool {
+    pub fn follow_any(&self, table: &str) -> bool {
         self.list.iter().any(|view| view.follows(table))
     }
 
@@ -197,6 +198,18 @@ impl MaintainedViews {
             keep_rows(connection, table, &keys, 1, !has_removed)?;
         }
         self.follow(connection, table, has_removed)
+    }
+
+    /// In the place of `before` and `after`, if there is something to select the rows from as they were and as they are.
+    pub fn changed(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+        [old, new]: [&str; 2],
+    ) -> Result<()> {
+        connection.session.run(&keep_both(old, new))?;
+        self.follow(connection, table, changes.deleted() > 0)
     }
 
     /// Has views follow the change of a table, or of an earlier view, whose rows are kept.

@@ -10,6 +10,7 @@
 //! - `tree`, `functions`: DuckDB's own reading of a query, and what it says of its functions
 //! - `select`: the tables (`source`), joins and groups of a SELECT; `scope`: what names mean in it; `calls`: its aggregates
 //! - `planner`: from a query to its `plan`: the class, and the texts that statements are built from; `sums` those of counts and sums
+//! - `split`: sums over a LEFT JOIN as those of two parts without one
 //! - `change`: the statements that follow a table's change through joins; `touched` finds what they change
 //! - `view`: one view's rows; `kept`: how it stands with them; `maintained`: all views of a mirror in a batch; `asked`: what calls
 //!   ask of them
@@ -32,6 +33,7 @@ mod select;
 mod shadows;
 mod slices;
 mod source;
+mod split;
 mod store;
 mod sums;
 mod touched;

@@ -164,7 +164,7 @@ impl Plan {
     /// The table that is kept, by the view's name: the view itself, or what a view of DuckDB's shows the columns of.
     pub fn kept_in(&self, name: &str, target: &Target) -> String {
         match self.shown(name, target) {
-            Some(_) => kept_name(name),
+            Some(_) => self.kept_name(name),
             None => name.to_string(),
         }
     }
@@ -181,7 +181,7 @@ impl Plan {
             shown.collect::<Vec<_>>().join(", ")
         };
         // DuckDB looks for it in the view's own schema first, whatever the database is attached as.
-        let kept = quote(&kept_name(name));
+        let kept = quote(&self.kept_name(name));
         match &self.shape {
             Shape::Sums(sums) => {
                 let listed = columns(&mut sums.shown.iter().cloned());
@@ -195,10 +195,12 @@ impl Plan {
             }
         }
     }
-}
 
-fn kept_name(name: &str) -> String {
-    format!("_maniac_view_{name}")
+    /// A table whose counts mean something else has another name, so that it is not taken for the other kind.
+    fn kept_name(&self, name: &str) -> String {
+        let is_split = matches!(&self.shape, Shape::Sums(sums) if sums.is_split);
+        format!("_maniac_{}_{name}", if is_split { "sums" } else { "view" })
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use super::functions::{Functions, check_functions};
 use super::plan::{Class, Joined, Plan, Shape, fill};
 use super::select::{self, Grouping, Select, TOKEN};
 use super::source::Relation;
+use super::split::split;
 use super::sums::Sums;
 use super::tree::{Outcome, Parser, Refusal, bare, items, rename_tables, text};
 use crate::host::Session;
@@ -85,7 +86,7 @@ impl Planner<'_> {
         match self.sums(parser, &select, keys)? {
             Ok((joined, sums)) => {
                 let reason = "its columns come of counts and exact sums".to_string();
-                Ok((Class::Additive, reason, vec![joined], Shape::Sums(sums)))
+                Ok((Class::Additive, reason, joined, Shape::Sums(sums)))
             }
             Err(_) if keys.is_empty() => {
                 Err(Refusal::new("without groups, every change would compute everything anew", node))
@@ -179,7 +180,12 @@ impl Planner<'_> {
     }
 
     /// The groups as counts and sums, or why they aren't.
-    fn sums(&self, parser: &Parser<'_>, select: &Select, keys: &[usize]) -> Outcome<Result<(Joined, Sums), String>> {
+    fn sums(
+        &self,
+        parser: &Parser<'_>,
+        select: &Select,
+        keys: &[usize],
+    ) -> Outcome<Result<(Vec<Joined>, Sums), String>> {
         let mut calls = Calls::new(self.functions, keys.iter().map(|at| bare(&select.items[*at].tree)).collect());
         let listed = select.items.iter().map(|item| calls.take(&item.tree)).collect::<Result<Vec<Json>, String>>();
         let having = select.having.as_ref().map(|tree| calls.take(tree)).transpose();
@@ -187,13 +193,19 @@ impl Planner<'_> {
             (Ok(listed), Ok(having)) => (listed, having),
             (Err(reason), _) | (_, Err(reason)) => return Ok(Err(reason)),
         };
-        let mut trees = keys.iter().map(|at| &select.items[*at].tree).chain(&calls.arguments);
-        let joined = joined_of(select, expressions(parser, &mut trees)?);
+        let arguments = calls.arguments.clone();
+        let row: Vec<&Json> = keys.iter().map(|at| &select.items[*at].tree).chain(&arguments).collect();
+        let joined = joined_of(select, expressions(parser, &mut row.iter().copied())?);
         let kinds = self.describe_joined(&joined)?;
         let shown = expressions(parser, &mut listed.iter())?;
         let having = having.map(|tree| parser.expression(&tree)).transpose()?;
-        let sums = calls.sums(&kinds, shown, having);
-        Ok(sums.map(|sums| (joined, Sums { places: keys.to_vec(), ..sums })))
+        let sums = match calls.sums(&kinds, shown, having) {
+            Ok(sums) => sums,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let parts = split(parser, select, (&joined, &sums), (&row, &kinds))?;
+        let sums = Sums { places: keys.to_vec(), is_split: parts.is_some(), ..sums };
+        Ok(Ok((parts.unwrap_or_else(|| vec![joined]), sums)))
     }
 }
 

@@ -39,6 +39,8 @@ pub struct Select {
     /// The FROM clause, with `TOKEN`s for the tables.
     pub from: String,
     pub filter: Option<String>,
+    pub from_tree: Json,
+    pub filter_tree: Option<Json>,
     pub items: Vec<Item>,
     pub grouping: Grouping,
     pub having: Option<Json>,
@@ -66,14 +68,14 @@ pub fn read(
     let clause = |name: &str| node.get(name).filter(|tree| !tree.is_null()).cloned();
     let (mut filter, mut having) = (clause("where_clause"), clause("having"));
     filter.iter_mut().try_for_each(|tree| reader.scope.check(tree))?;
-    let filter = filter.map(|tree| parser.expression(&tree)).transpose()?;
+    let (filter, filter_tree) = (filter.as_ref().map(|tree| parser.expression(tree)).transpose()?, filter);
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
         let keys: Vec<Json> = keys.iter().map(|at| bare(&listed[*at].tree)).collect();
         reader.scope.check_having(having, &keys)?;
     }
-    let from = parser.tables(&from)?;
-    Ok(Select { sources: reader.scope.sources, from, filter, items: listed, grouping, having })
+    let (from, from_tree) = (parser.tables(&from)?, from);
+    Ok(Select { sources: reader.scope.sources, from, filter, from_tree, filter_tree, items: listed, grouping, having })
 }
 
 struct Reader<'r> {

@@ -42,6 +42,8 @@ pub struct Sums {
     /// The view's columns, made of keys and aggregates as `values` calls them.
     pub shown: Vec<String>,
     pub having: Option<String>,
+    /// `n` counts the rows of both parts of a `split`.
+    pub is_split: bool,
 }
 
 /// A column that is kept beside the keys.
@@ -88,6 +90,7 @@ impl Sums {
             places: places.collect(),
             parts: Vec::new(),
             having: None,
+            is_split: false,
         }
     }
 
