@@ -46,7 +46,7 @@ impl View {
         }
         let head = self.store.head();
         if let Some((made_at, snapshot)) = &self.recent
-            && (*made_at == head || self.fixed.is_some())
+            && (*made_at == head && snapshot.is_behind_newest_checkpoint() || self.fixed.is_some())
         {
             return Ok(snapshot.clone());
         }

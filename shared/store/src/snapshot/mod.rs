@@ -165,6 +165,11 @@ impl Snapshot {
         self.version
     }
 
+    /// If not, it keeps files open that may have been removed.
+    pub fn is_behind_newest_checkpoint(&self) -> bool {
+        Arc::ptr_eq(&self.epoch, &self.store.now.read())
+    }
+
     /// The same with what was written behind it.
     pub(crate) fn with(self, version: Version, page_count: u32, page_size: u32, ahead: Ahead) -> Snapshot {
         let shown = Arc::unwrap_or_clone(self.0);
