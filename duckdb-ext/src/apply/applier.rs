@@ -13,7 +13,7 @@ use super::shadow::Shadow;
 use super::views::{OfferedView, Views};
 use crate::error::{Error, Result};
 use crate::materialized::MaintainedViews;
-use crate::schema::Tables;
+use crate::schema::{MirrorTable, Tables};
 use crate::sessions::Answer;
 use crate::source::{Commit, Source, SourceTable, Wanted, parts};
 use crate::target::netting::net;
@@ -209,8 +209,14 @@ impl Applier {
         let to = last.version;
         let changes_schema = commits.iter().any(|commit| commit.schema.is_some());
         let rows = if changes_schema { Vec::new() } else { net(commits) };
+        self.maintained.add_indexes(self.writer.connection());
+        let sought = |table: &MirrorTable| {
+            let others = rows.iter().filter(|(source, _)| *source != table.source);
+            let others = others.filter_map(|(source, net)| Some((&self.tables[self.tables.place(source)?], net)));
+            others.filter(|(other, _)| self.maintained.seek(&other.name, table)).map(|(_, net)| net.changes.len()).sum()
+        };
         let has_more = |table: &str| self.rejects.may_have(table) || self.maintained.read(table);
-        let batch = Batch { commits, rows: &rows, tables: &self.tables, has_more: &has_more };
+        let batch = Batch { commits, rows: &rows, tables: &self.tables, has_more: &has_more, sought: &sought };
         match self.writer.prepare(&batch)? {
             Prepared::Ready => {}
             Prepared::Written(rows) => {

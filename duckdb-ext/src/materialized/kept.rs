@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::index::Index;
 use super::plan::{Plan, Shape};
 use super::slices::Slices;
 use super::store::Stored;
@@ -57,6 +58,7 @@ pub struct View {
     pub is_stale: bool,
     /// What it has so far, if that is not all.
     pub slices: Option<Slices>,
+    pub index: Index,
 }
 
 impl View {
@@ -73,6 +75,7 @@ impl View {
             refreshed: Instant::now(),
             is_stale: false,
             slices: None,
+            index: Index::default(),
         }
     }
 
@@ -173,7 +176,7 @@ impl View {
             session.run(&format!("DROP TABLE {}", target.table(&self.kept_in)))?;
         }
         writer.pin_schema();
-        self.kept_in.clear();
+        (self.kept_in, self.index) = Default::default();
         Ok(())
     }
 
@@ -202,6 +205,7 @@ impl View {
         let Connection { session, target, .. } = writer.connection();
         let kept_in = plan.kept_in(name, target);
         if self.keeps_rows() {
+            self.index.remove(writer.connection(), &self.kept_in)?;
             session.run(&format!("ALTER TABLE {} RENAME TO {}", target.table(&self.kept_in), quote(&kept_in)))?;
         }
         if let Some(shown) = plan.shown(name, target) {
@@ -219,7 +223,7 @@ impl View {
         writer.choose_view_storage(plan.has_fractions())?;
         let Connection { session, target, .. } = writer.connection();
         let rows = ViewTable { session, target, name: &self.name, plan };
-        let changed = rows.update(changes, self.has_removed, is_followed)?;
+        let changed = rows.update(changes, self.has_removed, is_followed, self.index.is_there)?;
         writer.choose_view_storage(false)?;
         (self.has_changes, self.has_removed) = (false, false);
         Ok(changed)

@@ -168,6 +168,22 @@ impl MaintainedViews {
         self.list.iter().any(|view| view.follows(table))
     }
 
+    /// To be called before a batch's transaction.
+    pub fn add_indexes(&mut self, connection: &Connection) {
+        for view in self.list.iter_mut().filter(|view| view.standing == Standing::Live && view.slices.is_none()) {
+            if let Some(plan) = &view.plan {
+                view.index.add_if_due(connection, plan, &view.kept_in);
+            }
+        }
+    }
+
+    /// Whether the changed rows of one table are joined with another one, by its key as it seems.
+    pub fn seek(&self, changed: &str, table: &MirrorTable) -> bool {
+        let [key] = table.key[..] else { return false };
+        let plans = self.list.iter().filter(|view| view.follows(changed)).filter_map(|view| view.plan.as_ref());
+        plans.flat_map(|plan| &plan.joined).any(|joined| joined.names(&table.name, &table.columns[key].name))
+    }
+
     /// A table was made anew, or altered.
     pub fn copied(&mut self, table: &str) {
         for view in self.list.iter_mut().filter(|view| view.reads(table) && view.standing == Standing::Live) {

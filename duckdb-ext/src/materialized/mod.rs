@@ -11,7 +11,7 @@
 //! - `select`: the tables (`source`), joins and groups of a SELECT; `scope`: what names mean in it; `calls`: its aggregates
 //! - `planner`: from a query to its `plan`: the class, and the texts that statements are built from; `sums` those of counts and sums
 //! - `split`: sums over a LEFT JOIN as those of two parts without one
-//! - `change`: the statements that follow a table's change through joins; `touched` finds what they change
+//! - `change`: the statements that follow a table's change through joins; `touched` and `index` find what they change
 //! - `view`: one view's rows; `kept`: how it stands with them; `maintained`: all views of a mirror in a batch; `asked`: what calls
 //!   ask of them
 //! - `shadows`: views that are to take the place of others, and are filled in `slices`
@@ -24,6 +24,7 @@ mod calls;
 mod change;
 mod column;
 mod functions;
+mod index;
 mod kept;
 mod maintained;
 mod plan;

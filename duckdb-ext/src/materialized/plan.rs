@@ -108,6 +108,15 @@ impl Joined {
         format!("SELECT {list} {}{filter}", fill(&self.from, table))
     }
 
+    /// Whether the conditions of its joins have a column's name in their text.
+    pub fn names(&self, table: &str, column: &str) -> bool {
+        let mut sources = self.sources.iter().filter(|source| source.table == table);
+        sources.any(|source| {
+            let from = self.from.replace('"', "");
+            from.contains(&format!("{}.{column}", source.alias)) || from.contains(&format!("USING ({column})"))
+        })
+    }
+
     /// Whether a LEFT JOIN has the table on its right, so that its new rows take away those that had none.
     fn is_optional(&self, table: &str) -> bool {
         self.sources.iter().any(|source| source.table == table && source.link.is_some())

@@ -1,13 +1,17 @@
 //! Which groups or rows a change touches, as a condition in a statement's own text: DuckDB passes over the parts of a table that
 //! can't have them, which it does not for a join.
 
+use std::collections::HashMap;
+
 use super::column::Column;
 use crate::error::Result;
-use crate::host::Session;
+use crate::host::{Session, TextRow};
 use crate::schema::quote_text;
 
 /// More are found by a join.
 const LISTED: usize = 1_000;
+/// So many rows are read as they are: for those, DuckDB takes longer to set up groups.
+const FEW: usize = 100;
 /// Types whose text is read back as the same value.
 const READ_BACK: [&str; 18] = [
     "BOOLEAN",
@@ -37,21 +41,41 @@ pub struct Touched {
     columns: Vec<Column>,
     /// By column, with whether NULL is among them; `None` if they are too many, or can't be written.
     lists: Option<Vec<(Vec<String>, bool)>>,
+    /// Whether more rows of one of them may have gone than come, if that is known.
+    pub has_shrunk: Option<bool>,
 }
 
 impl Touched {
     /// Those that a join finds.
     pub fn joined(relation: &str, columns: Vec<Column>) -> Touched {
-        Touched { relation: relation.to_string(), columns, lists: None }
+        Touched { relation: relation.to_string(), columns, lists: None, has_shrunk: None }
     }
 
     /// `None` if there are none.
     pub fn find(session: &Session, relation: &str, columns: Vec<Column>) -> Result<Option<Touched>> {
-        let texts = columns.iter().map(|column| format!("CAST({} AS VARCHAR)", column.name)).collect::<Vec<_>>();
-        let texts = if texts.is_empty() { "'all'".to_string() } else { texts.join(", ") };
-        let rows = session.query(&format!("SELECT DISTINCT {texts} FROM {relation} LIMIT {}", LISTED + 1))?;
+        let rows =
+            session.query(&format!("SELECT DISTINCT {} FROM {relation} LIMIT {}", texts(&columns), LISTED + 1))?;
+        Ok(Touched::of(relation, columns, &rows))
+    }
+
+    /// The same of joined rows that have come and gone.
+    pub fn find_changed(session: &Session, relation: &str, columns: Vec<Column>) -> Result<Option<Touched>> {
+        let rows =
+            session.query(&format!("SELECT {}, w::VARCHAR FROM {relation} LIMIT {}", texts(&columns), FEW + 1))?;
+        if rows.len() > FEW {
+            return Touched::find(session, relation, columns);
+        }
+        let mut grown: HashMap<&[Option<String>], i64> = HashMap::new();
+        for (weight, keys) in rows.iter().filter_map(|row| row.split_last()) {
+            *grown.entry(keys).or_default() += weight.as_ref().and_then(|weight| weight.parse().ok()).unwrap_or(0);
+        }
+        let has_shrunk = Some(grown.values().any(|grown| *grown < 0));
+        Ok(Touched::of(relation, columns, &rows).map(|touched| Touched { has_shrunk, ..touched }))
+    }
+
+    fn of(relation: &str, columns: Vec<Column>, rows: &[TextRow]) -> Option<Touched> {
         if rows.is_empty() {
-            return Ok(None);
+            return None;
         }
         let can_be_listed = rows.len() <= LISTED
             && columns.iter().all(|column| can_be_read_back(&column.kind))
@@ -66,7 +90,13 @@ impl Touched {
             };
             columns.iter().enumerate().map(of_column).collect()
         });
-        Ok(Some(Touched { relation: relation.to_string(), columns, lists }))
+        Some(Touched { lists, ..Touched::joined(relation, columns) })
+    }
+
+    /// With a condition on that column alone, as DuckDB needs it to use an index.
+    pub fn by_first_column(mut self) -> Touched {
+        self.lists.iter_mut().for_each(|lists| lists.truncate(1));
+        self
     }
 
     /// A condition that all of them meet, and perhaps others, on expressions for the columns.
@@ -89,6 +119,12 @@ impl Touched {
         let names: Vec<String> = self.columns.iter().map(|column| format!("_maniac_t.{}", column.name)).collect();
         format!("EXISTS (SELECT 1 FROM {} AS _maniac_t WHERE {})", self.relation, same(&names, texts))
     }
+}
+
+/// What selects the columns as texts.
+fn texts(columns: &[Column]) -> String {
+    let texts = columns.iter().map(|column| format!("CAST({} AS VARCHAR)", column.name)).collect::<Vec<_>>();
+    if texts.is_empty() { "'all'".to_string() } else { texts.join(", ") }
 }
 
 pub fn can_be_read_back(kind: &str) -> bool {

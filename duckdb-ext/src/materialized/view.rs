@@ -79,9 +79,8 @@ impl ViewTable<'_> {
 
     /// Applies what has come and gone in a batch. `has_removed`: some rows may have gone. `is_followed`: other views follow the
     /// change of this one, which is kept for them. Returns whether there was any.
-    pub fn update(&self, changes: &str, has_removed: bool, is_followed: bool) -> Result<bool> {
+    pub fn update(&self, changes: &str, has_removed: bool, is_followed: bool, has_index: bool) -> Result<bool> {
         let run = |statements: Vec<String>| statements.iter().try_for_each(|sql| self.session.run(sql).map(drop));
-        let find = |relation: &str| Touched::find(self.session, relation, self.keys());
         let changes = match &self.plan.shape {
             Shape::Rows if !has_removed && !is_followed => return run(vec![self.addition(changes)]).map(|()| true),
             Shape::Rows => {
@@ -95,7 +94,7 @@ impl ViewTable<'_> {
             }
             _ => changes,
         };
-        let Some(touched) = find(changes)? else { return Ok(false) };
+        let Some(touched) = Touched::find_changed(self.session, changes, self.keys())? else { return Ok(false) };
         let shown = self.shown_rows(&touched);
         run(if is_followed { vec![keep(&shown, -1, true)] } else { Vec::new() })?;
         match &self.plan.shape {
@@ -105,13 +104,15 @@ impl ViewTable<'_> {
                 let lost = match sums.lost_extremes(&self.kept_in(), changes).filter(|_| has_removed) {
                     Some(lost) => {
                         run(vec![format!("CREATE OR REPLACE TEMP TABLE {LOST} AS {lost}")])?;
-                        find(LOST)?
+                        Touched::find(self.session, LOST, self.keys())?
                     }
                     None => None,
                 };
+                let touched = if has_index { touched.by_first_column() } else { touched };
                 run(vec![sums.merge(self.target, &self.kept_in(), changes, &touched)])?;
                 run(lost.map_or(Vec::new(), |lost| self.renewal(&lost)))?;
-                run(if has_removed && self.has_shrunk(changes)? { self.emptied(&touched) } else { Vec::new() })?;
+                let has_shrunk = has_removed && touched.has_shrunk.map_or_else(|| self.has_shrunk(changes), Ok)?;
+                run(if has_shrunk { self.emptied(&touched) } else { Vec::new() })?;
             }
         }
         run(if is_followed { vec![keep(&shown, 1, false)] } else { Vec::new() })?;

@@ -111,6 +111,10 @@ impl Target {
         !self.lake
     }
 
+    pub fn has_indexes(&self) -> bool {
+        !self.lake
+    }
+
     /// Whether a table can be told how to partition and sort its rows. If not, they stay in the order in which they came.
     pub fn has_layouts(&self) -> bool {
         self.lake

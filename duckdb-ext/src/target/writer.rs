@@ -28,6 +28,8 @@ pub struct Batch<'b> {
     pub tables: &'b Tables,
     /// Whether more than its rows may be to be written of a table, by its name in the mirror: values put aside, or views.
     pub has_more: &'b dyn Fn(&str) -> bool,
+    /// About how many rows of a table views are going to look for by its key.
+    pub sought: &'b dyn Fn(&MirrorTable) -> usize,
 }
 
 /// What a batch is called in the target's own history.

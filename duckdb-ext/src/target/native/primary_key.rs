@@ -11,11 +11,11 @@ use std::collections::HashMap;
 
 use crate::error::Result;
 use crate::host::Session;
-use crate::schema::{MirrorColumn, MirrorTable, Tables, quote};
-use crate::source::{Commit, RowChange, Value};
-use crate::target::Target;
+use crate::schema::{MirrorColumn, MirrorTable, quote};
+use crate::source::{RowChange, Value};
 use crate::target::netting::{Net, NetTable};
 use crate::target::upsert;
+use crate::target::{Batch, Target};
 
 /// Up to so many rows the key comes with the copy: it takes milliseconds.
 const WITH_THE_COPY: u64 = 100_000;
@@ -106,16 +106,16 @@ impl PrimaryKeys {
     /// deletes rows of the table too, DuckDB 1.5.5 writes an index into its write-ahead log that it cannot replay once
     /// the rows' keys are used again, and the database could not be opened any more. A key may be refused, for example
     /// while somebody reads who still sees rows that were deleted before; it is tried again some looks later.
-    pub fn add_due(&mut self, session: &Session, target: &Target, tables: &Tables, commits: &[Commit]) {
+    pub fn add_due(&mut self, session: &Session, target: &Target, batch: &Batch<'_>) {
         if self.missing.is_empty() {
             return;
         }
-        for table in tables.iter() {
+        for table in batch.tables.iter() {
             let Some(missing) = self.missing.get_mut(&table.name) else { continue };
-            let changes = commits.iter().flat_map(|commit| &commit.tables);
+            let changes = batch.commits.iter().flat_map(|commit| &commit.tables);
             let of_table = changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
             let known = of_table.flat_map(|changes| &changes.rows).filter(|row| !matches!(row, RowChange::Insert(_)));
-            missing.look_for(known.count());
+            missing.look_for(known.count() + (batch.sought)(table));
             if !missing.is_worth_a_key() {
                 continue;
             }

@@ -65,7 +65,7 @@ impl Writer for NativeWriter {
             self.end(removed.is_ok()).and(removed)?;
         }
         let Connection { session, target, .. } = &self.connection;
-        self.known.keys.add_due(session, target, batch.tables, batch.commits);
+        self.known.keys.add_due(session, target, batch);
         Ok(Prepared::Ready)
     }
 
