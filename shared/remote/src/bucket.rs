@@ -21,11 +21,15 @@ use crate::runtime::sync_await;
 /// An object that is larger is sent in parts of at least so many bytes, of which so many are on their way.
 const PART: u64 = 8 << 20;
 const AT_ONCE: usize = 4;
+/// How long the next of them may take.
+const PART_PATIENCE: Duration = Duration::from_secs(120);
 /// S3 takes as many parts of an object.
 const MOST_PARTS: u64 = 9_000;
 
 pub struct Bucket {
     url: String,
+    /// With their secrets.
+    options: String,
     place: Place,
     requests: AtomicU64,
     sent: AtomicU64,
@@ -53,7 +57,8 @@ pub struct Seen(Option<UpdateVersion>);
 impl Bucket {
     pub fn open(url: &str, options: &str) -> Result<Bucket, RemoteError> {
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Bucket { place: place::parse(&url, options)?, url, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
+        let (place, options) = (place::parse(&url, options)?, options.to_owned());
+        Ok(Bucket { place, url, options, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
     }
 
     pub fn url(&self) -> &str {
@@ -159,9 +164,10 @@ impl Bucket {
         if self.wait(what, async move { storage.head(&path).await }, go_on)?.is_ok_and(|there| there.size == length) {
             return Ok(());
         }
-        let (storage, path) = (self.storage(), self.path(name));
+        let (storage, path) = (place::patient(&self.url, &self.options)?, self.path(name));
         let begin = async move {
-            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part as usize);
+            let parts =
+                WriteMultipart::new_with_chunk_size(in_time(storage.put_multipart(&path)).await?, part as usize);
             Ok(Unfinished { parts: Some(parts), runtime: Handle::current() })
         };
         let mut upload = self.wait(what, begin, go_on)?.map_err(failed)?;
@@ -169,14 +175,14 @@ impl Bucket {
             let bytes = piece(at)?;
             self.sent.fetch_add(bytes.len() as u64, Relaxed);
             let send = async move {
-                upload.parts().wait_for_capacity(AT_ONCE).await?;
+                in_time(upload.parts().wait_for_capacity(AT_ONCE)).await?;
                 upload.parts().put(Bytes::from(bytes));
                 Ok(upload)
             };
             upload = self.wait(what, send, go_on)?.map_err(failed)?;
         }
         let finish = async move {
-            upload.parts().wait_for_capacity(0).await?;
+            in_time(upload.parts().wait_for_capacity(0)).await?;
             upload.parts.take().expect("it is unfinished").finish().await
         };
         self.wait(what, finish, go_on)?.map(drop).map_err(failed)
@@ -227,6 +233,11 @@ impl Bucket {
             Err(error) => Err(self.failed("removing", name, &error)),
         }
     }
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let answer = tokio::time::timeout(PART_PATIENCE, request).await;
+    answer.map_err(|late| Error::Generic { store: "multipart upload", source: late.into() })?
 }
 
 /// An object that is sent in parts. If that is given up, the storage is told, which would keep them and charge for them.

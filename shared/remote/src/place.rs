@@ -120,6 +120,16 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     Ok(Place { storage, prefix, folder, interval, when_to_fetch, shown_options })
 }
 
+/// The same storage for objects that are sent in parts. To put those together takes a server minutes, and other requests are
+/// given up after 30 seconds.
+pub fn patient(text: &str, options: &str) -> Result<Arc<dyn ObjectStore>, RemoteError> {
+    let mut options: Map<String, Value> = serde_json::from_str(options).unwrap_or_default();
+    if !text.parse::<Url>().is_ok_and(|url| matches!(url.scheme(), "file" | "memory")) {
+        options.insert("timeout".into(), "1h".into());
+    }
+    Ok(parse(text, &Value::Object(options).to_string())?.storage)
+}
+
 /// A URL as messages have it: without user, password and query.
 fn without_secrets(url: &str) -> String {
     let scheme = url.find("://").map_or(0, |at| at + 3);
