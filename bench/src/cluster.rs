@@ -212,6 +212,10 @@ fn failover() -> Outcome<Vec<f64>> {
             }
         };
         let [leader, heir, busy] = nodes.get_disjoint_mut([leader, (leader + 1) % 3, (leader + 2) % 3])?;
+        // Without one a writer doesn't wait for its turn, and loses to the other one again and again.
+        for node in [&mut *heir, &mut *busy] {
+            node.session.run("PRAGMA busy_timeout = 10000")?;
+        }
         // Far from the keys of the one that writes without pause.
         let key = (1 << 40) + 2 * kill;
         under_load(busy, &mut keys, || {
