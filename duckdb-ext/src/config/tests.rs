@@ -18,7 +18,7 @@ fn errors_name_line_key_and_what_would_be_right() {
     for (text, expected) in [
         (
             format!("{tables}colums = ['a']"),
-            "config, line 3, tables.orders.colums: unknown field `colums`, expected one of `target`, `columns`",
+            "config, line 3, tables.orders.colums: unknown field `colums`, expected one of `target`, `schema`, `columns`",
         ),
         (
             "\n\n[ingestion]\nmode = 'streamin'".to_string(),
