@@ -86,9 +86,11 @@ fn run(seed: u64, steps: u64) {
         let counts = rows.iter().filter(|row| row.len() == 2);
         counts.clone().count() == checks.len() && counts.flatten().all(|count| count.to_string() == "0")
     };
+    let mut lost_a_column = false;
     for step in 0..steps {
         let upheaves = dice.chance(if large { 30 } else { 6 });
         let statements = if upheaves { upheaval(&mut dice, large, step) } else { changes(&mut dice, 6) };
+        lost_a_column |= statements.contains("RENAME COLUMN") || statements.contains("DROP COLUMN");
         let evolving = "SELECT state, error FROM maniac_evolve_status('shop') WHERE state <> 'Done'";
         if dice.chance(25) && duckdb.run(evolving).unwrap().is_empty() {
             let view = dice.below(6) as usize;
@@ -123,10 +125,12 @@ fn run(seed: u64, steps: u64) {
         let repaired = duckdb.run("SELECT repaired_tables, last_error FROM maniac_status()").unwrap();
         assert_eq!(repaired[0][0].to_string(), "0", "in {schema} after step {step}: {repaired:?}\n{statements}");
     }
-    // One fails for as long as a column has another name.
-    let failed =
-        "FROM maniac_evolve_status('shop', wait := true) WHERE NOT regexp_matches(error, 'weight|rank|stopped')";
-    assert_eq!(duckdb.run(failed).unwrap(), Vec::<Vec<Value>>::new());
+    for row in duckdb.run("SELECT state, error FROM maniac_evolve_status('shop', wait := true)").unwrap() {
+        // One fails if a column that it reads was away for a moment.
+        let error = row[1].to_string();
+        let is_excused = lost_a_column && ["weight", "rank", "stopped"].iter().any(|word| error.contains(word));
+        assert!(row[0].to_string() == "Done" || is_excused, "{row:?}");
+    }
     let stopped = duckdb.run("SELECT count(*) FROM maniac_views() WHERE NOT offered").unwrap();
     assert_eq!(stopped[0][0].to_string(), "0");
     duckdb.exit().unwrap();
