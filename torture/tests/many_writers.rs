@@ -56,7 +56,12 @@ fn transfer(host: &Mutex<Host>, writer: usize, count: u64, level: &str, dice: &m
                 Ok(_) => {}
                 // It was killed.
                 Err(error) if error.code == -1 => return n,
-                Err(error) => panic!("writer {writer}, transfer {n}: {sql}: {error:?}"),
+                Err(error) => {
+                    let reason = run("SELECT maniac_last_error()");
+                    // Or the others would wait for its lock.
+                    drop(run("ROLLBACK"));
+                    panic!("writer {writer}, transfer {n}: {sql}: {error:?}: {reason:?}")
+                }
             }
         }
     }
@@ -104,10 +109,11 @@ fn the_sum_never_wavers_and_everybody_is_served() {
                 // It may be dead already.
                 drop(killed);
             }
-            let acknowledged = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
+            // The reader has to end before a writer's failure can be told.
+            let ended: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();
             over.store(true, Ordering::SeqCst);
             reader.join().unwrap();
-            acknowledged
+            ended.into_iter().map(Result::unwrap).collect()
         });
         let served = acknowledged.iter().filter(|transfers| **transfers == count).count();
         println!("round {round}, {level}: {acknowledged:?}");
