@@ -340,7 +340,7 @@ pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
     let Member { transaction, lock, version, .. } = member;
     let committed = version.map(|version| {
         hold.committed = true;
-        view.committed(version)
+        view.committed(version, &lock)
     });
     let (snapshot, outcome) = match committed {
         Some(Ok(snapshot)) => (snapshot, Ok(())),

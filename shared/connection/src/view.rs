@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Losses, Snapshot, Store};
+use maniac_store::{Losses, Snapshot, Store, StoreError, WriteLock};
 
 use crate::error::ConnectionError;
 
@@ -50,7 +50,10 @@ impl View {
         {
             return Ok(snapshot.clone());
         }
-        let snapshot = self.store.snapshot(self.branch, self.fixed.unwrap_or(head))?;
+        let (head, snapshot) = match self.fixed {
+            Some(at) => (head, self.store.snapshot(self.branch, at)?),
+            None => self.store.newest_snapshot(self.branch)?,
+        };
         self.recent = Some((head, snapshot.clone()));
         Ok(snapshot)
     }
@@ -77,9 +80,13 @@ impl View {
     }
 
     /// A version that the connection has made itself. Its next transaction is likely to begin there.
-    pub fn committed(&mut self, version: Version) -> Result<Snapshot, ConnectionError> {
+    pub fn committed(&mut self, version: Version, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
         self.recent = None;
-        let snapshot = self.store.snapshot(self.branch, version)?;
+        let snapshot = match (self.store.snapshot(self.branch, version), lock.take_handed_on()) {
+            // Others have gone on from it, and the store keeps no past.
+            (Err(StoreError::Forgotten { .. }), Some(snapshot)) => return Ok(snapshot),
+            (snapshot, _) => snapshot?,
+        };
         self.recent = Some((version, snapshot.clone()));
         Ok(snapshot)
     }

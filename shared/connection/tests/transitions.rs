@@ -4,14 +4,14 @@ mod common;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use common::{Rows, count_change, counter, first_page, read_table, table_page, write_table};
 use maniac_base::Version;
 use maniac_connection::{Committer, ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_store::{Commit, Durability, Losses, OpenOptions, Store, StoreError};
+use maniac_store::{Commit, Durability, Losses, OpenOptions, Retention, Store, StoreError};
 
 /// A process with a store open.
 struct Host {
@@ -49,14 +49,17 @@ impl Host {
     }
 
     fn with_database_on(world: &Arc<World>) -> Host {
-        let host = Host::on(world);
-        let mut database = host.open("main");
+        Host::on(world).filled()
+    }
+
+    fn filled(self) -> Host {
+        let mut database = self.open("main");
         database.lock(Level::Reserved, None).unwrap();
         (0..common::TABLES).for_each(|n| write_table(&mut database, n, &Rows::new()).unwrap());
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
         database.unlock();
-        host
+        self
     }
 }
 
@@ -653,4 +656,50 @@ fn what_a_dead_writer_left_behind_can_be_written_on() {
         database.commit(None).unwrap();
     }
     assert!(left_behind > 0, "some die at that moment");
+}
+
+/// Commits, and does not return before it is told to.
+struct Lingers(Mutex<mpsc::Receiver<()>>);
+
+impl Committer for Lingers {
+    fn commit(
+        &self,
+        commits: &[Commit<'_>],
+        durability: Durability,
+        written: &mut dyn FnMut(&[Version], Losses),
+    ) -> Result<Vec<Version>, ConnectionError> {
+        let committed = InStore.commit(commits, durability, written);
+        self.0.lock().unwrap().recv().unwrap();
+        committed
+    }
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "two threads meet, on the machine itself")]
+fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&directory.path().join("s.maniac"), OpenOptions { create: true, ..OpenOptions::default() });
+    let host = Host { process: Process::new(|_| ()), store: store.unwrap() }.filled();
+    let (tell, told) = mpsc::channel();
+    let mut slow = host.open_with("main", Arc::new(Lingers(Mutex::new(told))));
+    begin(&mut slow);
+    change(&mut slow, 1);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut next = host.open("main");
+            // A commit that nobody waits for at that moment keeps its lock.
+            let has_overtaken = next.begin(Duration::from_secs(10), &|| false).is_ok();
+            if has_overtaken {
+                change(&mut next, 2);
+                next.commit(None).unwrap();
+                host.store.retain(Retention::Versions(0)).and_then(|()| host.store.gc()).unwrap();
+            }
+            tell.send(()).unwrap();
+        });
+        while host.store.log().head().queued() == 0 {
+            std::thread::yield_now();
+        }
+        slow.commit(None).unwrap();
+    });
+    assert_eq!(read_table(&mut slow, 0).unwrap(), rows(1), "a query that is under way goes on with that version");
 }

@@ -68,10 +68,12 @@ impl Stretch {
         // Segments are named after their first version.
         if segment.first != active && cursor.offset >= segment.full_length(losses)? {
             // One that is empty was left behind by a log that goes on elsewhere, and may be there for a moment.
-            if segment.first == next || !segment::exists(&*log.disk, &log.path, next) {
-                return Err(LogError::Purged { path: log.path.clone(), version: next });
+            let purged = || LogError::Purged { path: log.path.clone(), version: next };
+            if segment.first == next {
+                return Err(purged());
             }
-            let opened = log.opened(next)?;
+            let is_there = || segment::exists(&*log.disk, &log.path, next);
+            let opened = log.opened(next).map_err(|error| if is_there() { error } else { purged() })?;
             // What was indexed of it would stay in memory.
             segment.release();
             let known = self.segments.iter().find(|(_, segment)| Arc::ptr_eq(segment, &opened));

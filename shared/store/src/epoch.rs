@@ -63,10 +63,19 @@ impl Epoch {
 
     /// The newest epoch of a log: behind the newest checkpoint that can be read.
     pub fn newest(log: &Arc<Log>) -> Result<Epoch, StoreError> {
+        let checkpoints = || catalog::list(&**log.disk(), log.path());
         while_files_go(log, || {
-            let visible = log.visible();
-            let newest = newest_checkpoint(log, visible, &|_| true)?;
-            newest.map_or_else(|| Epoch::begin(log, None), |(epoch, _)| Ok(epoch))
+            loop {
+                let before = checkpoints()?;
+                if let Some((epoch, _)) = newest_checkpoint(log, log.visible(), &|_| true)? {
+                    return Ok(epoch);
+                }
+                // A checkpoint of a version that was not visible yet may have taken the place of all others.
+                let whole = Epoch::begin(log, None)?;
+                if checkpoints()? == before {
+                    return Ok(whole);
+                }
+            }
         })
     }
 

@@ -35,7 +35,7 @@ impl Point {
         let moment = match self {
             Point::Version(version) => Moment::parse(&version.to_string())?,
             Point::Text(text) => match store.branches()?.into_iter().find(|branch| branch.name == *text) {
-                Some(branch) => return Ok(store.snapshot(branch.id, branch.head)?),
+                Some(branch) => return Ok(store.newest_snapshot(branch.id)?.1),
                 None => match Moment::parse(text) {
                     Ok(Moment::Tag(name)) => match store.tags()?.into_iter().find(|tag| tag.name == name) {
                         Some(tag) => return Ok(store.snapshot(tag.branch, tag.version)?),

@@ -134,26 +134,22 @@ impl Store {
     /// the append lock.
     fn oldest_referred(&self) -> Result<Option<Version>, StoreError> {
         self.refresh()?;
-        let mut oldest: Option<Version> = None;
-        let mut refer = |version: Version| oldest = Some(oldest.map_or(version, |oldest| oldest.min(version)));
-        let (epoch, _) = self.visit_tail(&mut |unseen| {
+        let visited = self.visit_tail(|referred: &mut Vec<Version>, unseen| {
             let note = unseen.entry.note().map_err(|defect| defect.at(self.path(), unseen.offset))?;
             let note = &*note;
             match unseen.entry.header.kind {
-                Some(EntryKind::BranchCreated) => {
-                    BranchNote::decode(note).into_iter().for_each(|note| refer(note.fork))
-                }
-                Some(EntryKind::Tagged) => TagNote::decode(note).into_iter().for_each(|note| refer(note.version)),
+                Some(EntryKind::BranchCreated) => referred.extend(BranchNote::decode(note).map(|note| note.fork)),
+                Some(EntryKind::Tagged) => referred.extend(TagNote::decode(note).map(|note| note.version)),
                 Some(EntryKind::Transaction) => {
                     let merged = TransactionNote::decode(note).and_then(|note| note.merged);
-                    merged.into_iter().for_each(|(_, version)| refer(version));
+                    referred.extend(merged.map(|(_, version)| version));
                 }
                 _ => (),
             }
             Ok(true)
         })?;
-        epoch.index.read().referred_before().into_iter().for_each(refer);
-        Ok(oldest)
+        let before = visited.epoch.index.read().referred_before();
+        Ok(visited.found.into_iter().chain(before).min())
     }
 
     fn remove_checkpoints(&self, all: &[Manifest], kept: &[&Manifest]) -> Result<(), StoreError> {

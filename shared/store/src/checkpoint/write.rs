@@ -17,7 +17,7 @@ use maniac_log::LockFile;
 
 use crate::checkpoint::prune::COPIED_MS;
 use crate::checkpoint::uses::{Uses, compressed_otherwise};
-use crate::epoch::{Epoch, pack_directory};
+use crate::epoch::{Epoch, pack_directory, while_files_go};
 use crate::error::StoreError;
 use crate::index::BranchState;
 use crate::lock::CHECKPOINT;
@@ -293,9 +293,14 @@ impl Store {
     pub fn begin_behind_newest(&self) -> Result<(), StoreError> {
         let newest = catalog::list(&**self.log.disk(), self.path())?.last().copied();
         if newest.is_some_and(|newest| newest > self.now.read().index.read().start() && newest <= self.head()) {
-            self.begin_anew(Epoch::newest(&self.log)?)?;
+            self.begin_anew_with_newest()?;
         }
         Ok(())
+    }
+
+    /// The log behind that checkpoint may go while it is read: then there is a newer one.
+    pub(crate) fn begin_anew_with_newest(&self) -> Result<(), StoreError> {
+        while_files_go(&self.log, || self.begin_anew(Epoch::newest(&self.log)?))
     }
 
     /// What is opened from now on goes on behind a checkpoint. Snapshots that are open keep what they have.

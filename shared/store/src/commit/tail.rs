@@ -13,8 +13,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::{BranchId, Version};
-use maniac_log::{Cursor, EntryKind, EntryRef, FrameRef, LogPoint, Losses};
+use maniac_base::{BranchId, PageNo, Version};
+use maniac_log::{Cursor, EntryKind, EntryRef, FrameRef, LogError, LogPoint, Losses};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -70,16 +70,51 @@ pub(crate) struct Unseen<'a> {
     pub changes_branches: bool,
 }
 
+/// What a visitor has found in the tail, the epoch that this is in, and the version that its index ended with.
+pub(crate) struct Visited<T> {
+    pub found: T,
+    pub epoch: Arc<Epoch>,
+    pub end: Version,
+}
+
+/// What the tail has of one branch.
+#[derive(Default)]
+struct OfBranch {
+    entries: Vec<Vec<(PageNo, Location)>>,
+    /// The newest version, with its page count and page size.
+    newest: Option<(Version, u32, u32)>,
+    changes_branches: bool,
+}
+
 impl Store {
-    /// Visits the entries behind the index, from old to new. The visitor says whether to go on. Gives the epoch that they
-    /// are in, and the version that its index ends with.
-    pub(crate) fn visit_tail(
+    /// Visits the entries behind the index, from old to new. The visitor notes what it finds, and says whether to go on.
+    pub(crate) fn visit_tail<T: Default>(
         &self,
+        visit: impl Fn(&mut T, &Unseen<'_>) -> Result<bool, StoreError>,
+    ) -> Result<Visited<T>, StoreError> {
+        loop {
+            let (epoch, mut found) = (self.now(), T::default());
+            match self.visit_behind(&epoch, &mut |unseen| visit(&mut found, unseen)) {
+                // This process has not looked for a while: a checkpoint has taken the place of those entries.
+                Err(error @ StoreError::Log(LogError::Purged { .. })) => {
+                    self.refresh()?;
+                    if Arc::ptr_eq(&epoch, &self.now()) {
+                        return Err(error);
+                    }
+                }
+                end => return Ok(Visited { found, end: end?, epoch }),
+            }
+        }
+    }
+
+    /// Gives the version that the epoch's index ends with.
+    fn visit_behind(
+        &self,
+        epoch: &Epoch,
         visit: &mut dyn FnMut(&Unseen<'_>) -> Result<bool, StoreError>,
-    ) -> Result<(Arc<Epoch>, Version), StoreError> {
+    ) -> Result<Version, StoreError> {
         let (losses, written) = (self.log.losses(), self.log.head().written());
         // The lock keeps the cursor where the index ends.
-        let epoch = self.now();
         let place = epoch.cursor.lock();
         let end = epoch.index.read().last();
         let (mut cursor, mut last) = (*place, end);
@@ -110,13 +145,12 @@ impl Store {
             cursor.offset += header.length;
             last = header.version;
         }
-        Ok((epoch.clone(), end))
+        Ok(end)
     }
 
     /// Without the append lock, more may follow at once.
     pub(crate) fn tail(&self) -> Result<Tail, StoreError> {
-        let mut tail = Tail::default();
-        self.visit_tail(&mut |unseen| {
+        let visited = self.visit_tail(|tail: &mut Tail, unseen| {
             let header = &unseen.entry.header;
             tail.time_ms = tail.time_ms.max(header.time_ms);
             tail.changes_branches |= unseen.changes_branches;
@@ -126,18 +160,19 @@ impl Store {
             }
             Ok(true)
         })?;
-        Ok(tail)
+        Ok(visited.found)
     }
 
     /// How far the commits of each branch have come.
     pub fn stages(&self) -> Result<Vec<Stages>, StoreError> {
         self.refresh()?;
         self.begin_behind_newest()?;
-        let (durable, mut unseen) = (self.log.head().durable(), Vec::new());
-        let (epoch, visible) = self.visit_tail(&mut |Unseen { entry, commits, .. }| {
-            unseen.extend(commits.then_some((entry.header.branch, entry.header.version)));
-            Ok(true)
-        })?;
+        let durable = self.log.head().durable();
+        let Visited { found: unseen, epoch, end: visible } =
+            self.visit_tail(|unseen: &mut Vec<_>, Unseen { entry, commits, .. }| {
+                unseen.extend(commits.then_some((entry.header.branch, entry.header.version)));
+                Ok(true)
+            })?;
         let index = epoch.index.read();
         let stages = index.branches().map(|(id, state)| {
             let newest = |most: Version| {
@@ -158,12 +193,11 @@ impl Store {
     /// Whether entries of the tail bear on this branch. Those of other branches are commits under way, and none of its
     /// business.
     pub(crate) fn tail_touches(&self, branch: BranchId) -> Result<bool, StoreError> {
-        let mut touches = false;
-        self.visit_tail(&mut |unseen| {
-            touches = unseen.entry.header.branch == branch || unseen.changes_branches;
-            Ok(!touches)
+        let visited = self.visit_tail(|touches: &mut bool, unseen| {
+            *touches = unseen.entry.header.branch == branch || unseen.changes_branches;
+            Ok(!*touches)
         })?;
-        Ok(touches)
+        Ok(visited.found)
     }
 
     /// The branch's head, if a transaction on this snapshot would have no effect any more. The caller holds the branch's write
@@ -175,16 +209,11 @@ impl Store {
 
     /// The branch's newest version that is written, visible or not. The caller holds the branch's write lock.
     fn written_head(&self, branch: BranchId) -> Result<Version, StoreError> {
-        let mut head = self.branch_head(branch)?;
-        if self.log.head().written() > self.log.head().visible() {
-            self.visit_tail(&mut |unseen| {
-                if unseen.commits && unseen.entry.header.branch == branch {
-                    head = unseen.entry.header.version;
-                }
-                Ok(true)
-            })?;
-        }
-        Ok(head)
+        // The tail first: what leaves it meanwhile is in the index afterwards.
+        let has_tail = self.log.head().written() > self.log.head().visible();
+        let written = has_tail.then(|| self.refresh().and_then(|_| self.tail())).transpose()?;
+        let head = self.branch_head(branch)?;
+        Ok(written.and_then(|tail| tail.head(branch)).map_or(head, |written| written.version))
     }
 
     /// The branch as the next transaction on it finds it: with what is written and not visible yet. The caller holds the
@@ -199,23 +228,23 @@ impl Store {
         if self.log.head().written() == visible {
             return self.snapshot(branch, visible);
         }
-        let (mut entries, mut newest, mut other) = (Vec::new(), None, false);
-        let (epoch, base) = self.visit_tail(&mut |unseen| {
+        let Visited { found, epoch, end: base } = self.visit_tail(|found: &mut OfBranch, unseen| {
             let Unseen { entry, segment, offset, commits, changes_branches } = unseen;
-            other |= changes_branches;
+            found.changes_branches |= changes_branches;
             if *commits && entry.header.branch == branch {
                 let place = |frame: FrameRef| {
                     let within = (frame.offset / 8) as u32;
                     (frame.page, Location { segment: *segment, entry: *offset, offset: within, stored: frame.stored })
                 };
-                entries.push(entry.frames().map(place).collect());
-                newest = Some((entry.header.version, entry.header.page_count, entry.header.page_size));
+                found.entries.push(entry.frames().map(place).collect());
+                found.newest = Some((entry.header.version, entry.header.page_count, entry.header.page_size));
             }
-            Ok(!other)
+            Ok(!found.changes_branches)
         })?;
-        if other {
+        let OfBranch { entries, newest, changes_branches } = found;
+        if changes_branches {
             self.publish_up_to(self.log.head().written(), losses)?;
-            return self.snapshot(branch, self.head());
+            return Ok(self.newest_snapshot(branch)?.1);
         }
         self.known_branch(&epoch.index.read(), branch)?;
         let snapshot = self.snapshot_in(&epoch, branch, base)?;
@@ -226,13 +255,12 @@ impl Store {
 
     /// Whether a version that is written has an effect once it is visible.
     pub(crate) fn will_count(&self, version: Version) -> Result<bool, StoreError> {
-        let mut counts = false;
-        self.visit_tail(&mut |unseen| {
+        let visited = self.visit_tail(|counts: &mut bool, unseen| {
             let is_it = unseen.entry.header.version == version;
-            counts = is_it && unseen.commits;
+            *counts = is_it && unseen.commits;
             Ok(!is_it)
         })?;
-        Ok(counts)
+        Ok(visited.found)
     }
 
     pub(crate) fn publish_up_to(&self, version: Version, losses: Losses) -> Result<(), StoreError> {

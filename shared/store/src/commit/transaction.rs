@@ -37,6 +37,8 @@ pub struct WriteLock {
     held: Cell<bool>,
     /// The lock was handed on before the commit was visible.
     pending: Cell<bool>,
+    /// The branch with that commit, as it was then.
+    handed_on: Cell<Option<Snapshot>>,
     turn: Arc<Turn>,
     /// In a cluster: the same right among the nodes, and whether that was refused the last time.
     lease: Cell<Option<Lease>>,
@@ -57,6 +59,7 @@ impl Store {
             file,
             held: Cell::new(false),
             pending: Cell::new(false),
+            handed_on: Cell::default(),
             turn,
             lease: Cell::default(),
             was_refused: false,
@@ -101,6 +104,7 @@ impl WriteLock {
     /// Lets go of it. In a child of the process that took it this does nothing: a fork shares the lock, and letting go of
     /// it here would take it from the parent.
     pub fn release(&mut self) {
+        self.handed_on.set(None);
         if self.held.take() && self.store.check_process().is_ok() {
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
@@ -119,14 +123,25 @@ impl WriteLock {
 
     /// Lets the next writer begin while this one's commit is on its way to the disk, if there is one.
     pub(crate) fn hand_on_early(&self) {
-        // As long as it is shared, nobody takes the commit for one that a dead process has left behind.
-        if self.held.get() && is_awaited(&self.store, self.branch) && self.file.share(pending(self.branch)).is_ok() {
+        if self.held.get()
+            && is_awaited(&self.store, self.branch)
+            && let Ok(snapshot) = self.store.snapshot_to_write(self.branch)
+            // As long as it is shared, nobody takes the commit for one that a dead process has left behind.
+            && self.file.share(pending(self.branch)).is_ok()
+        {
+            self.handed_on.set(Some(snapshot));
             self.pending.set(true);
             self.held.set(false);
             self.lease.set(None);
             self.file.unlock(writer(self.branch));
             hand_on(&self.store, self.branch);
         }
+    }
+
+    /// The branch right after the commit, if the lock was handed on early. By the time that the commit returns, others may
+    /// have followed it, and the store may have forgotten its version.
+    pub fn take_handed_on(&self) -> Option<Snapshot> {
+        self.handed_on.take()
     }
 
     /// The commit is visible, or has failed.

@@ -80,6 +80,21 @@ impl Store {
         })
     }
 
+    /// The branch as it is now, and the store's version that this is so for. Asked for by its number, that version may be
+    /// forgotten a moment later.
+    pub fn newest_snapshot(self: &Arc<Self>, branch: BranchId) -> Result<(Version, Snapshot), StoreError> {
+        self.at_present(|| {
+            self.refresh()?;
+            let epoch = self.now();
+            let head = {
+                let index = epoch.index.read();
+                self.known_branch(&index, branch)?;
+                index.last()
+            };
+            Ok((head, self.snapshot_in(&epoch, branch, head)?))
+        })
+    }
+
     /// The branch as it was at `at`, as an epoch knows it: the one that has this version, or a later one.
     pub(crate) fn snapshot_in(
         self: &Arc<Self>,
