@@ -7,7 +7,7 @@ use crate::error::StoreError;
 use crate::retention::Retention;
 use crate::store::Store;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Status {
     /// Newest visible version.
     pub head: Version,
@@ -30,6 +30,8 @@ pub struct Status {
     pub index_bytes: u64,
     /// Page images that the log holds.
     pub page_images: u64,
+    /// Why this process's last automatic checkpoint has failed, if it has.
+    pub checkpoint_error: Option<String>,
 }
 
 impl Store {
@@ -60,6 +62,7 @@ impl Store {
             older_key_bytes,
             index_bytes: index.memory() as u64,
             page_images: index.page_images() as u64,
+            checkpoint_error: self.tending.failure.lock().as_ref().map(|(_, error)| error.clone()),
         })
     }
 }

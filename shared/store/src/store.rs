@@ -58,8 +58,8 @@ pub(crate) struct Tending {
     pub running: AtomicBool,
     /// When the next one may begin, by the monotonic clock in nanoseconds.
     pub next: AtomicU64,
-    /// After one that failed, the next is not tried before this version.
-    pub not_before: AtomicU64,
+    /// If the last one has failed: when, by the same clock, and why.
+    pub failure: Mutex<Option<(u64, String)>>,
 }
 
 /// A node's turn to write on a branch, until it is dropped.
@@ -215,7 +215,7 @@ impl Store {
                     self.begin_behind_newest()?;
                     if self.now().index.read().last() < self.log.start()? {
                         // There was nothing to make a checkpoint of.
-                        self.begin_anew(Epoch::newest(&self.log)?)?;
+                        self.begin_anew_with_newest()?;
                     }
                     if self.now().index.read().last() < target {
                         return Err(error);

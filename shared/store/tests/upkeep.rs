@@ -77,3 +77,42 @@ fn the_past_goes_in_small_steps() {
         assert!((head.min(40)..=45).contains(&(head - start)), "versions {start} to {head} are there");
     }
 }
+
+#[test]
+fn a_checkpoint_that_fails_is_told_and_tried_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(&dir, Limits { bytes: 1, ..Limits::default() });
+    let in_the_way = store.path().join("chunks");
+    std::fs::write(&in_the_way, "no directory").unwrap();
+    let error = || store.status().unwrap().checkpoint_error;
+    commit(&store, MAIN, &[(1, 1)]).unwrap();
+    eventually("the failure", || error().is_some());
+    assert!(error().unwrap().contains("chunks"), "{:?}", error());
+
+    std::fs::remove_file(&in_the_way).unwrap();
+    let mut fills = [2, 3].into_iter().cycle();
+    eventually("another try", || {
+        commit(&store, MAIN, &[(1, fills.next().unwrap())]).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        error().is_none()
+    });
+    assert!(count(&store, "catalog", "manifest") > 0);
+    assert!(store.head().0 < 1000, "it is time that brings the next try, not the number of commits");
+}
+
+#[test]
+fn a_branch_that_is_dropped_leaves_its_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    let at_rest = || store.gc().and_then(|_| store.status()).unwrap().pack_bytes;
+    commit(&store, MAIN, &[(1, 0)]).unwrap();
+    store.retain(Retention::Versions(0)).unwrap();
+    let before = at_rest();
+    let dev = store.branch_create("dev", "main", None).unwrap().id;
+    // No two chunks are the same.
+    commit(&store, dev, &(1..=2000).map(|no| (no, (no % 251) as u8)).collect::<Vec<_>>()).unwrap();
+    assert!(at_rest() > before + 100_000);
+    store.branch_drop("dev").unwrap();
+    assert!(at_rest() < before + 10_000, "{} bytes, and {before} without the branch", at_rest());
+    assert_eq!(at(&store, MAIN, store.head().0), [0]);
+}

@@ -29,6 +29,7 @@ pub const STORE: Relation = Relation {
         ("retention", Type::Text),
         ("compression", Type::Text),
         ("older_key_bytes", Type::Integer),
+        ("checkpoint_error", Type::Text),
     ],
 };
 
@@ -54,6 +55,7 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
         Field::text(status.retention.to_string()),
         Field::text(status.compression.to_string()),
         status.older_key_bytes.map_or(Field::Null, Field::count),
+        status.checkpoint_error.map_or(Field::Null, Field::text),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -1,7 +1,7 @@
 //! Checkpoints that come by themselves, in whichever process writes: in the background, and when a store is closed.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 use std::time::Duration;
 
 use crate::retention::Retention;
@@ -12,6 +12,8 @@ use crate::store::Store;
 const PAUSE: u32 = 4;
 /// And so long at least.
 const SHORTEST: Duration = Duration::from_millis(50);
+/// After one that has failed, the next waits so long.
+const RETRY: Duration = Duration::from_secs(5);
 /// How long a connection that closes waits for a checkpoint under way.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -68,7 +70,9 @@ impl Store {
         let index = now.index.read();
         let (entries, bytes) = index.length();
         let due = entries >= self.limits.entries || bytes >= self.limits.bytes || index.spans_step(self.limits.age_ms);
-        due && self.is_writable() && index.last().0 >= self.tending.not_before.load(Relaxed)
+        let is_too_soon =
+            |(failed_ns, _): &(u64, String)| Duration::from_nanos(self.log.disk().monotonic_ns() - failed_ns) < RETRY;
+        due && self.is_writable() && !self.tending.failure.lock().as_ref().is_some_and(is_too_soon)
     }
 
     /// Whether nothing of the past is retained, and the log takes room that counts beside what is at rest.
@@ -85,9 +89,8 @@ impl Store {
     }
 
     fn checkpoint_now(self: &Arc<Self>) {
-        // The log has everything that a checkpoint would have. Whoever asks for one is told what keeps it from being made.
-        if self.checkpoint().is_err() {
-            self.tending.not_before.store(self.head().0 + self.limits.entries / 4, Relaxed);
-        }
+        // Nothing is lost by a failure: the log has everything that a checkpoint would have.
+        let failure = self.checkpoint().err().map(|error| (self.log.disk().monotonic_ns(), error.to_string()));
+        *self.tending.failure.lock() = failure;
     }
 }
