@@ -303,8 +303,9 @@ impl Member {
         wait(&self.handle, change)?.map_err(refused)
     }
 
-    /// Takes in a node that has started, and brings it everything. It votes if it is no learner.
-    pub fn add(&self, id: u64, address: &str, learner: bool) -> Result<(), StoreError> {
+    /// Takes in a node that has started, and brings it everything. It votes if it is no learner, unless the caller does not
+    /// `go_on` until it has everything.
+    pub fn add(&self, id: u64, address: &str, learner: bool, go_on: &dyn Fn() -> bool) -> Result<(), StoreError> {
         let (raft, proposer) = (self.raft.clone(), self.proposer.clone());
         let (address, head) = (Address(address.to_owned()), self.store.head());
         self.change(async move {
@@ -313,7 +314,8 @@ impl Member {
             raft.add_learner(id, address, false).await.map_err(|error| error.to_string())
         })?;
         let has_all = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
-        if !comes_to(Instant::now() + CHANGE, has_all) {
+        comes_to(Instant::now() + CHANGE, || has_all() || !go_on());
+        if !has_all() {
             return Err(refused(format!("node {id} has not got everything yet; promote it when it has")));
         }
         if learner { Ok(()) } else { self.promote(id) }

@@ -3,6 +3,8 @@
 
 #![allow(unsafe_code)]
 
+use std::ptr::null_mut;
+
 use maniac_store::Moment;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
@@ -73,5 +75,17 @@ pub fn go_on(context: &Context<'_>) -> Result<impl Fn() -> bool> {
     // is returned can't outlive.
     let handle: *mut ffi::sqlite3 = unsafe { context.get_connection()?.handle() };
     // SAFETY: as above.
-    Ok(move || unsafe { !vfs::is_interrupted(handle) })
+    Ok(move || unsafe { !vfs::is_interrupted(handle) && !parser_is_interrupted(handle) })
+}
+
+/// SQLite before 3.41 has no call that tells of an interrupt, but its parser refuses even an empty text then.
+///
+/// # Safety
+/// `connection` is open, and a function of it is running on this thread.
+unsafe fn parser_is_interrupted(connection: *mut ffi::sqlite3) -> bool {
+    let mut statement = null_mut();
+    // SAFETY: by the caller's word; a text without a statement makes none that would have to be finalized.
+    unsafe {
+        ffi::sqlite3_prepare_v2(connection, c" ".as_ptr(), -1, &mut statement, null_mut()) == ffi::SQLITE_INTERRUPT
+    }
 }

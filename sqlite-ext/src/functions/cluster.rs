@@ -58,7 +58,8 @@ pub fn add(context: &Context<'_>) -> Result<i64> {
             return Err(rusqlite::Error::UserFunctionError(message.into()));
         }
     };
-    on_member(context, "maniac_cluster_add", |member| member.add(node, &address, learner))?;
+    let go_on = go_on(context)?;
+    on_member(context, "maniac_cluster_add", |member| member.add(node, &address, learner, &go_on))?;
     Ok(id)
 }
 

@@ -2,16 +2,17 @@
 //! copies of a store in object storage; `maniac_fetch()`: what of a restored one is still there.
 
 use std::path::Path;
+use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_store::{OpenOptions, Store};
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Result};
+use rusqlite::{Connection, Result, ffi};
 
 use super::caller::{check_writable, go_on, moment, on_store};
 use super::transfer::Progress;
-use crate::errors::sql;
+use crate::errors::{VfsError, sql};
 use crate::vfs::percent;
 
 /// Has the store copied to a URL from now on, or nowhere if that is NULL. Gives the URL.
@@ -34,9 +35,19 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
     let version: Option<i64> = if context.is_empty() { None } else { context.get(0)? };
     let go_on = go_on(context)?;
     on_store(context, |database| {
-        let head = database.store().refresh()?;
-        let version = version.map_or(head, |version| Version(version.max(0) as u64).min(head));
-        Ok(maniac_remote::wait(database.store(), version, &go_on)?.0 as i64)
+        let store = database.store();
+        let head = store.refresh()?;
+        let version = version.map_or(head, |version| Version(version.max(0) as u64));
+        if version > head {
+            // Another node may have committed it.
+            store.read_within(Duration::ZERO)?;
+            let head = store.refresh()?;
+            if version > head {
+                let message = format!("version {version} is not committed: the newest one is {head}");
+                return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+            }
+        }
+        Ok(maniac_remote::wait(store, version, &go_on)?.0 as i64)
     })
 }
 
