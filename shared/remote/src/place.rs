@@ -62,7 +62,7 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     integrity_check(options.remove(INTEGRITY_CHECK)).map_err(bad_options)?;
     let shown: Map<String, Value> = options
         .iter()
-        .filter(|(name, _)| !SECRET.iter().any(|secret| name.to_lowercase().contains(secret)))
+        .filter(|(name, value)| !is_secret(name, value))
         .map(|(name, value)| (name.clone(), Value::String(value.clone())))
         .collect();
     let interval = options.remove("flush_interval").map_or(Ok(DEFAULT_INTERVAL), |text| interval(&text));
@@ -128,6 +128,14 @@ pub fn patient(text: &str, options: &str) -> Result<Arc<dyn ObjectStore>, Remote
         options.insert("timeout".into(), "1h".into());
     }
     Ok(parse(text, &Value::Object(options).to_string())?.storage)
+}
+
+fn is_secret(name: &str, value: &str) -> bool {
+    let name = name.to_lowercase();
+    // These only say which key the server is to use. Without them the next process would upload with another one.
+    let names_a_key = name.ends_with("sse_kms_key_id") || name.ends_with("sse_bucket_key_enabled");
+    let has_password = value.parse::<Url>().is_ok_and(|url| url.password().is_some());
+    has_password || !names_a_key && SECRET.iter().any(|secret| name.contains(secret))
 }
 
 /// A URL as messages have it: without user, password and query.
@@ -217,6 +225,8 @@ mod tests {
         let place = parse("s3://bucket/some/prefix", options).unwrap();
         assert_eq!(place.shown_options, r#"{"flush_interval":"5s","region":"x"}"#);
         assert_eq!((place.interval.as_secs(), place.prefix.as_ref()), (5, "some/prefix"));
+        assert!(is_secret("proxy_url", "http://me:s3cret@proxy:3128") && !is_secret("proxy_url", "http://proxy:3128"));
+        assert!(is_secret("aws_sse_customer_key_base64", "a2V5") && !is_secret("aws_sse_kms_key_id", "alias/backups"));
     }
 
     #[test]
