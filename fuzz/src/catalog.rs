@@ -2,18 +2,29 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use maniac_base::{BranchId, PageNo, PageSource, Version, checksum};
+use maniac_disk::os::Os;
 use maniac_store::{KeyChoice, OpenOptions, Retention, Store, StoreError};
 
 use crate::edit::Input;
-use crate::log::{commit, create};
+use crate::log::{commit, create, sealed_key};
 
 /// The files of a small store, whose log has lost its beginning: two checkpoints, a branch, one that was dropped, and a tag.
-static VALID: LazyLock<Vec<(PathBuf, Vec<u8>)>> = LazyLock::new(|| {
+/// The second one is encrypted.
+static VALID: LazyLock<[Files; 2]> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
-    let store = create(directory.path(), &KeyChoice::None);
+    let key = directory.path().join("key");
+    fs::write(&key, [7; 32]).expect("room for a key");
+    [KeyChoice::None, KeyChoice::File(key)].each_ref().map(valid)
+});
+
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+fn valid(key: &KeyChoice) -> Files {
+    let directory = tempfile::tempdir().expect("a scratch directory");
+    let store = create(directory.path(), key);
     commit(&store, &[BranchId::MAIN], 1);
     store.tag("one", BranchId::MAIN, None).expect("a tag");
     let dev = store.branch_create("dev", "main", None).expect("a branch").id;
@@ -36,12 +47,14 @@ static VALID: LazyLock<Vec<(PathBuf, Vec<u8>)>> = LazyLock::new(|| {
     }
     files.sort_unstable();
     files
-});
+}
 
-/// Opens a store with an edited manifest, reads all of it, looks for damage, and has it put right.
+/// Opens a store with an edited manifest, or an encrypted one with an edited pack or manifest, reads all of it, looks
+/// for damage, and has it put right.
 pub fn catalog(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else { return };
-    let mut files = VALID.clone();
+    let is_sealed = how & 0x40 != 0;
+    let mut files = VALID[usize::from(is_sealed)].clone();
     let is_manifest = |name: &Path| name.extension().is_some_and(|extension| extension == "manifest");
     let manifests: Vec<PathBuf> =
         files.iter().filter(|(name, _)| name.starts_with("catalog")).map(|(name, _)| name.clone()).collect();
@@ -49,7 +62,9 @@ pub fn catalog(data: &[u8]) {
     for (name, bytes) in &mut files {
         // Its copy beside the packs is edited alike, or is sound.
         let is_edited = name.file_name() == Some(&*edited) && (how & 4 != 0 || name.starts_with("catalog"));
-        if !is_edited || !is_manifest(name) {
+        let is_pack = name.extension().is_some_and(|extension| extension == "pack");
+        let is_edited = if is_sealed && how & 0x80 != 0 { is_pack } else { is_edited && is_manifest(name) };
+        if !is_edited {
             continue;
         }
         let _ = Input(rest).apply(bytes);
@@ -64,7 +79,10 @@ pub fn catalog(data: &[u8]) {
         fs::create_dir_all(path.parent().expect("a directory")).expect("room for a directory");
         fs::write(path, bytes).expect("room for a store");
     }
-    let Ok(store) = Store::open(directory.path(), OpenOptions::default()) else { return };
+    let key = is_sealed.then(sealed_key);
+    let Ok(store) = Store::open_on_with(Arc::new(Os), directory.path(), OpenOptions::default(), key.as_ref()) else {
+        return;
+    };
     let read = || -> Result<(), StoreError> {
         let heads = store.branches()?.into_iter().map(|branch| (branch.id, branch.head));
         let tags = store.tags()?.into_iter().map(|tag| (tag.branch, tag.version));

@@ -33,7 +33,7 @@ static SEALED: LazyLock<(Vec<u8>, Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
 });
 
 /// What opens it.
-fn sealed_key() -> GivenKey {
+pub(crate) fn sealed_key() -> GivenKey {
     let key = MasterKey::parse(&[7; 32]).expect("a key of 32 bytes");
     GivenKey { key, from: "the test".into(), choice: KeyChoice::None }
 }

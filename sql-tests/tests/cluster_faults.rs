@@ -35,8 +35,11 @@ const PATHS: [&str; 17] = [
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8]) -> Vec<u8> {
     let mut curl = Command::new("curl");
     curl.args(["-s", "--max-time", "1", "--http2-prior-knowledge", "--data-binary", "@-"]);
-    let always = ["content-type: application/grpc", "te: trailers", "maniac-protocol: 3"];
-    for header in always.into_iter().chain(headers.iter().map(String::as_str)) {
+    let always = ["content-type: application/grpc", "te: trailers"];
+    let protocol = headers.iter().all(|header| !header.starts_with("maniac-protocol")).then_some("maniac-protocol: 3");
+    // A refusal has no message: the reason is in its headers.
+    curl.args(protocol.is_none().then_some("--include"));
+    for header in always.into_iter().chain(protocol).chain(headers.iter().map(String::as_str)) {
         curl.args(["-H", header]);
     }
     curl.arg(format!("http://{address}/maniac.Node/{path}")).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -69,6 +72,9 @@ fn strangers_do_no_harm() {
     let known = ask(&node.address, "Identify", &[], &framed(&[]));
     let store: String = known[7..23].iter().map(|byte| format!("{byte:02x}")).collect();
     let headers = [format!("maniac-store: {store}"), "maniac-node: 1".to_owned()];
+    let newer = [&headers[..], &["maniac-protocol: 999".to_owned()]].concat();
+    let refusal = String::from_utf8_lossy(&ask(&node.address, "Nodes", &newer, &framed(&[]))).into_owned();
+    assert!(refusal.contains("grpc-message") && refusal.contains("protocol"), "{refusal}");
     for path in PATHS {
         for _ in 0..5 {
             ask(&node.address, path, &headers, &framed(&random(200)));
@@ -145,4 +151,20 @@ fn a_node_goes_on_when_its_disk_has_room_again() {
     nodes[2].insert(31);
     keys.insert(31);
     agree(&mut nodes, &keys);
+}
+
+#[test]
+fn a_store_without_a_cluster_has_no_thread_and_no_socket() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&Tools::find(), directory.path(), 1);
+    node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x); INSERT INTO t VALUES (1, 1)").unwrap();
+    let process = node.session.process_id().unwrap();
+    let counts = || {
+        let list = |folder: &str| std::fs::read_dir(format!("/proc/{process}/{folder}")).unwrap().flatten();
+        let files = list("fd").filter_map(|file| std::fs::read_link(file.path()).ok());
+        (list("task").count(), files.filter(|file| file.to_string_lossy().starts_with("socket:")).count())
+    };
+    assert_eq!(counts(), (1, 0));
+    node.start(None);
+    assert!(counts().0 > 1 && counts().1 > 0, "a node has both");
 }

@@ -68,6 +68,14 @@ fn a_store_of_format_1_opens_and_goes_on() {
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.run("CALL maniac_attach('shop.maniac')").unwrap();
     assert_eq!(text(&mut duckdb, "SELECT id, name, price FROM shop.shop ORDER BY id"), last);
+
+    // Once its pages are at rest, nothing of format 1 is left.
+    main.run("SELECT maniac_retain(0), maniac_gc()").unwrap();
+    assert!(!log.join(NAME).exists());
+    assert_eq!(text(&mut main, "SELECT count(*) FROM maniac_fsck"), "0");
+    assert_eq!(text(&mut open(""), shop), last);
+    assert_eq!(text(&mut open("&branch=dev"), shop), "2 chair 41.0, 3 table 99.9, 4 shelf 70.0");
+    assert_eq!(text(&mut open("&branch=older"), "SELECT count(*) FROM shop"), "3");
 }
 
 fn copy(from: &Path, to: &Path) {

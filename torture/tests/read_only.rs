@@ -36,9 +36,12 @@ fn store(directory: &Path) -> Host {
     let mut writer = Host::start(HostKind::Rust, directory);
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     writer.run("CREATE TABLE t(x)").unwrap();
-    writer.run("INSERT INTO t VALUES (1), (2), (3)").unwrap();
+    // Some of it is at rest, and some in the log.
+    writer.run("INSERT INTO t VALUES (1), (2)").unwrap();
+    writer.run("SELECT maniac_checkpoint()").unwrap();
+    writer.run("INSERT INTO t VALUES (3)").unwrap();
     writer.value("SELECT maniac_branch_create('dev')");
-    for place in ["shop.maniac", "shop.maniac/log"] {
+    for place in ["shop.maniac", "shop.maniac/log", "shop.maniac/catalog", "shop.maniac/chunks"] {
         allow(&directory.join(place), 0o755);
     }
     writer
