@@ -74,11 +74,12 @@ impl Applier {
         let mut failed = FailedMappings::default();
         loop {
             let (tables, mapped, views) = (self.tables.clone(), self.mapped.clone(), self.maintained.clone());
+            let version = self.version;
             let error = match self.transaction(|applier| work(applier, &failed)) {
                 Err(error) => error,
                 done => return done,
             };
-            (self.tables, self.mapped) = (tables, mapped);
+            (self.tables, self.mapped, self.version) = (tables, mapped, version);
             let is_of_view = self.maintained.undo(&views, &error);
             let is_of_mapping = match &error {
                 Error::Mapping { table, .. } if !asked(table, self.mappings()) => {

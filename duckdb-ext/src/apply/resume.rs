@@ -171,7 +171,8 @@ impl Applier {
 
     /// The same for a mirror that is attached.
     pub fn catch_up_by_copy(&mut self) -> Result<()> {
-        self.start_over(&|_, _| ())?;
+        // It may have been committed nevertheless.
+        self.start_over(&|_, _| ()).inspect_err(|_| self.unsure = true)?;
         self.writer.learn(&self.tables)?;
         self.finish_maintained(true)?;
         self.note_views(true);
