@@ -8,6 +8,7 @@ use maniac_base::Version;
 use super::configured::Mapped;
 use super::copy::{Copied, Tally, copy_table};
 use super::copy_cost::CopyCosts;
+use super::placement::Placement;
 use super::rejects::{self, Rejects};
 use super::shadow::Shadow;
 use super::views::{OfferedView, Views};
@@ -108,6 +109,8 @@ pub struct Applier {
     pub(super) failed_shadows: u32,
     /// Whether the shadow of a view has the right rows.
     pub(super) view_check: Option<Answer>,
+    /// Of the lake of a tiered mirror.
+    pub(super) placement: Option<Placement>,
 }
 
 impl Applier {

@@ -7,10 +7,11 @@ use maniac_base::Version;
 use parking_lot::Mutex;
 
 use super::configured::Mapped;
-use super::copy::{Attached, Tally};
+use super::copy::{Attached, Copied, Tally};
 use super::copy_cost::CopyCosts;
 use super::expressions::name_taken;
 use super::over::{Forked, Over};
+use super::placement::Placement;
 use super::rejects::Rejects;
 use super::views::Views;
 use super::{Applier, FailedMappings};
@@ -22,10 +23,14 @@ use crate::schema::{COLUMNS_TABLE, MirrorTable, OnMismatch, Selection, Tables, q
 use crate::sessions::Lease;
 use crate::source::Source;
 use crate::target::state::{self, Terms};
+use crate::target::tiering::Link;
 use crate::target::{self, Connection, MaintenanceChange, MaintenanceSettings, Owner, Target};
 
 /// Is told of each table that is copied, with the tally of its rows.
 pub(super) type Progress<'a> = &'a dyn Fn(&str, Arc<Tally>);
+
+/// The version of a first copy, unless that is the newest, and what it need not copy.
+type Start<'a> = (Option<Version>, Option<&'a Over>);
 
 /// What the caller wants of the mirror. What is not given stays as it is stored with it.
 pub struct Choices {
@@ -38,6 +43,8 @@ pub struct Choices {
     pub config: Option<Config>,
     /// Forks the tables of the mirror that this one is to begin with, if it has to be made.
     pub over: Option<ForkTables>,
+    /// To the other half, if this is one of a tiered mirror. The lake is attached first.
+    pub link: Option<Arc<Link>>,
 }
 
 /// Forks the tables of another mirror that are selected.
@@ -64,10 +71,12 @@ impl Applier {
         };
         let stored = stored.and_then(|mapped| mapped.config.maintenance.direct_writes);
         let direct_writes = choices.direct_writes.or(stored).unwrap_or(true);
+        let placement = choices.link.clone().filter(|link| link.lake == target).map(Placement::new);
+        let flushed = choices.link.as_ref().and_then(|link| link.survey());
         let connection = Connection { session, target, owner, branch: source.identity() };
         let mut applier = Applier {
             source,
-            writer: target::open(connection, direct_writes)?,
+            writer: target::open(connection, direct_writes, choices.link)?,
             terms: Terms {
                 selection: choices.selection,
                 on_mismatch,
@@ -85,6 +94,7 @@ impl Applier {
             shadow: None,
             failed_shadows: 0,
             view_check: None,
+            placement,
         };
         let attached = match state {
             Some(state) => {
@@ -102,7 +112,9 @@ impl Applier {
                 }
             }
             None => {
-                applier.mapped = Arc::new(Mapped { config: choices.config.unwrap_or_default(), ..Mapped::default() });
+                let as_in_lake = || Some(Config { tables: flushed.as_ref()?.mappings.clone(), ..Config::default() });
+                let config = choices.config.or_else(as_in_lake).unwrap_or_default();
+                applier.mapped = Arc::new(Mapped { config, ..Mapped::default() });
                 let forked = choices.over.map(|fork| fork(&applier.terms.selection)).transpose()?;
                 let over = match forked {
                     Some(forked) => applier.begin_over(forked, choices.on_mismatch)?,
@@ -112,7 +124,9 @@ impl Applier {
                     let _turn = turn.map(Mutex::lock);
                     applier.writer.make_schema()?
                 };
-                let copied = applier.copy_first(schema_exists || made, over.as_ref(), turn, progress);
+                // What differs from another mirror is known of one version, and so is what the lake has.
+                let at = over.as_ref().map(Over::at).or(flushed.map(|flushed| flushed.version));
+                let copied = applier.copy_first(schema_exists || made, (at, over.as_ref()), turn, progress);
                 if copied.is_err() && made {
                     let _turn = turn.map(Mutex::lock);
                     applier.drop_schema();
@@ -141,29 +155,28 @@ impl Applier {
     fn copy_first(
         &mut self,
         schema_exists: bool,
-        over: Option<&Over>,
+        start: Start<'_>,
         turn: Option<&Mutex<()>>,
         progress: Progress,
     ) -> Result<Vec<Attached>> {
         let mut held = None;
         let copied = self.transaction(|applier| {
-            let attached = applier.first_copy(schema_exists, over, progress)?;
+            let attached = applier.first_copy(schema_exists, start, progress)?;
             held = turn.map(Mutex::lock);
             Ok(attached)
         });
         // Only the commit failed: a catalog in SQLite is locked to who began before somebody else's commit. Now no other mirror
         // comes in between.
         let copied = match (copied, &held) {
-            (Err(_), Some(_)) => self.transaction(|applier| applier.first_copy(schema_exists, over, progress)),
+            (Err(_), Some(_)) => self.transaction(|applier| applier.first_copy(schema_exists, start, progress)),
             (copied, _) => copied,
         }?;
         self.writer.changed_tables(self.version);
         Ok(copied)
     }
 
-    fn first_copy(&mut self, schema_exists: bool, over: Option<&Over>, progress: Progress) -> Result<Vec<Attached>> {
-        // What differs from the other mirror is known of one version.
-        let at = over.map_or_else(|| self.source.head(), |over| Ok(over.at()))?;
+    fn first_copy(&mut self, schema_exists: bool, (at, over): Start<'_>, progress: Progress) -> Result<Vec<Attached>> {
+        let at = at.map_or_else(|| self.source.head(), Ok)?;
         let failed = self.stopped_before_copy();
         let tables = self.fresh_tables(at, &failed)?;
         if tables.is_empty() {
@@ -253,7 +266,13 @@ impl Applier {
         self.tables = tables;
         for place in 0..self.tables.len() {
             let name = self.tables[place].name.clone();
-            let laid = over.map_or(Ok(None), |over| self.lay_over(over, place))?;
+            let laid = match over {
+                Some(over) => self.lay_over(over, place)?,
+                None => {
+                    let rows = self.writer.lay_over_lake(self.tables.table(place), at)?;
+                    rows.inspect(|_| self.maintained.copied(&name)).map(|rows| Copied { rows, ..Copied::default() })
+                }
+            };
             let copied = match laid {
                 Some(copied) => copied,
                 None => self.copy_at(place, at, &|rows| progress(&name, rows))?,

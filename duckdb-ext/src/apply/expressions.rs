@@ -147,7 +147,7 @@ pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Resu
         let message = "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR";
         return Err(misfit_of(&table.source, Complaint::new(format!("computed.{}", column.name), message)));
     }
-    if !target.has_layouts() && !projection.layout.partitions.is_empty() {
+    if !target.has_lake && !projection.layout.partitions.is_empty() {
         let message = "only tables in a lake have partitions: give sort_by, and queries pass over rows as well";
         return Err(misfit_of(&table.source, Complaint::new("partition_by", message)));
     }

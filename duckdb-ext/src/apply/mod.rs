@@ -11,6 +11,8 @@
 //! says of a mapping. `history` keeps what their rows were. `evolve` changes a mapping by way of a `shadow`, and
 //! `evolve_view` a view's query. `aliases` are mapped tables in other schemas.
 //!
+//! `tiers` is what the two appliers of a tiered mirror do between batches, and `placement` which rows are to be hot.
+//!
 //! How rows get into native tables or a lake is the matter of `target::Writer`.
 
 mod aliases;
@@ -30,10 +32,12 @@ mod history;
 mod maintained;
 mod mapped;
 mod over;
+mod placement;
 mod rejects;
 mod repair;
 mod resume;
 mod shadow;
+mod tiers;
 mod transform;
 mod view_refresh;
 mod views;
@@ -47,5 +51,6 @@ pub use copy::{Attached, CopyJob, CopyOutput, Tally, widen};
 pub use current::{Current, current};
 pub use evolve::Evolving;
 pub use expressions::{bind, check as check_mapping, form};
+pub use tiers::Occasion;
 pub use transform::RowsJob;
 pub use views::OfferedView;

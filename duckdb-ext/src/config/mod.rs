@@ -11,7 +11,7 @@ mod sections;
 mod written;
 
 pub use document::{Document, unusable};
-pub use sections::{Config, Limits, Mode, OfKey, ViewText, resolved, resolved_all};
+pub use sections::{Config, Limits, Mode, OfKey, Tiers, ViewText, resolved, resolved_all};
 pub use written::Written;
 
 #[cfg(test)]

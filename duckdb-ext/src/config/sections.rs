@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::written::Written;
 use crate::host::Field;
 use crate::schema::{Mappings, OnMismatch, Pairs};
+use crate::source::Value;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -17,6 +18,8 @@ pub struct Config {
     pub ingestion: Ingestion,
     #[serde(skip_serializing_if = "is_default")]
     pub maintenance: Maintenance,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tiers: Tiers,
     #[serde(skip_serializing_if = "is_default")]
     pub duckdb: Limits,
     #[serde(skip_serializing_if = "Mappings::is_empty")]
@@ -86,6 +89,34 @@ pub struct Maintenance {
     pub direct_writes: Option<bool>,
 }
 
+/// For a tiered mirror. Periods are in DuckDB's words, such as `24 hours`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Tiers {
+    #[serde(skip_serializing_if = "is_default")]
+    pub hot: Option<Written<String>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub warm: Option<Written<String>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub cold: Option<Written<String>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub flush_rows: Option<Written<u32>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub flush_after: Option<Written<String>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub dirty_percent: Option<Written<u32>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub temperature: Option<Written<String>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub temperature_rows: Option<Written<u32>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub temperature_weights: Pairs<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub age_by: Pairs,
+    #[serde(skip_serializing_if = "is_default")]
+    pub warm_up: Pairs,
+}
+
 /// What DuckDB may use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -137,6 +168,7 @@ impl Config {
         for (name, value) in [("maintain_every_s", maintain_every_s), ("keep_snapshots_s", keep_snapshots_s)] {
             found.extend(resolved("maintenance", name, value)?.map(|number| (name, Field::Integer(number.into()))));
         }
+        found.extend(self.tiers.parameters()?);
         Ok(found)
     }
 
@@ -144,6 +176,40 @@ impl Config {
     pub fn kept_parameters(&self) -> OfKey<Parameters> {
         let mut found = self.ingestion.parameters()?;
         found.extend(self.maintenance.direct_writes.map(|wanted| ("direct_writes", Field::Boolean(wanted))));
+        Ok(found)
+    }
+}
+
+impl Tiers {
+    pub fn parameters(&self) -> OfKey<Parameters> {
+        let mut found = Vec::new();
+        let Tiers { hot, warm, cold, flush_after, temperature, flush_rows, dirty_percent, temperature_rows, .. } = self;
+        let texts =
+            [("hot", hot), ("warm", warm), ("cold", cold), ("flush_after", flush_after), ("temperature", temperature)];
+        for (name, value) in texts {
+            found.extend(resolved("tiers", name, value)?.map(|text| (name, Field::Text(text))));
+        }
+        for (name, value) in
+            [("flush_rows", flush_rows), ("dirty_percent", dirty_percent), ("temperature_rows", temperature_rows)]
+        {
+            found.extend(resolved("tiers", name, value)?.map(|number| (name, Field::Integer(number.into()))));
+        }
+        let texts = |pairs: &Pairs| {
+            pairs.0.iter().map(|(key, text)| (key.clone(), Value::Text(text.clone().into_bytes().into()))).collect()
+        };
+        let weights =
+            self.temperature_weights.0.iter().map(|(key, weight)| (key.clone(), Value::Integer((*weight).into())));
+        let structs: [(_, Vec<_>); 3] = [
+            ("age_by", texts(&self.age_by)),
+            ("warm_up", texts(&self.warm_up)),
+            ("temperature_weights", weights.collect()),
+        ];
+        found.extend(
+            structs
+                .into_iter()
+                .filter(|(_, values)| !values.is_empty())
+                .map(|(name, values)| (name, Field::Values(values))),
+        );
         Ok(found)
     }
 }

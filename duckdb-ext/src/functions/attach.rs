@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use super::attached::{self, rows};
 use super::configured::Configured;
-use super::limits;
+use super::lake_half::{self, LakeHalf};
 use super::over::fork_of;
 use super::progress::Progress;
+use super::{limits, tier_rules};
 use crate::apply::{Applier, Choices, Tally};
 use crate::config::unusable;
 use crate::error::{Error, Result};
-use crate::host::{Args, Function, Kind, Parameter, Rows};
+use crate::host::{Args, Function, Kind, Parameter, Rows, Session};
 use crate::instance::Instance;
-use crate::mirror::{self, Mirror, Settings};
+use crate::mirror::{self, Half, Mirror, Settings};
 use crate::schema::{OnMismatch, Selection};
 use crate::source;
-use crate::target::{MaintenanceChange, Target};
+use crate::target::tiering::Link;
+use crate::target::{MaintenanceChange, Target, new_owner};
 
 pub static ATTACH: Function<Instance> = Function {
     name: "maniac_attach",
@@ -38,6 +40,17 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("keep_snapshots_s", Kind::Integer),
         Parameter::Named("direct_writes", Kind::Boolean),
         Parameter::Named("config", Kind::Text),
+        Parameter::Named("hot", Kind::Text),
+        Parameter::Named("warm", Kind::Text),
+        Parameter::Named("cold", Kind::Text),
+        Parameter::Named("age_by", Kind::Any),
+        Parameter::Named("warm_up", Kind::Any),
+        Parameter::Named("flush_rows", Kind::Integer),
+        Parameter::Named("flush_after", Kind::Text),
+        Parameter::Named("dirty_percent", Kind::Integer),
+        Parameter::Named("temperature", Kind::Text),
+        Parameter::Named("temperature_rows", Kind::Integer),
+        Parameter::Named("temperature_weights", Kind::Any),
     ],
     columns: &[("table", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
     is_long: |_, _| true,
@@ -60,16 +73,17 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude") };
     let on_mismatch = on_mismatch(args)?;
     let branch = source::branch_of(&location, args.text("branch"))?;
-    let source = source::open(&location, &branch, args.text("keyfile").as_deref())?;
+    let open = || source::open(&location, &branch, args.text("keyfile").as_deref());
+    let source = open()?;
     let schema = args.text("schema").unwrap_or_else(|| default_name(&location, &branch));
     if schema.is_empty() {
         return Err(Error::input(format!("{location} gives no name for the mirror: choose one with schema := '...'")));
     }
     let session = instance.sessions.lease()?;
-    let target = Target::find(&session, args.text("lake").as_deref(), args.text("database").as_deref(), &schema)?;
+    let (target, link) = place(instance, &session, args, &schema)?;
     let upkeep =
         MaintenanceChange { every: args.seconds("maintain_every_s")?, keep: args.seconds("keep_snapshots_s")? };
-    if !target.lake && (!upkeep.is_none() || args.boolean("direct_writes").is_some()) {
+    if !target.lake && link.is_none() && (!upkeep.is_none() || args.boolean("direct_writes").is_some()) {
         return Err(Error::input(
             "maintain_every_s, keep_snapshots_s and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
         ));
@@ -81,21 +95,31 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let config = configured.as_ref().map(Configured::stored);
     let identity = source.identity();
     let over = args.text("over").map(|over| fork_of(instance, over, &identity, &target));
-    let choices =
-        Choices { selection, on_mismatch, upkeep, direct_writes: args.boolean("direct_writes"), config, over };
+    let direct_writes = args.boolean("direct_writes");
+    let mut choices = Choices { selection, on_mismatch, upkeep, direct_writes, config, over, link: link.clone() };
     if let Some(mirror) = attached::find(instance, &schema) {
         let asked = attached::Asked { identity: &identity, target: &target, settings, choices: &choices };
         let rows = attached::agreeing(&session, &mirror, args, &asked)?;
         configured.map_or(Ok(()), |configured| configured.make_views(instance, &mirror))?;
         return Ok(rows);
     }
-    let turn = target.lake.then(|| instance.sessions.lake(&target.catalog));
-    let mirror = Arc::new(Mirror::new(schema, &identity, target.clone(), settings, source.clone(), turn));
+    let new = |target: &Target, settings, source, half| {
+        let turn = target.lake.then(|| instance.sessions.lake(&target.catalog));
+        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, turn, half))
+    };
+    let half = link.map(|link| -> Result<Half> {
+        let lake = new(&link.lake, lake_half::SETTINGS, open()?, Some(Half::Lake(link.clone())));
+        Ok(Half::Hot(link, lake))
+    });
+    let mirror = new(&target, settings, source.clone(), half.transpose()?);
     let mut taken = Taken::new(instance, &mirror)?;
     let progress = |table: &str, tally: Arc<Tally>| mirror.copying(table, tally);
     let shown = Progress::of(&mirror);
+    let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeHalf::new(lake)));
+    let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut choices, &progress));
     let turn = mirror.turn.as_deref();
-    let attached = Applier::attach(session, source, target, crate::target::new_owner(), choices, turn, &progress);
+    let attached =
+        attached.and_then(|()| Applier::attach(session, source, target, new_owner(), choices, turn, &progress));
     let (applier, attached) = match &configured {
         Some(configured) => attached.map_err(|error| configured.locate(error))?,
         None => attached?,
@@ -116,14 +140,29 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     });
     mirror::start(&instance.sessions, &mirror, applier)?;
     taken.kept = true;
-    if let Some(configured) = configured
-        && let Err(error) = configured.make_views(instance, &mirror)
-    {
+    let started = lake.map_or(Ok(()), |(_, lake)| lake.start(instance));
+    let make_views = |()| configured.map_or(Ok(()), |configured| configured.make_views(instance, &mirror));
+    if let Err(error) = started.and_then(make_views) {
         mirror.stop();
         instance.remove(&mirror);
         return Err(error);
     }
     Ok(rows)
+}
+
+/// Where the mirror's name is to be, and the link to its lake if it is a tiered one.
+fn place(instance: &Instance, session: &Session, args: &Args, schema: &str) -> Result<(Target, Option<Arc<Link>>)> {
+    let (lake, database) = (args.text("lake"), args.text("database"));
+    let Some(rules) = tier_rules::rules(instance, args)? else {
+        return Ok((Target::find(session, lake.as_deref(), database.as_deref(), schema)?, None));
+    };
+    let lake = Target::find(session, lake.as_deref(), None, schema)?;
+    let hot = Target::find(session, None, database.as_deref(), schema)?;
+    if hot.lake {
+        let message = format!("{} is a DuckLake, and hot rows need native tables: give database := '...'", hot.catalog);
+        return Err(Error::input(message));
+    }
+    Ok((Target { has_lake: true, ..hot }, Some(Arc::new(Link::new(rules, lake)))))
 }
 
 /// A mirror's name in its instance, given back if the mirror does not come to be.

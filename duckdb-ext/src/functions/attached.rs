@@ -70,6 +70,10 @@ pub fn agreeing(session: &Session, mirror: &Mirror, args: &Args, asked: &Asked<'
         let mappings = mirror.on_thread(|applier| Ok(applier.mappings().clone()))?;
         differences.extend((mappings != config.tables).then(|| "the mappings differ".to_string()));
     }
+    if let Some(asked) = &asked.choices.link {
+        let is_same = mirror.tiers().is_some_and(|(link, _)| link.rules == asked.rules && link.lake == asked.lake);
+        differences.extend((!is_same).then(|| "the tiers differ".to_string()));
+    }
     match differences.is_empty() {
         true => Ok(rows(shown.tables, shown.version)),
         false => refuse(&format!(

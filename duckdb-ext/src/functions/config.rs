@@ -23,7 +23,13 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let terms = applier.terms();
         Ok((applier.config().clone(), terms.selection.clone(), terms.on_mismatch, applier.upkeep()))
     })?;
+    let lake = mirror.tiers().map(|(_, lake)| lake.on_thread(|applier| Ok(applier.upkeep())));
+    let upkeep = lake.transpose()?.flatten().or(upkeep);
     place(&mut config, &mirror);
+    let tiers = mirror.tiers().map(|(link, _)| link.rules.given.clone()).unwrap_or_default();
+    if config.tiers.parameters() != tiers.parameters() {
+        config.tiers = tiers;
+    }
     config.mirror.tables = all_now("tables", config.mirror.tables, selection.tables);
     config.mirror.exclude = all_now("exclude", config.mirror.exclude, selection.exclude);
     config.mirror.on_mismatch = Some(on_mismatch);
@@ -32,7 +38,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let seconds = |time: std::time::Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
         config.maintenance.maintain_every_s = now(config.maintenance.maintain_every_s.take(), seconds(upkeep.every));
         config.maintenance.keep_snapshots_s = now(config.maintenance.keep_snapshots_s.take(), seconds(upkeep.keep));
-        config.maintenance.direct_writes = Some(mirror.settings().direct_writes);
+        config.maintenance.direct_writes = mirror.tiers().is_none().then_some(mirror.settings().direct_writes);
     }
     let views = mirror.report().maintained_views.into_iter().map(|view| {
         let refresh = view.refresh.map(|refresh| match refresh.as_secs() {
@@ -49,11 +55,9 @@ fn place(config: &mut Config, mirror: &Mirror) {
     let place = &mut config.mirror;
     place.branch = now(place.branch.take(), mirror.branch.clone());
     place.schema = now(place.schema.take(), mirror.name.clone());
-    let catalog = mirror.target.catalog.clone();
-    match mirror.target.lake {
-        true => (place.lake, place.database) = (now(place.lake.take(), catalog), None),
-        false => (place.lake, place.database) = (None, now(place.database.take(), catalog)),
-    }
+    place.lake = mirror.in_lake().and_then(|lake| now(place.lake.take(), lake.target.catalog.clone()));
+    let database = (!mirror.target.lake).then(|| mirror.target.catalog.clone());
+    place.database = database.and_then(|database| now(place.database.take(), database));
 }
 
 fn ingestion(config: &mut Config, settings: Settings) {

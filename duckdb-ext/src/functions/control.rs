@@ -61,6 +61,10 @@ pub static WAIT: Function<Instance> = Function {
 fn ask(instance: &Arc<Instance>, args: &Args, wish: Wish) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
     mirror.ask(wish)?;
+    // The lake of a tiered mirror may have given up. It is not paused: it follows only when the hot half asks it to.
+    if let Some((_, lake)) = mirror.tiers().filter(|(_, lake)| wish == Wish::Run && lake.wish() == Wish::Pause) {
+        lake.ask(wish)?;
+    }
     Ok(standing(&mirror))
 }
 

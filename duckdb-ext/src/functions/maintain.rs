@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use super::tiers::finish_moves;
+use crate::apply::Occasion;
 use crate::error::{Error, Result};
 use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
@@ -22,12 +24,12 @@ pub static MAINTAIN: Function<Instance> = Function {
 
 fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    if !mirror.target.lake {
+    let Some(lake) = mirror.in_lake() else {
         return Err(Error::input(format!(
             "mirror {} is not in a DuckLake, and native tables need no maintenance by hand",
             mirror.name
         )));
-    }
+    };
     let steps = match args.text("step") {
         None => MaintenanceStep::ALL.to_vec(),
         Some(step) => vec![step.parse().map_err(|()| {
@@ -43,8 +45,15 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     let dry_run = args.flag("dry_run");
     let order = Order { steps, dry_run, older_than };
-    let (asked, done) = (order.clone(), mirror.on_thread(move |applier| applier.maintain(&order))?);
-    mirror.update(|report| report.maintained(&asked));
+    let asked = order.clone();
+    let done = lake.on_thread(move |applier| {
+        let done = applier.maintain(&order)?;
+        if order.dry_run { Ok(done) } else { applier.survey(Occasion::Maintenance).map(|()| done) }
+    })?;
+    lake.update(|report| report.maintained(&asked));
+    if mirror.tiers().is_some() {
+        finish_moves(&mirror)?;
+    }
     let rows = done.into_iter().map(|done| {
         Ok(vec![
             Field::text(done.step.to_string()),

@@ -84,9 +84,20 @@ pub fn refresh_of(instance: &Instance, text: Option<&str>) -> Result<Option<Dura
 
 /// A period in DuckDB's words, such as `1 minute`.
 pub fn period(instance: &Instance, parameter: &str, text: &str) -> Result<Duration> {
+    period_from(1, instance, parameter, text)
+}
+
+/// The same, or `0 seconds`.
+pub fn period_or_zero(instance: &Instance, parameter: &str, text: &str) -> Result<Duration> {
+    period_from(0, instance, parameter, text)
+}
+
+fn period_from(least: u64, instance: &Instance, parameter: &str, text: &str) -> Result<Duration> {
+    // Ten thousand years: times in microseconds can still have that taken off.
+    const MOST: u64 = 10_000 * 366 * 24 * 3600;
     let seconds = format!("SELECT epoch(TRY_CAST({} AS INTERVAL))::BIGINT::VARCHAR", quote_text(text));
     let seconds = instance.sessions.lease()?.value(&seconds)?.and_then(|seconds| seconds.parse().ok());
-    let seconds = seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs);
+    let seconds = seconds.filter(|seconds| (least..=MOST).contains(seconds)).map(Duration::from_secs);
     seconds.ok_or_else(|| Error::input(format!("{parameter} := '{text}' is no period: give one such as '1 minute'")))
 }
 

@@ -104,7 +104,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// What a struct has: names with a text each.
-fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
+pub fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
     let given = args.values(name).unwrap_or_default().iter();
     let pairs = given.map(|(key, value)| match value {
         Value::Text(text) if !key.is_empty() => Ok((key.clone(), String::from_utf8_lossy(text).into_owned())),

@@ -10,6 +10,7 @@ mod copy;
 mod evolve;
 mod fill;
 mod history;
+mod lake_half;
 mod limits;
 mod maintain;
 mod maintained;
@@ -21,6 +22,8 @@ mod rows;
 mod scan;
 mod snapshot;
 mod status;
+mod tier_rules;
+mod tiers;
 mod views;
 
 use std::sync::Arc;
@@ -31,6 +34,7 @@ use crate::host::{
 };
 use crate::instance::Instance;
 use crate::target::KEY_FILTER;
+use crate::target::tiering::READ_FILTER;
 
 /// Keeps DuckDB's workers waiting; see `host::caller`.
 static HOLD: ScanFunction<Instance> = ScanFunction { name: "_maniac_hold", parameters: &[], bind: bind_hold };
@@ -46,6 +50,9 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
         &control::WAIT,
         &status::STATUS,
         &maintain::MAINTAIN,
+        &tiers::FLUSH,
+        &tiers::TIERS,
+        &tiers::TEMPERATURE,
         &map::MAP,
         &evolve::EVOLVE,
         &evolve::ROLLBACK,
@@ -67,12 +74,13 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
         &history::TABLES,
     ];
     functions.into_iter().try_for_each(|function| register(session, function, instance))?;
-    [&scan::SCAN, &copy::COPY, &rows::ROWS, &HOLD]
+    [&scan::SCAN, &copy::COPY, &rows::ROWS, &tiers::PROBING, &HOLD]
         .into_iter()
         .try_for_each(|function| register_scan(session, function, instance))?;
     register_query(session, &past::QUERY_AT, instance)?;
     register_query(session, &branches::BRANCH_DIFF, instance)?;
     register_query(session, &branches::ALL_BRANCHES, instance)?;
     register_lookup(session, &past::AT, instance)?;
+    register_filter(session, &READ_FILTER)?;
     register_filter(session, &KEY_FILTER)
 }

@@ -27,12 +27,12 @@ fn snapshot(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 /// nothing in this branch, the newest that shows an earlier one. A snapshot never shows half a batch, so no snapshot may
 /// show exactly that version: the second number tells which one it is.
 pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i64, i64)> {
-    if !mirror.target.lake {
+    let Some(mirror) = mirror.in_lake() else {
         return Err(Error::input(format!(
             "mirror {} is not in a DuckLake, and native tables have no history: read older versions with maniac_query_at",
             mirror.name
         )));
-    }
+    };
     let identity = mirror.source.identity();
     // What the applier has written with each snapshot; other writers of the lake leave other texts, or none.
     let info = "TRY_CAST(commit_extra_info AS JSON)";

@@ -38,6 +38,9 @@ pub static STATUS: Function<Instance> = Function {
         ("copying", Kind::Text),
         ("maintained", Kind::Timestamp),
         ("direct_writes", Kind::Text),
+        ("flushed_version", Kind::Integer),
+        ("unflushed_rows", Kind::Integer),
+        ("back_pressure", Kind::Text),
     ],
     is_long: |_, _| false,
     start: status,
@@ -55,6 +58,14 @@ fn row(mirror: &Mirror) -> Vec<Field> {
     let report = mirror.report();
     let (mut state, mut retry_ms) = report.shown();
     let mut last_error = report.last_error.clone();
+    // What is wrong with the lake of a tiered mirror is wrong with the mirror, though it follows.
+    let lake = mirror.tiers().map(|(link, lake)| (link, lake.report()));
+    if let Some((_, lake)) = &lake {
+        last_error = last_error.or_else(|| lake.last_error.clone());
+        if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) = (lake.shown(), state) {
+            (state, retry_ms, last_error) = (State::Error, at_ms, lake.last_error.clone());
+        }
+    }
     // A store that cannot be read now shows as an error of the mirror, not of the status.
     let committed = mirror.source.head();
     if let (Err(error), State::Streaming | State::CatchingUp) = (&committed, state) {
@@ -90,13 +101,30 @@ fn row(mirror: &Mirror) -> Vec<Field> {
         Field::Integer(report.failed as i64),
         Field::optional(Some(report.stopped.join("; ")).filter(|stopped| !stopped.is_empty())),
         Field::Integer(report.repaired as i64),
-        Field::Integer(report.errors as i64),
+        Field::Integer((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
         Field::optional(last_error),
         retry_ms.map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
         Field::optional(copying),
-        report.maintained_ms.map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
+        lake.as_ref()
+            .map_or(&report, |(_, lake)| lake)
+            .maintained_ms
+            .map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
         Field::optional(report.direct_writes.clone()),
+        lake.as_ref().map_or(Field::Null, |(_, lake)| Field::Integer(lake.applied.0 as i64)),
+        lake.as_ref().map_or(Field::Null, |(link, _)| Field::Integer(link.unflushed().0 as i64)),
+        Field::optional(back_pressure(mirror, state, pending)),
     ]
+}
+
+/// Why changes pile up, if they do. Writers are never held back: what waits is in the store's log.
+fn back_pressure(mirror: &Mirror, state: State, pending: usize) -> Option<String> {
+    if state != State::Paused && pending > 2 * mirror.settings().batch_size {
+        return Some("more than two batches wait for the mirror".to_string());
+    }
+    let (link, _) = mirror.tiers()?;
+    let (rows, since) = link.unflushed();
+    let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_after * 2);
+    (is_late || rows > 2 * link.rules.flush_rows).then(|| "more than two flushes wait for the lake".to_string())
 }
 
 /// The steps of all columns, if there are any.

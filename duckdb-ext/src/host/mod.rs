@@ -14,6 +14,7 @@
 //! - `loans`: what our own statements name by number
 //! - `caller`, `hold_function`: keep a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
 //! - `vector`: one column of a chunk
+//! - `priority`: lets other threads go first
 //! - `exit`, `python`: hold our threads still when the process, or Python in it, ends
 
 mod any_value;
@@ -26,6 +27,7 @@ mod filter_function;
 mod hold_function;
 mod loans;
 mod lookup_function;
+mod priority;
 mod python;
 mod query_function;
 mod result_columns;
@@ -44,6 +46,7 @@ pub use filter_function::{FilterFunction, NumberSet, register_filter};
 pub use hold_function::bind_hold;
 pub use loans::{Loan, Loans};
 pub use lookup_function::{LookupFunction, register_lookup};
+pub use priority::give_way;
 pub use query_function::{Answer, QueryFunction, Question, Wanted, register_query};
 pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, register_scan};
 pub use session::{Prepared, Session, TextRow};

@@ -21,7 +21,7 @@ use crate::target::netting::{Net, NetTable};
 use crate::target::{Connection, Writer};
 
 /// Errors that have nothing to do with a view's query: the batch is tried again.
-const PASSING: [&str; 3] = ["IO Error", "INTERRUPT Error", "TransactionContext Error"];
+const PASSING: [&str; 4] = ["IO Error", "HTTP Error", "INTERRUPT Error", "TransactionContext Error"];
 
 #[derive(Clone, Debug, Default)]
 pub struct MaintainedViews {

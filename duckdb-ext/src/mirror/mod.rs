@@ -5,5 +5,5 @@ mod status;
 mod worker;
 
 pub use report::State;
-pub use status::{Mirror, Settings, Wish};
+pub use status::{Half, Mirror, Settings, Wish};
 pub use worker::{LONGEST_SLEEP, start, tables_of};

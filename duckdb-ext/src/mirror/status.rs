@@ -13,6 +13,7 @@ use crate::apply::{Applier, Tally};
 use crate::error::{Error, Result};
 use crate::source::{Identity, Source};
 use crate::target::Target;
+use crate::target::tiering::Link;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Settings {
@@ -35,6 +36,13 @@ pub enum Wish {
 /// What a call has the mirror's thread do between two batches.
 pub type Errand = Box<dyn FnOnce(&mut Applier) + Send>;
 
+/// What a mirror is of a tiered one.
+pub enum Half {
+    /// The one that has the name, with the other.
+    Hot(Arc<Link>, Arc<Mirror>),
+    Lake(Arc<Link>),
+}
+
 pub struct Mirror {
     pub name: String,
     pub location: String,
@@ -44,6 +52,7 @@ pub struct Mirror {
     pub source: Arc<dyn Source>,
     /// For a target in a lake, what is held while at work there.
     pub turn: Option<Arc<Mutex<()>>>,
+    pub half: Option<Half>,
     inner: Mutex<Inner>,
     changed: Condvar,
 }
@@ -63,20 +72,22 @@ struct Inner {
 impl Mirror {
     pub fn new(
         name: String,
-        identity: &Identity,
         target: Target,
         settings: Settings,
         source: Arc<dyn Source>,
         turn: Option<Arc<Mutex<()>>>,
+        half: Option<Half>,
     ) -> Mirror {
+        let Identity { location, branch, .. } = source.identity();
         Mirror {
             name,
-            location: identity.location.clone(),
-            branch: identity.branch.clone(),
+            location,
+            branch,
             target,
             settings: Mutex::new(settings),
             source,
             turn,
+            half,
             inner: Mutex::new(Inner {
                 wish: Wish::Run,
                 urgent: Version(0),
@@ -87,6 +98,19 @@ impl Mirror {
             }),
             changed: Condvar::new(),
         }
+    }
+
+    /// If it is the hot half of a tiered mirror: what it shares with the other one, and that.
+    pub fn tiers(&self) -> Option<(&Arc<Link>, &Arc<Mirror>)> {
+        match &self.half {
+            Some(Half::Hot(link, lake)) => Some((link, lake)),
+            _ => None,
+        }
+    }
+
+    /// What it has in a lake: itself, or its other half.
+    pub fn in_lake(&self) -> Option<&Mirror> {
+        self.tiers().map(|(_, lake)| &**lake).or(self.target.lake.then_some(self))
     }
 
     pub fn settings(&self) -> Settings {
@@ -196,6 +220,7 @@ impl Mirror {
                 }
             }
         }
+        self.tiers().into_iter().for_each(|(_, lake)| lake.stop());
     }
 
     /// Reports that the mirror is none any more.
@@ -203,9 +228,8 @@ impl Mirror {
         self.update(|report| report.state = State::Detached);
     }
 
-    /// Waits until the mirror shows everything of its branch up to `version`.
-    pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
-        let deadline = Instant::now() + timeout;
+    /// Has everything up to `version` applied at once. Returns the number of the newest try so far.
+    pub fn urge(&self, version: Version) -> u64 {
         let since = {
             let mut inner = self.inner.lock();
             inner.urgent = inner.urgent.max(version);
@@ -213,6 +237,13 @@ impl Mirror {
             inner.report.newest_try()
         };
         self.wake();
+        since
+    }
+
+    /// Waits until the mirror shows everything of its branch up to `version`.
+    pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
+        let deadline = Instant::now() + timeout;
+        let since = self.urge(version);
         let mut inner = self.inner.lock();
         loop {
             let report = &inner.report;

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 
 use super::report::{Report, Retry, State};
-use super::status::{Mirror, Wish};
-use crate::apply::Applier;
+use super::status::{Half, Mirror, Wish};
+use crate::apply::{Applier, Occasion};
 use crate::error::{Error, Result};
-use crate::host::busy;
+use crate::host::{busy, give_way};
 use crate::sessions::Sessions;
 use crate::source::Coalesce;
 use crate::source::{Commit, now_ms};
@@ -24,6 +24,8 @@ const CATCH_UP_COMMITS: usize = 20_000;
 /// Waits after a failure: doubled up to the longest.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LONGEST_RETRY: Duration = Duration::from_secs(5);
+/// The lake of a tiered mirror looks so often whether it has something to do, unless it is called.
+const LAKE_REST: Duration = Duration::from_secs(1);
 /// A mirror without commits for so long rests, and writes down where it stands.
 const QUIET: Duration = Duration::from_secs(4);
 /// The longest sleep without a look at the store. Commits and wishes wake the thread at once; this is only for what
@@ -74,6 +76,9 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
     let mut seen = Version(0);
     let mut last_batch: Option<Instant> = None;
     let mut schedule = Schedule::new(&applier);
+    if matches!(mirror.half, Some(Half::Lake(_))) {
+        give_way();
+    }
     loop {
         if let Some(errand) = mirror.errand() {
             let done = at_work(sessions, mirror, || {
@@ -102,6 +107,9 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
                 continue;
             }
             Wish::Stop => break,
+        }
+        if tend_tiers(sessions, mirror, &mut applier).is_break() {
+            break;
         }
         mirror.begin();
         let outcome = match schedule.is_due() {
@@ -144,6 +152,44 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
 fn tell_views(mirror: &Mirror, applier: &Applier) {
     let views = applier.maintained_views();
     mirror.update(|report| report.maintained_views = views);
+}
+
+/// What a half of a tiered mirror does between two batches. What fails is reported, and batches go on.
+fn tend_tiers(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> ControlFlow<()> {
+    match &mirror.half {
+        None => return ControlFlow::Continue(()),
+        Some(Half::Hot(link, lake)) if link.map(applier.mappings(), applier.version()) => {
+            _ = lake.urge(applier.version())
+        }
+        Some(_) => {}
+    }
+    match at_work(sessions, mirror, || applier.tend_tiers()) {
+        Ok(ControlFlow::Break(())) => return ControlFlow::Break(()),
+        // The hot half is to look at what the lake has told.
+        Ok(_) if mirror.target.lake => mirror.source.interrupt(),
+        Ok(_) => {}
+        Err(error) => {
+            mirror.update(|report| {
+                report.errors += 1;
+                report.last_error = Some(error.to_string());
+            });
+            if mirror.target.lake {
+                mirror.rest(Instant::now() + LAKE_REST);
+            }
+        }
+    }
+    ControlFlow::Continue(())
+}
+
+/// Whether the lake of a tiered mirror has nothing to flush yet. Then it rests for a while: commits don't wake it.
+fn rests_until_flush(mirror: &Mirror) -> bool {
+    let Some(Half::Lake(link)) = &mirror.half else { return false };
+    let left = link.until_flush();
+    let rests = !left.is_zero() && !mirror.is_urgent() && mirror.report().state == State::Streaming;
+    if rests {
+        mirror.rest(Instant::now() + left.min(LAKE_REST));
+    }
+    rests
 }
 
 /// One step of an evolution, between two batches.
@@ -201,12 +247,18 @@ fn step(
     seen: &mut Version,
     last_batch: &mut Option<Instant>,
 ) -> Result<ControlFlow<()>> {
+    if rests_until_flush(mirror) {
+        return Ok(ControlFlow::Continue(()));
+    }
     let source = &*mirror.source;
     // What has failed is tried again whether there is something new or not.
     let sleep = applier.next_refresh().map_or(LONGEST_SLEEP, |left| left.min(LONGEST_SLEEP));
     let sleep = mirror.report().retry.map_or(sleep, |_| Duration::ZERO);
     let sleep = applier.due_evolution().map_or(sleep, |_| Duration::ZERO);
-    let head = source.wait(*seen, sleep, &|| mirror.is_called())?;
+    // The lake of a tiered mirror comes here to flush, and not to wait.
+    let flushes = matches!(mirror.half, Some(Half::Lake(_))) && mirror.report().stuck.is_none();
+    let sleep = if flushes { Duration::ZERO } else { sleep };
+    let head = source.wait(*seen, sleep, &|| mirror.is_called() || applier.has_move())?;
     if mirror.is_called() {
         return Ok(ControlFlow::Continue(()));
     }
@@ -215,8 +267,8 @@ fn step(
     let due = last_batch.map(|last| last + mirror.settings().batch_timeout);
     let left = due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
     if !behind && !left.is_zero() {
-        // An evolution has use for that time.
-        if applier.due_evolution().is_some() && !mirror.is_urgent() {
+        // An evolution has use for that time, and so have moves between tiers.
+        if (applier.due_evolution().is_some() || applier.has_move()) && !mirror.is_urgent() {
             return Ok(ControlFlow::Continue(()));
         }
         let whole = Version(applier.version().0 + mirror.settings().batch_size as u64 - 1);
@@ -305,6 +357,9 @@ fn step(
             ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
         }
     }
+    if let Some((_, lake)) = mirror.tiers().filter(|(link, _)| link.count(last, applied.rows)) {
+        lake.urge(last);
+    }
     let tables = applied.altered.then(|| tables_of(applier));
     if applied.altered {
         tell_views(mirror, applier);
@@ -357,11 +412,15 @@ fn scheduled(
     schedule: &mut Schedule,
 ) -> Result<ControlFlow<()>> {
     let Some(order) = applier.due() else { return Ok(ControlFlow::Continue(())) };
-    let outcome = at_work(sessions, mirror, || Ok(applier.maintain(&order)))?;
+    let outcome = at_work(sessions, mirror, || {
+        let maintained = applier.maintain(&order);
+        let surveyed = applier.survey(Occasion::Maintenance);
+        Ok(maintained.and(surveyed))
+    })?;
     schedule.put_off();
     match outcome {
         ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
-        ControlFlow::Continue(Ok(_)) => mirror.update(|report| {
+        ControlFlow::Continue(Ok(())) => mirror.update(|report| {
             report.maintained(&order);
             report.unmaintained = None;
         }),

@@ -94,6 +94,12 @@ impl Mappings {
         }
     }
 
+    pub fn without_histories(&self) -> Mappings {
+        let mut without = Mappings::default();
+        self.iter().for_each(|(table, mapping)| without.set(table, Mapping { history: None, ..mapping.clone() }));
+        without
+    }
+
     fn take(&mut self, table: &str) -> Option<Mapping> {
         let name = self.0.keys().find(|name| name.eq_ignore_ascii_case(table))?.clone();
         self.0.remove(&name)

@@ -16,6 +16,7 @@ pub const CONFIG_TABLE: &str = "_maniac_config";
 pub const EVOLUTIONS_TABLE: &str = "_maniac_evolutions";
 pub const FORKS_TABLE: &str = "_maniac_forks";
 pub const OVERLAYS_TABLE: &str = "_maniac_overlays";
+pub const TIERS_TABLE: &str = "_maniac_tiers";
 
 /// A column as the mirror has it, in the source's order.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -93,6 +94,12 @@ impl MirrorTable {
         }
     }
 
+    /// The place of the key's first column among those that are shown.
+    pub fn shown_key(&self) -> usize {
+        let key = self.key.first().map(|place| self.columns[*place].name.as_str());
+        self.shown().iter().position(|(name, _)| Some(*name) == key).unwrap_or(0)
+    }
+
     /// The table that has each version of its rows, if there is one.
     pub fn history(&self) -> Option<&str> {
         self.projection.as_ref()?.history.as_deref()
@@ -160,6 +167,7 @@ pub fn names_of(tables: &[MirrorTable]) -> Names {
         EVOLUTIONS_TABLE,
         FORKS_TABLE,
         OVERLAYS_TABLE,
+        TIERS_TABLE,
     ]
     .into_iter()
     .chain(tables.iter().map(|table| table.name.as_str()))

@@ -24,7 +24,7 @@ pub use mapped_table::map_table;
 pub use mapping::{Complaint, Mapping, Mappings, Pairs};
 pub use mirror_table::{
     COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable, OVERLAYS_TABLE,
-    REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE, names_of,
+    REJECTS_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE, names_of,
 };
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::{Names, quote, quote_text, quote_texts};

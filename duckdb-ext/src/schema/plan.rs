@@ -23,13 +23,31 @@ pub enum Step {
 }
 
 impl Step {
+    /// The table that it is about, by its name before the step.
+    pub fn table(&self) -> &str {
+        let (Step::Drop { table }
+        | Step::RenameTable { from: table, .. }
+        | Step::RenameColumn { table, .. }
+        | Step::DropColumn { table, .. }
+        | Step::AddColumn { table, .. }) = self;
+        table
+    }
+
+    /// The same step for another table.
+    pub fn of_table(&self, other: String) -> Step {
+        let mut step = self.clone();
+        let (Step::Drop { table }
+        | Step::RenameTable { from: table, .. }
+        | Step::RenameColumn { table, .. }
+        | Step::DropColumn { table, .. }
+        | Step::AddColumn { table, .. }) = &mut step;
+        *table = other;
+        step
+    }
+
     /// The table whose rows are not what they were, by its name before the step. A new column leaves the others as they are.
     pub fn changed(&self) -> Option<&str> {
-        match self {
-            Step::Drop { table } | Step::RenameColumn { table, .. } | Step::DropColumn { table, .. } => Some(table),
-            Step::RenameTable { from, .. } => Some(from),
-            Step::AddColumn { .. } => None,
-        }
+        (!matches!(self, Step::AddColumn { .. })).then(|| self.table())
     }
 }
 
@@ -69,7 +87,9 @@ pub fn plan(
         let followed = match (mapped.get(&after.name.to_ascii_lowercase()), &before.table) {
             _ if !before.in_target => None,
             (None, table) if table.projection.is_none() => follow(table, after, tables.names(), reserved),
-            (Some(form), table) if form.shows_the_same(table) => Some((Vec::new(), form.clone())),
+            (Some(form), table) if form.shows_the_same(table) => {
+                Some((Vec::new(), MirrorTable { name: table.name.clone(), ..form.clone() }))
+            }
             _ => None,
         };
         match followed.filter(|(steps, _)| steps.is_empty() || !refused(&before.table)) {

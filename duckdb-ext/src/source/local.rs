@@ -9,7 +9,7 @@ use std::time::Duration;
 use maniac_base::{BranchId, PageSource, Version};
 use maniac_diff::{Readable, Trees};
 use maniac_sqlite_format::{Database, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
-use maniac_store::Moment;
+use maniac_store::{Moment, StoreError};
 
 use super::commits::{LocalAhead, LocalCommits, difference};
 use super::key::{Key, resolve};
@@ -164,6 +164,22 @@ impl Source for LocalSource {
                 return Ok(rows * parts.0 / parts.1);
             }
             rows += read as u64;
+        }
+    }
+
+    fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {
+        let at = match self.store().resolve(self.branch, Moment::Time(time_ms)) {
+            Err(StoreError::BeforeHistory { .. }) => return Ok(None),
+            Err(StoreError::Forgotten { oldest, .. }) => oldest,
+            at => at.map_err(of_store)?,
+        };
+        let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
+        let unreadable = |error| self.unreadable(at, &error);
+        match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table)) {
+            (Some(database), Some(table)) if !table.without_rowid => {
+                database.last_rowid(table.root).map_err(unreadable)
+            }
+            _ => Ok(None),
         }
     }
 

@@ -291,6 +291,10 @@ pub trait Source: Send + Sync {
     /// About how many rows a table has at a version; 0 if it isn't there.
     fn rows_about(&self, at: Version, table: &str) -> Result<u64>;
 
+    /// The greatest rowid that a table had at a time, in ms since 1970, or at the oldest version that is kept if that is later.
+    /// `None` if it had no rows, or was not there.
+    fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>>;
+
     /// The version that a moment means: a version, or a time in ISO 8601.
     fn resolve(&self, moment: &str) -> Result<Version>;
 

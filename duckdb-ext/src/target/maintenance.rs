@@ -41,15 +41,17 @@ pub enum MaintenanceStep {
     Flush,
     Rewrite,
     Merge,
+    Move,
     Expire,
     Clean,
 }
 
 impl MaintenanceStep {
-    pub const ALL: [MaintenanceStep; 5] = [
+    pub const ALL: [MaintenanceStep; 6] = [
         MaintenanceStep::Flush,
         MaintenanceStep::Rewrite,
         MaintenanceStep::Merge,
+        MaintenanceStep::Move,
         MaintenanceStep::Expire,
         MaintenanceStep::Clean,
     ];

@@ -6,17 +6,23 @@
 //!   state       the row that says which version is shown and who applies (owner); the columns
 //!   netting     a batch as one change per key
 //!   upsert      netted changes as statements; key_filter finds the rows of many keys
+//!   ranges      sets of rowids
+//!   delta       tables of rows that differ from another table's
 //!   fork        a table of a mirror as it stays for another branch's
 //!   shared/     how forks are kept, and branches stand on them
 //!   native/     primary keys, bloat, compression
 //!   lake/       the applied version, the catalog and what is written into it directly, inlining, maintenance
+//!   hot/        native tables that stand on a lake
+//!   tiering/    what those and the lake tell each other
 //! ```
 //!
 //! Nothing here knows an applier.
 
 mod connection;
 mod costs;
+mod delta;
 mod fork;
+mod hot;
 mod key_filter;
 mod lake;
 mod maintenance;
@@ -25,18 +31,22 @@ pub mod netting;
 mod open;
 mod owner;
 mod place;
+mod ranges;
 mod shared;
 pub mod state;
+pub mod tiering;
 pub mod upsert;
 mod writer;
 
 pub use connection::Connection;
 pub use costs::{Costs, LAKE, NATIVE};
 pub use fork::Fork;
+pub use hot::PROBE;
 pub use key_filter::KEY_FILTER;
-pub use lake::{history, marked_by, shown_version};
+pub use lake::{Catalogued, history, marked_by, shown_version, snapshot_showing};
 pub use maintenance::{Done, MaintenanceChange, MaintenanceSettings, MaintenanceStep, Order};
 pub use open::open;
 pub use owner::{Owner, is_alive, may_live, new_owner};
 pub use place::Target;
+pub use ranges::Ranges;
 pub use writer::{Batch, Committed, Damage, Prepared, Writer, versions};

@@ -19,7 +19,7 @@ pub enum Net {
 
 /// One table's share of a batch. Keys that are one integer come in its order, which is that of the source's pages and of
 /// an index: neighbours are found together. Others come in the order in which they were first changed.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NetTable {
     pub changes: Vec<(Row, Net)>,
     /// For a mapped table: where its new rows come from, to be put behind FROM. The changes have only the keys then.

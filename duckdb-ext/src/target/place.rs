@@ -10,6 +10,8 @@ pub struct Target {
     pub schema: String,
     /// It is a DuckLake.
     pub lake: bool,
+    /// Its rows get into a lake: it is one, or the native half of a tiered mirror.
+    pub has_lake: bool,
 }
 
 impl Target {
@@ -64,7 +66,8 @@ impl Target {
         if *readonly {
             return Err(Error::input(format!("{catalog} is attached read only, and a mirror has to write to it")));
         }
-        Ok(Target { catalog: catalog.clone(), schema: schema.to_string(), lake: kind == "ducklake" })
+        let lake = kind == "ducklake";
+        Ok(Target { catalog: catalog.clone(), schema: schema.to_string(), lake, has_lake: lake })
     }
 
     /// A table's full name for SQL.
@@ -108,7 +111,7 @@ impl Target {
 
     /// Whether columns can be HUGEINTs. Parquet files have DOUBLEs for them.
     pub fn has_hugeint(&self) -> bool {
-        !self.lake
+        !self.has_lake
     }
 
     pub fn has_indexes(&self) -> bool {

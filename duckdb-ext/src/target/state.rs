@@ -239,6 +239,11 @@ pub fn open(session: &Session, target: &Target, owner: &Owner, moved: Moved, sin
     move_row(session, target, owner, &set, "version <=", moved.from)
 }
 
+/// Moves the state of a mirror in a lake, which may be behind, so that it tells the version alone.
+pub fn close(session: &Session, target: &Target, owner: &Owner, moved: Moved) -> Result<()> {
+    move_row(session, target, owner, &format!("{}, open_since = NULL", moved.assignments()), "version <=", moved.from)
+}
+
 /// Writes the version of a mirror in a lake, so that no snapshot is needed to know it.
 pub fn settle(session: &Session, target: &Target, owner: &Owner, version: Version, compacting: bool) -> Result<()> {
     let compacting = if compacting { "epoch(now())::BIGINT" } else { "NULL" };

@@ -156,6 +156,12 @@ pub trait Writer: Send {
     /// Makes a table that stands on a fork, and shows its rows.
     fn lay_over(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()>;
 
+    /// Makes a table of a tiered mirror from what its lake has at this version, if that is of use. Returns how many rows it has.
+    /// Its columns become as wide as they are there.
+    fn lay_over_lake(&mut self, _table: &mut MirrorTable, _at: Version) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// Makes a table that is about to be filled from the scan.
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()>;
 
@@ -225,6 +231,21 @@ pub trait Writer: Send {
         _version: Version,
     ) -> Result<Vec<Done>> {
         Ok(Vec::new())
+    }
+
+    /// Whether rows may have to move between native tables and the lake of a tiered mirror, which shows this version.
+    fn has_move(&self, _version: Version) -> bool {
+        false
+    }
+
+    /// Makes one such move, if there is one. To be called after each batch.
+    fn make_move(&mut self, _tables: &Tables, _version: Version) -> Result<()> {
+        Ok(())
+    }
+
+    /// The names of the hot part and of the delta, if a table is read from the lake too.
+    fn native_parts(&self, _table: &str) -> Option<[String; 2]> {
+        None
     }
 
     /// Whether new rows may be written past the lake's extension, or why not.

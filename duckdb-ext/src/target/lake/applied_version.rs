@@ -24,10 +24,10 @@ use maniac_base::Version;
 
 use crate::error::{Error, Result};
 use crate::host::Session;
-use crate::schema::{Tables, quote, quote_text};
+use crate::schema::{STATE_TABLE, Tables, quote, quote_text};
 use crate::source::Identity;
 use crate::target::state::{self, Moved, State};
-use crate::target::{Owner, Target};
+use crate::target::{Connection, Owner, Target};
 
 /// Who the lake's snapshots say has made them.
 pub const AUTHOR: &str = "maniac";
@@ -168,6 +168,23 @@ pub fn version(session: &Session, target: &Target, of: &Identity, state: &State)
     }
     let newest = newest.parse().map_or(Version(0), Version);
     Ok(Some(newest.max(state.version)))
+}
+
+/// A snapshot at which a mirror whose row is settled shows the version that its applier knows. If there is one, it is the mirror's
+/// own newest: other mirrors of the lake expire theirs.
+pub fn snapshot_showing(Connection { session, target, owner, branch }: &Connection, version: Version) -> Result<i64> {
+    let marked = marked_by(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
+    let own =
+        session.value(&format!("SELECT max(snapshot_id)::VARCHAR FROM {} WHERE {marked}", history(session, target)))?;
+    let snapshots = [own.and_then(|own| own.parse().ok()), Some(current_snapshot(session, target)?)];
+    state::check_owner(session, target, owner)?;
+    for snapshot in snapshots.into_iter().flatten() {
+        let shown = format!("SELECT version::VARCHAR FROM {} AT (VERSION => {snapshot})", target.table(STATE_TABLE));
+        if session.value(&shown)? == Some(version.to_string()) {
+            return Ok(snapshot);
+        }
+    }
+    Err(state::overtaken(target))
 }
 
 /// What to select `snapshot_id`, `snapshot_time` and `commit_extra_info` of the lake's snapshots from: the tables of its

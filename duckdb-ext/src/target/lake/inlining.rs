@@ -19,11 +19,12 @@ pub const INLINED_BYTES: usize = 1 << 20;
 /// Whether the session's rows go into the catalog if they are few. What is set for the lake, the schema or a table goes before it.
 pub struct Inlining {
     is_on: bool,
+    is_allowed: bool,
 }
 
 impl Inlining {
-    pub fn new(session: &Session) -> Result<Inlining> {
-        let mut inlining = Inlining { is_on: false };
+    pub fn new(session: &Session, is_allowed: bool) -> Result<Inlining> {
+        let mut inlining = Inlining { is_on: !is_allowed, is_allowed };
         inlining.set(session, true)?;
         Ok(inlining)
     }
@@ -33,6 +34,7 @@ impl Inlining {
     }
 
     pub fn set(&mut self, session: &Session, is_on: bool) -> Result<()> {
+        let is_on = is_on && self.is_allowed;
         if self.is_on != is_on {
             let rows = if is_on { INLINED_ROWS } else { 0 };
             session.run(&format!("SET SESSION ducklake_default_data_inlining_row_limit = {rows}"))?;

@@ -4,6 +4,7 @@
 //!   flush     inlined rows and deletions become files
 //!   rewrite   files with many deleted rows become files without them
 //!   merge     many small files become one
+//!   move      old files of a tiered mirror go to cold storage
 //!   expire    the mirror's own snapshots that are older than asked for go, and most of those of more than an hour ago
 //!   clean     files that no snapshot has needed for a while are deleted
 //! ```
@@ -12,20 +13,25 @@
 //! goes before it and nothing comes between them: the mirror's row says that the applier is compacting, and nobody takes
 //! the mirror over meanwhile.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
 
 use super::applied_version;
+use super::cold::move_file;
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{
     SchemaPin, alter_nothing, altered, flush_drops, read_versions, refresh_schema, start_over, was_stale,
 };
+use super::files::Catalogued;
+use super::fold::{self, Fold, is_folded};
 use crate::error::{Error, Result};
 use crate::host::TextRow;
 use crate::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE, Tables, quote_text};
-use crate::source::Commit;
+use crate::source::{Commit, now_ms};
+use crate::target::tiering::{File, Link};
 use crate::target::{Connection, Done, MaintenanceStep, Order};
 
 /// How long every snapshot of the mirror's is kept; of older ones the last of each minute.
@@ -49,19 +55,21 @@ pub struct Upkeep {
     pub is_due: bool,
     /// Tables that may have rows or deletions in the catalog, by their names in the mirror.
     inlined: HashSet<String>,
+    /// Of a tiered mirror.
+    pub link: Option<Arc<Link>>,
 }
 
 impl Upkeep {
     /// Of a mirror that was just attached.
-    pub fn new() -> Upkeep {
-        Upkeep { is_due: true, inlined: HashSet::new() }
+    pub fn new(link: Option<Arc<Link>>) -> Upkeep {
+        Upkeep { is_due: true, inlined: HashSet::new(), link }
     }
 
     /// What the schedule has to do now: everything after batches, else only what time brings about.
     pub fn due(&self) -> Order {
         let steps = match self.is_due {
             true => MaintenanceStep::ALL.to_vec(),
-            false => vec![MaintenanceStep::Expire, MaintenanceStep::Clean],
+            false => vec![MaintenanceStep::Move, MaintenanceStep::Expire, MaintenanceStep::Clean],
         };
         Order { steps, dry_run: false, older_than: None }
     }
@@ -106,7 +114,8 @@ pub fn run(
         lake.settle(version, compacts)?;
     }
     let own = OWN_TABLES.iter().map(|table| table.to_string()).chain(views.iter().cloned()).collect();
-    let mut run = Run { lake, inlined: &mut upkeep.inlined, order, keep, tables, own, version, done: Vec::new() };
+    let Upkeep { inlined, link, .. } = upkeep;
+    let mut run = Run { lake, inlined, link: link.as_deref(), order, keep, tables, own, version, done: Vec::new() };
     let outcome = order.steps.iter().try_for_each(|step| run.step_or_refresh(*step));
     let done = run.done;
     if compacts {
@@ -124,6 +133,7 @@ pub fn run(
 struct Run<'r> {
     lake: &'r mut LakeConnection,
     inlined: &'r mut HashSet<String>,
+    link: Option<&'r Link>,
     order: &'r Order,
     keep: Duration,
     tables: &'r Tables,
@@ -149,6 +159,7 @@ impl Run<'_> {
             MaintenanceStep::Flush => self.flush(),
             MaintenanceStep::Rewrite => self.rewrite(),
             MaintenanceStep::Merge => self.merge(),
+            MaintenanceStep::Move => self.move_old(),
             MaintenanceStep::Expire => self.expire(),
             MaintenanceStep::Clean => self.clean(),
         }
@@ -202,11 +213,14 @@ impl Run<'_> {
         if !self.order.dry_run && !self.order.steps.contains(&MaintenanceStep::Flush) {
             self.flush()?;
         }
+        if let Some(link) = self.link {
+            self.fold(MaintenanceStep::Rewrite, link, &|files| fold::dirty(files, link.rules.dirty_ratio))?;
+        }
         read_versions(self.lake, &self.names())?;
         for (table, files) in self.files()? {
             let whole = files.deletions >= MANY_FILES && files.bytes <= SMALL_TABLE;
             if files.deletions > 0 {
-                let share = if whole { 0.0 } else { DELETED_SHARE };
+                let share = if whole { 0.0 } else { self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio) };
                 let sql = format!(
                     "SELECT table_name::VARCHAR, files_processed::VARCHAR FROM \
                      ducklake_rewrite_data_files({}, {}, schema => {}, delete_threshold => {share})",
@@ -221,6 +235,9 @@ impl Run<'_> {
     }
 
     fn merge(&mut self) -> Result<()> {
+        if let Some(link) = self.link {
+            self.fold(MaintenanceStep::Merge, link, &fold::small)?;
+        }
         read_versions(self.lake, &self.names())?;
         for (table, files) in self.files()? {
             if files.all - files.deletions.min(files.all) >= MANY_FILES {
@@ -237,8 +254,46 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Does the folds that `choose` finds among the files of each table that is folded.
+    fn fold(&mut self, step: MaintenanceStep, link: &Link, choose: &dyn Fn(&[File]) -> Vec<Fold>) -> Result<()> {
+        let files = self.catalogued(link)?;
+        for table in self.tables.iter().filter(|table| is_folded(table)) {
+            for fold in files.get(&table.name).map(|files| choose(files)).unwrap_or_default() {
+                if !self.order.dry_run {
+                    fold.run(self.lake, table, self.version)?;
+                }
+                self.done.push(Done { step, name: table.name.clone(), count: fold.files(), unit: "files" });
+            }
+        }
+        Ok(())
+    }
+
+    fn move_old(&mut self) -> Result<()> {
+        let Some(link) = self.link else { return Ok(()) };
+        let Some((directory, age)) = &link.rules.cold else { return Ok(()) };
+        let young_ms = now_ms() - age.as_millis() as i64;
+        let is_due = |file: &&File| !file.is_in(directory) && file.times.is_some_and(|(_, newest)| newest <= young_ms);
+        let files = self.catalogued(link)?;
+        for table in self.tables.iter() {
+            let due: Vec<&File> = files.get(&table.name).into_iter().flatten().filter(is_due).collect();
+            if !self.order.dry_run {
+                due.iter().try_for_each(|file| move_file(self.lake, &table.name, file, directory))?;
+            }
+            let (step, name, count) = (MaintenanceStep::Move, table.name.clone(), due.len() as u64);
+            self.done.extend((count > 0).then_some(Done { step, name, count, unit: "files" }));
+        }
+        Ok(())
+    }
+
+    fn catalogued(&self, link: &Link) -> Result<HashMap<String, Vec<File>>> {
+        let Connection { session, target, .. } = &self.lake.connection;
+        Ok(Catalogued::read(session, target, self.tables, &link.rules.age_by, 0)?.files)
+    }
+
     fn expire(&mut self) -> Result<()> {
-        let old = self.old_snapshots()?;
+        let mut old = self.old_snapshots()?;
+        let in_use = self.link.map(Link::snapshots_in_use).unwrap_or_default();
+        old.retain(|snapshot| !snapshot.parse().is_ok_and(|snapshot| in_use.contains(&snapshot)));
         if !old.is_empty() {
             self.lake.connection.session.query(&format!(
                 "SELECT snapshot_id::VARCHAR \
@@ -317,9 +372,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The names of the mirror's tables, its own among them.
+    /// The names of the mirror's tables that DuckLake compacts, its own among them.
     fn names(&self) -> Vec<String> {
-        self.tables.iter().map(|table| table.name.clone()).chain(self.own.iter().cloned()).collect()
+        let tables = self.tables.iter().filter(|table| self.link.is_none() || !is_folded(table));
+        tables.map(|table| table.name.clone()).chain(self.own.iter().cloned()).collect()
     }
 
     /// The tables of the mirror, its own among them, with what they are stored in.

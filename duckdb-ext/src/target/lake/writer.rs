@@ -9,15 +9,18 @@ use super::applied_version::{self, AppliedVersion};
 use super::catalog_writer::{CatalogWriter, Insertions, insertions};
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{Faults, FlushCheck, SchemaPin, put_tables_back, refresh_schema, rounded_rows, was_stale};
+use super::fold::{FILE_BYTES, is_folded};
 use super::inlining::{Inlining, is_for_file, is_for_files};
 use super::maintenance::{self, Upkeep};
 use crate::error::{Error, Result};
 use crate::host::Session;
 use crate::schema::{MirrorTable, Step, Tables, quote_text};
 use crate::source::{Source, TableScan};
-use crate::target::netting::NetTable;
+use crate::target::netting::{Net, NetTable};
+use crate::target::ranges::{Ranges, rowid};
 use crate::target::shared::SharedTables;
-use crate::target::state::Moved;
+use crate::target::state::{self, Moved};
+use crate::target::tiering::Link;
 use crate::target::upsert::{self, Outcome};
 use crate::target::{
     Batch, Committed, Connection, Costs, Damage, Done, Fork, LAKE, Order, Prepared, Target, Writer, versions,
@@ -42,10 +45,14 @@ pub struct LakeWriter {
 }
 
 impl LakeWriter {
-    pub fn new(connection: Connection, direct_writes: bool) -> Result<LakeWriter> {
+    /// With a `link` it is the lake of a tiered mirror. Its batches are few and large, so that nothing is inlined.
+    pub fn new(connection: Connection, direct_writes: bool, link: Option<Arc<Link>>) -> Result<LakeWriter> {
         let Connection { session, target, .. } = &connection;
-        let inlining = Inlining::new(session)?;
-        let (direct, direct_writes) = CatalogWriter::new(session, target, direct_writes);
+        let inlining = Inlining::new(session, link.is_none())?;
+        if link.is_some() && has_schema(session, target)? {
+            set_for_tiers(session, target)?;
+        }
+        let (direct, direct_writes) = CatalogWriter::new(session, target, direct_writes && link.is_none());
         let faults = Faults::of(&session.value("SELECT version()")?.unwrap_or_default());
         let mut shared = SharedTables::default();
         shared.read(&connection)?;
@@ -53,12 +60,27 @@ impl LakeWriter {
             lake: LakeConnection { connection, applied: AppliedVersion::default(), direct, faults },
             direct_writes,
             inlining,
-            upkeep: Upkeep::new(),
+            upkeep: Upkeep::new(link),
             pin: SchemaPin::default(),
             flushes: FlushCheck::default(),
             shared,
             shared_before: SharedTables::default(),
             looked: None,
+        })
+    }
+
+    fn is_tiered(&self) -> bool {
+        self.upkeep.link.is_some()
+    }
+
+    fn upsert(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        let Connection { session, target, .. } = &self.lake.connection;
+        let (inlining, faults) = (&mut self.inlining, self.lake.faults);
+        upsert::apply(session, target, table, false, changes, &mut |completed, statement| {
+            if inlining.is_on() && rounded_rows(faults, session, table, completed)? {
+                inlining.set(session, false)?;
+            }
+            session.run(statement).map(drop)
         })
     }
 
@@ -152,8 +174,11 @@ impl Writer for LakeWriter {
                 drop(session.run("ROLLBACK"));
             }
             made?;
-            // A lake that refuses this has larger files.
-            drop(prefer_parquet_2(session, target));
+            // Numbers are stored as differences, in a quarter to about half of the room. A lake that refuses has larger files.
+            drop(prefer(session, target, "parquet_version", "2"));
+            if self.is_tiered() {
+                set_for_tiers(session, target)?;
+            }
             Ok(true)
         })
     }
@@ -188,7 +213,8 @@ impl Writer for LakeWriter {
 
     fn committed(&mut self, batch: &Committed<'_>) {
         let lake = &mut self.lake;
-        lake.applied.committed(batch.rows);
+        // The row of a tiered mirror changes with every batch.
+        lake.applied.committed(batch.rows || self.upkeep.link.is_some());
         if lake.applied.has_others() {
             lake.direct.give_way();
         }
@@ -281,6 +307,9 @@ impl Writer for LakeWriter {
 
     fn fill(&mut self, table: &MirrorTable, source: &dyn Source, at: Version, statement: &str) -> Result<u64> {
         let session = &self.lake.connection.session;
+        if self.is_tiered() && is_folded(table) {
+            return session.run(&format!("{statement} ORDER BY {}", table.shown_key() + 1));
+        }
         // What a mapping computes is not known before.
         let is_for_file = table.projection.is_some() || is_for_file(self.lake.faults, source, at, table)?;
         self.inlining.set(session, !is_for_file)?;
@@ -301,7 +330,7 @@ impl Writer for LakeWriter {
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
-        let Connection { session, target, .. } = &self.lake.connection;
+        let session = &self.lake.connection.session;
         let (inlining, faults) = (&mut self.inlining, self.lake.faults);
         if self.shared.has(&table.name) {
             let (inlines, shown) = (inlining.is_on(), table.shown());
@@ -312,16 +341,25 @@ impl Writer for LakeWriter {
             }
             inlining.set(session, inlines)?;
         }
-        upsert::apply(session, target, table, false, changes, &mut |completed, statement| {
-            if inlining.is_on() && rounded_rows(faults, session, table, completed)? {
-                inlining.set(session, false)?;
+        if !self.is_tiered() || !is_folded(table) {
+            return self.upsert(table, changes);
+        }
+        // New keys make a base file of their own, and changed rows a delta.
+        let known = changes.changes.iter().filter(|(_, net)| !matches!(net, Net::Insert(_)));
+        let old = Ranges::up_to(known.filter_map(|(key, _)| rowid(key)).max());
+        for part in [old.others(), old].iter().rev().filter_map(|ranges| ranges.part_of(table, changes)) {
+            if self.upsert(table, &part)? != Outcome::Applied {
+                return Ok(Outcome::Diverged);
             }
-            session.run(statement).map(drop)
-        })
+        }
+        Ok(Outcome::Applied)
     }
 
     fn advance(&mut self, moved: Moved, altered: bool) -> Result<()> {
         let Connection { session, target, owner, .. } = &self.lake.connection;
+        if self.is_tiered() {
+            return state::close(session, target, owner, moved);
+        }
         self.inlining.set(session, true)?;
         self.lake.applied.advance(session, target, owner, moved, altered)
     }
@@ -373,16 +411,32 @@ impl Writer for LakeWriter {
     }
 }
 
-/// Has the files of a mirror's own schema written in Parquet's version 2, unless the lake's owner has chosen: numbers are
-/// stored as differences there, in a quarter to about half of the room.
-fn prefer_parquet_2(session: &Session, target: &Target) -> Result<()> {
-    let schema = quote_text(&target.schema);
+/// Sets an option for a mirror's own schema, unless the lake's owner has chosen.
+fn prefer(session: &Session, target: &Target, option: &str, value: &str) -> Result<()> {
+    let (schema, options, set) =
+        (quote_text(&target.schema), target.function("options"), target.function("set_option"));
     let chosen = session.value(&format!(
-        "SELECT value FROM {}() WHERE option_name = 'parquet_version' AND scope = 'GLOBAL'",
-        target.function("options")
+        "SELECT value FROM {options}() WHERE option_name = '{option}' AND (scope = 'GLOBAL' OR scope_entry = {schema})"
     ))?;
     if chosen.is_none() {
-        session.run(&format!("CALL {}('parquet_version', 2, schema => {schema})", target.function("set_option")))?;
+        session.run(&format!("CALL {set}('{option}', {value}, schema => {schema})"))?;
     }
     Ok(())
+}
+
+fn set_for_tiers(session: &Session, target: &Target) -> Result<()> {
+    // With a limit, each form of a table gets a table for inlined rows, be it never used. Any flush in the lake drops the former
+    // ones, and then queries of the snapshots that views name may fail for good (design note 035).
+    let (schema, set) = (quote_text(&target.schema), target.function("set_option"));
+    session.run(&format!("CALL {set}('data_inlining_row_limit', 0, schema => {schema})"))?;
+    prefer(session, target, "parquet_compression", "'zstd'")?;
+    prefer(session, target, "target_file_size", &format!("'{FILE_BYTES}B'"))
+}
+
+fn has_schema(session: &Session, target: &Target) -> Result<bool> {
+    let (lake, schema) = (quote_text(&target.catalog), quote_text(&target.schema));
+    let sql = format!(
+        "SELECT 'yes' FROM duckdb_schemas() WHERE database_name = {lake} AND lower(schema_name) = lower({schema})"
+    );
+    Ok(session.value(&sql)?.is_some())
 }

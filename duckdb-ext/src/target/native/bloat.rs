@@ -62,6 +62,13 @@ impl Bloat {
         Ok(rows.are_bloated())
     }
 
+    /// Forgets what was counted of a table, and looks. Gives its rows if it is bloated.
+    pub fn look_anew(&mut self, session: &Session, target: &Target, table: &MirrorTable) -> Result<Option<u64>> {
+        let counted = self.tables.remove(&table.name).unwrap_or_default();
+        let rows = look(session, target, table, counted.gone)?;
+        Ok(rows.are_bloated().then_some(rows.there))
+    }
+
     /// How many rows a table has of which some were deleted; 0 for others.
     pub fn rows(&self, table: &str) -> u64 {
         self.tables.get(table).map_or(0, |rows| rows.there)

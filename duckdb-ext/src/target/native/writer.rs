@@ -38,6 +38,20 @@ impl NativeWriter {
         writer.known.shared.read(&writer.connection)?;
         Ok(writer)
     }
+
+    /// Whether the mirror of another branch stands on a table, or the other way round.
+    pub fn is_shared(&self, table: &str) -> bool {
+        self.known.shared.has(table)
+    }
+
+    /// Makes a table anew from its own rows, if it is bloated. Nothing else is to be done in the transaction.
+    pub fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
+        let Connection { session, target, .. } = &self.connection;
+        let Some(rows) = self.bloat.look_anew(session, target, table)? else { return Ok(()) };
+        let (name, key) = (target.table(&table.name), table.shown_key() + 1);
+        session.run(&format!("CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name} ORDER BY {key}"))?;
+        self.filled(table, rows)
+    }
 }
 
 impl Writer for NativeWriter {

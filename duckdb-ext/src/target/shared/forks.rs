@@ -11,11 +11,11 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
-use super::delta::{self, key_of};
 use crate::error::Result;
 use crate::host::{Session, columns};
 use crate::schema::{FORKS_TABLE, MirrorTable, quote, quote_text};
 use crate::source::Value;
+use crate::target::delta::{self, key_of};
 use crate::target::fork::Fork;
 use crate::target::key_filter::KeyFilter;
 use crate::target::netting::{Net, NetTable};

@@ -2,10 +2,8 @@
 //!
 //! - `forks`: tables as they were, for the mirrors of other branches
 //! - `overlays`: a branch's tables over such forks
-//! - `delta`: the tables in which both have the rows that differ
 //! - `tables`: what a writer has to do for them
 
-mod delta;
 mod forks;
 mod overlays;
 mod tables;

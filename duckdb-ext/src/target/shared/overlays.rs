@@ -11,16 +11,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::delta::{self, GONE, key_of};
 use crate::error::Result;
-use crate::host::{Session, TableWriter, columns};
-use crate::schema::{Cell, ColumnType, FORKS_TABLE, Fitted, MirrorTable, OVERLAYS_TABLE, quote_text};
-use crate::source::{Row, Value};
+use crate::host::{Session, columns};
+use crate::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE, quote_text};
 use crate::target::Target;
+use crate::target::delta::{self, GONE, key_of};
 use crate::target::fork::Fork;
-use crate::target::key_filter::KeyFilter;
-use crate::target::netting::{Net, NetTable};
-use crate::target::upsert::{Outcome, fitted};
 
 /// So many rows of a table may differ, whatever its size.
 const TOLERATED: u64 = 100_000;
@@ -112,41 +108,6 @@ impl Overlays {
     }
 }
 
-/// Applies the branch's changes to an overlay.
-pub fn write(
-    session: &Session,
-    target: &Target,
-    table: &MirrorTable,
-    fork: &Fork,
-    changes: &NetTable,
-) -> Result<Outcome> {
-    let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
-    let Some(filter) = KeyFilter::new(session, &keys) else { return Ok(Outcome::Applied) };
-    // The source's pages had no row for it.
-    if changes.changes.iter().any(|(_, net)| matches!(net, Net::Patch(_))) {
-        return Ok(Outcome::Diverged);
-    }
-    session.run(&format!("DELETE FROM {} WHERE {}", target.table(&fork.own()), filter.condition(&key_of(table))))?;
-    if table.projection.is_some() {
-        let hidden = changes.changes.iter().filter(|(_, net)| matches!(net, Net::Delete) || delta::lacks_rows(table));
-        let hidden: Vec<i64> = hidden.filter_map(|(key, _)| key.first()?.as_integer()).collect();
-        delta::hide(session, target, table, &fork.own(), &hidden)?;
-        if let Some(rows) = &changes.mapped {
-            session.run(&format!("INSERT INTO {} SELECT false, * FROM {rows}", target.table(&fork.own())))?;
-        }
-        return Ok(Outcome::Applied);
-    }
-    let rows = changes.changes.iter().filter_map(|(key, net)| {
-        let row = match net {
-            Net::Insert(row) | Net::Replace(row) => Some(row),
-            Net::Patch(_) | Net::Delete => None,
-        };
-        Some((key.first()?.clone(), row))
-    });
-    append(session, target, table, fork, rows)?;
-    Ok(Outcome::Applied)
-}
-
 /// A text that is another one after any schema or view of any database was made or dropped.
 pub fn schemas_and_views(session: &Session) -> Result<Option<String>> {
     session.value(
@@ -183,25 +144,4 @@ fn view(target: &Target, table: &MirrorTable, fork: &Fork) -> String {
          UNION ALL SELECT {names} FROM {kept} ANTI JOIN {own} USING ({key}) WHERE NOT {GONE} \
          UNION ALL SELECT {names} FROM {own} WHERE NOT {GONE}"
     )
-}
-
-/// Adds rows of the branch's own, or keys that it has none of.
-fn append<'r>(
-    session: &Session,
-    target: &Target,
-    table: &MirrorTable,
-    fork: &Fork,
-    rows: impl Iterator<Item = (Value, Option<&'r Row>)>,
-) -> Result<()> {
-    let types: Vec<ColumnType> = table.types();
-    let mut writer = TableWriter::open(session, &target.catalog, &target.schema, &fork.own())?;
-    for (key, row) in rows {
-        let value = |place: usize| match row {
-            Some(row) => row.get(place),
-            None => table.in_key(place).then_some(&key),
-        };
-        let cells = fitted(table, (0..types.len()).map(value), &types)?;
-        writer.push(std::iter::once(Cell::Bool(row.is_none())).chain(cells.iter().map(Fitted::cell)))?;
-    }
-    writer.finish()
 }

@@ -1,0 +1,184 @@
+//! Targeted compaction of a table whose key is its rowid, in the lake of a tiered mirror.
+//!
+//! ```text
+//!   keys     1 ...................................................... 9,000
+//!   base     [ 2% deleted ][ 7% deleted ][ new ][ new ][ new ]       each has most of the rows in its range
+//!   deltas   [ . .  .   . .   .  . . .  ]                            rows that were changed, wherever their keys are
+//!                          └── folded ──┘└───── joined ─────┘
+//! ```
+//!
+//! DuckLake's own rewrite drops deleted rows, but leaves their successors in the deltas. Here a range is deleted and inserted again
+//! in order, in an ordinary transaction. A file of which every row is deleted leaves the table.
+
+use maniac_base::Version;
+
+use super::connection::LakeConnection;
+use crate::error::{Error, Result};
+use crate::schema::{MirrorTable, quote_texts};
+use crate::target::tiering::File;
+use crate::target::{Connection, delta};
+
+/// What a base file is to have.
+pub const FILE_BYTES: u64 = 256_000_000;
+/// So many small files are worth joining.
+const MANY_FILES: usize = 8;
+const FOLDED: &str = "temp.main._maniac_folded";
+
+/// Rows that are to be written anew, as one file or a few.
+#[derive(Debug, PartialEq)]
+pub enum Fold {
+    /// From the first key to the last. So many base files have them.
+    Keys((i64, i64), usize),
+    /// Those of files, by their paths.
+    Files(Vec<String>),
+}
+
+/// Whether a table's files are folded here. Those of a table with a layout of its own are left to DuckLake.
+pub fn is_folded(table: &MirrorTable) -> bool {
+    table.key_is_rowid && table.projection.as_ref().is_none_or(|projection| projection.lake_layout().is_empty())
+}
+
+/// The base files of which more than a part of the rows is deleted.
+pub fn dirty(files: &[File], ratio: f64) -> Vec<Fold> {
+    let dirty = parted(files).0.into_iter().filter(|file| file.deleted as f64 > file.rows as f64 * ratio);
+    dirty.filter_map(|file| Some(Fold::Keys(file.keys?, 1))).collect()
+}
+
+/// Small base files that are neighbours, and deltas that are many or mostly deleted.
+pub fn small(files: &[File]) -> Vec<Fold> {
+    let (bases, mut deltas) = parted(files);
+    let of_bases = runs(&bases).into_iter().filter_map(|run| {
+        let keys = run.iter().filter_map(|file| file.keys);
+        Some(Fold::Keys(keys.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))?, run.len()))
+    });
+    let mut chosen: Vec<&File> = deltas.extract_if(.., |file| file.deleted > file.live()).collect();
+    deltas.sort_by_key(|file| std::cmp::Reverse(file.bytes));
+    chosen.extend(runs(&deltas).into_iter().next().unwrap_or_default());
+    // The deltas first: folds of keys may leave nothing of them.
+    let of_deltas = (!chosen.is_empty()).then(|| Fold::Files(chosen.iter().map(|file| file.path.clone()).collect()));
+    of_deltas.into_iter().chain(of_bases).collect()
+}
+
+/// The base files in the order of their keys, and the deltas. How many rows other files have in a file's range is estimated as if
+/// their keys were spread evenly.
+fn parted(files: &[File]) -> (Vec<&File>, Vec<&File>) {
+    let within = |other: &File, (first, last): (i64, i64)| {
+        let Some((least, greatest)) = other.keys else { return 0.0 };
+        let shared = i128::from(last.min(greatest)) - i128::from(first.max(least)) + 1;
+        other.live() as f64 * shared.max(0) as f64 / (greatest.abs_diff(least) as f64 + 1.0)
+    };
+    let is_base = |file: &&File| {
+        let others = files.iter().filter(|other| other.id != file.id);
+        file.keys.is_some_and(|keys| file.rows as f64 > others.map(|other| within(other, keys)).sum())
+    };
+    let (mut bases, deltas): (Vec<&File>, _) = files.iter().partition(is_base);
+    bases.sort_by_key(|file| file.keys);
+    (bases, deltas)
+}
+
+/// Stretches of files that fit into one. None is more than half of its stretch, so that a row is written again once for each time
+/// that its file doubles.
+fn runs<'f>(files: &'f [&'f File]) -> Vec<&'f [&'f File]> {
+    let (mut runs, mut start) = (Vec::new(), 0);
+    while start < files.len() {
+        let fitting = files[start..].iter().scan(0, |sum, file| {
+            *sum += file.bytes;
+            (*sum <= FILE_BYTES).then_some(())
+        });
+        let run = &files[start..start + fitting.count()];
+        let bytes: u64 = run.iter().map(|file| file.bytes).sum();
+        let is_worth_it = run.len() >= MANY_FILES && run.iter().all(|file| file.bytes * 2 <= bytes);
+        runs.extend(is_worth_it.then_some(run));
+        start += if is_worth_it { run.len() } else { 1 };
+    }
+    runs
+}
+
+impl Fold {
+    pub fn files(&self) -> u64 {
+        match self {
+            Fold::Keys(_, files) => *files as u64,
+            Fold::Files(paths) => paths.len() as u64,
+        }
+    }
+
+    /// Does it in a transaction of its own. The mirror shows `version`.
+    pub fn run(&self, lake: &mut LakeConnection, table: &MirrorTable, version: Version) -> Result<()> {
+        let key = delta::key_of(table);
+        let condition = match self {
+            Fold::Keys((first, last), _) => format!("{key} BETWEEN {first} AND {last}"),
+            Fold::Files(paths) => {
+                let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default().to_string());
+                format!("parse_filename(filename) IN ({})", quote_texts(&names.collect::<Vec<_>>()))
+            }
+        };
+        // A column of that name hides DuckLake's own.
+        if matches!(self, Fold::Files(_)) && table.shown().iter().any(|(name, _)| name.eq_ignore_ascii_case("filename"))
+        {
+            return Ok(());
+        }
+        lake.applied.lost_count();
+        lake.transaction(|lake| {
+            lake.check_owner()?;
+            let Connection { session, target, .. } = &lake.connection;
+            let name = target.table(&table.name);
+            session.run(&format!("CREATE OR REPLACE TEMP TABLE {FOLDED} AS FROM {name} WHERE {condition}"))?;
+            let deleted = session.run(&format!("DELETE FROM {name} WHERE {condition}"))?;
+            let inserted = session.run(&format!("INSERT INTO {name} FROM {FOLDED} ORDER BY {key}"))?;
+            session.run(&format!("DROP TABLE {FOLDED}"))?;
+            if deleted != inserted {
+                return Err(Error::source(format!("{deleted} rows of {} would have become {inserted}", table.name)));
+            }
+            lake.mark(&format!("{} folded, at version {version}", table.name), Some(version))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Files by their first and last keys, their rows and those that are deleted. A row has ten bytes.
+    fn files(files: impl IntoIterator<Item = (i64, i64, u64, u64)>) -> Vec<File> {
+        let file = |(id, (first, last, rows, deleted))| File {
+            id,
+            path: format!("{id}"),
+            rows,
+            deleted,
+            bytes: rows * 10,
+            keys: Some((first, last)),
+            times: None,
+        };
+        (0..).zip(files).map(file).collect()
+    }
+
+    #[test]
+    fn only_dirty_base_files_are_folded() {
+        // The third is a delta, of which many rows have changed again.
+        let files = files([(1, 1000, 1000, 50), (1001, 2000, 1000, 51), (3, 1990, 141, 40), (2001, 2010, 10, 0)]);
+        assert_eq!(dirty(&files, 0.05), [Fold::Keys((1001, 2000), 1)]);
+        assert_eq!(small(&files), []);
+    }
+
+    #[test]
+    fn new_files_are_joined_without_the_old_one() {
+        let new = |count: i64| (0..count).map(|n| (1001 + n * 10, 1010 + n * 10, 10, 0));
+        assert_eq!(small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(7)))), []);
+        assert_eq!(small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(8)))), [Fold::Keys((1001, 1080), 8)]);
+    }
+
+    #[test]
+    fn deltas_are_joined_with_each_other() {
+        let deltas = |count| [(1, 10_000, 10_000, 0)].into_iter().chain((0..count).map(|n| (n + 1, 9_990 + n, 10, 0)));
+        assert_eq!(small(&files(deltas(7))), []);
+        assert_eq!(small(&files(deltas(8))), [Fold::Files((1..=8).map(|id| id.to_string()).collect())]);
+        assert_eq!(small(&files([(1, 1000, 1000, 0), (5, 995, 30, 16)])), [Fold::Files(vec!["1".to_string()])]);
+    }
+
+    #[test]
+    fn no_file_grows_beyond_its_size() {
+        let rows = FILE_BYTES / 10 / 9;
+        let folds = small(&files((0..20).map(|n| (n * rows as i64, (n + 1) * rows as i64 - 1, rows, 0))));
+        assert_eq!(folds.iter().map(Fold::files).collect::<Vec<_>>(), [9, 9]);
+    }
+}

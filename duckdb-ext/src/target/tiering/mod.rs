@@ -1,0 +1,22 @@
+//! What the two halves of a tiered mirror share: a native one that takes the stream, and one in a lake that is flushed now and
+//! then. Each has an applier and a thread. See docs/design/060-tiers.md.
+//!
+//! ```text
+//!   store ──> hot half (target/hot) ── rows since the last flush, mappings ──> link
+//!         └─> lake half (target/lake) ── survey: snapshot, version, what is old ──┘
+//! ```
+//!
+//! - `rules`: what the user has chosen
+//! - `link`: what the halves tell each other
+//! - `survey`: the lake's tables at one snapshot
+//! - `temperature`: which slices of tables are in demand
+
+mod link;
+mod rules;
+mod survey;
+mod temperature;
+
+pub use link::{Link, READ_FILTER, Reads};
+pub use rules::{Rules, Season};
+pub use survey::{File, LakeTable, Survey};
+pub use temperature::{Policy, Reading};

@@ -1,0 +1,92 @@
+//! The lake's tables of a tiered mirror at one snapshot.
+
+use std::collections::HashMap;
+
+use maniac_base::Version;
+
+use crate::schema::{Mappings, MirrorTable};
+use crate::target::ranges::Ranges;
+
+/// A slice of a table has about so many rows: a row group of DuckDB's. It is what moves in one step, and has a temperature.
+const SLICE_BITS: u32 = 17;
+
+#[derive(Debug)]
+pub struct Survey {
+    pub snapshot: i64,
+    /// What the tables show there.
+    pub version: Version,
+    pub mappings: Mappings,
+    /// By their names in the source, in lower case.
+    pub tables: HashMap<String, LakeTable>,
+}
+
+#[derive(Clone, Debug)]
+pub struct LakeTable {
+    pub table: MirrorTable,
+    pub has_rejects: bool,
+    pub files: Vec<File>,
+    /// The keys that need not be hot. `None` until that is decided: rows stay where they are.
+    pub old: Option<Ranges>,
+    pub written: Written,
+}
+
+/// Bytes of Parquet files that were written since the mirror was attached.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Written {
+    pub by_flushes: u64,
+    pub by_compactions: u64,
+}
+
+/// A Parquet file of rows.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct File {
+    pub id: i64,
+    /// As the catalog has it.
+    pub path: String,
+    /// With those that are deleted.
+    pub rows: u64,
+    pub deleted: u64,
+    pub bytes: u64,
+    /// The least and the greatest, if the table's key is its rowid.
+    pub keys: Option<(i64, i64)>,
+    /// Of its oldest and its newest row, in ms since 1970: by the table's column for that, or else when the file was written.
+    pub times: Option<(i64, i64)>,
+}
+
+impl File {
+    pub fn live(&self) -> u64 {
+        self.rows.saturating_sub(self.deleted)
+    }
+
+    pub fn is_in(&self, directory: &str) -> bool {
+        self.path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
+    }
+}
+
+impl Survey {
+    pub fn table(&self, source: &str) -> Option<&LakeTable> {
+        self.tables.get(&source.to_ascii_lowercase())
+    }
+}
+
+impl LakeTable {
+    pub fn has_old(&self) -> bool {
+        self.old.as_ref().is_some_and(|old| !old.is_empty())
+    }
+
+    /// The least and the greatest key of its files.
+    pub fn keys(&self) -> Option<(i64, i64)> {
+        let keys = self.files.iter().filter_map(|file| file.keys);
+        keys.reduce(|(least, greatest), (first, last)| (least.min(first), greatest.max(last)))
+    }
+
+    pub fn rows(&self) -> u64 {
+        self.files.iter().map(File::live).sum()
+    }
+
+    /// The keys of a slice differ in so many of their lowest bits. The sparser they are, the more.
+    pub fn slice_bits(&self) -> u32 {
+        let span = self.keys().map_or(0, |(least, greatest)| greatest.abs_diff(least));
+        (SLICE_BITS + (span / self.rows().max(1)).max(1).ilog2()).min(i64::BITS - 2)
+    }
+}
