@@ -1,5 +1,5 @@
-//! Random histories with changes of the schema, mirrored into native tables and a DuckLake through random batches, pauses,
-//! detaches and kills; some with many tables, some with transactions of thousands of rows, some with misfits that are all
+//! Random histories with changes of the schema, mirrored into native tables, a DuckLake and tiers through random batches, pauses,
+//! flushes, maintenance, detaches and kills; some with many tables, some with transactions of thousands of rows, some with misfits that are all
 //! numbers. Whatever version a mirror shows, its tables, columns, types and rows are those of SQLite at that version. What it
 //! shows is read in one transaction, also while the mirror follows.
 //!
@@ -25,7 +25,9 @@ const MOST_RETRIES: usize = 3;
 const MOST_SOURCES: usize = 10;
 
 /// A mirror, its name and where its tables are.
-const MIRRORS: [(&str, &str); 2] = [("shop", "shop"), ("laked", "lake.laked")];
+const MIRRORS: [(&str, &str); 3] = [("shop", "shop"), ("laked", "lake.laked"), ("tiered", "tiered")];
+const LAKED: usize = 1;
+const TIERED: usize = 2;
 
 #[derive(Clone, Copy, Default)]
 struct Mirror {
@@ -44,13 +46,17 @@ struct Case {
     brancher: Session,
     reader: Session,
     duckdb: Session,
-    mirrors: [Mirror; 2],
-    policies: [&'static str; 2],
-    terms: [Terms; 2],
+    mirrors: [Mirror; 3],
+    policies: [&'static str; 3],
+    terms: [Terms; 3],
+    /// Where the tiered mirror's old files go.
+    cold: std::path::PathBuf,
     lake_loaded: bool,
     sources: BTreeMap<i64, Rc<Source>>,
     /// Values compared.
     compared: usize,
+    /// Tables that were read from native tables and the lake at once.
+    merged: i64,
 }
 
 impl Case {
@@ -71,7 +77,7 @@ impl Case {
         let mut log = Log::default();
         log.add(setup);
         let all_fit = dice.chance(30);
-        let policies = [(); 2].map(|()| *dice.pick(&["null", "round", "widen", "widen"]));
+        let policies = [(); 3].map(|()| *dice.pick(&["null", "round", "widen", "widen"]));
         // A comparison reads all rows.
         let large = if dice.chance(25) { 1 + dice.below(3) } else { 0 };
         let historian = Historian {
@@ -93,12 +99,14 @@ impl Case {
             brancher: session(Kind::Sqlite),
             reader: session(Kind::Sqlite),
             duckdb: session(Kind::Duckdb),
-            mirrors: [Mirror::default(); 2],
+            mirrors: [Mirror::default(); 3],
             policies,
             terms: policies.map(|policy| Terms { all_fit, rounds: policy == "round", rejects: policy == "null" }),
             lake_loaded: false,
             sources: BTreeMap::new(),
             compared: 0,
+            merged: 0,
+            cold: directory.join("cold"),
             tools,
             dice,
         };
@@ -114,7 +122,7 @@ impl Case {
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
             self.write();
-            match self.dice.below(26) {
+            match self.dice.below(30) {
                 0..=3 => self.attach_some(),
                 4 => self.pause_or_resume(),
                 5 => self.detach(),
@@ -123,6 +131,7 @@ impl Case {
                 10..=13 => self.check_in_stream(),
                 14 => self.maintain(),
                 15 => self.check_at_rest(),
+                16..=19 => self.flush(),
                 _ => {}
             }
         }
@@ -191,8 +200,19 @@ impl Case {
         if dice.chance(40) {
             sql += ", mode := 'streaming'";
         }
-        if place == 1 {
+        if place >= LAKED {
             sql += &format!(", lake := 'lake', maintain_every_s := {}", dice.pick(&[0, 0, 1]));
+        }
+        if place == TIERED {
+            let (hot, rows, dirty) =
+                (dice.pick(&[0, 0, 0, 2, 3600]), dice.pick(&[5, 50, 20_000]), dice.pick(&[0, 5, 50]));
+            sql += &format!(", hot := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}");
+            if dice.chance(40) {
+                sql += &format!(", warm := '{} seconds', cold := '{}'", dice.below(3), self.cold.display());
+            }
+            if dice.chance(30) {
+                sql += ", temperature := '2 seconds'";
+            }
         }
         sql + ")"
     }
@@ -228,7 +248,7 @@ impl Case {
     }
 
     fn detach(&mut self) {
-        let place = self.dice.below(2) as usize;
+        let place = self.dice.below(3) as usize;
         if self.mirrors[place].attached {
             self.duck(&format!("CALL maniac_detach('{}')", MIRRORS[place].0));
             self.mirrors[place].attached = false;
@@ -246,9 +266,47 @@ impl Case {
     }
 
     fn maintain(&mut self) {
-        if self.mirrors[1].attached {
-            self.duck("CALL maniac_maintain('laked')");
+        for place in [LAKED, TIERED] {
+            if self.mirrors[place].attached {
+                self.call_or_be_killed(&format!("CALL maniac_maintain('{}')", MIRRORS[place].0));
+            }
         }
+    }
+
+    fn flush(&mut self) {
+        let Mirror { attached: true, paused: false, .. } = self.mirrors[TIERED] else { return };
+        let head = self.head();
+        if self.call_or_be_killed("CALL maniac_flush('tiered')") {
+            let of_main = self.writer.run("SELECT max(version) FROM maniac_log('main')").unwrap();
+            assert!((integer(&of_main[0][0])..=head).contains(&self.check_the_lake_alone()));
+            self.write();
+            self.wait(TIERED, "");
+            self.check(TIERED, |_| {});
+        }
+    }
+
+    /// Returns whether the call has come to its end.
+    fn call_or_be_killed(&mut self, sql: &str) -> bool {
+        if !self.dice.chance(20) {
+            self.duck(sql);
+            return true;
+        }
+        self.log.add(format!("-- duckdb: {sql} -- killed"));
+        self.duckdb.send(sql).unwrap();
+        std::thread::sleep(Duration::from_millis(self.dice.below(400)));
+        self.kill();
+        false
+    }
+
+    /// What others see of the tiered mirror, and the version that it tells them.
+    fn check_the_lake_alone(&mut self) -> i64 {
+        self.duckdb.run("BEGIN").unwrap();
+        let version = integer(&self.duckdb.run("SELECT version FROM lake.tiered._maniac_state").unwrap()[0][0]);
+        let shown = content::shown(&mut self.duckdb, "lake.tiered", "").unwrap();
+        self.duckdb.run("COMMIT").unwrap();
+        self.log.add(format!("-- lake.tiered shows version {version}"));
+        self.compare(TIERED, version, &shown);
+        version
     }
 
     /// Runs a statement in DuckDB that must succeed.
@@ -295,8 +353,8 @@ impl Case {
         let (state, shown) = loop {
             self.duckdb.run("BEGIN").unwrap();
             let state = match place {
-                0 => format!("SELECT version FROM {schema}._maniac_state"),
-                _ => "SELECT id FROM lake.current_snapshot()".to_string(),
+                LAKED => "SELECT id FROM lake.current_snapshot()".to_string(),
+                _ => format!("SELECT version FROM {schema}._maniac_state"),
             };
             let state = integer(&self.duckdb.run(&state).unwrap()[0][0]);
             if let Some(while_reading) = while_reading.take() {
@@ -310,7 +368,7 @@ impl Case {
                 Err(error) => panic!("{schema}: {error}"),
             }
         };
-        let version = if place == 0 { state } else { self.version_of_snapshot(name, state) };
+        let version = if place == LAKED { self.version_of_snapshot(name, state) } else { state };
         self.log.add(format!("-- {schema} shows version {version}"));
         assert!(
             version >= self.mirrors[place].shown,
@@ -319,6 +377,11 @@ impl Case {
         );
         self.mirrors[place].shown = version;
         self.compare(place, version, &shown);
+        if place == TIERED && self.mirrors[TIERED].attached {
+            let merged = "SELECT count(*) FROM duckdb_views() WHERE schema_name = 'tiered' AND sql LIKE '%ANTI JOIN%'";
+            self.merged += integer(&self.duckdb.run(merged).unwrap()[0][0]);
+            self.check_the_lake_alone();
+        }
         version
     }
 
@@ -342,7 +405,7 @@ impl Case {
 
     /// Wherever the mirrors are.
     fn check_in_stream(&mut self) {
-        let place = self.dice.below(2) as usize;
+        let place = self.dice.below(3) as usize;
         if self.mirrors[place].attached {
             let meanwhile = self.dice.chance(50);
             self.check(place, |case| {
@@ -355,7 +418,7 @@ impl Case {
 
     /// After some version is there.
     fn check_waited(&mut self) {
-        let place = self.dice.below(2) as usize;
+        let place = self.dice.below(3) as usize;
         let Mirror { attached: true, paused: false, .. } = self.mirrors[place] else { return };
         let head = self.head();
         let version = head - self.dice.below(20.min(head as u64)) as i64;
@@ -426,7 +489,7 @@ impl Case {
             assert!(version <= asked, "asked for version {asked}, got {version}");
             let at = format!(" AT (VERSION => {snapshot})");
             match content::shown(&mut self.duckdb, "lake.laked", &at) {
-                Ok(shown) => self.compare(1, version, &shown),
+                Ok(shown) => self.compare(LAKED, version, &shown),
                 // Of what a transaction of this test's has read of that version before a flush, and read again after it: open in
                 // design note 035.
                 Err(error) if error.to_string().contains("ducklake_inlined_data_") => {}
@@ -462,7 +525,7 @@ fn number(name: &str, default: u64) -> u64 {
 fn a_mirror_at_a_version_is_sqlite_at_that_version() {
     let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 6), number("MANIAC_STEPS", 25));
     println!("mirror_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
-    let (mut statements, mut compared) = (0, 0);
+    let (mut statements, mut compared, mut merged) = (0, 0, 0);
     for seed in first..first + cases {
         let directory = tempfile::Builder::new().prefix("maniac-histories-").tempdir().unwrap();
         let mut case = Case::new(seed, directory.path());
@@ -476,7 +539,8 @@ fn a_mirror_at_a_version_is_sqlite_at_that_version() {
         }
         statements += case.historian.statements;
         compared += case.compared;
+        merged += case.merged;
     }
-    println!("{statements} statements, {compared} values compared");
-    assert!(compared > 0);
+    println!("{statements} statements, {compared} values compared, {merged} tables read from several tiers");
+    assert!(compared > 0 && (merged > 0 || cases < 6));
 }

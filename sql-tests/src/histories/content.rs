@@ -319,13 +319,24 @@ pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<S
         Some((catalog, name)) => (literal(catalog), name),
         None => ("current_database()".to_string(), schema),
     };
+    duckdb.run("BEGIN")?;
     let listed = duckdb.run(&format!(
         "SELECT table_name FROM duckdb_tables() WHERE database_name = {catalog} AND schema_name = {} ORDER BY 1",
         literal(name)
     ))?;
+    let mut listed: Vec<String> = listed.iter().flatten().map(plain).collect();
     let own = ["_maniac_state", "_maniac_columns", "_maniac_rejects"].map(String::from);
     let mut expected: Vec<String> = shown.tables.values().map(|table| table.name.clone()).chain(own).collect();
-    let listed: Vec<String> = listed.iter().flatten().map(plain).collect();
+    if listed.iter().any(|name| name == "_maniac_tiers") {
+        let parts = duckdb.run(&format!(
+            "SELECT '_maniac_' || part || '_' || (parts->>'number') FROM {schema}._maniac_tiers, \
+             (VALUES ('hot'), ('delta')) AS parts_of_each(part) UNION SELECT '_maniac_tiers'"
+        ))?;
+        expected.extend(parts.iter().flatten().map(plain));
+        listed
+            .extend(duckdb.run(&format!("SELECT table_name FROM {schema}._maniac_tiers"))?.iter().flatten().map(plain));
+    }
+    duckdb.run("COMMIT")?;
     let stray: Vec<String> = listed.iter().filter(|name| !expected.contains(name)).cloned().collect();
     expected.retain(|name| !listed.contains(name));
     Ok(stray.into_iter().chain(expected).collect())
