@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Losses, Snapshot, Store, StoreError, WriteLock};
+use maniac_store::{Losses, Snapshot, Store, WriteLock};
 
 use crate::error::ConnectionError;
 
@@ -83,8 +83,8 @@ impl View {
     pub fn committed(&mut self, version: Version, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
         self.recent = None;
         let snapshot = match (self.store.snapshot(self.branch, version), lock.take_handed_on()) {
-            // Others have gone on from it, and the store keeps no past.
-            (Err(StoreError::Forgotten { .. }), Some(snapshot)) => return Ok(snapshot),
+            // As when others have gone on from it, and the store keeps no past.
+            (Err(_), Some(snapshot)) => return Ok(snapshot),
             (snapshot, _) => snapshot?,
         };
         self.recent = Some((version, snapshot.clone()));

@@ -217,7 +217,8 @@ impl Store {
                         // There was nothing to make a checkpoint of.
                         self.begin_anew_with_newest()?;
                     }
-                    if self.now().index.read().last() < target {
+                    // Another thread may have begun anew first, and not have read as far.
+                    if Arc::ptr_eq(&epoch, &self.now()) && epoch.index.read().last() < target {
                         return Err(error);
                     }
                 }
