@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_chunk::{Packs, Place, Root, Writer};
+use maniac_chunk::{Packs, Place, Root, Writer, pack_path};
 use maniac_log::LockFile;
 
 use crate::checkpoint::prune::COPIED_MS;
@@ -118,6 +118,7 @@ impl Store {
         if number > Place::MAX_PACK - PACKS {
             return Err(StoreError::corrupt(&pack_directory(&self.log), 0, "no numbers are left for packs"));
         }
+        let unnamed = Unnamed { store: self, first: number };
         let none = Packs::new(disk.clone(), pack_directory(&self.log), self.id().0, page_size, [])
             .with_keys(self.log.shared_keys());
         let packs = epoch.packs.as_ref().unwrap_or(&none);
@@ -152,6 +153,8 @@ impl Store {
             }
         };
         let copied = self.compact(&mut manifest, &packs, number + 1, dictionary, thorough)?;
+        // A manifest that fails may be there all the same.
+        std::mem::forget(unnamed);
         manifest.write(&**disk, self.path(), self.id(), self.log.data_keys())?;
         self.begin_anew(Epoch::behind(&self.log, &manifest)?)?;
         Ok(Some(Checkpoint { version, bytes: bytes + copied }))
@@ -318,6 +321,22 @@ impl Store {
             *now = Arc::new(epoch);
         }
         Ok(())
+    }
+}
+
+/// The packs of a checkpoint that has no manifest yet. They go when it fails, or else each try would leave some.
+struct Unnamed<'s> {
+    store: &'s Store,
+    first: u32,
+}
+
+impl Drop for Unnamed<'_> {
+    fn drop(&mut self) {
+        let (disk, dir) = (self.store.log.disk(), pack_directory(&self.store.log));
+        for number in self.first..self.first + PACKS {
+            // What stays goes with the next checkpoint that succeeds.
+            drop(disk.remove(&pack_path(&dir, number)));
+        }
     }
 }
 
