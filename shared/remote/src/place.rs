@@ -134,7 +134,7 @@ fn is_secret(name: &str, value: &str) -> bool {
     let name = name.to_lowercase();
     // These only say which key the server is to use. Without them the next process would upload with another one.
     let names_a_key = name.ends_with("sse_kms_key_id") || name.ends_with("sse_bucket_key_enabled");
-    let has_password = value.parse::<Url>().is_ok_and(|url| url.password().is_some());
+    let has_password = (name.ends_with("url") || name.ends_with("endpoint")) && value.contains('@');
     has_password || !names_a_key && SECRET.iter().any(|secret| name.contains(secret))
 }
 
@@ -226,6 +226,7 @@ mod tests {
         assert_eq!(place.shown_options, r#"{"flush_interval":"5s","region":"x"}"#);
         assert_eq!((place.interval.as_secs(), place.prefix.as_ref()), (5, "some/prefix"));
         assert!(is_secret("proxy_url", "http://me:s3cret@proxy:3128") && !is_secret("proxy_url", "http://proxy:3128"));
+        assert!(is_secret("proxy_url", "me:s3cret@proxy:3128") && is_secret("endpoint", "https://token@host"));
         assert!(is_secret("aws_sse_customer_key_base64", "a2V5") && !is_secret("aws_sse_kms_key_id", "alias/backups"));
     }
 
