@@ -14,10 +14,10 @@ SETUP_STAMP := $(VENV)/.setup-done
 DENY        := cargo-deny
 DENY_VERSION := 0.20.2
 
-.PHONY: help setup build compile test verify check fix demo bench torture clean deny-tool
+.PHONY: help setup build compile test verify check fix demo bench bench-full torture clean deny-tool
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-8s %s\n", $$1, $$2 }'
+	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
 setup: $(SETUP_STAMP) ## install what is missing: sqlite3, a virtual environment with the pinned duckdb tools
 
@@ -74,7 +74,10 @@ fix: ## format, and apply what clippy can apply
 demo: build ## the main job on real data: 336,776 flights in SQLite, analysed in DuckDB while they change
 	$(PYTHON) tools/demo.py
 
-bench: build ## measure against stock SQLite, and the delay until DuckDB sees a commit; keeps bench/results/
+bench: build ## every benchmark with a tenth of its work: bench/target/quick/RESULTS.md
+	MANIAC_BENCH_SCALE=10 bench/run.sh
+
+bench-full: build ## every benchmark in full, for hours: bench/RESULTS.md, which is kept
 	bench/run.sh
 
 torture: build ## hours of it: 1,000 crashes, 500 machines that stop, a million captured transactions, fuzzing, 5 GB
@@ -97,6 +100,7 @@ torture: build ## hours of it: 1,000 crashes, 500 machines that stop, a million 
 	cd oracle && MANIAC_CASES=20000 cargo test --locked --release --test apply -- --nocapture
 	cd oracle && MANIAC_STRIDE=1 cargo test --locked --release --test merge_matrix -- --nocapture
 	MANIAC_CASES=300 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test mirror_histories -- --nocapture
+	MANIAC_ROUNDS=1000 cargo test --locked -p maniac-sql-tests --test tier_readers -- --nocapture
 	MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test mapped_histories -- --nocapture
 	MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test branches_over -- --nocapture
 	MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test maintained_views -- --nocapture

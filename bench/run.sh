@@ -1,9 +1,12 @@
 #!/bin/sh
 # Measures, and keeps the figures with what they were measured on: bench/results/<what>.md, and on the terminal.
 # Arguments: what to measure (default: all); `large=30000000` for other rows than the default.
+# With MANIAC_BENCH_SCALE=10 it does a tenth of the work, and everything goes to bench/target/quick instead.
 set -eu
 cd "$(dirname "$0")/.."
-mkdir -p bench/results
+out=bench
+[ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=bench/target/quick
+mkdir -p $out/results
 cargo build --release --locked --quiet --manifest-path bench/Cargo.toml
 bin=${CARGO_TARGET_DIR:-bench/target}/release/maniac-bench
 # The yardstick of a cluster, which nothing else needs.
@@ -12,7 +15,7 @@ case " ${*:-cluster} " in *" cluster "*)
     [ -x "$MANIAC_ETCD" ] || (cd bench/target && apt-get download -q etcd-server && dpkg -x etcd-server_*.deb etcd)
 esac
 # A server of object storage that costs less than what it measures, and a peer.
-case " ${*:-remote} " in *" remote "* | *" lazy "*)
+case " ${*:-remote} " in *" remote "* | *" lazy "* | *" tiers "*)
     export MANIAC_S3S_FS="$PWD/bench/target/s3s-fs/bin/s3s-fs"
     [ -x "$MANIAC_S3S_FS" ] || cargo install --locked --quiet --root bench/target/s3s-fs s3s-fs@0.14.1 --features binary
     export MANIAC_LITESTREAM="$PWD/bench/target/litestream/bin/litestream"
@@ -21,16 +24,23 @@ case " ${*:-remote} " in *" remote "* | *" lazy "*)
 esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
-for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake scan analytics branches mappings updates views schema pages sizes large}; do
+for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake tiers scan analytics branches mappings updates views schema pages sizes large}; do
     load=$(cut -d' ' -f1-2 /proc/loadavg)
     report=$("$bin" $(echo "$what" | tr = " "))
     {
         echo "$report"
         echo
-        echo "Command: \`bench/run.sh $what\`; commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)," \
+        echo "Command: \`${MANIAC_BENCH_SCALE:+MANIAC_BENCH_SCALE=$MANIAC_BENCH_SCALE }bench/run.sh $what\`; commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)," \
             "$(date -u +%Y-%m-%d); $(nproc) cores (${cpu:-unknown}), Linux $(uname -r)," \
             "SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $(.venv/tools/duckdb --version | cut -d' ' -f1)." \
             "Load average before (1 and 5 minutes): $load."
-    } | tee "bench/results/${what%=*}.md"
+    } | tee "$out/results/${what%=*}.md"
     echo
 done
+
+[ bench/target/plots/.done -nt bench/requirements.txt ] || {
+    rm -rf bench/target/plots
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --target bench/target/plots -r bench/requirements.txt
+    touch bench/target/plots/.done
+}
+PYTHONPATH=bench/target/plots .venv/bin/python bench/report.py $out

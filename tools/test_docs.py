@@ -77,7 +77,7 @@ class Docs(unittest.TestCase):
         self.assertEqual([missing for page in pages() for missing in missing_sources(page)], [])
 
     def test_lines_are_short(self):
-        written = [page for page in pages() if page.parent != GENERATED]
+        written = [page for page in pages() if page.parent != GENERATED and page.name != "RESULTS.md"]
         self.assertEqual([line for page in written for line in long_lines(page)], [])
 
     def test_design_notes_can_be_read_at_once(self):

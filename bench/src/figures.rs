@@ -18,6 +18,12 @@ pub fn percentile(values: &[f64], percent: f64) -> f64 {
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
+/// The median, and in brackets the least and the greatest.
+pub fn spread(values: &[f64]) -> String {
+    let [middle, least, greatest] = [50.0, 0.0, 100.0].map(|percent| number(percentile(values, percent)));
+    format!("{middle} ({least} to {greatest})")
+}
+
 /// A Markdown table.
 pub struct Table {
     text: String,
@@ -30,6 +36,15 @@ impl Table {
         table.row(columns);
         table.text += &format!("|{}\n", "---|".repeat(columns.len()));
         table
+    }
+
+    /// With columns that are computed.
+    pub fn of(columns: impl Iterator<Item = String>) -> Self {
+        Self::new(&columns.collect::<Vec<_>>().iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    pub fn add(&mut self, cells: impl Iterator<Item = String>) {
+        self.row(&cells.collect::<Vec<_>>().iter().map(String::as_str).collect::<Vec<_>>());
     }
 
     pub fn row(&mut self, cells: &[&str]) {

@@ -1,6 +1,7 @@
 //! What a store costs in the long run: after a million small commits, beside its checkpoints, and when it is opened.
 
 use std::fs;
+use std::iter::once;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
@@ -17,21 +18,27 @@ const ROUNDS: usize = 5;
 const COMMITS: u64 = 3_000;
 
 pub fn run() -> Outcome<String> {
-    Ok(format!("{}\n{}\n{}", long_life()?, beside_checkpoints()?, opening()?))
+    let lives = format!("{}\n{}", long_life("none")?, long_life("lz4")?);
+    Ok(format!("## In the long run\n\n{lives}\n{}\n{}", beside_checkpoints()?, opening()?))
 }
 
 /// 1.1 million commits of one row each, of which nothing is retained.
-fn long_life() -> Outcome<String> {
+fn long_life(compression: &str) -> Outcome<String> {
     let directory = scratch()?;
     let (inserts, updates) = (1_000_000 / scale(), 100_000 / scale());
     eprintln!("{} commits", inserts + updates);
-    let connection = Engine::Maniac.open(directory.path(), "long")?;
+    let connection = Engine::Maniac.open_with(directory.path(), "long", &format!("&compression={compression}"))?;
     connection.execute_batch(
         "PRAGMA synchronous = NORMAL; CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT); SELECT maniac_retain(0)",
     )?;
     let start = Instant::now();
     let mut insert = connection.prepare("INSERT INTO t(v) VALUES ('abc')")?;
-    (0..inserts).try_for_each(|_| insert.execute([]).map(drop))?;
+    let (store, tenth) = (directory.path().join("long.maniac"), inserts / 10);
+    let mut sizes = Vec::new();
+    for _ in 0..10 {
+        (0..tenth).try_for_each(|_| insert.execute([]).map(drop))?;
+        sizes.push(size(&store)?);
+    }
     let mut update = connection.prepare("UPDATE t SET v = ?1 WHERE id = ?2")?;
     (0..updates).try_for_each(|n| update.execute((n.to_string(), (n * 7919 % inserts + 1) as i64)).map(drop))?;
     let rate = (inserts + updates) as f64 / start.elapsed().as_secs_f64();
@@ -41,7 +48,6 @@ fn long_life() -> Outcome<String> {
             row.get::<_, i64>(0)
         })? as f64;
     drop(connection);
-    let store = directory.path().join("long.maniac");
     let left = size(&store)?;
     let (opened, index) = open(directory.path(), "long")?;
     let connection = Engine::Maniac.open(directory.path(), "long")?;
@@ -56,7 +62,7 @@ fn long_life() -> Outcome<String> {
     }
     let times = |bytes: f64| format!("{} MB, {:.2}x", number(bytes / 1e6), bytes / plain);
     let commits = number((inserts + updates) as f64);
-    let mut table = Table::new(&[&format!("after {commits} commits of one row, nothing retained"), "figure"]);
+    let mut table = Table::new(&[&format!("after {commits} commits of one row, nothing retained"), compression]);
     table.row(&["commits a second, NORMAL", &number(rate)]);
     table.row(&["the database as a plain file", &format!("{} MB", number(plain / 1e6))]);
     table.row(&["the directory, as the last connection left it", &times(left)]);
@@ -64,7 +70,10 @@ fn long_life() -> Outcome<String> {
     table.row(&["opening it, to the first answer", &format!("{:.1} ms", opened * 1e3)]);
     table.row(&["its index in memory", &format!("{:.2} MB", index / 1e6)]);
     table.row(&["`maniac_fsck`", &format!("{:.2} s", start.elapsed().as_secs_f64())]);
-    Ok(format!("## In the long run\n\n{}", table.finish()))
+    let moments = (1..=10).map(|tenths| number((tenths * tenth) as f64)).chain(["closed".to_string()]);
+    let mut course = Table::of(once("MB in the directory, after commits".to_string()).chain(moments));
+    course.add(once(compression.to_string()).chain(sizes.iter().chain([&left]).map(|bytes| number(bytes / 1e6))));
+    Ok(format!("{}\n{}", table.finish(), course.finish()))
 }
 
 /// Bytes that a directory takes on the disk.
@@ -75,7 +84,8 @@ fn size(directory: &Path) -> Outcome<f64> {
         let entry = entry?;
         bytes += match entry.file_type()?.is_dir() {
             true => size(&entry.path())?,
-            false => entry.metadata()?.blocks() as f64 * 512.0,
+            // A checkpoint may just have removed it.
+            false => entry.metadata().map_or(0.0, |file| file.blocks() as f64 * 512.0),
         };
     }
     Ok(bytes)
@@ -197,7 +207,7 @@ fn opening() -> Outcome<String> {
     let directory = scratch()?;
     let mut table = Table::new(&["database", "opening a store, to the first answer", "index in memory"]);
     let mut times = Vec::new();
-    for (name, rows) in [("small", 1_000), ("large", 1_000_000 / scale())] {
+    for (name, rows) in [("small", 1_000), ("large", 1_000_000 / scale()), ("huge", 10_000_000 / scale())] {
         eprintln!("a store of {} MB", rows / 1000);
         let connection = Engine::Maniac.open(directory.path(), name)?;
         connection.execute_batch("PRAGMA synchronous = OFF; CREATE TABLE t(id INTEGER PRIMARY KEY, body TEXT)")?;
@@ -216,5 +226,5 @@ fn opening() -> Outcome<String> {
         let size = format!("{} MB", number(rows as f64 * 1030.0 / 1e6));
         table.row(&[&size, &format!("{:.2} ms", seconds * 1e3), &format!("{} KB", number(index / 1e3))]);
     }
-    Ok(format!("## Opening\n\n{}\nRatio: {:.2}x.\n", table.finish(), times[1] / times[0]))
+    Ok(format!("## Opening\n\n{}\nThe last by the first: {:.2}x.\n", table.finish(), times[2] / times[0]))
 }

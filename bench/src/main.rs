@@ -1,21 +1,22 @@
-//! Figures, each a ratio within one run: `make bench` runs everything and writes `results/`.
+//! Figures, each a ratio within one run: `make bench-full` runs everything and writes `results/`.
 //!
 //! ```text
 //! maniac-bench sqlite   commits, bulk insert, reads: a store against stock SQLite in WAL mode
 //! maniac-bench store    many writers, branches, opening, mixed work
-//! maniac-bench life     a million small commits, commits beside checkpoints, opening 1 MB and 1 GB
+//! maniac-bench life     a million small commits, commits beside checkpoints, opening 1 MB to 10 GB
 //! maniac-bench writers  many processes that write to one branch, against one plain file
 //! maniac-bench capture  differences, merges and changesets
 //! maniac-bench delay    from a commit in SQLite until DuckDB's answer shows it
 //! maniac-bench backlog  a mirror that comes back to a million transactions
 //! maniac-bench mappings   mapped tables against plain ones, and their evolution
 //! maniac-bench sustained  a mirror that follows a writer which never rests
-//! maniac-bench mixed    a client that commits and one that asks a mirror, by DuckDB's threads
+//! maniac-bench mixed    a client that commits and one that asks a mirror, by its kind
 //! maniac-bench hattrick [orders]  clients that write and clients that ask, against other ways to have both
 //! maniac-bench cluster  three nodes, against one and against etcd, and a leader that is killed
 //! maniac-bench remote   a store that is copied to an S3 server, and restored from it
 //! maniac-bench lazy     a store of ten gigabytes, opened while its pages are in the bucket
 //! maniac-bench lake     files and queries of a lake under updates, with and without maintenance
+//! maniac-bench tiers    bytes and requests to S3 of a tiered mirror's lake
 //! maniac-bench scan     a table read and copied into DuckDB, against sqlite_scanner
 //! maniac-bench analytics  queries of a mirror, against stock SQLite
 //! maniac-bench schema   changes of the schema beside 10, 100 and 1,000 tables
@@ -54,6 +55,7 @@ mod sizes;
 mod sqlite;
 mod store;
 mod sustained;
+mod tiers;
 mod updates;
 mod views;
 mod writers;
@@ -102,6 +104,7 @@ fn main() -> ExitCode {
         Some("mixed") => mixed::run(),
         Some("hattrick") => rows(arguments.get(1)).and_then(hattrick::run),
         Some("lake") => lake::run(),
+        Some("tiers") => tiers::run(),
         Some("remote") => remote::run(),
         Some("lazy") => remote::lazy(),
         Some("cluster") => cluster::run(),
@@ -115,7 +118,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|scan|analytics|branches|mappings|updates|views|schema|pages|sizes|large";
+            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

@@ -1,5 +1,5 @@
 //! A mixed load: one client commits without pause, another asks a mirror without pause. What each of them does in a second,
-//! by the number of DuckDB's threads.
+//! by the kind of the mirror.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,54 +8,67 @@ use maniac_sql_tests::{Kind, Session, Tools, Value};
 use rusqlite::{Connection, params};
 
 use crate::engine::{Engine, scratch};
-use crate::figures::{Table, median, number, percentile};
+use crate::figures::{Table, number, percentile, spread};
 use crate::{Outcome, scale};
 
 const ROWS: u64 = 1_000_000;
 const MILLISECONDS: u64 = 12_000;
+const ROUNDS: usize = 3;
 const QUESTION: &str = "SELECT c % 10 AS g, count(*), sum(a), avg(d) FROM orders GROUP BY 1 ORDER BY 3 DESC";
-/// Answers between two looks at the status.
-const LOOK_EVERY: u64 = 10;
+const QUICK: &str = ", batch_timeout_ms := 20";
+const LAKE: &str = ", lake := 'lake'";
+
+/// Their names, DuckDB's threads (0 for the writer alone), and the parameters of `maniac_attach`.
+const MIRRORS: [(&str, u32, &[&str]); 9] = [
+    ("none", 0, &[]),
+    ("native", 1, &[]),
+    ("native, 2 threads", 2, &[]),
+    ("native, batches of 20 ms", 1, &[QUICK]),
+    ("tiered, all rows hot", 1, &[LAKE, ", hot := '24 hours'"]),
+    ("tiered, all rows hot, batches of 20 ms", 1, &[LAKE, ", hot := '24 hours'", QUICK]),
+    ("tiered, no row hot", 1, &[LAKE, ", hot := '0 seconds'"]),
+    ("tiered, no row hot, batches of 20 ms", 1, &[LAKE, ", hot := '0 seconds'", QUICK]),
+    ("DuckLake", 1, &[LAKE]),
+];
 
 pub fn run() -> Outcome<String> {
-    let (rows, time) = (ROWS / scale(), Duration::from_millis(MILLISECONDS / scale()));
-    let mut table = Table::new(&[
-        "mirror",
-        "DuckDB's threads",
-        "transactions/s",
-        "commit p50",
-        "commit p99",
-        "queries/s",
-        "lag p50",
-        "lag max",
-    ]);
-    for (mirror, lake, threads) in
-        [("none", false, 0), ("native", false, 1), ("native", false, 2), ("DuckLake", true, 1), ("DuckLake", true, 2)]
-    {
-        eprintln!("mixed: {mirror}, {threads} threads ({time:?})");
-        let measured = measure(lake, threads, rows, time)?;
-        let ms = |values: &[f64], percent: f64| match values.is_empty() {
-            true => String::new(),
-            false => format!("{:.2} ms", percentile(values, percent)),
-        };
-        let asked = threads > 0;
+    let (rows, time) = (ROWS / scale(), Duration::from_millis(MILLISECONDS / scale().min(4)));
+    let mut rounds = MIRRORS.map(|_| Vec::new());
+    for round in 1..=ROUNDS {
+        for ((name, threads, parameters), measured) in MIRRORS.iter().zip(&mut rounds) {
+            eprintln!("mixed: {name}, round {round} of {ROUNDS}");
+            measured.push(measure(&parameters.concat(), *threads, rows, time)?);
+        }
+    }
+    let mut table =
+        Table::new(&["mirror", "transactions/s", "commit p99, ms", "queries/s", "lag p50, ms", "lag p99, ms"]);
+    let seconds = (1..=time.as_secs()).map(|second| second.to_string());
+    let mut course = Table::of(std::iter::once("greatest lag in ms, in second".to_string()).chain(seconds));
+    for ((name, threads, _), rounds) in MIRRORS.iter().zip(&rounds) {
+        let of = |figure: &dyn Fn(&Measured) -> f64| spread(&rounds.iter().map(figure).collect::<Vec<_>>());
+        let asked = |figure: &dyn Fn(&Measured) -> f64| if *threads > 0 { of(figure) } else { String::new() };
+        let lag = |measured: &Measured, percent| percentile(&measured.lags.concat(), percent);
         table.row(&[
-            mirror,
-            &if asked { threads.to_string() } else { String::new() },
-            &number(measured.commits.len() as f64 / measured.seconds),
-            &format!("{:.2} ms", median(&measured.commits)),
-            &ms(&measured.commits, 99.0),
-            &if asked { format!("{:.1}", measured.answers as f64 / measured.seconds) } else { String::new() },
-            &ms(&measured.lags, 50.0),
-            &ms(&measured.lags, 100.0),
+            name,
+            &of(&|measured| measured.commits.len() as f64 / time.as_secs_f64()),
+            &of(&|measured| percentile(&measured.commits, 99.0)),
+            &asked(&|measured| measured.lags.concat().len() as f64 / time.as_secs_f64()),
+            &asked(&|measured| lag(measured, 50.0)),
+            &asked(&|measured| lag(measured, 99.0)),
         ]);
+        if *threads > 0 {
+            let greatest = |lags: &Vec<f64>| lags.iter().copied().reduce(f64::max).map(number).unwrap_or_default();
+            course.add(std::iter::once(name.to_string()).chain(rounds[0].lags.iter().map(greatest)));
+        }
     }
     Ok(format!(
         "## A mixed load on two cores\n\nOne client commits transactions of an INSERT and an UPDATE into a table of {} rows \
-         for {} s, synchronous FULL; another asks `{QUESTION}` without pause.\n\n{}\n",
+         for {} s, synchronous FULL; another asks `{QUESTION}` without pause, and after each answer for `lag_ms`. DuckDB has \
+         one thread unless it says so. Medians of {ROUNDS} rounds, with the least and the greatest.\n\n{}\nThe first round:\n\n{}\n",
         number(rows as f64),
         time.as_secs_f64(),
-        table.finish()
+        table.finish(),
+        course.finish()
     ))
 }
 
@@ -63,14 +76,11 @@ pub fn run() -> Outcome<String> {
 struct Measured {
     /// Milliseconds of each transaction.
     commits: Vec<f64>,
-    answers: u64,
-    /// In milliseconds.
-    lags: Vec<f64>,
-    seconds: f64,
+    /// In milliseconds after each answer, second by second.
+    lags: Vec<Vec<f64>>,
 }
 
-/// `threads` of DuckDB's; 0 for the writer alone.
-fn measure(lake: bool, threads: u32, rows: u64, time: Duration) -> Outcome<Measured> {
+fn measure(parameters: &str, threads: u32, rows: u64, time: Duration) -> Outcome<Measured> {
     let directory = scratch()?;
     let writer = Engine::Maniac.open(directory.path(), "shop")?;
     writer.execute_batch(&format!(
@@ -78,10 +88,9 @@ fn measure(lake: bool, threads: u32, rows: u64, time: Duration) -> Outcome<Measu
          WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) \
          INSERT INTO orders SELECT i, i % 1000, i * 0.5, i % 365 FROM n"
     ))?;
-    let mut duckdb = if threads > 0 { Some(attach(directory.path(), lake, threads)?) } else { None };
+    let mut duckdb = if threads > 0 { Some(attach(directory.path(), parameters, threads)?) } else { None };
     let stop = AtomicBool::new(false);
-    let start = Instant::now();
-    let mut measured = std::thread::scope(|scope| -> Outcome<Measured> {
+    let measured = std::thread::scope(|scope| -> Outcome<Measured> {
         let stop = &stop;
         let writing = scope.spawn(move || write(&writer, rows, time, stop));
         let mut measured = Measured::default();
@@ -93,37 +102,34 @@ fn measure(lake: bool, threads: u32, rows: u64, time: Duration) -> Outcome<Measu
         asked.transpose()?;
         Ok(measured)
     })?;
-    measured.seconds = start.elapsed().as_secs_f64();
     if let Some((duckdb, _)) = &mut duckdb {
         duckdb.exit()?;
     }
     Ok(measured)
 }
 
-fn attach(directory: &std::path::Path, lake: bool, threads: u32) -> Outcome<(Session, String)> {
+fn attach(directory: &std::path::Path, parameters: &str, threads: u32) -> Outcome<(Session, String)> {
     let tools = Tools::find();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
     duckdb.open("olap.db")?;
-    let (mut options, mut place) = ("", "shop");
-    if lake {
+    if parameters.contains(LAKE) {
         let ducklake = tools.ducklake.display();
         duckdb.run(&format!("LOAD '{ducklake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"))?;
-        (options, place) = (", lake := 'lake'", "lake.shop");
     }
-    duckdb.run(&format!("SET threads = {threads}; CALL maniac_attach('shop.maniac'{options})"))?;
+    let place = if parameters == LAKE { "lake.shop" } else { "shop" };
+    duckdb.run(&format!("SET threads = {threads}; CALL maniac_attach('shop.maniac'{parameters})"))?;
     Ok((duckdb, QUESTION.replace("FROM orders", &format!("FROM {place}.orders"))))
 }
 
 fn ask(duckdb: &mut Session, question: &str, time: Duration, measured: &mut Measured) -> Outcome<()> {
     let start = Instant::now();
-    while start.elapsed() < time {
-        duckdb.run(question)?;
-        measured.answers += 1;
-        if measured.answers.is_multiple_of(LOOK_EVERY)
-            && let Some(Value::Integer(lag)) = duckdb.run("SELECT lag_ms FROM maniac_status()")?.concat().first()
-        {
-            measured.lags.push(lag.parse()?);
-        }
+    let question = format!("{question}; SELECT lag_ms FROM maniac_status()");
+    measured.lags = vec![Vec::new(); time.as_secs() as usize];
+    while let Some(lags) = measured.lags.get_mut(start.elapsed().as_secs() as usize) {
+        let Some(Value::Integer(lag)) = duckdb.run(&question)?.concat().pop() else {
+            return Err("no lag is told".into());
+        };
+        lags.push(lag.parse()?);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use maniac_sql_tests::dice::Dice;
 use rusqlite::{Connection, params};
 
 use crate::engine::{Engine, scratch};
-use crate::figures::{Table, median, number};
+use crate::figures::{Table, median, number, spread};
 use crate::{Outcome, scale};
 
 const ROUNDS: usize = 3;
@@ -54,6 +54,10 @@ fn fill(engine: Engine, directory: &Path, name: &str, rows: u64) -> Outcome<Conn
          WITH RECURSIVE g(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM g WHERE i < {rows})
          INSERT INTO t SELECT i, i, printf('%01000d', i) FROM g;"
     ))?;
+    // Or else one runs beside what is measured. SQLite has done its own in the commit.
+    if engine == Engine::Maniac {
+        connection.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()))?;
+    }
     Ok(connection)
 }
 
@@ -122,19 +126,16 @@ fn branches_and_opening() -> Outcome<String> {
     eprintln!("a store of 5 GB");
     let large = fill(Engine::Maniac, directory.path(), "five", 5_000_000 / scale())?;
     let pages: i64 = large.query_row("PRAGMA page_count", [], |row| row.get(0))?;
-    let times = |connection: &Connection| -> Outcome<f64> {
+    let times = |connection: &Connection| -> Outcome<String> {
         let mut times = Vec::new();
         for n in 0..50 {
             let start = Instant::now();
             connection.execute_batch(&format!("SELECT maniac_branch_create('b{n}')"))?;
             times.push(start.elapsed().as_secs_f64() * 1e6);
         }
-        Ok(median(&times))
+        Ok(spread(&times))
     };
     let (on_small, on_large) = (times(&small)?, times(&large)?);
-    let (bytes, images): (i64, i64) =
-        large
-            .query_row("SELECT index_bytes, page_images FROM maniac_store", [], |row| Ok((row.get(0)?, row.get(1)?)))?;
     drop(large);
     let open_five = opening(directory.path(), "five")?;
     eprintln!("a store with a log of 64 MB");
@@ -150,15 +151,11 @@ fn branches_and_opening() -> Outcome<String> {
     drop(tail);
     let open_tail = opening(directory.path(), "tail")?;
     Ok(format!(
-        "| what | figure |\n|---|---|\n\
-         | creating a branch: database of 8 KB; of {} MB | {on_small:.0} us; {on_large:.0} us ({:.2}x) |\n\
-         | opening a store: that one; one whose log has 64 MB in {commits} transactions | {:.1} ms; {:.1} ms |\n\
-         | memory of the index | {:.1} bytes for each of {images} page images |\n",
-        pages * 4096 / 1_000_000,
-        on_large / on_small,
+        "| database | creating a branch, us |\n|---|---|\n| 8 KB | {on_small} |\n| {} MB | {on_large} |\n\n\
+         Opening the larger one takes {:.1} ms, and one whose log has 64 MB in {commits} transactions {:.1} ms.\n",
+        number(pages as f64 * 4096.0 / 1e6),
         open_five.as_secs_f64() * 1e3,
         open_tail.as_secs_f64() * 1e3,
-        bytes as f64 / images as f64,
     ))
 }
 

@@ -10,6 +10,9 @@ use crate::figures::{Table, median, number};
 use crate::{Outcome, scale};
 
 const SIZES: &[u64] = &[1_000_000, 10_000_000, 50_000_000];
+const LAKE: &str = ", lake := 'lake'";
+const TARGETS: [(&str, &str); 3] =
+    [("native", ""), ("DuckLake", LAKE), ("tiered", ", lake := 'lake', hot := '0 seconds'")];
 const TRANSACTIONS: u64 = 200;
 const PER_TRANSACTION: u64 = 100;
 /// Then some rounds of so many times as many transactions.
@@ -28,18 +31,20 @@ pub fn run() -> Outcome<String> {
         "median of the last five",
         "large rounds",
         "one row alone, ms",
+        "then flushed",
     ]);
     for size in SIZES {
         let size = (size / scale()).max(1000);
-        for (target, options) in [("native", ""), ("DuckLake", ", lake := 'lake'")] {
+        for (target, options) in TARGETS {
             eprintln!("updates: {target}, {size} rows");
-            let Measured { rounds, singles, large } = measure(size, options)?;
+            let Measured { rounds, singles, large, flushes } = measure(size, options)?;
             eprintln!("updates: {rounds:.1?} us a row, {large:.1?} in large rounds");
             let mean = rounds.iter().sum::<f64>() / ROUNDS as f64;
             let slowest = rounds.iter().copied().fold(0.0, f64::max);
             let last = median(&rounds[ROUNDS - LAST_ROUNDS..]);
             let cells = [size as f64, mean, slowest, last, median(&large), median(&singles)].map(number);
-            table.row(&[&cells[0], target, &cells[1], &cells[2], &cells[3], &cells[4], &cells[5]]);
+            let flushed = if flushes.is_empty() { String::new() } else { number(median(&flushes)) };
+            table.row(&[&cells[0], target, &cells[1], &cells[2], &cells[3], &cells[4], &cells[5], &flushed]);
         }
     }
     Ok(format!(
@@ -47,7 +52,8 @@ pub fn run() -> Outcome<String> {
          the mirror was paused; then resumed, until `maniac_wait` returns: microseconds for each updated row. Then \
          {LARGE_ROUNDS} rounds of {LARGE} times as many transactions: the median. {SINGLES} transactions of \
          one random row, from the commit until `maniac_wait` returns: the median. They come last in native tables, where the first of them \
-         bring the table's key, and before the large rounds in a lake: those leave deletions by position, which later changes read.\n\n{}\n",
+         bring the table's key, and before the large rounds in a lake: those leave deletions by position, which later changes read. \
+         No row of the tiered mirror is hot. After each of its first rounds, the time until `maniac_flush` returns: the median.\n\n{}\n",
         table.finish()
     ))
 }
@@ -58,6 +64,8 @@ struct Measured {
     large: [f64; LARGE_ROUNDS],
     /// Milliseconds for each transaction.
     singles: Vec<f64>,
+    /// Microseconds for each row that a tiered mirror's lake takes longer.
+    flushes: Vec<f64>,
 }
 
 fn measure(rows: u64, options: &str) -> Outcome<Measured> {
@@ -69,6 +77,7 @@ fn measure(rows: u64, options: &str) -> Outcome<Measured> {
          INSERT INTO t WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) \
            SELECT i, i % 100, 'payload ' || i FROM s"
     ))?;
+    writer.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()))?;
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.set_patience(Duration::from_secs(600));
     duckdb.open("olap.db")?;
@@ -86,11 +95,16 @@ fn measure(rows: u64, options: &str) -> Outcome<Measured> {
         }
         Ok(writer.execute_batch("COMMIT")?)
     };
-    let mut rounds = [0.0; ROUNDS];
+    let (mut rounds, mut flushes) = ([0.0; ROUNDS], Vec::new());
     for round in &mut rounds {
         *round = catch_up(&mut duckdb, TRANSACTIONS, &mut change)?;
+        if options.contains("hot") {
+            let start = Instant::now();
+            duckdb.run("CALL maniac_flush('shop')")?;
+            flushes.push(start.elapsed().as_secs_f64() * 1e6 / (TRANSACTIONS * PER_TRANSACTION) as f64);
+        }
     }
-    let lake = !options.is_empty();
+    let lake = options == LAKE;
     let mut singles = Vec::with_capacity(SINGLES);
     if lake {
         one_by_one(&mut duckdb, &mut singles, &mut change)?;
@@ -103,7 +117,7 @@ fn measure(rows: u64, options: &str) -> Outcome<Measured> {
         one_by_one(&mut duckdb, &mut singles, &mut change)?;
     }
     duckdb.exit()?;
-    Ok(Measured { rounds, singles, large })
+    Ok(Measured { rounds, singles, large, flushes })
 }
 
 /// Commits transactions while the mirror is paused, and gives the microseconds that it then takes for each of their rows.

@@ -7,6 +7,7 @@ mod queries;
 mod systems;
 mod writers;
 
+use std::iter::once;
 use std::sync::atomic::AtomicU64;
 use std::thread;
 use std::time::Duration;
@@ -29,6 +30,7 @@ const SECONDS: u64 = 6;
 /// Clients that write, and that ask.
 const POINTS: [(usize, usize); 8] = [(1, 0), (2, 0), (0, 1), (0, 2), (1, 1), (1, 2), (2, 1), (2, 2)];
 const BALANCED: usize = 4;
+const PERCENTS: [f64; 6] = [5.0, 25.0, 50.0, 75.0, 95.0, 99.0];
 
 /// What was done at one of the points.
 struct Measured {
@@ -42,8 +44,9 @@ pub fn run(orders: Option<u64>) -> Outcome<String> {
     let size = Size::of(orders.unwrap_or(ORDERS / scale()));
     let seconds = (SECONDS / scale()).max(1);
     let points = POINTS.map(|(writers, asking)| format!("{writers} : {asking}"));
-    let head: Vec<&str> = std::iter::once("").chain(points.iter().map(String::as_str)).collect();
-    let (mut work, mut ages) = (Table::new(&head), Table::new(&["", "p50", "p95", "p99", "HyBench's H"]));
+    let mut work = Table::of(once(String::new()).chain(points));
+    let percents = PERCENTS.map(|percent| format!("p{percent}"));
+    let mut ages = Table::of(once("age, ms".to_string()).chain(percents).chain(["HyBench's H".to_string()]));
     for system in systems() {
         eprintln!("hattrick: {}", system.name);
         let measured = measure(&system, size, seconds)?;
@@ -52,11 +55,9 @@ pub fn run(orders: Option<u64>) -> Outcome<String> {
             (0.0, queries) => number(queries),
             (transactions, queries) => format!("{} / {}", number(transactions), number(queries)),
         });
-        let cells: Vec<String> = std::iter::once(system.name.to_string()).chain(cells).collect();
-        work.row(&cells.iter().map(String::as_str).collect::<Vec<_>>());
-        let balanced = &measured[BALANCED];
-        let age = |percent: f64| format!("{} ms", number(percentile(&balanced.ages, percent)));
-        ages.row(&[system.name, &age(50.0), &age(95.0), &age(99.0), &number(hybench(&measured))]);
+        work.add(once(system.name.to_string()).chain(cells));
+        let figures = PERCENTS.map(|percent| percentile(&measured[BALANCED].ages, percent));
+        ages.add(once(system.name.to_string()).chain(figures.into_iter().chain([hybench(&measured)]).map(number)));
     }
     Ok(format!(
         "## HATtrick\n\n{} orders (scale factor {:.2}), {seconds} s at each point, synchronous FULL, one thread of DuckDB's.\n\n\

@@ -33,13 +33,16 @@ pub fn systems() -> Vec<System> {
         let attach = format!("run CALL maniac_attach('shop.maniac'{options})");
         vec![load(tools.duckdb_extension()), attach, "opening USE shop".into()]
     };
-    let lake = vec![
-        load(tools.duckdb_extension()),
-        load(tools.ducklake.clone()),
-        "run ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')".into(),
-        "run CALL maniac_attach('shop.maniac', lake := 'lake')".into(),
-        "opening USE lake.shop".into(),
-    ];
+    let lake = |options: &str, schema: &str| {
+        vec![
+            load(tools.duckdb_extension()),
+            load(tools.ducklake.clone()),
+            "run ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')".into(),
+            format!("run CALL maniac_attach('shop.maniac', lake := 'lake'{options})"),
+            format!("opening USE {schema}"),
+        ]
+    };
+    let tiered = |hot: &str| lake(&format!(", hot := '{hot}'{STREAMING}"), "shop");
     let with = |mut commands: Vec<String>, more: &[String]| {
         commands.extend_from_slice(more);
         commands
@@ -66,6 +69,8 @@ pub fn systems() -> Vec<System> {
             with(native(STREAMING), &[format!("before {WAIT}")]),
             WAIT,
         ),
-        system("DuckLake mirror", Engine::Maniac, duckdb, lake, WAIT),
+        system("DuckLake mirror", Engine::Maniac, duckdb, lake("", "lake.shop"), WAIT),
+        system("tiered mirror, streaming, all rows hot", Engine::Maniac, duckdb, tiered("24 hours"), WAIT),
+        system("tiered mirror, streaming, no row hot", Engine::Maniac, duckdb, tiered("0 seconds"), WAIT),
     ]
 }

@@ -1,0 +1,98 @@
+//! What a million changes cost the lake of a tiered mirror: bytes that are written, and requests to S3.
+
+use std::time::{Duration, Instant};
+
+use maniac_sql_tests::dice::Dice;
+use maniac_sql_tests::faulty::Proxy;
+use maniac_sql_tests::{Kind, Session, Tools, lakes};
+
+use crate::engine::{Engine, scratch};
+use crate::figures::{Table, number};
+use crate::{Outcome, scale};
+
+const ROWS: u64 = 5_000_000;
+const FLUSHES: u64 = 50;
+/// As many as make a flush due.
+const ROWS_OF_FLUSH: u64 = 20_000;
+const FLUSHES_OF_MAINTENANCE: u64 = 10;
+
+pub fn run() -> Outcome<String> {
+    let (rows, flushes) = (ROWS / scale(), FLUSHES / scale().min(5));
+    let head =
+        ["changes", "in S3", "s", "flushed, MB", "compacted, MB", "amplification", "files", "PUT, POST", "GET, HEAD"];
+    let mut table = Table::new(&head);
+    for (changes, updates) in [("new rows", false), ("random updates", true)] {
+        for (place, is_cold) in [("the whole lake", false), ("files that maintenance finds", true)] {
+            eprintln!("tiers: {changes}, {place}");
+            let figures = measure(rows, flushes, updates, is_cold)?;
+            table.add([changes.to_string(), place.to_string()].into_iter().chain(figures.map(number)));
+        }
+    }
+    Ok(format!(
+        "## The lake of a tiered mirror\n\nA table of {} rows, of which none is hot, and {} changes: a flush after each {}, and \
+         maintenance after each {FLUSHES_OF_MAINTENANCE} flushes. Amplification is all bytes that are written by those that flushes \
+         write. The S3 server is on the same machine. Files are those of rows at the end.\n\n{}",
+        number(rows as f64),
+        number((flushes * ROWS_OF_FLUSH) as f64),
+        number(ROWS_OF_FLUSH as f64),
+        table.finish()
+    ))
+}
+
+fn measure(rows: u64, flushes: u64, updates: bool, is_cold: bool) -> Outcome<[f64; 7]> {
+    let (directory, tools, (server, bucket)) = (scratch()?, Tools::find(), lakes::s3()?);
+    let proxy = Proxy::before(server, 0)?;
+    let writer = Engine::Maniac.open(directory.path(), "shop")?;
+    let insert = |count: u64| {
+        format!(
+            "INSERT INTO t(n, payload) WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {count}) \
+             SELECT abs(random() % 1000), hex(randomblob(8)) FROM s"
+        )
+    };
+    writer
+        .execute_batch("PRAGMA synchronous = OFF; CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, payload TEXT)")?;
+    writer.execute_batch(&insert(rows))?;
+    let url = format!("s3://{bucket}/tiers-{updates}-{is_cold}");
+    let (data, cold) =
+        if is_cold { ("files", format!(", warm := '0 seconds', cold := '{url}'")) } else { (&*url, String::new()) };
+    let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
+    duckdb.set_patience(Duration::from_secs(600));
+    duckdb.open("olap.db")?;
+    duckdb.run(&format!(
+        "LOAD '{}'; LOAD '{}'; CREATE SECRET (TYPE s3, KEY_ID 'test', SECRET 'test', ENDPOINT '{}', USE_SSL false, \
+         URL_STYLE 'path', REGION 'us-east-1'); ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH '{data}/'); \
+         CALL maniac_attach('shop.maniac', lake := 'lake', hot := '0 seconds', maintain_every_s := 0{cold}); \
+         CALL maniac_maintain('shop')",
+        tools.ducklake.display(),
+        tools.duckdb_tool("httpfs").display(),
+        proxy.address
+    ))?;
+    drop(proxy.requests());
+    let (mut dice, mut took) = (Dice::seeded(1), Duration::ZERO);
+    let mut update = writer.prepare("UPDATE t SET n = n + 1 WHERE id = ?1")?;
+    for flush in 1..=flushes {
+        writer.execute_batch("BEGIN")?;
+        match updates {
+            true => (0..ROWS_OF_FLUSH).try_for_each(|_| update.execute([dice.below(rows) as i64 + 1]).map(drop))?,
+            false => writer.execute_batch(&insert(ROWS_OF_FLUSH))?,
+        }
+        writer.execute_batch("COMMIT")?;
+        let start = Instant::now();
+        duckdb.run("CALL maniac_flush('shop')")?;
+        if flush % FLUSHES_OF_MAINTENANCE == 0 {
+            duckdb.run("CALL maniac_maintain('shop')")?;
+        }
+        took += start.elapsed();
+    }
+    let requests = proxy.requests();
+    let count = |methods: [&str; 2]| {
+        requests.iter().filter(|line| methods.iter().any(|name| line.starts_with(name))).count() as f64
+    };
+    let sums =
+        duckdb.run("SELECT sum(flushed_bytes), sum(compacted_bytes), sum(files) FROM maniac_tiers('shop')")?.concat();
+    let sums = sums.iter().map(|sum| sum.to_string().parse()).collect::<Result<Vec<f64>, _>>()?;
+    duckdb.exit()?;
+    let [flushed, compacted, files] = sums[..] else { return Err("maniac_tiers tells nothing".into()) };
+    let (written, read) = (count(["PUT", "POST"]), count(["GET", "HEAD"]));
+    Ok([took.as_secs_f64(), flushed / 1e6, compacted / 1e6, (flushed + compacted) / flushed, files, written, read])
+}
