@@ -81,6 +81,7 @@ fn run(page: &str) -> usize {
     link(directory.path(), ".venv", &workspace_root().join(".venv"));
 
     let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap());
+    let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
     let blocks = blocks(&text);
     let start = |program: &Path, arguments: &[&str]| Process::spawn(program, arguments, directory.path(), &[]).unwrap();
     let mut sessions: BTreeMap<&str, Process> = BTreeMap::new();
@@ -170,6 +171,16 @@ fn lakes() {
 }
 
 #[test]
+fn tiers() {
+    assert!(run("docs/tiers.md") >= 3);
+}
+
+#[test]
+fn buckets() {
+    assert_eq!(run("docs/remote.md"), 4);
+}
+
+#[test]
 fn clusters() {
     assert!(run("docs/cluster.md") >= 1);
 }
@@ -187,6 +198,8 @@ fn every_page_is_run() {
         "evolution.md",
         "branches.md",
         "lakes.md",
+        "tiers.md",
+        "remote.md",
         "cluster.md",
     ];
     for page in std::fs::read_dir(workspace_root().join("docs")).unwrap() {
