@@ -128,7 +128,8 @@ def main(directory):
     (directory / "charts").mkdir(exist_ok=True)
     areas, sections = {}, []
     for page in sorted((directory / "results").glob("*.md")):
-        text = page.read_text()
+        # Its links are relative to its folder.
+        text = re.sub(r"\]\((?!\w+:|#)", "](results/", page.read_text())
         commands = re.findall(r"^Command: (.*)", text, re.MULTILINE)
         areas[page.stem] = area = {"measured": commands, "tables": list(tables(text))}
         sections += [text, *(draw(chart, area, directory) for chart in CHARTS.get(page.stem, []))]
