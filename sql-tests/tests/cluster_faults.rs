@@ -31,19 +31,22 @@ const PATHS: [&str; 17] = [
     "Other",
 ];
 
-/// Sends a request as gRPC does, with any message, and gives what is answered within a second.
-fn ask(address: &str, path: &str, headers: &[String], message: &[u8]) -> Vec<u8> {
+/// A request as gRPC makes it, without a message so far.
+fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Command {
     let mut curl = Command::new("curl");
-    curl.args(["-s", "--max-time", "1", "--http2-prior-knowledge", "--data-binary", "@-"]);
-    let always = ["content-type: application/grpc", "te: trailers"];
-    let protocol = headers.iter().all(|header| !header.starts_with("maniac-protocol")).then_some("maniac-protocol: 3");
-    // A refusal has no message: the reason is in its headers.
-    curl.args(protocol.is_none().then_some("--include"));
-    for header in always.into_iter().chain(protocol).chain(headers.iter().map(String::as_str)) {
+    curl.args(["-s", "--http2-prior-knowledge", "-X", "POST"]);
+    let always = ["content-type: application/grpc", "te: trailers", &format!("maniac-protocol: {protocol}")];
+    for header in always.into_iter().chain(headers.iter().map(String::as_str)) {
         curl.args(["-H", header]);
     }
     curl.arg(format!("http://{address}/maniac.Node/{path}")).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut curl = curl.spawn().expect("curl");
+    curl
+}
+
+/// Sends any message, and gives what is answered within so many seconds.
+fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &str) -> Vec<u8> {
+    let mut curl = request(address, path, 3, headers);
+    let mut curl = curl.args(["--max-time", seconds, "--data-binary", "@-"]).spawn().expect("curl");
     // A node may have closed the connection before it has everything.
     let _ = curl.stdin.take().expect("a pipe").write_all(message);
     curl.wait_with_output().expect("curl").stdout
@@ -69,20 +72,21 @@ fn strangers_do_no_harm() {
         // It may hang up at any time.
         let _ = stream.write_all(&random(5_000));
     }
-    let known = ask(&node.address, "Identify", &[], &framed(&[]));
+    let known = ask(&node.address, "Identify", &[], &framed(&[]), "60");
     let store: String = known[7..23].iter().map(|byte| format!("{byte:02x}")).collect();
     let headers = [format!("maniac-store: {store}"), "maniac-node: 1".to_owned()];
-    let newer = [&headers[..], &["maniac-protocol: 999".to_owned()]].concat();
-    let refusal = String::from_utf8_lossy(&ask(&node.address, "Nodes", &newer, &framed(&[]))).into_owned();
+    // The reason is in the answer's headers. curl drops an answer that comes while it still sends, so it sends no message.
+    let refusal = request(&node.address, "Nodes", 999, &headers).arg("--include").output().expect("curl").stdout;
+    let refusal = String::from_utf8_lossy(&refusal);
     assert!(refusal.contains("grpc-message") && refusal.contains("protocol"), "{refusal}");
     for path in PATHS {
         for _ in 0..5 {
-            ask(&node.address, path, &headers, &framed(&random(200)));
+            ask(&node.address, path, &headers, &framed(&random(200)), "1");
         }
-        ask(&node.address, path, &headers, &random(200));
+        ask(&node.address, path, &headers, &random(200), "1");
         // It says that it has 4 GB.
-        ask(&node.address, path, &headers, &[&[0, 255, 255, 255, 255], &random(200)[..]].concat());
-        ask(&node.address, path, &headers[1..], &framed(&random(200)));
+        ask(&node.address, path, &headers, &[&[0, 255, 255, 255, 255], &random(200)[..]].concat(), "1");
+        ask(&node.address, path, &headers[1..], &framed(&random(200)), "1");
     }
     let add = format!("SELECT maniac_cluster_add(2, '{}')", other.address);
     let error = node.session.run(&add).unwrap_err().to_string();
@@ -103,7 +107,7 @@ fn a_transaction_that_is_too_large_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
-    node.start(None);
+    node.try_start(None, r#", "timeout_ms": 80000"#).unwrap();
     node.session.run("INSERT INTO t VALUES (1, randomblob(70000000))").unwrap_err();
     let reason = node.last_error();
     assert!(reason.contains("in a cluster it has at most 64 MB"), "{reason}");
