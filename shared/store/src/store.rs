@@ -229,15 +229,16 @@ impl Store {
         }
     }
 
-    /// An index that has become long is left for that behind a newer checkpoint, which another process may have made.
+    /// An index that has become long, or has come to another segment, is left for that behind a newer checkpoint, which
+    /// another process may have made. Until then it keeps all its segments open, and their room on the disk.
     fn look_for_checkpoint(&self, epoch: &Epoch) -> Result<(), StoreError> {
         let (start, (entries, _)) = {
             let index = epoch.index.read();
             (index.start(), index.length())
         };
         let look = self.limits.entries;
-        let next = start.0 + entries / look * look;
-        if entries >= look && self.looked.fetch_max(next, Relaxed) < next {
+        let next = (start.0 + entries / look * look).max(self.log.head().end().segment.0.saturating_sub(1));
+        if next > start.0 && self.looked.load(Relaxed) < next && self.looked.fetch_max(next, Relaxed) < next {
             self.begin_behind_newest()?;
         }
         Ok(())
