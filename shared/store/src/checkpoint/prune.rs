@@ -77,8 +77,12 @@ impl Store {
         for checkpoint in kept.checkpoints.iter().filter(|kept| !copies.contains(&kept.version)) {
             catalog::copy(&**disk, self.path(), checkpoint.version)?;
         }
-        // Only then what they were about.
         let needless = self.needless(kept, &self.log.list()?)?;
+        if !needless.is_empty() {
+            // Manifests that were removed must not come back without their packs, nor new ones go after their log.
+            let dir = catalog::directory(self.path());
+            disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))?;
+        }
         for Needless { file, .. } in needless.iter().filter(|needless| needless.file.starts_with("chunks")) {
             let path = self.path().join(file);
             disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
@@ -152,16 +156,12 @@ impl Store {
         Ok(visited.found.into_iter().chain(before).min())
     }
 
+    /// Writers may be waiting, so that it is left to `remove_needless` to bring this to the disk.
     fn remove_checkpoints(&self, all: &[Manifest], kept: &[&Manifest]) -> Result<(), StoreError> {
         let disk = self.log.disk();
         let is_kept = |one: &Manifest| kept.iter().any(|kept| kept.version == one.version);
-        let mut gone = all.iter().filter(|checkpoint| !is_kept(checkpoint)).peekable();
-        if gone.peek().is_none() {
-            return Ok(());
-        }
-        gone.try_for_each(|checkpoint| catalog::remove(&**disk, self.path(), checkpoint.version))?;
-        let dir = catalog::directory(self.path());
-        disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))
+        let mut gone = all.iter().filter(|checkpoint| !is_kept(checkpoint));
+        gone.try_for_each(|checkpoint| catalog::remove(&**disk, self.path(), checkpoint.version))
     }
 
     /// How many of the checkpoints have all that is retained behind them.
