@@ -3,10 +3,12 @@
 
 mod common;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use common::{at, commit, eventually, open};
 use maniac_base::{BranchId, Version};
+use maniac_disk::sim::{Sim, World};
 use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError};
 
 const MAIN: BranchId = BranchId::MAIN;
@@ -115,4 +117,36 @@ fn a_branch_that_is_dropped_leaves_its_room() {
     store.branch_drop("dev").unwrap();
     assert!(at_rest() < before + 10_000, "{} bytes, and {before} without the branch", at_rest());
     assert_eq!(at(&store, MAIN, store.head().0), [0]);
+}
+
+#[test]
+fn garbage_goes_though_no_checkpoint_can_be_made() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(&dir, Limits { segment: 1, ..Limits::default() });
+    for fill in 1..=3 {
+        commit(&store, MAIN, &[(1, fill)]).unwrap();
+        store.checkpoint().unwrap().unwrap();
+    }
+    store.retain(Retention::Versions(0)).unwrap();
+    // A checkpoint begins with removing what an earlier one has left unfinished.
+    std::fs::create_dir(store.path().join("chunks/in-the-way.new")).unwrap();
+    assert!(store.gc().unwrap_err().to_string().contains("in-the-way.new"));
+    assert_eq!(store.log_start().unwrap(), Version(3));
+    assert_eq!(at(&store, MAIN, 4), [3]);
+}
+
+/// Without that it would keep every segment open that it has read, and their room on the disk.
+#[test]
+fn a_reader_goes_on_behind_the_checkpoints_of_another_process() {
+    let world = World::new(1);
+    let options = OpenOptions { create: true, ..OpenOptions::default() };
+    let [writer, reader] =
+        [0, 1].map(|n| Store::open_on_with(Sim::process(&world, n), Path::new("/s.maniac"), options, None).unwrap());
+    let mut sizes = Vec::new();
+    for fill in 1..=30 {
+        commit(&writer, MAIN, &(1..=100).map(|no| (no, fill)).collect::<Vec<_>>()).unwrap();
+        sizes.push(reader.status().unwrap().index_bytes);
+        writer.gc().unwrap();
+    }
+    assert!(sizes[29] <= sizes[2], "{sizes:?}");
 }

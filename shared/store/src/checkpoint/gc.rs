@@ -36,13 +36,27 @@ impl Store {
     /// writers go on meanwhile.
     pub fn gc(self: &Arc<Self>) -> Result<Garbage, StoreError> {
         self.alone(|| {
-            if self.checkpoint_alone(true)?.is_none() && self.newest_sparse()?.is_some() {
-                // A checkpoint is never changed, and there is one for each version: it takes another one.
-                self.retain(self.retention()?)?;
-                self.checkpoint_alone(true)?;
+            let mut removed = Vec::new();
+            if let Err(error) = self.checkpoint_thoroughly() {
+                // The disk may be full of what can go without another checkpoint.
+                removed = self.prune(0).unwrap_or_default();
+                if removed.is_empty() {
+                    return Err(error);
+                }
+                self.checkpoint_thoroughly()?;
             }
-            Ok(self.prune(0)?.into())
+            removed.extend(self.prune(0)?);
+            Ok(removed.into())
         })
+    }
+
+    fn checkpoint_thoroughly(self: &Arc<Self>) -> Result<(), StoreError> {
+        if self.checkpoint_alone(true)?.is_none() && self.newest_sparse()?.is_some() {
+            // A checkpoint is never changed, and there is one for each version: it takes another one.
+            self.retain(self.retention()?)?;
+            self.checkpoint_alone(true)?;
+        }
+        Ok(())
     }
 
     /// What `gc` would remove. Of packs that the checkpoint would make needless, those are counted that the newest one hardly
