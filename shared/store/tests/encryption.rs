@@ -11,8 +11,8 @@ use common::{at, commit, copy, fills, last_segment};
 use maniac_base::{BranchId, Version};
 use maniac_store::{KeyChoice, MasterKey, OpenOptions, Store, StoreError};
 
-/// What must not be found in any file.
-const MARKS: [&[u8]; 4] = [b"rows", b"schema", b"secret-branch", b"renamed-branch"];
+/// What must not be found in any file: data, names, the key, its digits and the name of its file.
+const MARKS: [&[u8]; 7] = [b"rows", b"schema", b"secret-branch", b"renamed-branch", &[7; 8], b"07070707", b"/key"];
 
 struct Fixture {
     dir: tempfile::TempDir,

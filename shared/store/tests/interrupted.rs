@@ -5,13 +5,14 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::Open;
 use maniac_disk::sim::{Chances, Last, Sim, World};
 use maniac_store::{
-    Commit, Durability, GivenKey, KeyChoice, Limits, MasterKey, Moment, OpenOptions, Payload, Retention, Store,
-    StoreError, Transaction,
+    Commit, Compression, Durability, GivenKey, KeyChoice, Limits, MasterKey, Method, Moment, OpenOptions, Payload,
+    Retention, Store, StoreError, Transaction,
 };
 
 const PATH: &str = "/s.maniac";
@@ -76,10 +77,10 @@ fn shown(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
     heads.chain(tags).map(read).collect()
 }
 
-/// Interrupts `what` at each of its calls. `check` is given the machine, and opens what is left.
+/// Interrupts `what` at each of its calls. `before` may change anything but what is shown.
 fn interrupt(
     keys: Option<&GivenKey>,
-    damage: impl Fn(&Arc<World>),
+    before: impl Fn(&Arc<World>),
     what: impl Fn(&Arc<Store>) -> Result<(), StoreError> + Sync,
     open_again: impl Fn(&Arc<World>) -> Arc<Store>,
 ) {
@@ -90,7 +91,7 @@ fn interrupt(
             let world = World::new(7);
             prepare(&world, keys);
             let expected = expected.get_or_insert_with(|| shown(&open(&world, keys).unwrap()));
-            damage(&world);
+            before(&world);
             let chances = Chances { last_call: Some((call, last)), ..Chances::default() };
             let run = |_| what(&open(&world, keys).unwrap()).unwrap();
             let ended = world.run(chances, vec![Box::new(run)]);
@@ -121,6 +122,45 @@ fn a_checkpoint_of_an_encrypted_store() {
 #[test]
 fn garbage_collection() {
     interrupt(None, |_| (), |store| store.gc().map(drop), |world| open(world, None).unwrap());
+}
+
+/// Leaves a pack of which little is needed, and of which something is.
+fn waste(world: &Arc<World>) {
+    let store = open(world, None).unwrap();
+    let wide = store.branch_create("wide", "main", None).unwrap().id;
+    for fill in 100..=250 {
+        commit(&store, wide, &[u32::from(fill), u32::from(fill) + 200], fill);
+    }
+    store.checkpoint().unwrap().unwrap();
+    store.branch_drop("wide").unwrap();
+}
+
+#[test]
+fn copying_out_of_sparse_packs() {
+    let world = World::new(1);
+    prepare(&world, None);
+    waste(&world);
+    let store = open(&world, None).unwrap();
+    store.gc().unwrap();
+    assert!(store.status().unwrap().pack_bytes < 64 << 10, "the waste is enough for that");
+    interrupt(None, waste, |store| store.gc().map(drop), |world| open(world, None).unwrap());
+}
+
+#[test]
+fn compressing_with_a_dictionary() {
+    let compress = |world: &Arc<World>| {
+        let store = open(world, None).unwrap();
+        // A dictionary is made for the largest branch, if that has enough pages.
+        let wide = store.branch_create("wide", "main", None).unwrap().id;
+        commit(&store, wide, &(1..=200).collect::<Vec<_>>(), 7);
+        store.compress(Compression { method: Method::Zstd, level: 1 }).unwrap();
+    };
+    let open_again = |world: &Arc<World>| {
+        let store = open(world, None).unwrap();
+        store.branch_drop("wide").unwrap();
+        store
+    };
+    interrupt(None, compress, |store| store.checkpoint().map(drop), open_again);
 }
 
 #[test]
@@ -170,6 +210,25 @@ fn a_change_of_keys() {
             Err(_) => open(world, Some(&new)).unwrap(),
         },
     );
+}
+
+#[test]
+fn the_end_of_an_old_data_key() {
+    let key = key(1);
+    let length = |world: &Arc<World>| Sim::process(world, 0).stat(Path::new("/s.maniac/KEY")).unwrap().length;
+    let change = |world: &Arc<World>| {
+        let store = open(world, Some(&key)).unwrap();
+        store.rekey(&key.key).and_then(|()| store.reseal()).unwrap();
+        drop(store);
+        world.run(Chances::default(), vec![Box::new(|_| Sim::process(world, 0).sleep(Duration::from_secs(61)))]);
+    };
+    let world = World::new(1);
+    prepare(&world, Some(&key));
+    change(&world);
+    let with_both = length(&world);
+    open(&world, Some(&key)).unwrap().reseal().unwrap();
+    assert!(length(&world) < with_both, "it is time for it to go");
+    interrupt(Some(&key), change, |store| store.reseal(), |world| open(world, Some(&key)).unwrap());
 }
 
 #[test]
