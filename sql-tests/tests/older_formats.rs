@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
 use maniac_sql_tests::{Kind, Session, Tools};
 
@@ -16,6 +17,16 @@ fn text(session: &mut Session, sql: &str) -> String {
     rows.iter().map(line).collect::<Vec<_>>().join(", ")
 }
 
+/// A session whose clock shows the day when `fixtures/format-1` was written. By today's clock its past is overdue, and a
+/// checkpoint in the background takes it away at some moment behind the first commit.
+fn back_then(tools: &Tools, directory: &Path) -> Session {
+    const WRITTEN: u64 = 1_795_822_604;
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let mut session = Session::new(Kind::Sqlite, tools, directory);
+    session.set_clock(&format!("{:+}", WRITTEN as i64 - now as i64));
+    session
+}
+
 #[test]
 fn a_store_of_format_1_opens_and_goes_on() {
     let tools = Tools::find();
@@ -25,7 +36,7 @@ fn a_store_of_format_1_opens_and_goes_on() {
     let fixture = fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/format-1/log").join(NAME)).unwrap();
     fs::write(log.join(NAME), &fixture).unwrap();
     let open = |parameters: &str| {
-        let mut session = Session::new(Kind::Sqlite, &tools, directory.path());
+        let mut session = back_then(&tools, directory.path());
         session.open(&format!("file:shop.maniac?vfs=maniac{parameters}")).unwrap();
         session
     };
@@ -129,17 +140,22 @@ fn an_older_encrypted_store_opens_and_gets_another_key() {
     assert_eq!(text(&mut duckdb, "SELECT id, name, price FROM shop.shop ORDER BY id"), expected[0]);
 }
 
-/// `fixtures/bucket` is a bucket of format 1: a checkpoint, and the log behind it in the root.
+/// A checkpoint, and the log behind it in the root.
 #[test]
 fn a_bucket_of_format_1_is_restored_and_goes_on() {
+    restore_and_go_on("fixtures/bucket");
+}
+
+/// The same store, with a piece of the log behind the checkpoint.
+#[test]
+fn a_bucket_of_format_2_is_restored_and_goes_on() {
+    restore_and_go_on("fixtures/bucket-2");
+}
+
+fn restore_and_go_on(fixture: &str) {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let directory = directory.path();
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/bucket");
-    for object in fs::read_to_string(fixture.join("OBJECTS")).unwrap().lines() {
-        let target = directory.join("bucket").join(object);
-        fs::create_dir_all(target.parent().unwrap()).unwrap();
-        fs::copy(fixture.join(object), target).unwrap();
-    }
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join(fixture), &directory.join("bucket"));
     let url = format!("file://{}/bucket", directory.display());
     let mut session = Session::new(Kind::Sqlite, &tools, directory);
     let newest = "1 lamp 1.0, 2 chair 41.0, 3 table 99.9, 4 shelf 70.0";

@@ -48,4 +48,4 @@ pub use log::Log;
 pub use maniac_base::StoreId;
 pub use replica_state::{Adopted, Ballot, LogPoint, MembershipAt, ReplicaState};
 pub use segment::{FORMAT, HEADER, Segment, TARGET_BYTES, segment_path};
-pub use shorten::shorten;
+pub use shorten::{last_entry, shorten};

@@ -1,4 +1,5 @@
-//! Ending a log earlier that nobody has open, such as a copy that is to show an older version.
+//! Ending a log earlier that nobody has open, such as a copy that is to show an older version, and
+//! finding where a piece of one ends.
 
 use std::path::Path;
 
@@ -38,4 +39,19 @@ pub fn shorten(
     }
     file.set_length(end).and_then(|()| file.sync_all()).map_err(LogError::io(&path, "truncate"))?;
     Ok(last)
+}
+
+/// The header of the last of some entries, if all of them are whole. Needs no key.
+pub fn last_entry(mut entries: &[u8]) -> Option<Header> {
+    loop {
+        let mut read = |from: u64, buffer: &mut [u8]| {
+            buffer.copy_from_slice(&entries[from as usize..][..buffer.len()]);
+            Ok(())
+        };
+        let Ok(Checked::Whole(header)) = entry::check(entries.len() as u64, &mut read) else { return None };
+        entries = &entries[header.length as usize..];
+        if entries.is_empty() {
+            return Some(header);
+        }
+    }
 }

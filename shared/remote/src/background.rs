@@ -16,7 +16,7 @@ use crate::bucket::{Bucket, GoOn};
 use crate::error::RemoteError;
 use crate::garbage::BucketGarbage;
 use crate::partial::fetch_in_background;
-use crate::turn::take_turn;
+use crate::turn::{lock, take_turn};
 use crate::upload::{GRACE_MS, Uploader};
 
 /// How often somebody who has nothing to send looks whether there is something.
@@ -29,7 +29,7 @@ const URGENT_PAUSE: Duration = Duration::from_secs(1);
 /// How long the last connection that closes waits for what is still to be sent.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// What is interrupted where nobody waits any longer.
-const WAITING: &str = "waiting for another process that uploads";
+const WAITING: &str = "waiting for an upload";
 
 struct Upload {
     store: Weak<Store>,
@@ -71,7 +71,7 @@ pub fn connect(store: &Arc<Store>, url: &str, options: &str, go_on: GoOn<'_>) ->
 pub fn disconnect(store: &Arc<Store>) -> Result<(), RemoteError> {
     if let Some(upload) = running(store) {
         RUNNING.lock().retain(|other| !Arc::ptr_eq(other, &upload));
-        // Whatever is under way comes to its end first.
+        // Whatever is under way gives up first.
         drop(upload.uploader.lock());
     }
     Ok(store.set_remote(None)?)
@@ -112,7 +112,7 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
             }
         }
     };
-    // Whatever is under way comes to its end first.
+    // Whatever is under way gives up first.
     drop(before.as_ref().map(|before| before.uploader.lock()));
     let run = move || upload.run();
     // Where there can be no more threads, what is there is sent when somebody waits for it, or when the store closes.
@@ -154,7 +154,7 @@ pub fn collect_garbage(store: &Arc<Store>, dry_run: bool, go_on: GoOn<'_>) -> Re
             reason: "in a cluster the leader writes to the bucket: ask in its process".into(),
         });
     }
-    let uploader = upload.uploader.lock();
+    let uploader = lock(&upload.uploader, WAITING, go_on)?;
     let _lock = take_turn(store.path(), Task::Upload, WAITING, go_on)?;
     uploader.collect(dry_run, go_on)
 }
@@ -178,9 +178,7 @@ impl Upload {
         let mut pause = SHORTEST_PAUSE;
         while let Some(store) = self.store.upgrade() {
             self.holds.store(true, Release);
-            let is_ours = store.check_process().is_ok()
-                && store.is_in_place()
-                && RUNNING.lock().iter().any(|upload| std::ptr::eq(&**upload, self));
+            let is_ours = store.check_process().is_ok() && store.is_in_place() && self.is_wanted();
             if !is_ours {
                 break;
             }
@@ -192,7 +190,7 @@ impl Upload {
             }
             let (sent, interval) = {
                 let mut uploader = self.uploader.lock();
-                (self.send(&store, &mut uploader, &|| true), uploader.bucket.interval())
+                (self.send(&store, &mut uploader, &|| self.is_wanted()), uploader.bucket.interval())
             };
             drop(store);
             self.holds.store(false, Release);
@@ -212,6 +210,11 @@ impl Upload {
             }
         }
         RUNNING.lock().retain(|upload| !std::ptr::eq(&**upload, self));
+    }
+
+    /// Not once the copying was ended, or another upload has taken this one's place.
+    fn is_wanted(&self) -> bool {
+        RUNNING.lock().iter().any(|upload| std::ptr::eq(&**upload, self))
     }
 
     /// For so long, or until somebody waits for what is to be sent.

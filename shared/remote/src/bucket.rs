@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use maniac_base::Kind;
 use object_store::path::Path;
 use object_store::{
@@ -18,6 +18,8 @@ use crate::error::{RemoteError, reason};
 use crate::place::{self, Place, WhenToFetch};
 use crate::runtime::sync_await;
 
+/// From so many bytes on it is worth a request to ask whether an object is there already.
+const WORTH_A_LOOK: u64 = 1 << 20;
 /// An object that is larger is sent in parts of at least so many bytes, of which so many are on their way.
 const PART: u64 = 8 << 20;
 const AT_ONCE: usize = 4;
@@ -138,6 +140,23 @@ impl Bucket {
         }
     }
 
+    /// Several objects, fetched side by side.
+    pub fn get_all(&self, names: Vec<String>, go_on: GoOn<'_>) -> Result<Vec<Option<Bytes>>, RemoteError> {
+        let Some(more) = names.len().checked_sub(1) else { return Ok(Vec::new()) };
+        self.requests.fetch_add(more as u64, Relaxed);
+        let objects: Vec<_> = names.into_iter().map(|name| (self.storage(), self.path(&name), name)).collect();
+        let one = |(storage, path, name): (Arc<dyn ObjectStore>, Path, String)| async move {
+            match async { storage.get(&path).await?.bytes().await }.await {
+                Err(Error::NotFound { .. }) => Ok(None),
+                found => found.map(Some).map_err(|error| (name, error)),
+            }
+        };
+        let requests: Vec<_> = objects.into_iter().map(one).collect();
+        let all = stream::iter(requests).buffered(2 * AT_ONCE).try_collect();
+        self.wait("reading from object storage", all, go_on)?
+            .map_err(|(name, error)| self.failed("reading", &name, &error))
+    }
+
     /// Writes an object whose name says what is in it. It may be there already.
     pub fn put(&self, name: &str, bytes: Vec<u8>, go_on: GoOn<'_>) -> Result<(), RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
@@ -154,15 +173,16 @@ impl Bucket {
             let mut bytes = vec![0; (length - at).min(part) as usize];
             read(at, &mut bytes).map(|()| bytes)
         };
-        if length <= part {
-            return self.put(name, piece(0)?, go_on);
-        }
         let what = "writing to object storage";
         let failed = |error: Error| self.failed("writing", name, &error);
         // An upload that was cut short may have come so far, or another node's.
         let (storage, path) = (self.storage(), self.path(name));
-        if self.wait(what, async move { storage.head(&path).await }, go_on)?.is_ok_and(|there| there.size == length) {
+        let look = async move { storage.head(&path).await };
+        if length >= WORTH_A_LOOK && self.wait(what, look, go_on)?.is_ok_and(|there| there.size == length) {
             return Ok(());
+        }
+        if length <= part {
+            return self.put(name, piece(0)?, go_on);
         }
         let (storage, path) = (place::patient(&self.url, &self.options)?, self.path(name));
         let begin = async move {

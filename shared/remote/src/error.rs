@@ -94,14 +94,36 @@ pub fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> R
     move |source| StoreError::from(LogError::Io { path, action, source }).into()
 }
 
-/// What went wrong with a request, in words without anything secret: what follows a question mark in a URL may be.
+/// What went wrong with a request, in words without anything secret.
 pub fn reason(error: &object_store::Error) -> String {
-    let mut text = error.to_string();
-    let mut from = 0;
-    while let Some(at) = text[from..].find('?').map(|at| from + at) {
-        let end = text[at..].find([' ', '"', ')', '\n']).map_or(text.len(), |end| at + end);
-        text.replace_range(at..end, "");
-        from = at;
+    without_secrets(&error.to_string())
+}
+
+fn without_secrets(text: &str) -> String {
+    // Servers repeat tokens and signed headers in the other elements of their answers.
+    let (words, answer) = text.split_at(text.find("<?xml").or(text.find("<Error")).unwrap_or(text.len()));
+    let element = |name: &str| Some(answer.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let said = [element("Code"), element("Message")].into_iter().flatten().collect::<Vec<_>>().join(": ");
+    let word = |word: &str| match word.split_once("://") {
+        Some((scheme, rest)) => {
+            let behind_password = rest.rsplit('@').next().unwrap_or_default();
+            format!("{scheme}://{}", behind_password.split('?').next().unwrap_or_default())
+        }
+        None => word.split('?').next().unwrap_or_default().to_owned(),
+    };
+    words.split_whitespace().chain(said.split_whitespace()).map(word).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tells_no_password_signature_or_token() {
+        let text = "Error performing PUT http://me:hunter2@host/b/root?sig=hunter2 in 2ms - 400 Bad Request: \
+                    <?xml version=\"1.0\"?>\n<Error><Code>ExpiredToken</Code><Message>It has expired.</Message>\
+                    <Token-0>hunter2</Token-0></Error>";
+        let told = "Error performing PUT http://host/b/root in 2ms - 400 Bad Request: ExpiredToken: It has expired.";
+        assert_eq!(without_secrets(text), told);
     }
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -21,6 +21,9 @@ const AT_ONCE: usize = 8;
 /// new ones yet. Failures of the network are object_store's to mend.
 const TRIES: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long it may take to ask for the length of an object that could not be read.
+const LOOK: Duration = Duration::from_secs(1);
+const SHORTER: &str = "the object is shorter than it was";
 
 /// Takes what arrives of an object.
 pub trait Target: Send + Sync {
@@ -57,14 +60,19 @@ pub fn fetch(
                             return Err(failed(Kind::NotFound, "it is not there any more".into()));
                         }
                         Err(error) if tried == TRIES || !is_refusal(&error) => {
-                            return Err(failed(Kind::Unavailable, reason(&error)));
+                            // To ask for what lies behind an object's end is an error like any other.
+                            let there = tokio::time::timeout(LOOK, storage.head(&path)).await;
+                            return Err(match there {
+                                Ok(Ok(there)) if there.size < range.end => failed(Kind::Corrupt, SHORTER.into()),
+                                _ => failed(Kind::Unavailable, reason(&error)),
+                            });
                         }
                         Err(_) => tokio::time::sleep(PAUSE * (1 << tried)).await,
                     }
                     tried += 1;
                 };
                 if bytes.len() as u64 != range.end - range.start {
-                    return Err(failed(Kind::Corrupt, "the object is shorter than it was".into()));
+                    return Err(failed(Kind::Corrupt, SHORTER.into()));
                 }
                 to.put(range.start, &bytes).map_err(|error| failed(Kind::of_io(&error), error.to_string()))?;
                 arrived.fetch_add(bytes.len() as u64, Relaxed);

@@ -1,5 +1,7 @@
 //! What is in a bucket and belongs to nothing there: what an upload had written when its process was killed.
 
+use std::collections::BTreeSet;
+
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 
@@ -8,11 +10,12 @@ use crate::error::RemoteError;
 use crate::upload::{GRACE_MS, Uploader};
 
 /// The names that uploads give, with `#` for a hexadecimal digit. Whatever else is below the prefix is somebody else's.
-const OURS: [&str; 4] = [
+const OURS: [&str; 5] = [
     "log/################/################-################",
     "catalog/################-################.manifest",
     "chunks/########-################.pack",
     "index/################-################",
+    "archive/################",
 ];
 
 fn is_ours(name: &str) -> bool {
@@ -34,11 +37,13 @@ impl Uploader {
         let known = self.own(go_on)?;
         let (referred, old) = (known.referred(), Os.now_ms() - GRACE_MS);
         // Of these it is known since when nothing refers to them.
-        let since = |name: &str| known.index.garbage.iter().find(|(_, known)| known == name).map(|(since, _)| *since);
+        let listed: BTreeSet<&str> = known.index.garbage.iter().map(|(_, name)| name.as_str()).collect();
+        let due: BTreeSet<&str> = known.garbage_since(old).into_iter().collect();
         let mut garbage = BucketGarbage::default();
         for object in self.bucket.list(go_on)? {
-            let since = since(&object.name).unwrap_or(object.written_ms);
-            if is_ours(&object.name) && !referred.contains(&object.name) && since <= old {
+            let name = object.name.as_str();
+            let is_old = if listed.contains(name) { due.contains(name) } else { object.written_ms <= old };
+            if is_ours(name) && !referred.contains(name) && is_old {
                 garbage.bytes += object.bytes;
                 garbage.objects.push(object.name);
             }

@@ -5,15 +5,21 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use maniac_base::{Checksum, Version};
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
 use maniac_log::LogError;
 use maniac_store::{LogPiece, LogPlace, Store, StoreError};
 
 use crate::bucket::{Bucket, GoOn, Seen};
 use crate::error::RemoteError;
-use crate::root::{FORMAT, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, Unreadable, index_name};
+use crate::index::unreadable;
+use crate::root::{
+    Archive, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, Unreadable, index_name, is_index,
+    own_checksum,
+};
 
 /// The time of garbage that the newest root still refers to. The next index has the right one.
-pub const NOT_YET: i64 = i64::MAX;
+const NOT_YET: i64 = i64::MAX;
 
 /// What is known of a bucket.
 pub struct Known {
@@ -30,32 +36,25 @@ impl Known {
 
     /// The same; nothing also where it is what was known `before`.
     pub fn read_since(bucket: &Bucket, before: Option<&Known>, go_on: GoOn<'_>) -> Result<Option<Known>, RemoteError> {
-        let damaged = |object: &str, unreadable| match unreadable {
-            Unreadable::NewerFormat(found) => {
-                RemoteError::NewerFormat { url: bucket.url().to_owned(), found, supported: FORMAT }
-            }
-            Unreadable::Damaged(reason) => {
-                let (url, object) = (bucket.url().to_owned(), object.to_owned());
-                RemoteError::Damaged { url, object, reason: reason.to_owned() }
-            }
-        };
         loop {
             let last = before.map_or(&Seen::NOTHING, |before| &before.seen);
             let Some((bytes, seen)) = bucket.get_other(ROOT_NAME, last, go_on)? else { return Ok(None) };
-            let root = Root::decode(&bytes).map_err(|unreadable| damaged(ROOT_NAME, unreadable))?;
+            let root = Root::decode(&bytes).map_err(|why| unreadable(bucket, ROOT_NAME, why))?;
             if let Some(before) = before.filter(|before| before.root.index == root.index) {
                 return Ok(Some(Known { root, index: before.index.clone(), seen }));
             }
             let Some(named) = root.index else { return Ok(Some(Known { root, index: Index::default(), seen })) };
             let name = index_name(named);
-            match bucket.get(&name, go_on)? {
-                Some((bytes, _)) => {
-                    let index = Index::decode(&bytes, root.store).map_err(|unreadable| damaged(&name, unreadable))?;
-                    return Ok(Some(Known { root, index, seen }));
-                }
+            match Index::fetch(bucket, &name, before.map(|before| &before.index), go_on) {
+                Ok((store, index)) if store == root.store => return Ok(Some(Known { root, index, seen })),
+                Ok(_) => return Err(unreadable(bucket, &name, Unreadable::Damaged("it is of another store"))),
                 // The root may have moved on since, an hour ago at least.
-                None if bucket.get(ROOT_NAME, go_on)?.is_some_and(|(_, now)| now != seen) => (),
-                None => return Err(damaged(&name, Unreadable::Damaged("it is missing"))),
+                Err(RemoteError::Damaged { .. })
+                    if bucket
+                        .get(ROOT_NAME, go_on)?
+                        .and_then(|(bytes, _)| Root::decode(&bytes).ok()?.index)
+                        .is_some_and(|now| now != named) => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -129,12 +128,42 @@ impl Known {
         let checkpoints = &self.index.checkpoints;
         let packs = checkpoints.iter().flat_map(|checkpoint| &checkpoint.packs).map(StoredPack::name);
         let named = checkpoints.iter().map(StoredCheckpoint::name).chain(packs);
+        let named = named.chain(self.index.archives.iter().map(Archive::name));
         named.chain(self.pieces().map(StoredPiece::name)).chain(self.root.index.map(index_name)).collect()
     }
 
-    /// Lets go of checkpoints and pieces, and of the packs that no other checkpoint has.
+    /// Puts the root's pieces into a new index, which the root names from its next version on.
+    pub fn write_index(&mut self, bucket: &Bucket, go_on: GoOn<'_>) -> Result<(), RemoteError> {
+        self.index.pieces.append(&mut self.root.pieces);
+        self.index.key.clone_from(&self.root.key);
+        self.index.archive_old(bucket, self.root.store, go_on)?;
+        self.index.garbage.extend(self.root.index.take().map(|index| (NOT_YET, index_name(index))));
+        // What was let go of may have been sent again.
+        let referred = self.referred();
+        self.index.garbage.retain(|(_, name)| !referred.contains(name));
+        let now_ms = Os.now_ms();
+        self.index.garbage.iter_mut().for_each(|(since_ms, _)| *since_ms = now_ms.min(*since_ms));
+        let bytes = self.index.encode(self.root.store);
+        let named = (self.root.number + 1, own_checksum(&bytes));
+        bucket.put(&index_name(named), bytes, go_on)?;
+        self.root.index = Some(named);
+        Ok(())
+    }
+
+    /// The objects that nothing has referred to since a time. The index before the newest one is not among them: it stands
+    /// in when that is lost.
+    pub fn garbage_since(&self, since_ms: i64) -> Vec<&str> {
+        let garbage = || self.index.garbage.iter().map(|(since_ms, name)| (*since_ms, name.as_str()));
+        let spare = garbage().map(|(_, name)| name).filter(|name| is_index(name)).max();
+        garbage().filter(|(since, name)| *since <= since_ms && Some(*name) != spare).map(|(_, name)| name).collect()
+    }
+
+    /// Lets go of the first checkpoints and pieces, and of the packs that no other checkpoint has.
     pub fn drop_where(&mut self, checkpoint: impl Fn(&StoredCheckpoint) -> bool, piece: impl Fn(&StoredPiece) -> bool) {
-        let mut gone = Vec::new();
+        let (checkpoints, pieces) = (self.index.checkpoints.iter(), self.index.pieces.iter());
+        let (checkpoints, pieces) =
+            (checkpoints.filter(|at| checkpoint(at)).count(), pieces.filter(|at| piece(at)).count());
+        let mut gone: Vec<String> = self.index.expire(checkpoints, pieces).iter().map(Archive::name).collect();
         let (old, kept): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.index.checkpoints).into_iter().partition(&checkpoint);
         for at in old {
@@ -156,5 +185,51 @@ impl Known {
         gone.sort_unstable();
         gone.dedup();
         self.index.garbage.extend(gone.into_iter().map(|name| (NOT_YET, name)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn publish(bucket: &Bucket, known: &mut Known) {
+        known.write_index(bucket, &|| true).unwrap();
+        known.root.number += 1;
+        known.seen = bucket.swap(ROOT_NAME, &known.seen, known.root.encode(), &|| true).unwrap().unwrap();
+    }
+
+    /// A thousand pieces and a checkpoint for each index, of which thirty are retained.
+    #[test]
+    fn an_index_stays_small_and_its_archives_are_read_once() {
+        let bucket = Bucket::open("memory:///archives", "").unwrap();
+        let mut known = Known { root: Root::first(1, 2, Vec::new()), index: Index::default(), seen: Seen::NOTHING };
+        let mut follower = None;
+        for n in 1..=50_u64 {
+            let (segment, time_ms) = (Version(n * 1000), n as i64);
+            let piece = |at: u64| LogPiece { segment, start: at, end: at + 1, last: Version(segment.0 + at), time_ms };
+            known.root.pieces.extend((0..1000).map(|at| StoredPiece { piece: piece(at), checksum: at }));
+            let packs = vec![StoredPack { number: n as u32, length: 1, checksum: 2, mark: 0 }];
+            known.index.checkpoints.push(StoredCheckpoint {
+                version: segment,
+                time_ms,
+                segment,
+                length: 1,
+                checksum: n,
+                packs,
+            });
+            let base = Version(n.saturating_sub(29) * 1000);
+            known.drop_where(|at| at.version < base, |stored| stored.piece.segment < base);
+            // As if they had been removed.
+            known.index.garbage.retain(|(_, name)| name.starts_with("archive/"));
+            let (requests, sent) = bucket.totals();
+            publish(&bucket, &mut known);
+            assert!(bucket.totals().1 - sent < 250_000, "{n}: {} bytes", bucket.totals().1 - sent);
+            follower = Known::read_since(&bucket, follower.as_ref(), &|| true).unwrap();
+            assert!(bucket.totals().0 - requests <= 6, "root, index and an archive, written and read");
+            let anew = Known::read(&bucket, &|| true).unwrap();
+            assert!([&follower, &anew].iter().all(|read| read.as_ref().unwrap().index == known.index), "{n}");
+        }
+        assert_eq!((known.index.pieces.len(), known.index.archives.len()), (30_000, 6));
+        assert_eq!(known.index.garbage.iter().filter(|(_, name)| name.starts_with("archive/")).count(), 4);
     }
 }

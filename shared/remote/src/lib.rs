@@ -15,6 +15,7 @@ mod error;
 mod fetch;
 mod fields;
 mod garbage;
+mod index;
 mod known;
 mod local_file;
 mod partial;
@@ -23,6 +24,7 @@ mod replica;
 mod restore;
 mod root;
 mod runtime;
+mod salvage;
 mod turn;
 mod upload;
 

@@ -18,12 +18,14 @@ use maniac_log::{LogError, segment_path, shorten};
 use maniac_store::{LogPiece, Moment, ORIGIN, OpenOptions, Store, StoreError, time_text};
 
 use crate::bring::{Whole, begin_missing, bring, manifest_path};
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, GoOn};
 use crate::error::{RemoteError, io};
+use crate::index::unreadable;
 use crate::known::Known;
 use crate::partial::{self, PartialPack, Progress, origin};
 use crate::place::WhenToFetch;
-use crate::root::{StoredCheckpoint, StoredPack, StoredPiece};
+use crate::root::{ROOT_NAME, StoredCheckpoint, StoredPack, StoredPiece, Unreadable};
+use crate::salvage::{Salvaged, salvage};
 
 /// The file in which a store that follows a bucket has `Known::generation`.
 pub const GENERATION: &str = "GENERATION";
@@ -89,8 +91,7 @@ pub fn make(
     follows: bool,
     progress: Progress<'_>,
 ) -> Result<Version, RemoteError> {
-    let go_on = || progress(0, 0);
-    let mut known = Known::read(bucket, &go_on)?.ok_or_else(|| RemoteError::Empty { url: bucket.url().to_owned() })?;
+    let (mut known, lost_end) = what_is_there(bucket, follows, &|| progress(0, 0))?;
     let partial = partial_of(target)?;
     // What is lost there is done without: a checkpoint with the help of an older one, and a piece of the log with all behind it.
     let (mut earlier, mut loss) = (None, None);
@@ -121,10 +122,34 @@ pub fn make(
     if let (Some(_), Some(cause)) = (earlier, loss) {
         return Err(RemoteError::Incomplete { cause: cause.into(), whole: version });
     }
+    if let Some(cause) = lost_end.filter(|_| version == known.root.end.version && at != Some(&Moment::Version(version)))
+    {
+        return Err(RemoteError::Incomplete { cause: cause.into(), whole: version });
+    }
     fs::rename(&partial, target).map_err(io(target, "put the store in place"))?;
     let parent = partial.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(parent).and_then(|dir| dir.sync_all()).map_err(io(parent, "fsync"))?;
     Ok(version)
+}
+
+/// What a bucket has, and why there may have been more. Whoever `follows` it can't do without root and index.
+fn what_is_there(bucket: &Bucket, follows: bool, go_on: GoOn<'_>) -> Result<(Known, Option<RemoteError>), RemoteError> {
+    let url = bucket.url().to_owned();
+    let damage = match Known::read(bucket, go_on) {
+        Ok(Some(known)) => return Ok((known, None)),
+        Ok(None) => None,
+        Err(error @ RemoteError::Damaged { .. }) => Some(error),
+        Err(error) => return Err(error),
+    };
+    match if follows { Ok(None) } else { salvage(bucket, go_on) } {
+        Ok(Some(Salvaged { known, has_all })) => {
+            let missing = || unreadable(bucket, ROOT_NAME, Unreadable::Damaged("it is missing"));
+            Ok((known, (!has_all).then(|| damage.unwrap_or_else(missing))))
+        }
+        Err(error @ RemoteError::Interrupted { .. }) => Err(error),
+        // The credentials may not allow a list.
+        _ => Err(damage.unwrap_or(RemoteError::Empty { url })),
+    }
 }
 
 /// Makes a store of a directory that may have some of it already.

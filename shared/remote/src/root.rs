@@ -7,7 +7,7 @@ use maniac_store::{LogPiece, LogPlace};
 use crate::fields::{Fields, Put};
 
 /// The format that this build writes, and the highest one that it reads.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 const ROOT: [u8; 4] = *b"MRMT";
 const INDEX: [u8; 4] = *b"MIDX";
 
@@ -62,9 +62,29 @@ impl StoredCheckpoint {
     }
 }
 
+/// An object that has old checkpoints and pieces in the form of an index, so that they are not written again with each one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Archive {
+    /// The checksum that it ends with.
+    pub checksum: u64,
+    /// How many of them have not expired: its last ones.
+    pub checkpoints: usize,
+    pub pieces: usize,
+}
+
+impl Archive {
+    pub fn name(&self) -> String {
+        format!("archive/{:016x}", self.checksum)
+    }
+}
+
 /// What changes seldom.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Index {
+    /// As the root had it, for when that is lost.
+    pub key: Vec<u8>,
+    /// Where the first of the checkpoints and pieces are written down. The index's own object has the rest.
+    pub archives: Vec<Archive>,
     pub checkpoints: Vec<StoredCheckpoint>,
     pub pieces: Vec<StoredPiece>,
     /// Names of objects that nothing refers to any more, and since when: milliseconds since 1970-01-01 UTC.
@@ -99,6 +119,10 @@ pub fn index_name((number, checksum): (u64, u64)) -> String {
     format!("index/{number:016x}-{checksum:016x}")
 }
 
+pub fn is_index(name: &str) -> bool {
+    name.starts_with("index/")
+}
+
 /// By which a root, index or manifest is told from others: the checksum that it ends with. That of all its bytes would be the
 /// same for each of them.
 pub fn own_checksum(bytes: &[u8]) -> u64 {
@@ -114,23 +138,23 @@ pub enum Unreadable {
 
 const CUT: Unreadable = Unreadable::Damaged("it ends too early");
 
-/// The fields behind magic and format, in front of the checksum.
-fn open(bytes: &[u8], magic: [u8; 4]) -> Result<Fields<'_>, Unreadable> {
+/// The format, and the fields between that and the checksum.
+fn open(bytes: &[u8], magic: [u8; 4]) -> Result<(u32, Fields<'_>), Unreadable> {
     let mut fields = Fields(bytes);
     if fields.bytes(4) != Some(&magic) {
         return Err(Unreadable::Damaged("it does not start as it should"));
     }
     // The format comes before the checksum: a newer one may keep its checksum elsewhere.
-    match fields.u32().ok_or(CUT)? {
-        FORMAT => (),
+    let format = match fields.u32().ok_or(CUT)? {
+        0 => return Err(Unreadable::Damaged("it has no format")),
         found if found > FORMAT => return Err(Unreadable::NewerFormat(found)),
-        _ => return Err(Unreadable::Damaged("it has no format")),
-    }
+        found => found,
+    };
     let (body, sum) = bytes.split_last_chunk::<8>().ok_or(CUT)?;
     if checksum(body) != u64::from_le_bytes(*sum) {
         return Err(Unreadable::Damaged("it does not match its checksum"));
     }
-    body.get(8..).map(Fields).ok_or(CUT)
+    Ok((format, Fields(body.get(8..).ok_or(CUT)?)))
 }
 
 fn seal(mut out: Vec<u8>) -> Vec<u8> {
@@ -169,12 +193,20 @@ fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
 }
 
 impl Index {
+    /// How many checkpoints and pieces the archives have.
+    pub fn archived(&self) -> (usize, usize) {
+        let sum = |count: fn(&Archive) -> usize| self.archives.iter().map(count).sum();
+        (sum(|archive| archive.checkpoints), sum(|archive| archive.pieces))
+    }
+
+    /// Without what is in the archives.
     pub fn encode(&self, store: u128) -> Vec<u8> {
+        let (checkpoints, pieces) = self.archived();
         let mut out = INDEX.to_vec();
         out.u32(FORMAT);
         out.id(store);
-        out.u32(self.checkpoints.len() as u32);
-        for at in &self.checkpoints {
+        out.u32((self.checkpoints.len() - checkpoints) as u32);
+        for at in &self.checkpoints[checkpoints..] {
             out.u64(at.version.0);
             out.u64(at.time_ms as u64);
             out.u64(at.segment.0);
@@ -188,25 +220,31 @@ impl Index {
                 out.u64(pack.mark);
             }
         }
-        put_pieces(&mut out, &self.pieces);
+        put_pieces(&mut out, &self.pieces[pieces..]);
         out.u32(self.garbage.len() as u32);
         for (since_ms, name) in &self.garbage {
             out.u64(*since_ms as u64);
             out.u32(name.len() as u32);
             out.extend_from_slice(name.as_bytes());
         }
+        out.u32(self.key.len() as u32);
+        out.extend_from_slice(&self.key);
+        out.u32(self.archives.len() as u32);
+        for archive in &self.archives {
+            out.u64(archive.checksum);
+            out.u32(archive.checkpoints as u32);
+            out.u32(archive.pieces as u32);
+        }
         seal(out)
     }
 
-    pub fn decode(bytes: &[u8], store: u128) -> Result<Index, Unreadable> {
-        let mut fields = open(bytes, INDEX)?;
-        if fields.id() != Some(store) {
-            return Err(Unreadable::Damaged("it is of another store"));
-        }
-        Index::read(&mut fields).ok_or(CUT)
+    /// Its store, and the index without what is in the archives.
+    pub fn decode(bytes: &[u8]) -> Result<(u128, Index), Unreadable> {
+        let (format, mut fields) = open(bytes, INDEX)?;
+        fields.id().and_then(|store| Some((store, Index::read(format, &mut fields)?))).ok_or(CUT)
     }
 
-    fn read(fields: &mut Fields<'_>) -> Option<Index> {
+    fn read(format: u32, fields: &mut Fields<'_>) -> Option<Index> {
         let count = fields.count(44)?;
         let checkpoints = (0..count).map(|_| {
             let (version, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
@@ -227,11 +265,42 @@ impl Index {
             let name = String::from_utf8(fields.bytes(length as usize)?.to_vec()).ok()?;
             Some((since_ms, name))
         });
-        Some(Index { checkpoints, pieces, garbage: garbage.collect::<Option<Vec<_>>>()? })
+        let index = Index { checkpoints, pieces, garbage: garbage.collect::<Option<Vec<_>>>()?, ..Index::default() };
+        if format == 1 {
+            return Some(index);
+        }
+        let length = fields.count(1)?;
+        let key = fields.bytes(length)?.to_vec();
+        let count = fields.count(16)?;
+        let archives = (0..count).map(|_| {
+            Some(Archive {
+                checksum: fields.u64()?,
+                checkpoints: fields.u32()? as usize,
+                pieces: fields.u32()? as usize,
+            })
+        });
+        Some(Index { key, archives: archives.collect::<Option<Vec<_>>>()?, ..index })
     }
 }
 
 impl Root {
+    /// Of a bucket that has nothing yet.
+    pub fn first(store: u128, writer: u128, key: Vec<u8>) -> Root {
+        Root {
+            store,
+            writer,
+            number: 0,
+            written_ms: 0,
+            end: LogPlace { version: Version(0), segment: Version(0), offset: 0 },
+            time_ms: 0,
+            last: [0; 8],
+            index: None,
+            key,
+            pieces: Vec::new(),
+            tail: None,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = ROOT.to_vec();
         out.u32(FORMAT);
@@ -262,7 +331,7 @@ impl Root {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Root, Unreadable> {
-        Root::read(&mut open(bytes, ROOT)?).ok_or(CUT)
+        Root::read(&mut open(bytes, ROOT)?.1).ok_or(CUT)
     }
 
     fn read(fields: &mut Fields<'_>) -> Option<Root> {
@@ -301,7 +370,13 @@ mod tests {
             checksum: 3,
             packs: vec![pack],
         };
-        let index = Index { checkpoints: vec![checkpoint], pieces: vec![stored], garbage: vec![(2, "log/1/2".into())] };
+        let index = Index {
+            key: vec![9; 120],
+            archives: vec![Archive { checksum: 12, checkpoints: 0, pieces: 0 }],
+            checkpoints: vec![checkpoint],
+            pieces: vec![stored],
+            garbage: vec![(2, "log/1/2".into())],
+        };
         let root = Root {
             store: 1 << 100,
             writer: 2,
@@ -322,11 +397,10 @@ mod tests {
     fn reads_what_it_wrote() {
         let (root, index) = example();
         assert_eq!(Root::decode(&root.encode()).unwrap(), root);
-        assert_eq!(Index::decode(&index.encode(root.store), root.store).unwrap(), index);
-        assert_eq!(Index::decode(&index.encode(5), 6).unwrap_err(), Unreadable::Damaged("it is of another store"));
+        assert_eq!(Index::decode(&index.encode(root.store)).unwrap(), (root.store, index));
         let mut newer = root.encode();
-        newer[4] = 2;
-        assert_eq!(Root::decode(&newer).unwrap_err(), Unreadable::NewerFormat(2));
+        newer[4] = 3;
+        assert_eq!(Root::decode(&newer).unwrap_err(), Unreadable::NewerFormat(3));
     }
 
     #[test]
@@ -348,10 +422,10 @@ mod tests {
                     let mut changed = body.to_vec();
                     changed[at] = byte;
                     let changed = seal(changed);
-                    let _ = (Root::decode(&changed), Index::decode(&changed, root.store));
+                    let _ = (Root::decode(&changed), Index::decode(&changed));
                 }
                 let cut = seal(body[..at].to_vec());
-                assert!(Root::decode(&cut).is_err() && Index::decode(&cut, root.store).is_err());
+                assert!(Root::decode(&cut).is_err() && Index::decode(&cut).is_err());
             }
         }
     }

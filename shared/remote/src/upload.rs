@@ -8,6 +8,7 @@
 //! Nothing refers to an object before it is there, and whoever reads finds all that its root refers to: what is not needed
 //! any more stays for an hour.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maniac_base::Version;
@@ -18,9 +19,9 @@ use maniac_store::{CHECKPOINT_EVERY, CheckpointFiles, LogPiece, LogPlace, Store,
 
 use crate::bucket::{Bucket, GoOn, ReadAt, Seen};
 use crate::error::RemoteError;
-use crate::known::{Known, NOT_YET};
+use crate::known::Known;
 use crate::local_file::{LocalFile, checksum_of};
-use crate::root::{Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name, own_checksum};
+use crate::root::{Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, is_index, own_checksum};
 
 /// The end of the log is in the root while it is not longer: that is one request for each upload.
 const TAIL: u64 = 128 << 10;
@@ -58,19 +59,7 @@ impl Uploader {
         let url = || self.bucket.url().to_owned();
         let mut known = match Known::read(&self.bucket, go_on)? {
             None => {
-                let root = Root {
-                    store: store.id().0,
-                    writer: self.writer,
-                    number: 0,
-                    written_ms: 0,
-                    end: LogPlace { version: Version(0), segment: Version(0), offset: 0 },
-                    time_ms: 0,
-                    last: [0; 8],
-                    index: None,
-                    key: store.key_file()?.unwrap_or_default(),
-                    pieces: Vec::new(),
-                    tail: None,
-                };
+                let root = Root::first(store.id().0, self.writer, store.key_file()?.unwrap_or_default());
                 Known { root, index: Index::default(), seen: Seen::NOTHING }
             }
             Some(known) if known.root.store != store.id().0 => {
@@ -97,7 +86,7 @@ impl Uploader {
             }
         };
         self.sign(store, &mut known);
-        self.write_index(&mut known, go_on)?;
+        known.write_index(&self.bucket, go_on)?;
         self.write_root(&mut known, go_on)?;
         self.known = Some(known);
         Ok(())
@@ -140,7 +129,7 @@ impl Uploader {
     }
 
     fn send(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(LogPlace, i64), RemoteError> {
-        let number = known.root.number;
+        let Root { number, index, .. } = known.root;
         self.sign(store, &mut known);
         let mut is_changed = self.send_log(store, &mut known, go_on)?;
         while let Some(checkpoint) = due(store, &known)? {
@@ -153,18 +142,14 @@ impl Uploader {
             return Err(RemoteError::Outrun { url: self.bucket.url().to_owned() });
         }
         if expire(store, &mut known)? || is_changed {
-            self.write_index(&mut known, go_on)?;
+            known.write_index(&self.bucket, go_on)?;
             self.publish(store, &mut known, go_on)?;
         }
         // Only whoever has just written the root knows that nobody else has.
-        if known.root.number > number {
-            let listed = known.index.garbage.len();
-            self.remove_garbage(&mut known, go_on)?;
-            // Or the next process would remove it again.
-            if known.index.garbage.len() < listed {
-                self.write_index(&mut known, go_on)?;
-                self.publish(store, &mut known, go_on)?;
-            }
+        let has_new_index = known.root.index != index;
+        if known.root.number > number && self.remove_garbage(&mut known, has_new_index, go_on)? {
+            known.write_index(&self.bucket, go_on)?;
+            self.publish(store, &mut known, go_on)?;
         }
         let there = (known.root.end, known.root.time_ms);
         self.known = Some(known);
@@ -279,7 +264,7 @@ impl Uploader {
             return Ok(true);
         }
         if known.root.pieces.len() > PIECES {
-            self.write_index(known, go_on)?;
+            known.write_index(&self.bucket, go_on)?;
         }
         self.publish(store, known, go_on)?;
         Ok(false)
@@ -356,25 +341,6 @@ impl Uploader {
         Ok(())
     }
 
-    /// Puts the root's pieces into a new index, which the root names from its next version on.
-    fn write_index(&self, known: &mut Known, go_on: GoOn<'_>) -> Result<(), RemoteError> {
-        let pieces = std::mem::take(&mut known.root.pieces);
-        known.index.pieces.extend(pieces);
-        if let Some(index) = known.root.index.take() {
-            known.index.garbage.push((NOT_YET, index_name(index)));
-        }
-        // What was let go of may have been sent again.
-        let referred = known.referred();
-        known.index.garbage.retain(|(_, name)| !referred.contains(name));
-        let now_ms = Os.now_ms();
-        known.index.garbage.iter_mut().for_each(|(since_ms, _)| *since_ms = now_ms.min(*since_ms));
-        let bytes = known.index.encode(known.root.store);
-        let named = (known.root.number + 1, own_checksum(&bytes));
-        self.bucket.put(&index_name(named), bytes, go_on)?;
-        known.root.index = Some(named);
-        Ok(())
-    }
-
     /// Has the root name what was sent, unless the store has got another key meanwhile: then the root's opens not all of it.
     fn publish(&self, store: &Store, known: &mut Known, go_on: GoOn<'_>) -> Result<(), RemoteError> {
         if !opens_the_same(&known.root.key, &store.key_file()?.unwrap_or_default()) {
@@ -397,19 +363,24 @@ impl Uploader {
         Ok(())
     }
 
-    /// Removes what nothing has referred to for long. That this fails keeps nothing from being sent.
-    fn remove_garbage(&mut self, known: &mut Known, go_on: GoOn<'_>) -> Result<(), RemoteError> {
+    /// Removes what nothing has referred to for long, and says whether that is worth a new index, without which the next
+    /// process would remove it again. That this fails keeps nothing from being sent.
+    ///
+    /// Each index turns the one before into garbage. So indexes alone are worth none, and wait until one `is_new` anyway.
+    fn remove_garbage(&mut self, known: &mut Known, is_new: bool, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
         let old = Os.now_ms() - GRACE_MS;
         if self.complaint.as_ref().is_some_and(|(_, tried_ms)| *tried_ms > old) {
-            return Ok(());
+            return Ok(false);
         }
         self.complaint = None;
-        let is_old = |(since_ms, _): &(i64, String)| *since_ms <= old;
-        let referred = if known.index.garbage.iter().any(is_old) { known.referred() } else { return Ok(()) };
-        while let Some(n) = known.index.garbage.iter().position(is_old) {
-            let (_, name) = &known.index.garbage[n];
+        let due = known.garbage_since(old);
+        if due.iter().all(|name| is_index(name) && !is_new) {
+            return Ok(false);
+        }
+        let (referred, mut removed) = (known.referred(), BTreeSet::new());
+        for name in due {
             match if referred.contains(name) { Ok(()) } else { self.bucket.delete(name, go_on) } {
-                Ok(()) => drop(known.index.garbage.swap_remove(n)),
+                Ok(()) => drop(removed.insert(name.to_owned())),
                 Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
                 Err(error) => {
                     self.complaint = Some((error, Os.now_ms()));
@@ -417,7 +388,8 @@ impl Uploader {
                 }
             }
         }
-        Ok(())
+        known.index.garbage.retain(|(_, name)| !removed.contains(name));
+        Ok(removed.iter().any(|name| !is_index(name)))
     }
 }
 

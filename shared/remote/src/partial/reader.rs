@@ -9,13 +9,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use maniac_base::Kind;
 use maniac_disk::{File, Map, Stat, Words};
 use parking_lot::Mutex;
 
 use super::evict::make_room;
 use super::pack::{BLOCK, PartialPack};
 use crate::bucket::Bucket;
+use crate::error::RemoteError;
 use crate::fetch::fetch;
+use crate::turn::lock;
 
 /// Blocks that are fetched at least, and at most where their neighbours are here: a scan then goes on with what is behind.
 const LEAST: u64 = 4;
@@ -24,6 +27,7 @@ const MOST: u64 = 512;
 const REQUEST: u64 = 64;
 /// How long a reader waits.
 const PATIENCE: Duration = Duration::from_secs(30);
+const READING: &str = "reading pages from object storage";
 
 /// Whether whoever reads on this thread has been asked to stop.
 pub static IS_INTERRUPTED: OnceLock<fn() -> bool> = OnceLock::new();
@@ -48,7 +52,15 @@ impl Reader {
         if blocks.clone().all(|block| self.pack.is_known(block)) {
             return Ok(());
         }
-        let _alone = self.fetching.lock();
+        let start = Instant::now();
+        let go_on = || start.elapsed() < PATIENCE && !IS_INTERRUPTED.get().is_some_and(|asked| asked());
+        let failed = |error: RemoteError| match error.kind() {
+            Kind::Interrupted if start.elapsed() >= PATIENCE => {
+                io::Error::other(format!("{} has not answered for {} seconds", self.bucket.url(), PATIENCE.as_secs()))
+            }
+            _ => io::Error::other(error),
+        };
+        let _alone = lock(&self.fetching, READING, &go_on).map_err(failed)?;
         let mut missing = self.pack.missing(blocks.clone())?;
         if missing.is_empty() {
             return Ok(());
@@ -61,26 +73,14 @@ impl Reader {
             self.pack.forget();
             missing = self.pack.missing(blocks)?;
         }
-        let (first, last) = (missing[0], missing[missing.len() - 1]);
+        // Another process may have fetched them meanwhile.
+        let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else { return Ok(()) };
         for around in [self.around(first), self.around(last)] {
             missing.extend(self.pack.missing(around)?);
         }
         missing.sort_unstable();
         missing.dedup();
-        let start = Instant::now();
-        let go_on = || start.elapsed() < PATIENCE && !IS_INTERRUPTED.get().is_some_and(|asked| asked());
-        let parts = self.pack.parts(&missing, REQUEST);
-        let fetched = fetch(&self.bucket, "reading pages from object storage", parts, &Arc::default(), &go_on);
-        fetched.map_err(|error| {
-            let late = start.elapsed() >= PATIENCE;
-            let seconds = PATIENCE.as_secs();
-            match error.kind() {
-                maniac_base::Kind::Interrupted if late => {
-                    io::Error::other(format!("{} has not answered for {seconds} seconds", self.bucket.url()))
-                }
-                _ => io::Error::other(error),
-            }
-        })
+        fetch(&self.bucket, READING, self.pack.parts(&missing, REQUEST), &Arc::default(), &go_on).map_err(failed)
     }
 
     /// What to fetch with a missing block: twice as much where as much beside it is here.

@@ -70,7 +70,11 @@ impl Store {
     pub fn set_remote(&self, remote: Option<&Remote>) -> Result<(), StoreError> {
         let last = self.last_remote()?.map(|(last, _)| last);
         let (disk, path) = (&**self.log.disk(), self.path().join(REMOTE));
+        let orphans_ms = self.shipped()?.orphans_ms;
         remove(disk, &self.path().join(SHIPPED))?;
+        if orphans_ms > 0 && remote.zip(last.as_ref()).is_some_and(|(remote, last)| remote.url == last.url) {
+            self.set_shipped(&Shipped { orphans_ms, ..Shipped::default() })?;
+        }
         if let Some(told) = remote.or(last.as_ref()) {
             let lines = |inode: u64| {
                 let mut lines = vec![
