@@ -196,15 +196,19 @@ impl Store {
             let version = cluster.commit(self, &entry, losses, &mut |_| ())?;
             return self.refresh().map(|_| version);
         };
-        let mut is_told = false;
+        let mut told = None;
         let committed = cluster.commit(self, &entry, losses, &mut |version| {
             // If it can't be told yet, it will be when the entry is committed.
-            if !is_told && self.will_count(version).unwrap_or(false) {
-                is_told = true;
+            if told.is_none() && self.will_count(version).unwrap_or(false) {
+                told = Some(version);
                 appended(version, losses);
             }
         });
         let found = committed.and_then(|_| {
+            // It need not be looked for then, in a log that may be gone already. In this order: see `base_of`.
+            if let Some(version) = told.filter(|told| self.head() >= *told && !self.is_lost(*told, losses)) {
+                return Ok(version);
+            }
             self.find_again(id, entry.header().term, losses).map_err(|error| match error.kind() {
                 Kind::Stale | Kind::Undecided => error,
                 // It may count all the same.
@@ -217,7 +221,7 @@ impl Store {
             }
             error => error,
         })?;
-        if !is_told {
+        if told.is_none() {
             appended(version, losses);
         }
         self.auto_checkpoint();
