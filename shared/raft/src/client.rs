@@ -233,7 +233,7 @@ impl Client {
         let (threads, mut found) = self.standby(store).map_err(refused)?;
         let ask = async move {
             // The first time, that process has yet to be found.
-            drop(tokio::time::timeout(LOOK, found.wait_for(Result::is_ok)).await);
+            drop(tokio::time::timeout(patience.clamp(LOOK, SOON), found.wait_for(Result::is_ok)).await);
             let peer = found.borrow().clone().map_err(Status::unavailable)?;
             peer.lease(branch, None, patience).await
         };

@@ -12,6 +12,9 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 const CATCH_UP_MB: u64 = 1000;
+/// Four heartbeats; no less is taken.
+const ELECTION_MS: u64 = 400;
+const LONGEST_ELECTION_MS: u64 = 60_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -35,6 +38,9 @@ pub struct Config {
     /// How long a commit waits for a majority.
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u64>,
+    /// How long it does without a leader's word before it stands for election: at least so long, and twice that at most.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    election_ms: Option<u64>,
     /// Megabytes of log beyond the retention that the leader keeps for nodes that lag.
     #[serde(skip_serializing_if = "Option::is_none")]
     catch_up_mb: Option<u64>,
@@ -74,6 +80,12 @@ impl Config {
                 config.listen
             )));
         }
+        if !(ELECTION_MS..=LONGEST_ELECTION_MS).contains(&config.election_ms()) {
+            let asked = config.election_ms();
+            return Err(misconfigured(format!(
+                "\"election_ms\" is from {ELECTION_MS} to {LONGEST_ELECTION_MS}, not {asked}"
+            )));
+        }
         let addresses = [Some(config.address()), Some(config.listen.to_string()), config.join.clone()];
         let far = addresses.into_iter().flatten().find(|address| !is_local(address));
         match far {
@@ -99,6 +111,10 @@ impl Config {
 
     pub fn timeout(&self) -> Duration {
         self.timeout_ms.map_or(TIMEOUT, Duration::from_millis)
+    }
+
+    pub fn election_ms(&self) -> u64 {
+        self.election_ms.unwrap_or(ELECTION_MS)
     }
 
     pub fn catch_up_bytes(&self) -> u64 {

@@ -35,7 +35,7 @@ use crate::written::Written;
 
 /// Threads that talk to other nodes. A commit passes through a dozen tasks, and waking another thread costs more than any of them.
 const THREADS: usize = 1;
-/// Another node stands for election when it has heard nothing for some of these.
+/// How often a leader makes itself heard.
 const HEARTBEAT_MS: u64 = 100;
 /// How long what is under way when the node is stopped has to end.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -142,8 +142,8 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     let settings = openraft::Config {
         cluster_name: format!("{:032x}", store.id().0),
         heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: 4 * HEARTBEAT_MS,
-        election_timeout_max: 8 * HEARTBEAT_MS,
+        election_timeout_min: config.election_ms(),
+        election_timeout_max: 2 * config.election_ms(),
         // See `purge`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
