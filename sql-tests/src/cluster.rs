@@ -1,14 +1,15 @@
 //! Nodes of a cluster, each a `sqlite3` process.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::expect::Expect;
+use crate::flag::SetOnDrop;
+use crate::port::Port;
 use crate::session::{Kind, Session};
 use crate::tools::Tools;
 use crate::value::Value;
@@ -16,10 +17,23 @@ use crate::value::Value;
 /// Between two looks at something that is about to change.
 pub const PAUSE: Duration = Duration::from_millis(20);
 
+/// Settings with which the first node keeps the lead, also on a machine that stalls.
+pub const STEADY: &str = r#", "election_ms": 20000"#;
+
+/// Pauses, again and again. The limit only keeps a failure from hanging.
+pub fn pauses(what: &str) -> impl FnMut() + '_ {
+    let start = Instant::now();
+    move || {
+        assert!(start.elapsed() < Duration::from_secs(180), "{what} never came");
+        sleep(PAUSE);
+    }
+}
+
 pub struct Node {
     pub session: Session,
     pub id: usize,
     pub address: String,
+    _port: Port,
 }
 
 /// The one number that a query gives.
@@ -39,10 +53,10 @@ impl Expect for Node {
 impl Node {
     /// A process with the store `id.maniac` open, which it makes if there is none.
     pub fn new(tools: &Tools, directory: &Path, id: usize) -> Node {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let port = Port::reserve().unwrap();
         let mut session = Session::new(Kind::Sqlite, tools, directory);
         session.open(&format!("file:{id}.maniac?vfs=maniac")).unwrap();
-        Node { session, id, address: free.to_string() }
+        Node { session, id, address: port.address.to_string(), _port: port }
     }
 
     pub fn start(&mut self, join: Option<&str>) {
@@ -59,6 +73,7 @@ impl Node {
     /// Writes a row that nobody else writes, however often it takes. A write whose end is not known may be there, and then
     /// its key is taken.
     pub fn insert(&mut self, key: usize) {
+        let mut pause = pauses("a commit");
         loop {
             match self.session.run(&format!("INSERT INTO t VALUES ({key}, 'from {}')", self.id)) {
                 Ok(_) => return,
@@ -66,7 +81,7 @@ impl Node {
                 Err(error) => {
                     let known = ["locked", "disk I/O error"];
                     assert!(known.iter().any(|known| error.to_string().contains(known)), "{error}");
-                    sleep(PAUSE);
+                    pause();
                 }
             }
         }
@@ -77,12 +92,12 @@ impl Node {
     }
 }
 
-/// Makes a cluster of nodes, with what the first one has; `more` settings of that one, each behind a comma.
+/// Makes a cluster of nodes, with what the first one has; `more` settings, each behind a comma.
 pub fn unite(nodes: &mut [Node], more: &str) {
     let (first, others) = nodes.split_first_mut().expect("there are nodes");
     first.try_start(None, more).unwrap();
     for other in others {
-        other.start(Some(&first.address));
+        other.try_start(Some(&first.address), more).unwrap();
         let add = format!("SELECT maniac_cluster_add({}, '{}')", other.id, other.address);
         first.session.run(&add).unwrap();
     }
@@ -98,20 +113,12 @@ pub fn cluster_of(count: usize, directory: &Path, sql: &str, more: &str) -> Vec<
 
 /// The place of the node that leads, once one does.
 pub fn leader(nodes: &mut [Node]) -> usize {
+    let mut pause = pauses("a leader");
     loop {
         if let Some(leader) = nodes.iter_mut().position(Node::leads) {
             return leader;
         }
-        sleep(PAUSE);
-    }
-}
-
-/// Sets the flag also when a test fails, so that it ends.
-struct Ends<'a>(&'a AtomicBool);
-
-impl Drop for Ends<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        pause();
     }
 }
 
@@ -125,7 +132,7 @@ pub fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnc
                 keys.insert(keys.len());
             }
         });
-        let _ends = Ends(&ends);
+        let _ends = SetOnDrop(&ends);
         run();
     });
 }
@@ -135,10 +142,10 @@ pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
     let heads = nodes.iter_mut().map(|node| number(&mut node.session, "SELECT maniac_head()").unwrap());
     let head = heads.max().expect("there are nodes");
     let everything = "SELECT group_concat(k || x, ',') FROM (SELECT * FROM t ORDER BY k)";
-    let mut all = Vec::new();
+    let (mut all, mut pause) = (Vec::new(), pauses("agreement"));
     for node in nodes {
         while number(&mut node.session, "SELECT maniac_head()").unwrap() < head {
-            sleep(PAUSE);
+            pause();
         }
         assert_eq!(number(&mut node.session, "SELECT count(*) FROM t").unwrap(), keys.len() as i64, "node {}", node.id);
         all.push(node.session.run(everything).unwrap());

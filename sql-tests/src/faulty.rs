@@ -35,6 +35,9 @@ const FAULTS: [Fault; 6] =
 const REFUSALS: [(u16, &str); 4] =
     [(500, "InternalError"), (503, "SlowDown"), (403, "AccessDenied"), (412, "PreconditionFailed")];
 
+/// Each refusal has it, as those of S3 have the token that a request came with.
+pub const REPEATED_SECRET: &str = "hunter2hunter2";
+
 pub struct Proxy {
     pub address: String,
     /// How many connections of a hundred fail.
@@ -54,15 +57,31 @@ struct Trap {
     /// Requests that have this in their first line, in lower case, are refused.
     forbidden: Mutex<Option<&'static str>>,
     is_closed: AtomicBool,
+    /// Requests that have this in their first line are held back, but for so many.
+    stalled: Mutex<Option<(&'static str, usize)>>,
 }
 
 impl Trap {
-    /// Notes a piece that begins a request, and says whether that is forbidden.
+    /// Notes a piece that begins a request, holds it back while it is stalled, and says whether it is forbidden.
     fn forbids(&self, piece: &[u8]) -> bool {
         let line = String::from_utf8_lossy(piece.split(|byte| *byte == b'\r').next().unwrap_or_default());
         let Some(request) = line.strip_suffix(" HTTP/1.1") else { return false };
         self.requests.lock().unwrap().push(request.to_owned());
+        while self.stalls(request) {
+            thread::sleep(Duration::from_millis(10));
+        }
         self.forbidden.lock().unwrap().is_some_and(|word| request.to_lowercase().contains(word))
+    }
+
+    fn stalls(&self, request: &str) -> bool {
+        match self.stalled.lock().unwrap().as_mut().filter(|(word, _)| request.contains(word)) {
+            None => false,
+            Some((_, 0)) => true,
+            Some((_, passing)) => {
+                *passing -= 1;
+                false
+            }
+        }
     }
 
     /// Says whether this piece was the one.
@@ -94,7 +113,9 @@ impl Proxy {
                     true => *dice.pick(&FAULTS),
                     false => Fault::None,
                 };
-                let (server, trap, cut) = (server.clone(), set.clone(), dice.below(2000) as usize);
+                // Among the headers, or far into an object.
+                let within = *dice.pick(&[2000, 2000, 4 << 20]);
+                let (server, trap, cut) = (server.clone(), set.clone(), dice.below(within) as usize);
                 thread::spawn(move || pass(client, &server, fault, cut, &trap));
             }
         });
@@ -108,6 +129,16 @@ impl Proxy {
     /// Has every new connection closed at once, or no more.
     pub fn close(&self, is_closed: bool) {
         self.trap.is_closed.store(is_closed, Ordering::Release);
+    }
+
+    /// Holds back the requests that have a word in their method or path, but for the first so many.
+    pub fn stall(&self, word: &'static str, passing: usize) {
+        *self.trap.stalled.lock().unwrap() = Some((word, passing));
+    }
+
+    /// Lets pass what was held back, and what follows.
+    pub fn resume(&self) {
+        *self.trap.stalled.lock().unwrap() = None;
     }
 
     /// Method and path of each request since the last call.
@@ -134,6 +165,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Release);
+        self.resume();
         // Wakes the thread, which waits for one more.
         let _ = TcpStream::connect(&self.address);
     }
@@ -170,7 +202,7 @@ fn pass(mut client: TcpStream, address: &str, fault: Fault, cut: usize, trap: &A
 }
 
 fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> {
-    let body = format!("<Error><Code>{code}</Code></Error>");
+    let body = format!("<Error><Code>{code}</Code><Token-0>{REPEATED_SECRET}</Token-0></Error>");
     let answer =
         format!("HTTP/1.1 {status} {code}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     client.write_all(answer.as_bytes())?;

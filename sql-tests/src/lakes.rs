@@ -4,13 +4,14 @@
 //! it does with this process, however that ends.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::port::Port;
 use crate::tools::{Tools, workspace_root};
 
 /// Where the lakes of a test run are.
@@ -167,8 +168,8 @@ fn psql(directory: &str, sql: &str) -> Result<String, String> {
 
 /// Moto, or the program that `MANIAC_S3S_FS` names.
 fn start_s3() -> io::Result<Server> {
-    // Free now, and taken again at once.
-    let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
+    let reserved = Port::reserve()?;
+    let port = reserved.address.port();
     if let Some(program) = std::env::var_os("MANIAC_S3S_FS") {
         return start_s3s_fs(&program.to_string_lossy(), port);
     }

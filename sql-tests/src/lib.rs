@@ -15,8 +15,10 @@ pub mod compare;
 pub mod dice;
 mod expect;
 pub mod faulty;
+mod flag;
 pub mod histories;
 pub mod lakes;
+pub mod port;
 pub mod process;
 pub mod python;
 pub mod script;
@@ -27,6 +29,7 @@ pub mod value;
 pub mod view_queries;
 
 pub use expect::Expect;
+pub use flag::SetOnDrop;
 pub use session::{Failure, Kind, Session};
 pub use tools::{Tools, workspace_root};
 pub use value::Value;

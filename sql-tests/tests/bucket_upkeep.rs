@@ -1,10 +1,11 @@
 //! What a bucket is asked, what is removed there, and what never gets there.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use maniac_sql_tests::bucket::Bucket;
-use maniac_sql_tests::{Expect, Session};
+use maniac_sql_tests::faulty::REPEATED_SECRET as SECRET;
+use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
 const COMMIT: &str = "INSERT INTO t VALUES (1); SELECT maniac_wait_remote()";
 const ROWS: &str = "SELECT count(*), sum(length(x)) FROM t";
@@ -91,6 +92,51 @@ fn what_has_expired_goes_if_the_credentials_allow_it() {
     assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS));
 }
 
+/// To remove an index takes none, which would have to be removed an hour later.
+#[test]
+fn removing_comes_to_an_end() {
+    let bucket = Bucket::new("settled");
+    let mut writer = with_garbage(&bucket);
+    writer.text(&format!("SELECT maniac_retain('365 days'); {COMMIT}"));
+    for hours in [6, 8, 10] {
+        later(&mut writer, hours);
+        bucket.proxy.requests();
+        writer.text(COMMIT);
+    }
+    let requests = bucket.proxy.requests();
+    assert_eq!((count(&requests, "put "), count(&requests, "delete")), (1, 0), "{requests:#?}");
+}
+
+#[test]
+fn a_bucket_that_refuses_is_asked_ever_more_seldom() {
+    let bucket = Bucket::new("backoff");
+    let mut writer = writer(&bucket, "SELECT 1");
+    bucket.proxy.forbid(Some("/"));
+    let start = Instant::now();
+    writer.text("INSERT INTO t VALUES (2)");
+    writer.comes_to("SELECT failures >= 6 FROM maniac_remote");
+    // At least half of 0.1, 0.2, 0.4, 0.8 and 1.6 s, however fast the machine is.
+    assert!(start.elapsed() >= Duration::from_millis(1550), "{:?}", start.elapsed());
+    bucket.proxy.forbid(None);
+}
+
+#[test]
+fn credentials_come_from_variables_too() {
+    let (bucket, home) = (Bucket::new("variables"), tempfile::tempdir().unwrap());
+    let mut writer = Session::new(Kind::Sqlite, &Tools::find(), home.path());
+    let endpoint = format!("http://{}", bucket.proxy.address);
+    let variables = [
+        ("ENDPOINT_URL", &*endpoint),
+        ("REGION", "us-east-1"),
+        ("ACCESS_KEY_ID", "test"),
+        ("SECRET_ACCESS_KEY", "test"),
+    ];
+    variables.into_iter().for_each(|(name, value)| writer.set_variable(&format!("AWS_{name}"), value));
+    writer.open("file:shop.maniac?vfs=maniac").unwrap();
+    writer.text(&format!("CREATE TABLE t(x); {}; {COMMIT}", bucket.connect()));
+    assert_eq!(bucket.restore("again.maniac", "").text(ROWS), "1|1");
+}
+
 #[test]
 fn removing_goes_on_after_a_kill() {
     for piece in 1.. {
@@ -145,7 +191,6 @@ fn a_large_object_is_sent_once_and_leaves_no_parts() {
 
 #[test]
 fn secrets_are_told_nowhere() {
-    const SECRET: &str = "hunter2hunter2";
     let bucket = Bucket::new("secret");
     let options = format!(
         r#"{{"access_key_id": "test", "secret_access_key": "{SECRET}", "token": "{SECRET}", "fetch": "on_demand"}}"#
@@ -160,6 +205,8 @@ fn secrets_are_told_nowhere() {
     writer.comes_to("SELECT failures > 0 FROM maniac_remote");
     told += &writer.text("SELECT * FROM maniac_remote");
     told += &writer.refuses(&connect, "failed");
+    let by_password = format!(r#"{{"endpoint": "http://me:{SECRET}@{}"}}"#, bucket.proxy.address);
+    told += &writer.refuses(&format!("SELECT maniac_remote('{url}', '{by_password}')"), "failed");
     for url in [format!("s3://id:{SECRET}@bucket/x"), format!("az://container/x?sig={SECRET}")] {
         told += &writer.refuses(&format!("SELECT maniac_remote('{url}')"), "credentials and options belong");
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
-use maniac_sql_tests::{Kind, Session, Tools, Value, lakes};
+use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, lakes};
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -20,8 +20,8 @@ fn one(session: &mut Session, sql: &str) -> Result<i64, String> {
     }
 }
 
-/// What a version shows, in a number: of the table, and of the branches.
-const SHOWN: &str = "SELECT (SELECT coalesce(sum(n * 31 + length(x) * 7 + unicode(hex(x))), 0) FROM t)";
+/// A hash of all that a branch has.
+const SHOWN: &str = "SELECT hex(sha3_query('SELECT * FROM t ORDER BY n'))";
 
 struct Case<'a> {
     tools: &'a Tools,
@@ -36,8 +36,12 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn open(&self, store: &str) -> Session {
+        self.open_with(store, "")
+    }
+
+    fn open_with(&self, store: &str, more: &str) -> Session {
         let mut session = Session::new(Kind::Sqlite, self.tools, self.directory);
-        session.open(&format!("file:{store}?vfs=maniac")).unwrap();
+        session.open(&format!("file:{store}?vfs=maniac{more}")).unwrap();
         session
     }
 
@@ -50,20 +54,19 @@ impl Case<'_> {
         let restore = format!("SELECT maniac_restore('{url}', '{name}', {asked}, '{options}')");
         let failed = |error: &String| assert!(error.contains(" failed: "), "{error}");
         let version = (0..50).find_map(|_| one(&mut host, &restore).inspect_err(failed).ok()).expect("a restore");
+        assert!(at.is_none_or(|at| version == at), "{version} was asked for as {at:?}");
+        let branches =
+            format!("SELECT name FROM maniac_branches WHERE name = 'main' OR substr(name, 2) + 0 <= {version}");
+        let branches = original.text(&branches);
         let mut restored = self.open(name);
-        let shown = one(&mut restored, SHOWN).unwrap();
-        let expected = if self.forgets {
-            one(original, SHOWN).unwrap()
-        } else {
-            let past = format!("ATTACH 'file:shop.maniac?vfs=maniac&at={version}' AS past");
-            original.run(&past).unwrap();
-            let expected = one(original, &SHOWN.replace("FROM t", "FROM past.t")).unwrap();
-            original.run("DETACH past").unwrap();
-            expected
-        };
-        assert_eq!(shown, expected, "version {version} of {name}");
+        assert_eq!(restored.text("SELECT name FROM maniac_branches"), branches, "version {version} of {name}");
+        for branch in branches.split('|') {
+            let then = if self.forgets { String::new() } else { format!("&at={version}") };
+            let [shown, expected] = [(name, ""), ("shop.maniac", &then)]
+                .map(|(store, at)| self.open_with(store, &format!("&branch={branch}{at}")).text(SHOWN));
+            assert_eq!(shown, expected, "{branch} at version {version} of {name}");
+        }
         restored.run("INSERT INTO t(x) VALUES ('goes on')").unwrap();
-        assert!(at.is_none_or(|at| version <= at), "{version} was asked for as {at:?}");
         std::fs::remove_dir_all(self.directory.join(name)).unwrap();
         version
     }
@@ -87,7 +90,14 @@ impl Case<'_> {
                     writer.run(&connect).unwrap();
                 }
                 1 => drop(writer.run("SELECT maniac_gc() IS NOT NULL").unwrap()),
-                2 => drop(writer.run(&format!("SELECT maniac_branch_create('b{step}')")).unwrap()),
+                2 => {
+                    // It is called by the version that makes it.
+                    let name = writer.text("SELECT 'b' || (head + 1) FROM maniac_store");
+                    writer.text(&format!(
+                        "SELECT maniac_branch_create('{name}'); ATTACH 'file:shop.maniac?branch={name}' AS b; \
+                         INSERT INTO b.t(x) VALUES (randomblob(5000)); DETACH b"
+                    ));
+                }
                 3 => {
                     drop(writer.run("INSERT INTO t(x) SELECT randomblob(3000000) FROM (VALUES (1), (2), (3))").unwrap())
                 }

@@ -29,6 +29,7 @@ fn mirror(tools: &Tools, directory: &std::path::Path, file: &str, location: &str
 
 /// Compares a mirror with a node, and looks whether it came to this by the stream alone.
 fn equal(node: &mut Node, duckdb: &mut Session) {
+    node.session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
     assert_eq!(compare::all(&mut node.session, duckdb, "shop").unwrap(), 2);
     let status = duckdb.run("SELECT repaired_tables, errors, last_error FROM maniac_status()").unwrap();

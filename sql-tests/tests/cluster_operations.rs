@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use maniac_sql_tests::cluster::{Node, PAUSE, agree, cluster_of, leader, under_load, unite};
+use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, agree, cluster_of, leader, under_load, unite};
 use maniac_sql_tests::{Expect, Tools};
 
 #[test]
@@ -72,7 +72,7 @@ fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let before = "CREATE TABLE large AS SELECT randomblob(30000000); CREATE TABLE more(x); SELECT maniac_retain(0)";
-    let mut nodes = cluster_of(3, directory, before, r#", "catch_up_mb": 2"#);
+    let mut nodes = cluster_of(3, directory, before, &format!(r#"{STEADY}, "catch_up_mb": 2"#));
     assert!(bytes_written(&nodes[0]) > 110_000_000, "its log, its pack, and that for two nodes");
     nodes[0].insert(0);
     nodes[0].comes_to("SELECT max(versions_behind) = 0 FROM maniac_cluster");
@@ -102,8 +102,11 @@ fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
 fn no_branch_is_made_of_what_a_node_lacks() {
     let directory = tempfile::tempdir().unwrap();
     let before = "INSERT INTO t VALUES (1, 'a'); SELECT maniac_tag('kept'); UPDATE t SET x = 'b'; UPDATE t SET x = 'c'";
-    let mut nodes = cluster_of(2, directory.path(), before, r#", "timeout_ms": 2000"#);
-    nodes[0].refuses("SELECT maniac_branch_create('old', 'main', 4)", "node 2 does not have version 4");
+    let mut nodes = cluster_of(2, directory.path(), before, STEADY);
+    // Unless it is late with its answer.
+    let mut refusals = (0..30).map(|_| nodes[0].refuses("SELECT maniac_branch_create('old', 'main', 4)", "node 2"));
+    let refusal = refusals.find(|refusal| !refusal.contains("does not say")).unwrap();
+    assert!(refusal.contains("node 2 does not have version 4"), "{refusal}");
     nodes[0].insert(2);
     let version = nodes[0].text("SELECT maniac_head()");
     nodes[0].insert(3);

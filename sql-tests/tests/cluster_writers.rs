@@ -1,9 +1,10 @@
 //! Writers on several nodes at once, and what they are told.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use maniac_sql_tests::cluster::{Node, agree, cluster_of, leader};
-use maniac_sql_tests::{Expect, Tools};
+use maniac_sql_tests::{Expect, SetOnDrop, Tools};
 
 const LINEARIZABLE: &str = "PRAGMA maniac_read = 'linearizable'";
 
@@ -116,4 +117,25 @@ fn the_fate_of_a_commit_can_be_asked_for() {
         }
     }
     nodes[0].refuses("SELECT maniac_committed('7')", "is not the id of a commit");
+}
+
+/// The log that has a commit may be gone before its writer has been told.
+#[test]
+fn commits_are_told_beside_garbage_collection() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(1, directory.path(), "SELECT maniac_retain(0)", r#", "timeout_ms": 60000"#);
+    let (mut guest, ends) = (Node::new(&Tools::find(), directory.path(), 1), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !ends.load(Ordering::Acquire) {
+                nodes[0].text("SELECT maniac_gc()");
+            }
+        });
+        let _ends = SetOnDrop(&ends);
+        guest.text("PRAGMA busy_timeout = 60000");
+        for key in 0..500 {
+            let done = guest.session.run(&format!("INSERT INTO t VALUES ({key}, 0)"));
+            assert!(done.is_ok(), "{key}: {}", guest.last_error());
+        }
+    });
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use maniac_sql_tests::cluster::{Node, PAUSE, agree, certificates, number, unite};
+use maniac_sql_tests::cluster::{self, Node, PAUSE, agree, certificates, number, pauses, unite};
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value};
 
 #[test]
@@ -24,7 +24,7 @@ fn three_processes_agree_whoever_is_killed() {
     }
     agree(&mut nodes, &keys);
 
-    let leader = (0..3).position(|n| nodes[n].leads()).expect("somebody leads");
+    let leader = cluster::leader(&mut nodes);
     nodes[leader].session.kill().unwrap();
     for key in 31..=60 {
         nodes[(leader + 1 + key % 2) % 3].insert(key);
@@ -37,10 +37,11 @@ fn three_processes_agree_whoever_is_killed() {
     agree(&mut nodes, &keys);
 
     let heir = (leader + 1) % 3;
-    let leads = (0..3).position(|n| nodes[n].leads()).expect("somebody leads");
-    if leads != heir {
-        let id = nodes[heir].id;
-        nodes[leads].session.run(&format!("SELECT maniac_cluster_transfer_leader({id})")).unwrap();
+    let (leads, id) = (cluster::leader(&mut nodes), nodes[heir].id);
+    if leads != heir
+        && let Err(error) = nodes[leads].session.run(&format!("SELECT maniac_cluster_transfer_leader({id})"))
+    {
+        assert!(!nodes[leads].leads(), "no election has come in between: {error}");
     }
     nodes[heir].insert(62);
     keys.insert(62);
@@ -192,6 +193,11 @@ fn every_process_on_a_nodes_machine_writes_and_one_takes_over() {
     let mut guests: Vec<Node> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
     keys.extend((1..=4).flat_map(|n| (100 * n..).take(60)));
     for two in guests.chunks_mut(2) {
+        // The writers may have been done before.
+        let mut pause = pauses("a takeover");
+        while !two.iter_mut().any(runs_here) {
+            pause();
+        }
         assert_eq!(two.iter_mut().filter_map(|guest| runs_here(guest).then_some(())).count(), 1);
     }
     guests.push(owners.pop().unwrap());

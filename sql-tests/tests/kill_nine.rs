@@ -2,7 +2,7 @@
 //! begun is not there in part, and the database is whole.
 //!
 //! Every transaction is a batch of rows that know how many they are, in two tables, with values long enough for
-//! overflow pages. `MANIAC_ROUNDS` makes the loop longer.
+//! overflow pages. Between them, garbage is collected now and then. `MANIAC_ROUNDS` makes the loop longer.
 
 use std::time::Duration;
 
@@ -91,7 +91,8 @@ fn run_until_killed(writer: &mut Session, dice: &mut Dice, begun: &mut i64) -> i
         *begun += 1;
         // Mostly small ones, now and then one that spills out of the cache.
         let size = if dice.below(8) == 0 { 200 + dice.below(3000) } else { 1 + dice.below(20) };
-        match writer.run(&transaction(*begun, size)) {
+        let upkeep = if dice.chance(20) { "SELECT maniac_retain(0), maniac_gc();" } else { "" };
+        match writer.run(&format!("{upkeep}{}", transaction(*begun, size))) {
             Ok(_) => acknowledged = *begun,
             Err(Failure::Lost(_)) => break,
             Err(error) => {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
+use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
 
 const STEPS: u64 = 150;
 
@@ -213,15 +213,6 @@ fn travel(duckdb: &mut Session, history: &BTreeMap<String, Vec<Value>>) {
     assert!(looked_at >= STEPS, "{looked_at} snapshots of {STEPS} steps");
 }
 
-/// Ends the stream however the test ends.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
 #[test]
 fn new_rows_of_two_tables_come_together_through_kills_and_other_writers() {
     let mut dice = Dice::new("lake_direct_kills", 23);
@@ -240,7 +231,7 @@ fn new_rows_of_two_tables_come_together_through_kills_and_other_writers() {
                 std::thread::sleep(Duration::from_millis(4));
             }
         });
-        let ended = Stop(&stop);
+        let ended = SetOnDrop(&stop);
         let rounds = 4;
         let (mut queries, mut others, mut past_ducklake) = (0, 0, 0);
         let mut duckdb = host(&tools, directory.path());
@@ -249,7 +240,9 @@ fn new_rows_of_two_tables_come_together_through_kills_and_other_writers() {
             let attach = "CALL maniac_attach('shop.maniac', lake := 'direct', mode := 'streaming')";
             duckdb.run(attach).unwrap_or_else(|error| panic!("round {round}: {error}"));
             let until = Instant::now() + Duration::from_millis(800 + dice.below(600));
-            while Instant::now() < until {
+            // However slow the machine is, until some batches have been seen that went past DuckLake.
+            let is_early = |seen: u64| round < rounds && seen < 3 * (round + 1) && until.elapsed().as_secs() < 60;
+            while Instant::now() < until || is_early(past_ducklake) {
                 let same = "SELECT (SELECT count(*) FROM direct.shop.a) = (SELECT count(*) FROM direct.shop.b), \
                             (SELECT max(id) FROM direct.shop.a) IS NOT DISTINCT FROM (SELECT max(id) FROM direct.shop.b)";
                 assert_eq!(duckdb.run(same).unwrap()[0], [Value::Boolean(true), Value::Boolean(true)], "round {round}");

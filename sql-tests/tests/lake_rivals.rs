@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
+use maniac_sql_tests::cluster::pauses;
+use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
 
 const TAKEOVERS: usize = 4;
 const ATTACH: &str = "CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming')";
@@ -28,7 +29,7 @@ fn host(tools: &Tools, directory: &Path, name: &str) -> Session {
 
 /// Runs a statement that the other process's commits may get in the way of.
 fn insist(session: &mut Session, sql: &str) {
-    for _ in 0..50 {
+    for _ in 0..2000 {
         match session.run(sql) {
             Ok(_) => return,
             Err(error) if error.to_string().contains("onflict") || error.to_string().contains("locked") => {
@@ -62,24 +63,26 @@ fn of_two_processes_one_applies_and_the_other_is_told() {
                 std::thread::sleep(Duration::from_millis(5));
             }
         });
+        let ended = SetOnDrop(&stop);
         for round in 0..TAKEOVERS {
             let (holder, taker) = (round % 2, (round + 1) % 2);
             std::thread::sleep(Duration::from_millis(500));
             // A token of another machine: nobody can tell whether its process lives.
             insist(&mut hosts[taker], "UPDATE lake.shop._maniac_state SET owner = '1/1/1/elsewhere'");
             insist(&mut hosts[taker], ATTACH);
+            let mut pause = pauses("the holder's error");
             let told = loop {
                 // Errors that are tried again are conflicts with the taker.
                 let asked = "SELECT last_error FROM maniac_status() WHERE state = 'Error' AND retry_at IS NULL";
                 match hosts[holder].run(asked).unwrap().pop() {
                     Some(error) => break format!("{error:?}"),
-                    None => std::thread::sleep(Duration::from_millis(20)),
+                    None => pause(),
                 }
             };
             assert!(told.contains("no longer applied by this process"), "{told}");
             hosts[holder].run("CALL maniac_detach('shop')").unwrap();
         }
-        stop.store(true, Ordering::Release);
+        drop(ended);
         stream.join().unwrap();
     });
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
+use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
 
 const ROWS: u64 = 300;
 const LOOKS: usize = 40;
@@ -103,6 +103,7 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
                 std::thread::sleep(Duration::from_millis(15));
             }
         });
+        let ended = SetOnDrop(&stop);
         for _ in 0..3 {
             duckdb.run(&attach(3600)).unwrap();
             std::thread::sleep(Duration::from_millis(1500 + dice.below(1500)));
@@ -116,7 +117,7 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
                 break;
             }
         }
-        stop.store(true, Ordering::Release);
+        drop(ended);
         stream.join().unwrap();
     });
     duckdb.run("CALL maniac_wait('shop'); CALL maniac_maintain('shop')").unwrap();

@@ -132,6 +132,10 @@ impl Case {
                 14 => self.maintain(),
                 15 => self.check_at_rest(),
                 16..=19 => self.flush(),
+                20..=23 => {
+                    self.writer.run("SELECT maniac_gc()").unwrap();
+                    self.log.add("SELECT maniac_gc();");
+                }
                 _ => {}
             }
         }

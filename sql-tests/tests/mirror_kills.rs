@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
+use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 const ACCOUNTS: u64 = 400;
@@ -38,15 +38,6 @@ fn transfer(dice: &mut Dice) -> String {
          UPDATE bank SET amount = amount + {amount}, note = 'from {from}' WHERE owner = 'owner {to}'; \
          INSERT INTO moves SELECT {from}, {amount}, ifnull(max(rowid), 0) + 1 FROM moves; COMMIT;"
     )
-}
-
-/// Ends the stream however the test ends: a scope waits for its threads also when it fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
 }
 
 fn invariant(schema: &str) -> String {
@@ -82,10 +73,14 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
             while !stop.load(Ordering::Acquire) {
                 let batch: String = (0..20).map(|_| transfer(&mut writers_dice)).collect();
                 writer.run(&batch).unwrap();
+                // It ends the segment, too.
+                if writers_dice.chance(2) {
+                    writer.run("SELECT maniac_gc()").unwrap();
+                }
                 committed.fetch_add(20, Ordering::AcqRel);
             }
         });
-        let ended = Stop(&stop);
+        let ended = SetOnDrop(&stop);
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
         duckdb.open("olap.db").unwrap();
         let attach = attach(&tools, lake, options);

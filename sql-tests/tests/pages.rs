@@ -6,11 +6,11 @@
 //! prints to standard error, which is nothing otherwise.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
 use maniac_sql_tests::Tools;
+use maniac_sql_tests::port::Port;
 use maniac_sql_tests::process::{Output, Process};
 use maniac_sql_tests::session::PATIENCE;
 use maniac_sql_tests::tools::workspace_root;
@@ -65,11 +65,9 @@ fn link(directory: &Path, name: &str, target: &Path) {
 }
 
 /// Puts free ports of this machine in the place of those that a page's nodes listen on.
-fn on_free_ports(page: &str) -> String {
-    // All at once, so that none comes twice.
-    let free: Vec<_> = (5001..5004).map(|port| (port, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
-    free.iter().fold(page.to_owned(), |page, (port, free)| {
-        page.replace(&format!("127.0.0.1:{port}"), &free.local_addr().unwrap().to_string())
+fn on_free_ports(page: &str, free: &[Port]) -> String {
+    (5001..).zip(free).fold(page.to_owned(), |page, (port, free)| {
+        page.replace(&format!("127.0.0.1:{port}"), &free.address.to_string())
     })
 }
 
@@ -80,7 +78,8 @@ fn run(page: &str) -> usize {
     link(directory.path(), "dist", &tools.dist);
     link(directory.path(), ".venv", &workspace_root().join(".venv"));
 
-    let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap());
+    let ports = [(); 4].map(|()| Port::reserve().unwrap());
+    let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap(), &ports);
     let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
     let blocks = blocks(&text);
     let start = |program: &Path, arguments: &[&str]| Process::spawn(program, arguments, directory.path(), &[]).unwrap();

@@ -1,5 +1,5 @@
 //! Calls fail while five processes write to two branches: each builds on commits of others that are not on disk yet, and
-//! waits for fsyncs that may be another's. What was acknowledged is there, and nothing else.
+//! waits for fsyncs that may be another's, and some collect garbage. What was acknowledged is there, and nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,6 +29,10 @@ fn rounds() -> u64 {
 fn write(mut host: Host, first: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
     let (mut done, mut failed) = (BTreeSet::new(), BTreeSet::new());
     for n in first..first + COMMITS {
+        // It may meet the fault, too.
+        if n % 11 == 3 {
+            drop(host.run("SELECT maniac_gc()"));
+        }
         let sql = format!("INSERT INTO t VALUES ({n}, zeroblob({})), ({n}, 'second')", n % 7 * 900);
         match host.run(&sql) {
             Ok(_) => done.insert(n),
@@ -63,6 +67,7 @@ fn what_was_acknowledged_is_there_and_nothing_else() {
         let mut host = connect(directory.path(), &[], "main", "FULL");
         host.run("CREATE TABLE t(n, filler)").unwrap();
         host.value("SELECT maniac_branch_create('dev')");
+        host.value("SELECT maniac_retain(0)");
         drop(host);
         let fault = Fault {
             errno: if dice.below(2) == 0 { ENOSPC } else { EIO },

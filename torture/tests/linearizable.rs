@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use maniac_sql_tests::cluster::{Node, PAUSE, certificates, number};
+use maniac_sql_tests::cluster::{Node, PAUSE, certificates, number, pauses};
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::session::Failure;
-use maniac_sql_tests::{Session, Tools, Value};
+use maniac_sql_tests::{Session, SetOnDrop, Tools, Value};
 use maniac_torture::engine::scratch;
 use maniac_torture::faults::{ENOSPC, Fault, Faults, WRITES};
 use maniac_torture::network::Network;
@@ -228,6 +228,7 @@ fn every_history_has_an_order() {
             let history = &history;
             scope.spawn(move || history.run(n, &mut client.session, Dice::seeded(seed)));
         }
+        let _ends = SetOnDrop(&history.ends);
         for _ in 0..rounds {
             let (one, other) = (1 + dice.below(3) as usize, 1 + dice.below(2) as usize);
             let other = if other < one { other } else { other + 1 };
@@ -253,20 +254,26 @@ fn every_history_has_an_order() {
             disks[one - 1].disarm();
             // Whoever was killed comes back.
             for node in &mut nodes {
+                let mut pause = pauses("a node");
                 while node.session.run("SELECT 1").is_err() || node.try_start(None, settings).is_err() {
-                    sleep(PAUSE);
+                    pause();
                 }
             }
             sleep(Duration::from_millis(dice.below(2000)));
         }
-        history.ends.store(true, Ordering::Relaxed);
+        let mut pause = pauses("enough of a history");
+        while history.done.lock().unwrap().len() <= 20 * rounds {
+            pause();
+        }
     });
 
     // What nobody was told the end of is there, or not; from now on that does not change.
     let reader = &mut nodes[0].session;
+    let mut pause = pauses("a linearizable read");
     while reader.run("PRAGMA maniac_read = 'linearizable'; UPDATE r SET v = v WHERE k = 9").is_err() {
-        sleep(PAUSE);
+        pause();
     }
+    reader.run("PRAGMA maniac_read = 'local'").unwrap();
     let mut counts = |value: i64| number(reader, &format!("SELECT count(*) FROM log WHERE v = {value}")).unwrap();
     let refused = history.refused.into_inner().unwrap();
     refused.iter().for_each(|value| assert_eq!(counts(*value), 0, "write {value} was refused, and counts"));
@@ -279,6 +286,5 @@ fn every_history_has_an_order() {
         open.len(),
         done.len() - told
     );
-    assert!(told > 20 * rounds, "hardly anything was done");
     assert_eq!(check_operations_timeout(&done, PATIENCE), CheckResult::Ok);
 }

@@ -477,16 +477,8 @@ fn checkpoints_beside_a_writer_have_what_was_there_then() {
     let path = dir.path().join("s.maniac");
     let store = small(&path);
     store.retain(Retention::Versions(5)).unwrap();
-    let done = std::sync::atomic::AtomicBool::new(false);
     let commits = 3_000u32;
-    std::thread::scope(|scope| {
-        let checkpoints = scope.spawn(|| {
-            let mut made = 0;
-            while !done.load(std::sync::atomic::Ordering::Relaxed) {
-                made += usize::from(store.checkpoint().unwrap().is_some());
-            }
-            made
-        });
+    let write = || {
         let dev = store.branch_create("dev", "main", None).unwrap().id;
         for n in 1..=commits {
             let base = store.snapshot_to_write(BranchId::MAIN).unwrap();
@@ -495,8 +487,13 @@ fn checkpoints_beside_a_writer_have_what_was_there_then() {
                 commit(&store, dev, &[(7, (n / 100) as u8)]).unwrap();
             }
         }
-        done.store(true, std::sync::atomic::Ordering::Relaxed);
-        assert!(checkpoints.join().unwrap() > 5);
+    };
+    std::thread::scope(|scope| {
+        let (writer, mut made) = (scope.spawn(write), 0);
+        while !writer.is_finished() {
+            made += usize::from(store.checkpoint().unwrap().is_some());
+        }
+        assert!(made > 5);
     });
     let check = |store: &Arc<Store>| {
         let (main, dev) = (store.branch("main").unwrap(), store.branch("dev").unwrap());

@@ -1,7 +1,8 @@
 //! Stock SQLite as an oracle for branches, tags, retention and the past.
 //!
 //! Each branch has a plain file beside it that takes the same statements, and is copied after each commit. Whatever is
-//! asked of the store later, at any version that is kept, is what that copy answers. Checkpoints are made and garbage is
+//! asked of the store later, at any version that is kept, is what that copy answers, and what
+//! a retained version has changed stays what it was. Checkpoints are made and garbage is
 //! collected all the time, and pages are compressed in one way or another. One store in three is encrypted, and gets other
 //! data keys.
 
@@ -26,6 +27,8 @@ struct Line {
     maniac: Connection,
     /// Copies of the plain file, by the version of the branch that it was then.
     past: BTreeMap<i64, PathBuf>,
+    /// What each of its own versions changed, as the store told it at once.
+    changes: BTreeMap<i64, Answer>,
 }
 
 /// The key of encrypted stores, in a file beside them.
@@ -88,6 +91,10 @@ fn number(connection: &Connection, sql: &str) -> i64 {
     connection.query_row(sql, (), |row| row.get(0)).expect("a number")
 }
 
+fn changes_of(version: i64) -> String {
+    format!("SELECT * FROM maniac_changes({}, {version})", version - 1)
+}
+
 impl Case<'_> {
     fn uri(&self, name: &str, more: &str) -> String {
         let key = self.directory.join("key");
@@ -113,7 +120,7 @@ impl Case<'_> {
             connection
         };
         let (stock, maniac) = (open(format!("file:{}", file.display())), open(self.uri(name, "")));
-        Line { name: name.to_owned(), stock, maniac, past: BTreeMap::new() }
+        Line { name: name.to_owned(), stock, maniac, past: BTreeMap::new(), changes: BTreeMap::new() }
     }
 
     /// Every version that there is a copy of.
@@ -151,6 +158,7 @@ impl Case<'_> {
                 let method = ["none", "lz4", "zstd"][self.dice.below(3) as usize];
                 self.ask("main", &format!("SELECT maniac_compress('{method}')")).map(drop)
             }
+            11 if self.dice.below(3) == 0 => self.drop_youngest(),
             _ => {
                 let sql = Statements { dice: &mut self.dice, settings: &self.settings }.next();
                 self.statement(n, &sql)
@@ -178,6 +186,7 @@ impl Case<'_> {
                 let copy = self.directory.join(format!("{}-{version}.past", line.name));
                 fs::copy(self.directory.join(format!("{}.db", line.name)), &copy).expect("a plain file can be copied");
                 line.past.insert(version, copy);
+                line.changes.insert(version, run(&line.maniac, &changes_of(version)));
             }
         }
         Ok(())
@@ -213,6 +222,16 @@ impl Case<'_> {
         }
     }
 
+    /// Drops the newest branch, unless it has a tag.
+    fn drop_youngest(&mut self) -> Result<(), String> {
+        let last = self.lines.len() - 1;
+        if last == 0 || self.tags.values().any(|(line, _)| *line == last) {
+            return Ok(());
+        }
+        let name = self.lines.remove(last).name;
+        self.ask("main", &format!("SELECT maniac_branch_drop('{name}')")).map(drop)
+    }
+
     fn tag(&mut self, line: usize, version: i64) -> Result<(), String> {
         self.made += 1;
         let name = format!("t{}", self.made);
@@ -237,6 +256,10 @@ impl Case<'_> {
             Err(_) if !self.is_kept(n, version) => return Ok(()),
             Err(error) => return Err(format!("{what}: {error}")),
         };
+        if let Some(then) = line.changes.get(&version).filter(|_| version > self.kept_from) {
+            let now = self.ask(&line.name, &changes_of(version))?;
+            same(std::slice::from_ref(then), &now).map_err(|difference| format!("changes of {what}: {difference}"))?;
+        }
         let stock = Connection::open(&line.past[&version]).expect("the copy opens");
         same(&content(&stock, "main"), &content(&maniac, "main")).map_err(|difference| format!("{what}: {difference}"))
     }

@@ -1,0 +1,140 @@
+//! A bucket that takes requests and answers none: who waits for it, for how long, and what is left of their work.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use maniac_sql_tests::bucket::Bucket;
+use maniac_sql_tests::{Expect, Session, Tools, workspace_root};
+
+const BYTES: &str = "SELECT sum(length(hex(x))) / 2 FROM t";
+
+/// A bucket with a pack of so many megabytes and no log in front of it, and its writer.
+fn filled(prefix: &str, megabytes: u32) -> (Bucket, Session) {
+    let bucket = Bucket::new(prefix);
+    let mut writer = bucket.open("shop.maniac", "");
+    writer.text(&format!(
+        "CREATE TABLE t AS SELECT randomblob(1000000) AS x FROM generate_series(1, {megabytes}); \
+         SELECT maniac_retain(0); SELECT maniac_gc(); {}; SELECT maniac_wait_remote()",
+        bucket.connect()
+    ));
+    (bucket, writer)
+}
+
+fn restore(bucket: &Bucket, fetch: &str) -> String {
+    format!(r#"SELECT maniac_restore('{}', 'again.maniac', NULL, '{{"fetch": "{fetch}"}}')"#, bucket.url)
+}
+
+/// Returns when so many requests with a word in them have come.
+fn await_requests(bucket: &Bucket, word: &str, mut count: usize) {
+    for _ in 0..80_000 {
+        count = count.saturating_sub(bucket.proxy.requests().iter().filter(|request| request.contains(word)).count());
+        if count == 0 {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    panic!("{count} requests for {word} never came");
+}
+
+#[test]
+fn a_read_of_a_page_gives_up() {
+    let (bucket, mut writer) = filled("timeout", 3);
+    writer.text(&restore(&bucket, "on_demand"));
+    let mut reader = bucket.open("again.maniac", "");
+    bucket.proxy.stall("/", 0);
+    reader.refuses(BYTES, "disk I/O error");
+    assert!(reader.last_error().contains("has not answered for 30 seconds"), "{}", reader.last_error());
+    bucket.proxy.resume();
+    assert_eq!(reader.text(BYTES), "3000000");
+}
+
+/// apsw has a SQLite that tells of interrupts.
+const INTERRUPTED: &str = r#"
+import apsw, sys, threading
+loader = apsw.Connection(":memory:")
+loader.enable_load_extension(True)
+loader.load_extension(sys.argv[1])
+db = apsw.Connection("file:again.maniac?vfs=maniac", flags=apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE)
+threading.Thread(target=lambda: (sys.stdin.read(), db.interrupt())).start()
+try:
+    db.execute(sys.argv[2]).fetchall()
+except apsw.Error:
+    print(db.execute("SELECT maniac_last_error()").get)
+"#;
+
+#[test]
+fn a_read_of_a_page_is_interrupted() {
+    let (bucket, mut writer) = filled("interrupted", 3);
+    writer.text(&restore(&bucket, "on_demand"));
+    bucket.open("again.maniac", "").text("SELECT count(*) FROM sqlite_schema");
+    bucket.proxy.stall("/", 0);
+    bucket.proxy.requests();
+    let mut host = Command::new(workspace_root().join(".venv/bin/python"));
+    host.args(["-c", INTERRUPTED]).arg(Tools::find().sqlite_extension()).arg(BYTES);
+    let host = host.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let host = host.spawn().unwrap();
+    await_requests(&bucket, ".pack", 1);
+    let told = String::from_utf8(host.wait_with_output().unwrap().stdout).unwrap();
+    assert!(told.contains("reading pages from object storage was interrupted"), "{told}");
+}
+
+#[test]
+fn readers_and_writers_go_on_and_the_copying_can_be_ended() {
+    let (bucket, mut writer) = filled("stalled", 1);
+    let mut reader = bucket.open(&bucket.url, "&mode=ro");
+    assert_eq!(reader.text(BYTES), "1000000");
+    bucket.proxy.stall("/", 0);
+    await_requests(&bucket, "GET ", 1);
+    writer.text("INSERT INTO t VALUES ('more')");
+    await_requests(&bucket, "PUT ", 1);
+    assert_eq!(writer.text("INSERT INTO t VALUES ('and more'); SELECT count(*) FROM t"), "3");
+    assert_eq!(reader.text(&format!("PRAGMA shrink_memory; {BYTES}")), "1000000");
+    writer.text("SELECT maniac_remote(NULL)");
+    // Whoever had waited for the upload would have seen its request time out, and be sent again.
+    assert!(bucket.proxy.requests().iter().all(|request| !request.contains("PUT ")));
+}
+
+#[test]
+fn the_rest_arrives_while_a_store_is_open() {
+    let (bucket, mut writer) = filled("background", 10);
+    writer.text(&restore(&bucket, "background"));
+    let origin = bucket.home().join("again.maniac/ORIGIN");
+    assert!(origin.exists());
+    let mut reader = bucket.open("again.maniac", "");
+    reader.comes_to(&format!("SELECT readfile('{}') IS NULL", origin.display()));
+    bucket.proxy.close(true);
+    assert_eq!(reader.text(BYTES), "10000000");
+}
+
+#[test]
+fn a_restore_shows_how_far_it_is_and_goes_on_from_there() {
+    let (bucket, _writer) = filled("resumed", 90);
+    let (tools, sql) = (Tools::find(), restore(&bucket, "now"));
+    let packs = || bucket.proxy.requests().iter().filter(|request| request.contains(".pack")).count();
+    let mut host = bucket.open(":memory:", "");
+    packs();
+    host.text(&sql);
+    let all = packs();
+    std::fs::remove_dir_all(bucket.home().join("again.maniac")).unwrap();
+
+    // Eight requests are under way at a time: when there are three more, those three have arrived.
+    bucket.proxy.stall(".pack", 3);
+    host.send(&sql).unwrap();
+    await_requests(&bucket, ".pack", 11);
+    host.kill().unwrap();
+
+    // `script` gives the command a terminal, and progress is shown after two seconds.
+    std::fs::write(bucket.home().join("restore.sql"), format!(".load {}\n{sql};", tools.sqlite_extension().display()))
+        .unwrap();
+    let mut terminal = Command::new("script");
+    terminal.args(["-qec", &format!("'{}' :memory: '.read restore.sql'", tools.sqlite3.display()), "/dev/null"]);
+    let terminal = terminal.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::null());
+    packs();
+    let terminal = terminal.stdout(Stdio::piped()).spawn().unwrap();
+    std::thread::sleep(Duration::from_secs(4));
+    bucket.proxy.resume();
+    let shown = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
+    assert!(shown.contains("maniac: ") && shown.contains("% restored"), "{shown}");
+    assert!(packs() < all, "{all} requests without what had arrived");
+    assert_eq!(bucket.open("again.maniac", "").text(BYTES), "90000000");
+}
