@@ -1,12 +1,16 @@
 //! Taking entries away: behind a version, because they don't count, and in front of one, because nobody needs them.
 
 use maniac_base::Version;
+use maniac_disk::{File, Open};
 
 use crate::append::zero;
 use crate::error::LogError;
 use crate::head::LogEnd;
 use crate::log::Log;
-use crate::segment::{self, HEADER, Segment};
+use crate::segment::{self, HEADER, Segment, segment_path};
+
+/// Segments that are removed while writers wait.
+const AT_ONCE: usize = 16;
 
 impl Log {
     /// Ends the log behind `version`, also where more was on disk; nobody has seen it, or this is an error. Whoever has
@@ -53,23 +57,32 @@ impl Log {
     /// Removes the segments whose entries are all in front of `version`, and gives how many those were. The caller knows
     /// that nobody needs them: not a reader of an older version, nor a process that has not indexed them yet.
     pub fn purge(&self, version: Version) -> Result<usize, LogError> {
-        self.check_process()?;
-        self.with_append_lock(|| {
-            let version = version.min(self.head.visible().min(self.head.durable()).next());
-            // Another node of the cluster may still ask for them.
-            let version = match self.replica_state()? {
-                Some(state) => version.min(state.purged.map_or(Version(0), |purged| purged.version).next()),
-                None => version,
-            };
-            let segments = segment::list(&*self.disk, &self.path)?;
-            let needless = segments.windows(2).take_while(|pair| pair[1] <= version).map(|pair| pair[0]);
-            let needless: Vec<Version> = needless.collect();
-            for first in &needless {
-                segment::remove(&*self.disk, &self.path, *first)?;
+        let mut removed = 0;
+        loop {
+            // To give back a file's room takes long, and is done when it is closed: not while writers wait.
+            let open = self.with_append_lock(|| self.unlink_some(version))?;
+            removed += open.len();
+            if open.len() < AT_ONCE {
+                return segment::sync_dir(&*self.disk, &segment::log_dir(&self.path)).map(|()| removed);
             }
-            segment::sync_dir(&*self.disk, &segment::log_dir(&self.path))?;
-            Ok(needless.len())
-        })
+        }
+    }
+
+    /// Removes the first few of those segments, and gives their files. The caller holds the append lock.
+    fn unlink_some(&self, version: Version) -> Result<Vec<Box<dyn File>>, LogError> {
+        let version = version.min(self.head.visible().min(self.head.durable()).next());
+        // Another node of the cluster may still ask for them.
+        let version = match self.replica_state()? {
+            Some(state) => version.min(state.purged.map_or(Version(0), |purged| purged.version).next()),
+            None => version,
+        };
+        let segments = segment::list(&*self.disk, &self.path)?;
+        let unlink = |pair: &[Version]| {
+            let path = segment_path(&self.path, pair[0]);
+            let file = self.disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+            segment::remove(&*self.disk, &self.path, pair[0]).map(|()| file)
+        };
+        segments.windows(2).take_while(|pair| pair[1] <= version).take(AT_ONCE).map(unlink).collect()
     }
 
     /// Ends the segment that entries are appended to, if it has at least so many bytes, so that it can be removed by itself.
