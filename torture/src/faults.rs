@@ -22,7 +22,8 @@ pub const EIO: i32 = 5;
 pub const ENOSPC: i32 = 28;
 
 /// Which calls are counted, and may fail.
-pub const WRITES: u64 = 1 | 4 | 8;
+pub const DATA: u64 = 1;
+pub const WRITES: u64 = DATA | 4 | 8;
 pub const ALL: u64 = WRITES | 2;
 
 /// One store's shim: a control file, and, if wanted, a file of notes.

@@ -3,7 +3,7 @@
 
 use maniac_sql_tests::dice::Dice;
 use maniac_torture::engine::scratch;
-use maniac_torture::faults::{EIO, ENOSPC, Fault, Faults, WRITES};
+use maniac_torture::faults::{DATA, EIO, ENOSPC, Fault, Faults, WRITES};
 use maniac_torture::host::{Host, HostKind};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -92,4 +92,26 @@ fn a_transaction_larger_than_memory() {
     }
     large_transaction(&mut host).unwrap();
     check(&mut host, OLD_ROWS + NEW_ROWS, "in the end");
+}
+
+#[test]
+fn garbage_goes_from_a_disk_that_has_no_room_for_a_checkpoint() {
+    let directory = scratch();
+    let faults = Faults::new(directory.path(), "shop.maniac");
+    let wrapper = faults.wrapper();
+    let mut host =
+        Host::start_under(HostKind::Rust, directory.path(), &wrapper.iter().map(String::as_str).collect::<Vec<_>>());
+    host.open(STORE).unwrap();
+    host.run("CREATE TABLE t(x)").unwrap();
+    host.run(&rows(1000, "old")).unwrap();
+    host.value("SELECT maniac_checkpoint()");
+    host.value("SELECT maniac_retain(0)");
+    let first = directory.path().join("shop.maniac/log/0000000000000001.wals");
+    assert!(first.exists());
+    faults.arm(1, DATA, Fault { errno: ENOSPC, persistent: true, short: false });
+    host.run("SELECT maniac_gc()").unwrap_err();
+    assert!(!first.exists());
+    faults.disarm();
+    host.value("SELECT maniac_gc()");
+    assert_eq!(host.value("SELECT count(*) FROM t"), "1000");
 }

@@ -119,22 +119,6 @@ fn a_branch_that_is_dropped_leaves_its_room() {
     assert_eq!(at(&store, MAIN, store.head().0), [0]);
 }
 
-#[test]
-fn garbage_goes_though_no_checkpoint_can_be_made() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open_with(&dir, Limits { segment: 1, ..Limits::default() });
-    for fill in 1..=3 {
-        commit(&store, MAIN, &[(1, fill)]).unwrap();
-        store.checkpoint().unwrap().unwrap();
-    }
-    store.retain(Retention::Versions(0)).unwrap();
-    // A checkpoint begins with removing what an earlier one has left unfinished.
-    std::fs::create_dir(store.path().join("chunks/in-the-way.new")).unwrap();
-    assert!(store.gc().unwrap_err().to_string().contains("in-the-way.new"));
-    assert_eq!(store.log_start().unwrap(), Version(3));
-    assert_eq!(at(&store, MAIN, 4), [3]);
-}
-
 /// Without that it would keep every segment open that it has read, and their room on the disk.
 #[test]
 fn a_reader_goes_on_behind_the_checkpoints_of_another_process() {

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Kind, Version};
 use maniac_log::{HEADER, LockFile, LogError};
 
 use crate::checkpoint::prune::Needless;
@@ -38,8 +38,10 @@ impl Store {
         self.alone(|| {
             let mut removed = Vec::new();
             if let Err(error) = self.checkpoint_thoroughly() {
-                // The disk may be full of what can go without another checkpoint.
-                removed = self.prune(0).unwrap_or_default();
+                // Not after other failures: what would go may be what mends a damaged checkpoint.
+                if error.kind() == Kind::Full {
+                    removed = self.prune(0).unwrap_or_default();
+                }
                 if removed.is_empty() {
                     return Err(error);
                 }
