@@ -95,7 +95,7 @@ torture: build ## hours of it: 1,000 crashes, 500 machines that stop, a million 
 	MANIAC_STRIDE=1 cargo test --locked -p maniac-sql-tests --test bucket_kills -- --nocapture
 	# The same against another S3 server, so that no quirk of one is taken for the protocol.
 	cargo install --locked --quiet --debug --root $(TARGET)/s3s-fs s3s-fs@0.14.1 --features binary
-	MANIAC_S3S_FS=$(abspath $(TARGET)/s3s-fs/bin/s3s-fs) cargo test --locked -p maniac-sql-tests --test buckets --test bucket_kills --test bucket_replicas --test bucket_writers
+	MANIAC_S3S_FS=$(abspath $(TARGET)/s3s-fs/bin/s3s-fs) cargo test --locked -p maniac-sql-tests --test buckets --test bucket_kills --test bucket_replicas --test bucket_writers --test bucket_stalls --test partial_stores
 	cd oracle && MANIAC_SEEDS=34000 cargo test --locked --release --test random -- --nocapture
 	cd oracle && MANIAC_CASES=20000 cargo test --locked --release --test apply -- --nocapture
 	cd oracle && MANIAC_STRIDE=1 cargo test --locked --release --test merge_matrix -- --nocapture

@@ -11,7 +11,7 @@ use crate::bucket::{Bucket, GoOn};
 use crate::error::RemoteError;
 use crate::root::{Archive, FORMAT, Index, Unreadable, own_checksum};
 
-/// From so many pieces of its own on, an index leaves them to an archive.
+/// From so many pieces in front of its newest checkpoint on, an index leaves them to an archive.
 const ARCHIVE: usize = 4096;
 
 pub fn unreadable(bucket: &Bucket, object: &str, why: Unreadable) -> RemoteError {
@@ -24,6 +24,11 @@ pub fn unreadable(bucket: &Bucket, object: &str, why: Unreadable) -> RemoteError
     }
 }
 
+fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
+    let decoded = bytes.ok_or(Unreadable::Damaged("it is missing")).and_then(Index::decode);
+    decoded.map_err(|why| unreadable(bucket, name, why))
+}
+
 impl Index {
     /// An index with what its archives have, and its store. Those of an index that was read `before` are not fetched again.
     pub fn fetch(
@@ -32,27 +37,39 @@ impl Index {
         before: Option<&Index>,
         go_on: GoOn<'_>,
     ) -> Result<(u128, Index), RemoteError> {
-        let decode = |name: &str, bytes: Option<&[u8]>| {
-            let decoded = bytes.ok_or(Unreadable::Damaged("it is missing")).and_then(Index::decode);
-            decoded.map_err(|why| unreadable(bucket, name, why))
-        };
-        let (store, mut index) = decode(name, bucket.get(name, go_on)?.as_ref().map(|(bytes, _)| &bytes[..]))?;
+        let (store, mut index) = Index::fetch_alone(bucket, name, go_on)?;
+        index.add_archives(bucket, before, go_on)?;
+        Ok((store, index))
+    }
+
+    /// The same without what its archives have.
+    pub fn fetch_alone(bucket: &Bucket, name: &str, go_on: GoOn<'_>) -> Result<(u128, Index), RemoteError> {
+        decode(bucket, name, bucket.get(name, go_on)?.as_ref().map(|(bytes, _)| &bytes[..]))
+    }
+
+    /// Puts what its archives have in front of its own. After an error it is as it was.
+    pub fn add_archives(
+        &mut self,
+        bucket: &Bucket,
+        before: Option<&Index>,
+        go_on: GoOn<'_>,
+    ) -> Result<(), RemoteError> {
         let known = |archive: &Archive| before?.archive(archive);
-        let new = index.archives.iter().filter(|archive| known(archive).is_none()).map(Archive::name);
+        let new = self.archives.iter().filter(|archive| known(archive).is_none()).map(Archive::name);
         let mut fetched = bucket.get_all(new.collect(), go_on)?.into_iter();
         let (mut checkpoints, mut pieces) = (Vec::new(), Vec::new());
-        for archive in &index.archives {
+        for archive in &self.archives {
             let its = match known(archive) {
                 Some(its) => its,
-                None => decode(&archive.name(), fetched.next().flatten().as_deref())?.1,
+                None => decode(bucket, &archive.name(), fetched.next().flatten().as_deref())?.1,
             };
             let short = || unreadable(bucket, &archive.name(), Unreadable::Damaged("it has less than the index says"));
             checkpoints.extend_from_slice(last(&its.checkpoints, archive.checkpoints).ok_or_else(short)?);
             pieces.extend_from_slice(last(&its.pieces, archive.pieces).ok_or_else(short)?);
         }
-        index.checkpoints.splice(..0, checkpoints);
-        index.pieces.splice(..0, pieces);
-        Ok((store, index))
+        self.checkpoints.splice(..0, checkpoints);
+        self.pieces.splice(..0, pieces);
+        Ok(())
     }
 
     /// What this index has of an archive, if that is all that another one wants.
@@ -74,15 +91,15 @@ impl Index {
 
     /// Writes an archive, if enough has gathered for one.
     pub fn archive_old(&mut self, bucket: &Bucket, store: u128, go_on: GoOn<'_>) -> Result<(), RemoteError> {
+        // The index keeps all that the newest version needs: its checkpoint, and the log behind that.
+        let Some((newest, older)) = self.checkpoints.split_last() else { return Ok(()) };
         let (checkpoints, pieces) = self.archived();
-        if self.pieces.len() - pieces < ARCHIVE {
-            return Ok(());
-        }
-        // The next checkpoint shares packs with the newest one, whose marks have to be erased for another writer.
-        let mut checkpoints = self.checkpoints[checkpoints..].to_vec();
-        checkpoints.pop();
+        let end = self.pieces.partition_point(|stored| stored.piece.segment < newest.segment);
+        let Some(pieces) = self.pieces.get(pieces..end).filter(|pieces| pieces.len() >= ARCHIVE) else { return Ok(()) };
+        let mut checkpoints = older.get(checkpoints..).unwrap_or_default().to_vec();
+        // Marks are erased when another writer takes over, which an archive can't follow.
         checkpoints.iter_mut().flat_map(|at| &mut at.packs).for_each(|pack| pack.mark = 0);
-        let old = Index { checkpoints, pieces: self.pieces[pieces..].to_vec(), ..Index::default() };
+        let old = Index { checkpoints, pieces: pieces.to_vec(), ..Index::default() };
         let bytes = old.encode(store);
         let archive =
             Archive { checksum: own_checksum(&bytes), checkpoints: old.checkpoints.len(), pieces: old.pieces.len() };

@@ -217,19 +217,27 @@ mod tests {
                 checksum: n,
                 packs,
             });
+            known.root.end.version = Version(segment.0 + 999);
             let base = Version(n.saturating_sub(29) * 1000);
             known.drop_where(|at| at.version < base, |stored| stored.piece.segment < base);
             // As if they had been removed.
             known.index.garbage.retain(|(_, name)| name.starts_with("archive/"));
             let (requests, sent) = bucket.totals();
             publish(&bucket, &mut known);
-            assert!(bucket.totals().1 - sent < 250_000, "{n}: {} bytes", bucket.totals().1 - sent);
+            assert!(bucket.totals().1 - sent < 300_000, "{n}: {} bytes", bucket.totals().1 - sent);
             follower = Known::read_since(&bucket, follower.as_ref(), &|| true).unwrap();
             assert!(bucket.totals().0 - requests <= 6, "root, index and an archive, written and read");
             let anew = Known::read(&bucket, &|| true).unwrap();
             assert!([&follower, &anew].iter().all(|read| read.as_ref().unwrap().index == known.index), "{n}");
         }
-        assert_eq!((known.index.pieces.len(), known.index.archives.len()), (30_000, 6));
+        assert_eq!((known.index.pieces.len(), known.index.archives.len()), (30_000, 5));
         assert_eq!(known.index.garbage.iter().filter(|(_, name)| name.starts_with("archive/")).count(), 4);
+
+        // Without an archive, what is behind it can still be restored.
+        bucket.delete(&known.index.archives[2].name(), &|| true).unwrap();
+        assert!(matches!(Known::read(&bucket, &|| true), Err(RemoteError::Damaged { .. })));
+        let left = crate::salvage::salvage(&bucket, &|| true).unwrap().unwrap().known.index;
+        assert_eq!((left.pieces.len(), left.checkpoints.len()), (15_000, 15));
+        assert!(known.index.pieces.ends_with(&left.pieces) && known.index.checkpoints.ends_with(&left.checkpoints));
     }
 }

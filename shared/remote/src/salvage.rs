@@ -1,4 +1,4 @@
-//! What can be told of a bucket whose root or index is lost, from a list of its objects: the newest index that can be read,
+//! What can be told of a bucket whose root, index or archive is lost, from a list of its objects: the newest index that can be read,
 //! and the pieces of the log that follow it.
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use maniac_store::{LogPiece, LogPlace};
 use crate::bucket::{Bucket, GoOn, Listed, Seen};
 use crate::error::RemoteError;
 use crate::known::Known;
-use crate::root::{Index, ROOT_NAME, Root, StoredPiece, is_index};
+use crate::root::{Index, ROOT_NAME, Root, StoredPiece, index_name, is_index};
 
 pub struct Salvaged {
     pub known: Known,
@@ -22,35 +22,69 @@ pub fn salvage(bucket: &Bucket, go_on: GoOn<'_>) -> Result<Option<Salvaged>, Rem
     let mut objects = bucket.list(go_on)?;
     objects.sort_unstable_by(|one, other| (other.written_ms, &other.name).cmp(&(one.written_ms, &one.name)));
     let root = bucket.get(ROOT_NAME, go_on)?.and_then(|(bytes, _)| Root::decode(&bytes).ok());
-    let (store, index) = newest_index(bucket, &objects, go_on)?;
+    let (store, index) = newest_index(bucket, &objects, root.as_ref(), go_on)?;
     // With another key the store was sent anew.
     let root = root.filter(|root| index.key.is_empty() || index.key == root.key);
     let key = root.as_ref().map_or_else(|| index.key.clone(), |root| root.key.clone());
     let mut known = Known { root: Root::first(store, 0, key), index, seen: Seen::NOTHING };
-    while let Some(next) = next_piece(bucket, &objects, &known, go_on)? {
+    let (told, tail) = root.as_ref().map_or((&[][..], None), |root| (&root.pieces[..], root.tail.as_ref()));
+    loop {
+        let places = places_behind(&known);
+        let follows = |piece: &LogPiece| places.contains(&(piece.segment, piece.start));
+        // What the root has counts: a writer that it has fenced may have left other pieces for the same places.
+        let next = match (told.iter().find(|stored| follows(&stored.piece)), tail.filter(|(piece, _)| follows(piece))) {
+            (Some(next), _) => Some(*next),
+            (None, None) => next_piece(bucket, &objects, &known, go_on)?,
+            (None, tail) => {
+                known.root.tail = tail.cloned();
+                None
+            }
+        };
         // What lies behind the root's end was never told to be safe.
-        if root.as_ref().is_some_and(|root| next.piece.last > root.end.version) {
+        let Some(next) = next.filter(|next| root.as_ref().is_none_or(|root| next.piece.last <= root.end.version))
+        else {
             break;
-        }
+        };
         known.root.pieces.push(next);
     }
-    let places = places_behind(&known);
-    let follows = |(piece, _): &(LogPiece, Vec<u8>)| places.contains(&(piece.segment, piece.start));
-    known.root.tail = root.as_ref().and_then(|root| root.tail.clone()).filter(follows);
     let Some(last) = known.log().last() else { return Ok(None) };
     known.root.end = LogPlace { version: last.last, segment: last.segment, offset: last.end };
-    Ok(Some(Salvaged { has_all: root.is_some_and(|root| root.end.version == last.last), known }))
+    Ok(Some(Salvaged { has_all: root.is_some_and(|root| root.end == known.root.end), known }))
 }
 
 /// With its store. It is empty if none can be read.
-fn newest_index(bucket: &Bucket, objects: &[Listed], go_on: GoOn<'_>) -> Result<(u128, Index), RemoteError> {
-    for object in objects.iter().filter(|object| is_index(&object.name)) {
-        match Index::fetch(bucket, &object.name, None, go_on) {
-            Err(RemoteError::Damaged { .. }) => (),
-            read => return read,
+fn newest_index(
+    bucket: &Bucket,
+    objects: &[Listed],
+    root: Option<&Root>,
+    go_on: GoOn<'_>,
+) -> Result<(u128, Index), RemoteError> {
+    let named = root.and_then(|root| root.index).map(index_name);
+    for name in named.iter().chain(objects.iter().map(|object| &object.name).filter(|name| is_index(name))) {
+        match Index::fetch_alone(bucket, name, go_on) {
+            Ok((store, index)) if root.is_none_or(|root| root.store == store) => {
+                return Ok((store, with_archives(bucket, index, go_on)?));
+            }
+            Ok(_) | Err(RemoteError::Damaged { .. }) => (),
+            Err(error) => return Err(error),
         }
     }
     Ok(Default::default())
+}
+
+/// With those that follow the newest one that is lost.
+fn with_archives(bucket: &Bucket, mut index: Index, go_on: GoOn<'_>) -> Result<Index, RemoteError> {
+    let all = index.archives.len();
+    while let Err(error) = index.add_archives(bucket, None, go_on) {
+        let lost = index.archives.iter().position(|archive| error.is_loss_of(&archive.name())).ok_or(error)?;
+        index.archives.drain(..=lost);
+    }
+    if index.archives.len() < all {
+        // Archives end between two segments.
+        let begins = index.pieces.first().map_or(Version(0), |stored| stored.piece.segment);
+        index.checkpoints.retain(|at| at.segment >= begins);
+    }
+    Ok(index)
 }
 
 /// Where a log can go on, by segment and offset: in the same segment, or in a new one.
