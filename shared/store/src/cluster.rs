@@ -19,7 +19,7 @@ use maniac_base::{BranchId, Kind, Term, Version};
 use maniac_log::{Draft, EntryCopy, EntryKind, Log, LogError, Losses, StoreId, TransactionNote, open_key_file};
 use maniac_seal::KeyChoice;
 
-use crate::commit::admit;
+use crate::admit;
 use crate::commit::append::Addition;
 use crate::commit::tail::Tail;
 use crate::commit::write_queue::is_awaited;
@@ -205,11 +205,12 @@ impl Store {
             }
         });
         let found = committed.and_then(|_| {
-            // It need not be looked for then, in a log that may be gone already. In this order: see `base_of`.
-            if let Some(version) = told.filter(|told| self.head() >= *told && !self.is_lost(*told, losses)) {
-                return Ok(version);
-            }
-            self.find_again(id, entry.header().term, losses).map_err(|error| match error.kind() {
+            let found = self.find_again(id, entry.header().term, losses);
+            let found = match (found, told) {
+                (Err(StoreError::Forgotten { .. }), Some(told)) if self.has_become(told, id.branch, losses) => Ok(told),
+                (found, _) => found,
+            };
+            found.map_err(|error| match error.kind() {
                 Kind::Stale | Kind::Undecided => error,
                 // It may count all the same.
                 _ => StoreError::Undecided { reason: error.to_string() },
@@ -290,6 +291,14 @@ impl Store {
                 Err(StoreError::Cluster { reason: "a transaction that was committed is not in the log".into() })
             }
         }
+    }
+
+    /// Whether a version that was going to count has done so, without the log that would show it: it is visible, it was not
+    /// replaced, and its branch was not dropped in front of it.
+    fn has_become(&self, version: Version, branch: BranchId, losses: Losses) -> bool {
+        // In this order: a version that is gone may become visible as another entry.
+        let is_there = self.refresh().is_ok_and(|head| head >= version) && !self.is_lost(version, losses);
+        is_there && self.now().index.read().branch(branch).is_some()
     }
 
     /// The term of a visible version, if it is behind the newest checkpoint.
