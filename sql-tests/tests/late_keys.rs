@@ -22,6 +22,21 @@ fn keys(duckdb: &mut Session) -> Vec<bool> {
 }
 
 #[test]
+fn a_mirror_with_little_lag_has_its_keys_from_the_start() {
+    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
+    writer.open(STORE).unwrap();
+    writer.run("CREATE TABLE large AS SELECT value FROM generate_series(1, 150000)").unwrap();
+    for (how, has_key) in
+        [("mode := 'streaming'", true), ("batch_timeout_ms := 20", true), ("batch_timeout_ms := 100", false)]
+    {
+        let mut mirror = Session::new(Kind::Duckdb, &tools, directory.path());
+        mirror.run(&format!("CALL maniac_attach('shop.maniac', {how})")).unwrap();
+        assert_eq!(keys(&mut mirror), [has_key], "{how}");
+    }
+}
+
+#[test]
 fn a_table_that_changes_in_small_batches_gets_its_key() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();

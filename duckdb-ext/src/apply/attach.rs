@@ -39,6 +39,8 @@ pub struct Choices {
     pub upkeep: MaintenanceChange,
     /// Whether small batches may go past DuckLake into a lake's catalog.
     pub direct_writes: Option<bool>,
+    /// Less lag is asked for than a mirror has by default, and worth a longer first copy.
+    pub low_lag: bool,
     /// What is configured, in place of all that was.
     pub config: Option<Config>,
     /// Forks the tables of the mirror that this one is to begin with, if it has to be made.
@@ -76,7 +78,7 @@ impl Applier {
         let connection = Connection { session, target, owner, branch: source.identity() };
         let mut applier = Applier {
             source,
-            writer: target::open(connection, direct_writes, choices.link)?,
+            writer: target::open(connection, direct_writes, choices.low_lag, choices.link)?,
             terms: Terms {
                 selection: choices.selection,
                 on_mismatch,

@@ -96,7 +96,9 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let identity = source.identity();
     let over = args.text("over").map(|over| fork_of(instance, over, &identity, &target));
     let direct_writes = args.boolean("direct_writes");
-    let mut choices = Choices { selection, on_mismatch, upkeep, direct_writes, config, over, link: link.clone() };
+    let low_lag = settings.batch_timeout < Duration::from_millis(DEFAULT_BATCH_TIMEOUT_MS as u64);
+    let mut choices =
+        Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone() };
     if let Some(mirror) = attached::find(instance, &schema) {
         let asked = attached::Asked { identity: &identity, target: &target, settings, choices: &choices };
         let rows = attached::agreeing(&session, &mirror, args, &asked)?;

@@ -19,6 +19,8 @@ use crate::target::{Batch, Target};
 
 /// Up to so many rows the key comes with the copy: it takes milliseconds.
 const WITH_THE_COPY: u64 = 100_000;
+/// The same where little lag is wanted. Later the key would hold up a batch, for half a second with a million rows.
+const WITH_THE_COPY_FOR_LOW_LAG: u64 = 5_000_000;
 /// With an index, a row that changes costs as much as the keys of so many rows do that are read without (14 us for finding it by
 /// a list and for its index, and 0.006 us each).
 const READ_PER_CHANGE: u64 = 2_300;
@@ -30,8 +32,9 @@ const READS_PER_INDEX: u64 = 32;
 const ROWS_PER_LISTED_KEY: u64 = 1_000;
 
 /// How it stands with the keys of a mirror's native tables, by their names in the mirror.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct PrimaryKeys {
+    with_the_copy: u64,
     /// Tables that can have a key and have none.
     missing: HashMap<String, Missing>,
 }
@@ -57,6 +60,11 @@ impl Missing {
 }
 
 impl PrimaryKeys {
+    pub fn new(low_lag: bool) -> PrimaryKeys {
+        let with_the_copy = if low_lag { WITH_THE_COPY_FOR_LOW_LAG } else { WITH_THE_COPY };
+        PrimaryKeys { with_the_copy, missing: HashMap::new() }
+    }
+
     /// Reads which tables have no key, with their sizes. What was counted of looks stays. Tables are asked for by name:
     /// a list of all tables would look into every attached database.
     pub fn refresh(&mut self, session: &Session, target: &Target, tables: &[&MirrorTable]) -> Result<()> {
@@ -82,7 +90,7 @@ impl PrimaryKeys {
     pub fn filled(&mut self, session: &Session, target: &Target, table: &MirrorTable, rows: u64) -> Result<()> {
         self.missing.remove(&table.name);
         match add_key(target, table) {
-            Some(statement) if rows <= WITH_THE_COPY => drop(session.run(&statement)?),
+            Some(statement) if rows <= self.with_the_copy => drop(session.run(&statement)?),
             Some(_) => drop(self.missing.insert(table.name.clone(), Missing { rows, in_vain: 0 })),
             None => {}
         }

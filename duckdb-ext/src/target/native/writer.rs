@@ -25,16 +25,16 @@ pub struct NativeWriter {
 }
 
 /// What a transaction that is rolled back has not changed.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Known {
     keys: PrimaryKeys,
     shared: SharedTables,
 }
 
 impl NativeWriter {
-    pub fn new(connection: Connection) -> Result<NativeWriter> {
-        let (known, before) = Default::default();
-        let mut writer = NativeWriter { connection, known, before, bloat: Bloat::default(), seen: None };
+    pub fn new(connection: Connection, low_lag: bool) -> Result<NativeWriter> {
+        let known = Known { keys: PrimaryKeys::new(low_lag), shared: SharedTables::default() };
+        let mut writer = NativeWriter { connection, before: known.clone(), known, bloat: Bloat::default(), seen: None };
         writer.known.shared.read(&writer.connection)?;
         Ok(writer)
     }
@@ -91,7 +91,7 @@ impl Writer for NativeWriter {
     fn end(&mut self, commit: bool) -> Result<()> {
         let ended = self.connection.end(commit);
         if !commit || ended.is_err() {
-            self.known = std::mem::take(&mut self.before);
+            self.known = self.before.clone();
         }
         ended
     }
