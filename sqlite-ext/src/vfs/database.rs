@@ -239,11 +239,7 @@ impl Database {
             ("locking_mode", _) => Ok(Some("normal".into())),
             // Inside a transaction SQLite refuses to change it.
             ("synchronous", Some(value)) if autocommit => {
-                self.connection.set_durability(match value.to_ascii_lowercase().as_str() {
-                    "0" | "off" | "no" | "false" => Durability::Off,
-                    "2" | "3" | "full" | "extra" => Durability::Full,
-                    _ => Durability::Normal,
-                });
+                self.connection.set_durability(durability(value));
                 Ok(None)
             }
             ("maniac_read", value) => {
@@ -266,5 +262,27 @@ impl Database {
             },
             _ => Ok(None),
         }
+    }
+}
+
+/// What SQLite makes of the value of `PRAGMA synchronous`: of a number it takes the digits in front, and three bits.
+fn durability(value: &str) -> Durability {
+    let digits = value.split(|character: char| !character.is_ascii_digit()).next().unwrap_or_default();
+    match (digits.parse::<i32>().map(|level| level & 7), value.to_ascii_lowercase().as_str()) {
+        (Ok(0 | 7), _) | (_, "off" | "no" | "false") => Durability::Off,
+        (Ok(2..), _) | (_, "full" | "extra") => Durability::Full,
+        _ => Durability::Normal,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn synchronous_is_read_as_sqlite_reads_it() {
+        assert_eq!(["0", "00", "OFF", "7", "8"].map(durability), [Durability::Off; 5]);
+        assert_eq!(["1", "normal", "on", "-2", "nonsense"].map(durability), [Durability::Normal; 5]);
+        assert_eq!(["2", "02", "3.0", "4", "Extra"].map(durability), [Durability::Full; 5]);
     }
 }
