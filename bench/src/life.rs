@@ -13,9 +13,11 @@ use crate::engine::{Engine, scratch};
 use crate::figures::{Table, median, number, percentile};
 use crate::{Outcome, scale};
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 9;
 /// Fewer than make a checkpoint due.
-const COMMITS: u64 = 3_000;
+const COMMITS: u64 = 4_000;
+const TAIL: usize = COMMITS as usize;
+const UPDATE: &str = "UPDATE t SET v = hex(randomblob(2)) WHERE id = (SELECT 1 + abs(random()) % max(id) FROM t);";
 
 pub fn run() -> Outcome<String> {
     let lives = format!("{}\n{}", long_life("none")?, long_life("lz4")?);
@@ -60,6 +62,12 @@ fn long_life(compression: &str) -> Outcome<String> {
     if damage > 0 {
         return Err(format!("{damage} damaged places").into());
     }
+    let checked = start.elapsed().as_secs_f64();
+    // A process that is killed leaves as much as this behind the last checkpoint, unless that was late.
+    connection
+        .execute_batch(&format!("PRAGMA synchronous = OFF; SELECT maniac_retain('1 hour'); {}", UPDATE.repeat(TAIL)))?;
+    drop(connection);
+    let (opened_with_tail, index_with_tail) = open(directory.path(), "long")?;
     let times = |bytes: f64| format!("{} MB, {:.2}x", number(bytes / 1e6), bytes / plain);
     let commits = number((inserts + updates) as f64);
     let mut table = Table::new(&[&format!("after {commits} commits of one row, nothing retained"), compression]);
@@ -69,7 +77,9 @@ fn long_life(compression: &str) -> Outcome<String> {
     table.row(&["the directory after `maniac_gc()`", &format!("{} (in {gc:.2} s)", times(swept))]);
     table.row(&["opening it, to the first answer", &format!("{:.1} ms", opened * 1e3)]);
     table.row(&["its index in memory", &format!("{:.2} MB", index / 1e6)]);
-    table.row(&["`maniac_fsck`", &format!("{:.2} s", start.elapsed().as_secs_f64())]);
+    let both = format!("{:.1} ms, {:.2} MB", opened_with_tail * 1e3, index_with_tail / 1e6);
+    table.row(&[&format!("both, with {} commits behind the checkpoint", number(TAIL as f64)), &both]);
+    table.row(&["`maniac_fsck`", &format!("{checked:.2} s")]);
     let moments = (1..=10).map(|tenths| number((tenths * tenth) as f64)).chain(["closed".to_string()]);
     let mut course = Table::of(once("MB in the directory, after commits".to_string()).chain(moments));
     course.add(once(compression.to_string()).chain(sizes.iter().chain([&left]).map(|bytes| number(bytes / 1e6))));
@@ -139,11 +149,13 @@ fn beside_checkpoints() -> Outcome<String> {
     let directory = scratch()?;
     let mut writer = Writer::new(Engine::Maniac, directory.path())?;
     let checkpoint = |connection: &Connection| connection.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()));
-    let (mut alone, mut beside, mut made) = (Vec::new(), Vec::new(), 0);
+    let (mut alone, mut usual, mut beside, mut made) = (Vec::new(), Vec::new(), Vec::new(), 0);
     for round in 0..ROUNDS {
         eprintln!("commits beside checkpoints, round {} of {ROUNDS}", round + 1);
         checkpoint(&writer.connection)?;
         alone.push(writer.commit(COMMITS / scale().min(10))?);
+        // The next one is due in a hundred commits.
+        usual.push(writer.commit(COMMITS / scale().min(10))?);
         let done = AtomicBool::new(false);
         let times = std::thread::scope(|scope| -> Outcome<Vec<f64>> {
             let other = Engine::Maniac.open(directory.path(), "steady")?;
@@ -164,31 +176,31 @@ fn beside_checkpoints() -> Outcome<String> {
     }
     let what = format!("single-row updates of {} MB, FULL", number(writer.rows as f64 / 1e3));
     drop(writer);
-    let (count, mut written, mut usual) = (30_000 / scale(), Vec::new(), Vec::new());
+    let (count, mut written) = (30_000 / scale(), Vec::new());
     for engine in Engine::BOTH {
         eprintln!("bytes written, {engine:?}");
         let directory = scratch()?;
         let mut writer = Writer::new(engine, directory.path())?;
         let before = bytes_written()?;
-        usual = writer.commit(count)?;
+        writer.commit(count)?;
         drop(writer);
         written.push((bytes_written()? - before) / count as f64);
     }
     let mut table =
-        Table::new(&[&what, "without checkpoints", "with the automatic ones", "beside one after the other"]);
+        Table::new(&[&what, "without a checkpoint", "beside one that is due", "beside one after the other"]);
     for (name, percent) in [("median", 50.0), ("p99", 99.0), ("p99.9", 99.9)] {
         let of =
             |rounds: &[Vec<f64>]| median(&rounds.iter().map(|times| percentile(times, percent)).collect::<Vec<_>>());
         let alone = of(&alone);
         let times = |ms: f64| format!("{ms:.2} ms, {:.2}x", ms / alone);
-        table.row(&[name, &format!("{alone:.2} ms"), &times(percentile(&usual, percent)), &times(of(&beside))]);
+        table.row(&[name, &format!("{alone:.2} ms"), &times(of(&usual)), &times(of(&beside))]);
     }
     Ok(format!(
-        "## Beside checkpoints\n\nMedians of {ROUNDS} rounds; with the automatic ones, {} commits in a row. In the \
+        "## Beside checkpoints\n\nMedians of {ROUNDS} rounds, each with {} commits of each kind. In the \
          last column another connection makes one checkpoint after the other, {made} in all.\n\n{}\nWrite \
          amplification: such a commit changes a page of 4 KiB, and {} of them with the checkpoints that \
          come by themselves write {} KB each. SQLite in WAL mode writes {} KB each.\n",
-        number(count as f64),
+        number((COMMITS / scale().min(10)) as f64),
         table.finish(),
         number(count as f64),
         number(written[1] / 1e3),

@@ -10,7 +10,7 @@ use maniac_sql_tests::{Kind, Session, Tools, lakes};
 use rusqlite::Connection;
 
 use crate::engine::{Engine, scratch};
-use crate::figures::{Table, number, percentile};
+use crate::figures::{Table, median, number, percentile};
 use crate::litestream::{self, Litestream};
 use crate::{Outcome, scale};
 
@@ -19,14 +19,15 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Of the steady writer.
 const COMMITS_PER_SECOND: u64 = 1_000;
-const ROUNDS: u64 = 3;
+/// Many short ones: the disk's speed changes within a minute.
+const ROUNDS: u64 = 12;
 
 pub fn run() -> Outcome<String> {
     let (server, bucket) = lakes::s3()?;
     let options = options(server);
     let mut latency = [const { Vec::new() }; 4];
     let mut behind = Vec::new();
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let mut ways = [(0, Engine::Stock), (1, Engine::Stock), (2, Engine::Maniac), (3, Engine::Maniac)];
         if round % 2 == 1 {
             ways.reverse();
@@ -41,24 +42,29 @@ pub fn run() -> Outcome<String> {
                 3 => connect(&connection, &format!("s3://{bucket}/steady-{}-{round}", std::process::id()), &options)?,
                 _ => (),
             }
-            latency[way].extend(write(&connection, (way == 3).then_some(&mut behind))?);
+            latency[way].push(write(&connection, (way == 3).then_some(&mut behind))?);
             drop(litestream);
         }
     }
-    let mut commits = Table::new(&["", "copied nowhere", "copied to S3", "ratio"]);
+    let mut commits =
+        Table::new(&["", "copied nowhere", "copied to S3", "ratio, and the least and the greatest of a round"]);
     for (name, way) in [("a store", 2), ("a plain file, by Litestream", 0)] {
         for (part, percent) in [("p50", 50.0), ("p99", 99.0)] {
-            let [without, with] = [&latency[way], &latency[way + 1]].map(|values| percentile(values, percent));
-            let ratio = format!("{:.2}x", with / without);
-            commits.row(&[&format!("{name}, {part}"), &number(without), &number(with), &ratio]);
+            let of = |way: usize| latency[way].iter().map(|round| percentile(round, percent)).collect::<Vec<f64>>();
+            let (without, with) = (of(way), of(way + 1));
+            let ratios: Vec<f64> = with.iter().zip(&without).map(|(with, without)| with / without).collect();
+            let [least, greatest] = [0.0, 100.0].map(|percent| percentile(&ratios, percent));
+            let ratio = format!("{:.2}x ({least:.2} to {greatest:.2})", median(&ratios));
+            commits.row(&[&format!("{name}, {part}"), &number(median(&without)), &number(median(&with)), &ratio]);
         }
     }
     Ok(format!(
         "## Copies in object storage\n\nMicroseconds of a commit of one row, FULL, at {} commits/s, for {} s in each of \
-         {ROUNDS} rounds. The server is {}, on the same cores.\n\n{}\nThe bucket was {} ms behind at the median, {} ms at \
+         {} rounds; medians. The server is {}, on the same cores.\n\n{}\nThe bucket was {} ms behind at the median, {} ms at \
          the 99th percentile.\n\n{}",
         number(COMMITS_PER_SECOND as f64),
         seconds(),
+        rounds(),
         if std::env::var_os("MANIAC_S3S_FS").is_some() { "s3s-fs" } else { "moto" },
         commits.finish(),
         number(percentile(&behind, 50.0)),
@@ -67,8 +73,12 @@ pub fn run() -> Outcome<String> {
     ))
 }
 
+fn rounds() -> u64 {
+    (ROUNDS / scale()).max(2)
+}
+
 fn seconds() -> u64 {
-    (20 / scale()).max(2)
+    (5 / scale()).max(2)
 }
 
 fn connect(connection: &Connection, url: &str, options: &str) -> Outcome<()> {

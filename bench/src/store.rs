@@ -14,8 +14,7 @@ const ROUNDS: usize = 3;
 const WRITERS: usize = 8;
 
 pub fn run() -> Outcome<String> {
-    let (mut mixed, mut writers, mut scans) =
-        ([const { Vec::new() }; 2], [const { Vec::new() }; 2], [const { Vec::new() }; 2]);
+    let (mut mixed, mut writers) = ([const { Vec::new() }; 2], [const { Vec::new() }; 2]);
     for round in 0..ROUNDS {
         eprintln!("round {} of {ROUNDS}", round + 1);
         for side in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
@@ -24,12 +23,9 @@ pub fn run() -> Outcome<String> {
             let connection = fill(engine, directory.path(), "mixed", 200_000 / scale())?;
             mixed[side].push(read_and_update(&connection, round as u64)?);
             writers[side].push(many_writers(engine, directory.path())?);
-            drop(connection);
-            let directory = scratch()?;
-            let connection = fill(engine, directory.path(), "large", 1_000_000 / scale())?;
-            scans[side].push(scan(&connection)?);
         }
     }
+    let scans = scans()?;
     let mut table = Table::new(&["", "unit", "SQLite WAL", "Maniac", "ratio"]);
     for (name, unit, [stock, maniac]) in [
         ("80 % point reads, 20 % updates, each its own transaction, NORMAL", "statements/s", &mixed),
@@ -110,6 +106,18 @@ fn many_writers(engine: Engine, directory: &Path) -> Outcome<f64> {
         thread.join().expect("a writer")?;
     }
     Ok((each * WRITERS as u64) as f64 / start.elapsed().as_secs_f64())
+}
+
+/// Megabytes a second of each engine. They take turns, each time with a new connection, which has mapped nothing yet.
+fn scans() -> Outcome<[Vec<f64>; 2]> {
+    let (directory, mut scans) = (scratch()?, [const { Vec::new() }; 2]);
+    for engine in Engine::BOTH {
+        fill(engine, directory.path(), "large", 1_000_000 / scale())?;
+    }
+    for side in [0, 1, 1, 0].repeat(ROUNDS) {
+        scans[side].push(scan(&Engine::BOTH[side].open(directory.path(), "large")?)?);
+    }
+    Ok(scans)
 }
 
 fn scan(connection: &Connection) -> Outcome<f64> {
