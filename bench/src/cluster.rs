@@ -3,12 +3,12 @@
 //! The leader runs in this process, and so do its writers, as in an application. All data is on one disk.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use maniac_sql_tests::cluster::{Node, PAUSE, number as one_number, under_load, unite};
+use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, cluster_of, number as one_number, under_load, unite};
+use maniac_sql_tests::port::Port;
 use maniac_sql_tests::{Kind, Session, Tools};
 use rusqlite::Connection;
 
@@ -41,8 +41,16 @@ pub fn run() -> Outcome<String> {
     let cluster = Leader::new(&directory.path().join("cluster"))?;
     let others = cluster.found()?;
     let etcd = Etcd::start(&directory.path().join("etcd"))?;
-    let mut table =
-        Table::new(&["", "one node, p50 us", "three nodes", "etcd", "one node, commits/s", "three nodes", "etcd"]);
+    let mut table = Table::new(&[
+        "",
+        "one node, p50 us",
+        "three nodes",
+        "by one node",
+        "etcd",
+        "one node, commits/s",
+        "three nodes",
+        "etcd",
+    ]);
     for (title, writers, places) in SETUPS {
         let mut rounds: [Vec<Figures>; 3] = Default::default();
         for round in 0..ROUNDS {
@@ -58,10 +66,11 @@ pub fn run() -> Outcome<String> {
         }
         let of = |figure: fn(&Figures) -> f64| {
             let middle = |rounds: &Vec<Figures>| median(&rounds.iter().map(figure).collect::<Vec<_>>());
-            [0, 1, 2].map(|side| number(middle(&rounds[side])))
+            [0, 1, 2].map(|side| middle(&rounds[side]))
         };
         let (p50, rate) = (of(|figures| percentile(&figures.times, 50.0)), of(|figures| figures.rate));
-        table.row(&[title, &p50[0], &p50[1], &p50[2], &rate[0], &rate[1], &rate[2]]);
+        let (ratio, p50, rate) = (format!("{:.1}x", p50[1] / p50[0]), p50.map(number), rate.map(number));
+        table.row(&[title, &p50[0], &p50[1], &ratio, &p50[2], &rate[0], &rate[1], &rate[2]]);
     }
     let mut followed = Table::new(&["DuckDBs that follow", "p50 us", "commits/s", "ms until one shows a commit"]);
     let mut mirrors = Vec::new();
@@ -86,13 +95,19 @@ pub fn run() -> Outcome<String> {
          a round; medians of {ROUNDS} rounds, all three in each.\n\n{}\nOne writer, while DuckDBs follow the second node, \
          each with a copy of its own:\n\n{}\n\
          The leader is killed {} times while another node writes without pause. The third one has its next commit after {} ms \
-         (least, quartiles and most).\n",
+         (least, quartiles and most).\n\nThe process that runs a node is killed as often. Another one on its machine has its \
+         next commit after {} ms.\n",
         seconds(),
         table.finish(),
         followed.finish(),
         stops.len(),
-        [0.0, 25.0, 50.0, 75.0, 100.0].map(|percent| number(percentile(&stops, percent))).join(", "),
+        quartiles(&stops),
+        quartiles(&takeovers()?),
     ))
+}
+
+fn quartiles(values: &[f64]) -> String {
+    [0.0, 25.0, 50.0, 75.0, 100.0].map(|percent| number(percentile(values, percent))).join(", ")
 }
 
 fn seconds() -> f64 {
@@ -145,7 +160,8 @@ impl Leader {
 
     /// Makes the store the first node of a cluster. The others are processes.
     fn found(&self) -> Outcome<Vec<Node>> {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let port = Port::reserve()?;
+        let address = port.address.to_string();
         let call = |sql: &str| self.connection.query_row(sql, [], |_| Ok(()));
         call(&format!(r#"SELECT maniac_cluster_start('{{"id": 1, "listen": "{address}"}}')"#))?;
         let mut nodes: Vec<Node> = [2, 3].map(|id| Node::new(&Tools::find(), &self.directory, id)).into();
@@ -229,4 +245,21 @@ fn failover() -> Outcome<Vec<f64>> {
         leader.start(None);
     }
     Ok(stops)
+}
+
+/// Kills the process that runs a follower again and again. Gives the milliseconds until another one there has committed.
+fn takeovers() -> Outcome<Vec<f64>> {
+    let directory = scratch()?;
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
+    let mut guest = Node::new(&Tools::find(), directory.path(), 3);
+    let mut times = Vec::new();
+    for kill in 0..KILLS.div_ceil(scale() as usize) {
+        guest.insert(2 * kill);
+        nodes[2].session.kill()?;
+        let killed = Instant::now();
+        guest.insert(2 * kill + 1);
+        times.push(killed.elapsed().as_secs_f64() * 1000.0);
+        std::mem::swap(&mut nodes[2].session, &mut guest.session);
+    }
+    Ok(times)
 }

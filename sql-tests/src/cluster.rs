@@ -122,6 +122,13 @@ pub fn leader(nodes: &mut [Node]) -> usize {
     }
 }
 
+/// The first version in a node's log.
+pub fn log_start(directory: &Path, node: &Node) -> u64 {
+    let segments = std::fs::read_dir(directory.join(format!("{}.maniac/log", node.id))).unwrap();
+    let first = |path: &Path| u64::from_str_radix(path.file_stem()?.to_str()?, 16).ok();
+    segments.filter_map(|segment| first(&segment.unwrap().path())).min().unwrap()
+}
+
 /// Does something while a node writes without pause, and adds the keys that it has written.
 pub fn under_load(writer: &mut Node, keys: &mut BTreeSet<usize>, run: impl FnOnce()) {
     let ends = AtomicBool::new(false);

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::thread::sleep;
 
-use maniac_sql_tests::cluster::{Node, PAUSE, agree, certificates, number, unite};
-use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
+use maniac_sql_tests::cluster::{Node, PAUSE, agree, certificates, leader, log_start, number, pauses, unite};
+use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, compare};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Three nodes, and a table whose rows a trigger counts in a table without a key.
 fn nodes(tools: &Tools, directory: &std::path::Path) -> (Vec<Node>, String) {
@@ -75,6 +76,66 @@ fn a_mirror_has_every_commit_once_whoever_is_killed() {
     nodes[0].insert(2000);
     let mut duckdb = mirror(&tools, directory, "one.db", &location);
     equal(&mut nodes[0], &mut duckdb);
+}
+
+#[test]
+fn a_mirror_leaves_a_node_that_was_taken_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let (mut nodes, _) = nodes(&tools, directory);
+    let gone = (leader(&mut nodes) + 1) % 3;
+    let stays = (gone + 1) % 3;
+    let location = format!("maniac://{},{}/main?cache=copies", nodes[gone].address, nodes[stays].address);
+    let mut duckdb = mirror(&tools, directory, "one.db", &location);
+    nodes[(gone + 2) % 3].text(&format!("SELECT maniac_cluster_remove({})", gone + 1));
+    for key in 0..2 {
+        std::thread::sleep(PAUSE * 25);
+        nodes[stays].insert(key);
+    }
+    duckdb.comes_to("SELECT (count(*) = 2)::INTEGER FROM shop.t");
+    equal(&mut nodes[stays], &mut duckdb);
+}
+
+/// Memory of a node's process that is in no file, in bytes.
+fn memory(node: &Node) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.session.process_id().unwrap())).unwrap();
+    let kilobytes = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB"));
+    kilobytes.unwrap().parse::<u64>().unwrap() << 10
+}
+
+#[test]
+fn a_mirror_that_stands_still_costs_no_memory_and_goes_on_when_its_log_is_gone() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut node = Node::new(&tools, directory, 1);
+    node.text(
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, x BLOB); CREATE TABLE notes(n INTEGER); INSERT INTO t VALUES (0, NULL)",
+    );
+    node.try_start(None, r#", "timeout_ms": 60000"#).unwrap();
+    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache=copies", node.address));
+    let process = Pid::from_raw(duckdb.process_id().unwrap() as i32).unwrap();
+    let write = |node: &mut Node, times| node.text(&"UPDATE t SET x = randomblob(300000);".repeat(times));
+
+    write(&mut node, 10);
+    kill_process(process, Signal::STOP).unwrap();
+    let before = memory(&node);
+    write(&mut node, 150);
+    let grown = memory(&node).saturating_sub(before);
+    kill_process(process, Signal::CONT).unwrap();
+    assert!(grown < 60 << 20, "{grown} bytes for 130 MB of log");
+    equal(&mut node, &mut duckdb);
+
+    duckdb.exit().unwrap();
+    let had: u64 = node.text("SELECT maniac_head()").parse().unwrap();
+    node.text("SELECT maniac_retain(0); INSERT INTO notes VALUES (1)");
+    let mut pause = pauses("the end of the log");
+    while log_start(directory, &node) <= had + 1 {
+        node.text("SELECT maniac_gc()");
+        pause();
+    }
+    node.text("INSERT INTO notes VALUES (2)");
+    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache=copies", node.address));
+    equal(&mut node, &mut duckdb);
 }
 
 #[test]

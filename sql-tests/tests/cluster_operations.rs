@@ -1,9 +1,8 @@
 //! What operators do to a cluster: nodes come, go, lag and are replaced while others write.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, agree, cluster_of, leader, under_load, unite};
+use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, agree, cluster_of, leader, log_start, under_load, unite};
 use maniac_sql_tests::{Expect, Tools};
 
 #[test]
@@ -32,6 +31,9 @@ fn a_dead_node_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", ""), BTreeSet::new());
     nodes[2].session.kill().unwrap();
+    std::fs::remove_dir_all(directory.path().join("3.maniac")).unwrap();
+    let error = Node::new(&Tools::find(), directory.path(), 3).try_start(Some(&nodes[0].address), "").unwrap_err();
+    assert!(error.contains("the cluster has a node 3 already"), "{error}");
     nodes[2] = Node::new(&Tools::find(), directory.path(), 4);
     let roles = "SELECT group_concat(node || ' ' || role, ', ') FROM maniac_cluster";
     let [first, writer, new] = &mut nodes[..] else { unreachable!() };
@@ -52,13 +54,6 @@ fn a_dead_node_is_replaced() {
     keys.insert(keys.len());
     agree(&mut nodes[1..], &keys);
     server.session.kill().unwrap();
-}
-
-/// The first version in a node's log.
-fn log_start(directory: &Path, node: &Node) -> u64 {
-    let segments = std::fs::read_dir(directory.join(format!("{}.maniac/log", node.id))).unwrap();
-    let first = |path: &Path| u64::from_str_radix(path.file_stem()?.to_str()?, 16).ok();
-    segments.filter_map(|segment| first(&segment.unwrap().path())).min().unwrap()
 }
 
 /// Bytes that a node's process has written, to files and to sockets.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use maniac_sql_tests::cluster::{Node, agree, cluster_of, leader};
+use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, leader};
 use maniac_sql_tests::{Expect, SetOnDrop, Tools};
 
 const LINEARIZABLE: &str = "PRAGMA maniac_read = 'linearizable'";
@@ -138,4 +138,28 @@ fn commits_are_told_beside_garbage_collection() {
             assert!(done.is_ok(), "{key}: {}", guest.last_error());
         }
     });
+}
+
+#[test]
+fn a_node_tells_where_it_is_reached_and_what_is_at_rest() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = [1, 2].map(|id| Node::new(&Tools::find(), directory.path(), id));
+    let [first, second] = &mut nodes;
+    let by_name = first.address.replace("127.0.0.1", "localhost");
+    first.text("CREATE TABLE t(k INTEGER PRIMARY KEY, x); SELECT maniac_branch_create('dev')");
+    first.try_start(None, &format!(r#"{STEADY}, "advertise": "{by_name}""#)).unwrap();
+    first.text("SELECT maniac_cluster_transfer_leader(1); CREATE TABLE still_written(x)");
+    second.try_start(Some(&by_name), STEADY).unwrap();
+    first.text(&format!("SELECT maniac_cluster_add(2, '{}')", second.address));
+    second.insert(1);
+    assert_eq!(second.text("SELECT address FROM maniac_cluster WHERE node = 1"), by_name);
+    let at_rest = "SELECT checkpointed IS committed FROM maniac_durability WHERE branch = 'main'";
+    assert_eq!(second.text(at_rest), "0");
+    second.text("SELECT maniac_checkpoint()");
+    assert_eq!(second.text(at_rest), "1");
+
+    first.text("ATTACH 'file:1.maniac?branch=dev' AS dev");
+    first.refuses("BEGIN; INSERT INTO t VALUES (2, 0); INSERT INTO dev.t VALUES (2, 0); COMMIT", "disk I/O error");
+    assert!(first.last_error().contains("over several branches"), "{}", first.last_error());
+    assert_eq!(first.text("SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM dev.t)"), "1|0");
 }

@@ -263,10 +263,20 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
     nodes[0].try_start(None, &with("by-ca", "ca")).unwrap();
     let first = nodes[0].address.clone();
-    for (n, more) in [(2, String::new()), (3, with("by-other", "ca")), (4, with("by-ca", "other"))] {
+    for (n, more) in
+        [(2, String::new()), (3, with("by-other", "ca")), (3, with("old", "ca")), (4, with("by-ca", "other"))]
+    {
         let error = nodes[n].try_start(Some(&first), &more).unwrap_err();
         assert!(error.contains("does not answer, or "), "{error}");
     }
+    let mut far = Node::new(&tools, directory.path(), 6);
+    far.try_start(None, &with("far", "ca")).unwrap();
+    let error = nodes[3].try_start(Some(&far.address), &with("by-ca", "ca")).unwrap_err();
+    assert!(error.contains("certificate not valid for name"), "{error}");
+    // Who shows none doesn't keep a connection.
+    let mut silent = std::net::TcpStream::connect(&first).unwrap();
+    silent.set_read_timeout(Some(std::time::Duration::from_secs(80))).unwrap();
+    std::io::Read::read_to_end(&mut silent, &mut Vec::new()).unwrap();
     // What another process wrote to the empty store afterwards would be lost.
     let mut other = Session::new(Kind::Sqlite, &tools, directory.path());
     other.open("file:2.maniac?vfs=maniac").unwrap();

@@ -2,7 +2,8 @@
 //! one sends to another: all that they were told can be explained by one transaction after the other, each between its call and
 //! its answer. Local reads are of one snapshot, which may be an older one.
 //!
-//! `MANIAC_SEED` decides what happens, `MANIAC_ROUNDS` how often. Network namespaces need root.
+//! `MANIAC_SEED` decides what happens, `MANIAC_ROUNDS` how often. Network namespaces need root:
+//! without them it is skipped, unless rounds were asked for.
 
 use std::process::Command;
 use std::sync::Mutex;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use maniac_sql_tests::cluster::{Node, PAUSE, certificates, number, pauses};
+use maniac_sql_tests::cluster::{Node, certificates, number, pauses};
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::session::Failure;
 use maniac_sql_tests::{Session, SetOnDrop, Tools, Value};
@@ -185,6 +186,7 @@ fn signal(name: &str, processes: &[u32]) {
 fn every_history_has_an_order() {
     let network = match Network::new(NODES) {
         Ok(network) => network,
+        Err(reason) if std::env::var_os("MANIAC_ROUNDS").is_some() => panic!("no network namespaces: {reason}"),
         Err(reason) => return println!("skipped, since there are no network namespaces: {reason}"),
     };
     let rounds = std::env::var("MANIAC_ROUNDS").map_or(8, |rounds| rounds.parse().expect("a number"));

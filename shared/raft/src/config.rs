@@ -11,6 +11,9 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 /// How long a commit waits for a majority, unless the node was told.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Whoever takes longer to show a certificate is disconnected.
+const HANDSHAKE: Duration = Duration::from_secs(5);
+
 const CATCH_UP_MB: u64 = 1000;
 /// Four heartbeats; no less is taken.
 const ELECTION_MS: u64 = 400;
@@ -38,7 +41,7 @@ pub struct Config {
     /// How long a commit waits for a majority.
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u64>,
-    /// How long it does without a leader's word before it stands for election: at least so long, and twice that at most.
+    /// It stands for election after three to four times as long without a leader's word.
     #[serde(skip_serializing_if = "Option::is_none")]
     election_ms: Option<u64>,
     /// Megabytes of log beyond the retention that the leader keeps for nodes that lag.
@@ -140,7 +143,7 @@ pub fn read_tls(
     };
     let (identity, authority) = (Identity::from_pem(certificate, key), Certificate::from_pem(authority));
     Ok(Some(Tls {
-        server: ServerTlsConfig::new().identity(identity.clone()).client_ca_root(authority.clone()),
+        server: ServerTlsConfig::new().identity(identity.clone()).client_ca_root(authority.clone()).timeout(HANDSHAKE),
         client: ClientTlsConfig::new().identity(identity).ca_certificate(authority),
     }))
 }

@@ -228,10 +228,16 @@ async fn follow(store: &Weak<Store>, nodes: &Nodes, writer: Writer) -> Result<()
 /// Takes what a node sends, until it fails.
 async fn follow_one(store: &Weak<Store>, nodes: &Nodes, peer: &Peer, mut writer: Writer) -> Result<(), Status> {
     let mut news = peer.follow(writer.since).await?;
+    let mut committed_before = 0;
     loop {
         let Ok(next) = timeout(QUIET, news.message()).await else {
-            // One that is cut off from the others has no news.
-            peer.leader_head(false, ANSWER).await?;
+            // One that is cut off from the others has no news. Nor has one that they have taken out, which still knows who leads.
+            let head = peer.leader_head(false, ANSWER).await?.version;
+            let own = peer.nodes(ANSWER).await?.into_iter().find(|node| node.is_here).and_then(|node| node.version);
+            if own.unwrap_or(0) < committed_before {
+                return Err(Status::unavailable("the node does not get what is committed"));
+            }
+            committed_before = head;
             continue;
         };
         let next = next?.ok_or_else(|| Status::unavailable("the node has stopped"))?;

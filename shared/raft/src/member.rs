@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
+use tonic::Status;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
@@ -72,10 +73,21 @@ pub fn ready_to_join(store: &Store, config: &Config) -> Result<Option<Arc<Store>
     let Some(join) = config.join.clone().filter(|_| !store.log().is_replica()) else { return Ok(None) };
     let (threads, tls) = (threads(1).map_err(refused)?, config.tls()?.map(|tls| tls.client));
     let (address, doubt) = (join.clone(), doubt(tls.as_ref()));
-    let found = wait(threads.handle(), async move { identify(&join, tls.as_ref()).await });
+    let within = config.timeout();
+    let found = wait(threads.handle(), async move {
+        let found = identify(&join, tls.as_ref()).await?;
+        Ok::<_, Status>((found.peer.nodes(within).await?, found))
+    });
     threads.shutdown_background();
-    let found =
+    let (nodes, found) =
         found?.map_err(|status| refused(format!("{address} does not answer, {doubt}: {}", status.message())))?;
+    // It would have forgotten its vote, and entries that a majority counts on.
+    if nodes.iter().any(|node| node.id == config.id) {
+        let id = config.id;
+        return Err(misconfigured(format!(
+            "the cluster has a node {id} already: an empty store needs a new id, and maniac_cluster_remove({id}) takes the old one out"
+        )));
+    }
     if found.store == store.id() && store.log().head().written() == Version(0) {
         return Ok(None);
     }
@@ -147,7 +159,6 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         // See `purge`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        enable_pre_vote: Some(true),
         ..safe_settings()
     };
     let settings = Arc::new(settings.validate().map_err(refused)?);
@@ -343,6 +354,10 @@ impl Member {
     pub fn transfer_leader(&self, to: u64) -> Result<(), StoreError> {
         if !self.raft.voter_ids().any(|voter| voter == to) {
             return Err(misconfigured(format!("node {to} is none of those that vote: see maniac_cluster")));
+        }
+        // openraft would take no more entries until another node leads.
+        if to == self.id {
+            return self.change(async { Ok::<_, StoreError>(()) });
         }
         let raft = self.raft.clone();
         self.change(async move { raft.trigger().transfer_leader(to).await })?;

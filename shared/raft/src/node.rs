@@ -138,11 +138,11 @@ impl Node {
     }
 }
 
-/// Settings of openraft's that our log depends on.
+/// Settings of openraft's that nodes have in the simulation too.
 pub fn safe_settings() -> openraft::Config {
     // Others get entries before they are on the leader's disk. Where the machine stops, that one may come back without them,
     // and must not go on in the same term.
-    openraft::Config { enable_leader_restore: Some(false), ..openraft::Config::default() }
+    openraft::Config { enable_leader_restore: Some(false), enable_pre_vote: Some(true), ..openraft::Config::default() }
 }
 
 /// A checkpoint has come: the membership that came with it counts, unless there is a newer one.

@@ -401,10 +401,16 @@ impl Append {
 
     pub fn open(self) -> Result<AppendEntriesRequest<Config>, Status> {
         let entry = |(at, copy)| EntryOf::<Config>::new(at, Payload(copy));
+        let prev_log_id = self.previous.map(Point::open).transpose()?;
+        let entries = Entry::open_all(self.entries)?;
+        let first = prev_log_id.map_or(0, |previous| previous.index + 1);
+        if entries.iter().zip(0..).any(|((at, _), n)| at.index.checked_sub(n) != Some(first)) {
+            return Err(Status::invalid_argument("entries that don't follow each other"));
+        }
         Ok(AppendEntriesRequest {
             vote: Vote::open(self.vote)?,
-            prev_log_id: self.previous.map(Point::open).transpose()?,
-            entries: Entry::open_all(self.entries)?.into_iter().map(entry).collect(),
+            prev_log_id,
+            entries: entries.into_iter().map(entry).collect(),
             leader_commit: self.committed.map(Point::open).transpose()?,
         })
     }

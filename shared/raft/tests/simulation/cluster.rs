@@ -254,7 +254,7 @@ impl Cluster {
     pub fn something_happens(&mut self) {
         let n = below(self.hosts.len() as u64) as usize;
         let other = below(self.hosts.len() as u64);
-        match below(12) {
+        match below(13) {
             0 if self.hosts[n].up => self.end(n, false),
             1 if self.hosts[n].up => self.end(n, true),
             2 => drop(self.links.lock().unwrap().cut.insert((n as u64, other))),
@@ -266,6 +266,7 @@ impl Cluster {
             }
             4 => self.links.lock().unwrap().cut.clear(),
             5 => self.links.lock().unwrap().lost = [0, 50, 300][below(3) as usize],
+            6 => self.hand_lead(n, other),
             _ if !self.hosts[n].up => self.start(n),
             _ => {
                 for _ in 0..1 + below(10) {
@@ -273,6 +274,15 @@ impl Cluster {
                     self.write(n);
                 }
             }
+        }
+    }
+
+    /// Has a node hand the lead to another one, if it has it and that one votes.
+    fn hand_lead(&mut self, n: usize, to: u64) {
+        let running = self.hosts[n].running.lock().unwrap();
+        let Some(raft) = running.as_ref().map(|running| running.raft.clone()) else { return };
+        if to != n as u64 && raft.voter_ids().any(|voter| voter == to) {
+            drop(spawn_on(Some(n), async move { drop(raft.trigger().transfer_leader(to).await) }));
         }
     }
 
