@@ -22,6 +22,7 @@ mod error;
 mod functions;
 mod host;
 mod instance;
+mod literals;
 mod materialized;
 mod mirror;
 mod past;

@@ -6,8 +6,8 @@ use std::fmt::Write;
 use super::ColumnType;
 use super::decimal::{Decimal, MAX_WIDTH, plain_unscaled, unscaled_text};
 use super::json::is_json;
-use super::names::quote_text;
 use super::time;
+use crate::literals::quote_text;
 use crate::source::BorrowedValue as Value;
 
 /// One value in the form that its column stores.

@@ -18,6 +18,7 @@ pub mod time;
 mod types;
 mod widen;
 
+pub use crate::literals::{quote_text, quote_texts};
 pub use convert::{Cell, Fitted, Store, fit, fit_into, is_exact, is_utf8, literal, show};
 pub use decimal::{SHOWN, has_short_text};
 pub use mapped_table::map_table;
@@ -27,7 +28,7 @@ pub use mirror_table::{
     REJECTS_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE, names_of,
 };
 pub use mismatch::{OnMismatch, class, reason};
-pub use names::{Names, quote, quote_text, quote_texts};
+pub use names::{Names, quote};
 pub use plan::{Step, keep_widened, plan, renew};
 pub use projection::{KEY_COLUMN, Projection, tried};
 pub use selection::Selection;

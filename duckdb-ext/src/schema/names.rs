@@ -7,16 +7,6 @@ pub fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A string literal.
-pub fn quote_text(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
-/// String literals in a row, as an IN takes them.
-pub fn quote_texts(texts: &[String]) -> String {
-    texts.iter().map(|text| quote_text(text)).collect::<Vec<_>>().join(", ")
-}
-
 /// Names in use within one schema or one table. DuckDB compares them as SQLite does, without the case of ASCII letters and
 /// with that of all others: `Été` and `été` are two tables in both.
 #[derive(Clone, Debug, Default)]
@@ -84,7 +74,7 @@ mod tests {
     #[test]
     fn quoting_survives_quotes() {
         assert_eq!(quote("se\"lect"), "\"se\"\"lect\"");
-        assert_eq!(quote_text("it's"), "'it''s'");
+        assert_eq!(crate::literals::quote_text("it's"), "'it''s'");
     }
 
     #[test]

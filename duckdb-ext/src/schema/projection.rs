@@ -10,7 +10,8 @@
 use std::collections::BTreeSet;
 
 use super::layout::{Layout, listed};
-use super::names::{quote, quote_text};
+use super::names::quote;
+use crate::literals::quote_text;
 
 /// The column in which the source's rows bring their key, as people read it.
 pub const KEY_COLUMN: &str = "_maniac_key";

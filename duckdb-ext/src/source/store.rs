@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 use super::records::Records;
 use super::{Identity, Rows};
 use crate::error::{Error, Result};
-use crate::schema::quote_text;
+use crate::literals::quote_text;
 
 #[derive(Clone)]
 pub struct LocalSource {

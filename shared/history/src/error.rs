@@ -1,3 +1,5 @@
+//! Why a store's history can't be told.
+
 use maniac_base::{Kind, Version};
 use maniac_changeset::ChangesetError;
 use maniac_diff::DiffError;

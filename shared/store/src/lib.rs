@@ -8,6 +8,7 @@
 //!
 //! It knows pages, branches and versions. It knows nothing of SQLite, DuckDB or what lies in a page.
 
+mod admit;
 mod branches;
 mod checkpoint;
 mod cluster;
@@ -22,6 +23,7 @@ mod lock;
 mod manifests;
 mod moment;
 mod open;
+mod rebuild;
 mod rekey;
 mod retain;
 mod retention;

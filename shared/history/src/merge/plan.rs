@@ -1,4 +1,4 @@
-//! What a merge has to do, and what stands in its way.
+//! What a merge has to do, and the conflicts that stand in its way.
 
 use crate::TableRow;
 

@@ -1,4 +1,4 @@
-//! The three-way merge of the rows, in the shapes that their tables have after the merge.
+//! The three-way merge of the rows and their conflicts, in the shapes that their tables have after the merge.
 
 use std::collections::{HashMap, HashSet};
 

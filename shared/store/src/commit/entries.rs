@@ -7,7 +7,7 @@ use maniac_base::{BranchId, PageNo, PageSource, Term, Version};
 use maniac_log::{Draft, Durability, EntryCopy, EntryKind, Form, LogError, Losses, Stored, TransactionNote};
 use smallvec::SmallVec;
 
-use crate::commit::admit;
+use crate::admit;
 use crate::commit::append::Addition;
 use crate::commit::tail::Tail;
 use crate::commit::transaction::{LARGE, Transaction, WriteLock};

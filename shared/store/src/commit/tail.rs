@@ -18,12 +18,12 @@ use maniac_log::{Cursor, EntryKind, EntryRef, FrameRef, LogError, LogPoint, Loss
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use crate::commit::admit;
-use crate::commit::ahead::Ahead;
+use crate::admit;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::index::{BranchState, Location};
 use crate::snapshot::Snapshot;
+use crate::snapshot::ahead::Ahead;
 use crate::store::Store;
 
 /// What a commit has to know of the tail.

@@ -10,11 +10,11 @@ use std::time::Duration;
 use maniac_base::{BranchId, PageError, PageErrorKind, PageNo, PageSource};
 use maniac_log::{LockFile, LogError};
 
-use crate::commit::delta::{self, Comparison};
 use crate::commit::spill::SpillFile;
 use crate::commit::write_queue::{Turn, hand_on, is_awaited};
 use crate::error::StoreError;
 use crate::lock::{pending, writer};
+use crate::snapshot::delta::{self, Comparison};
 use crate::snapshot::{Snapshot, StoredPage};
 use crate::store::{Lease, Store};
 

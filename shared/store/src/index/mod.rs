@@ -18,7 +18,7 @@ use maniac_chunk::{Compression, Root};
 use maniac_log::{BranchNote, Defect, EntryKind, EntryRef, TagNote, TransactionNote};
 use rustc_hash::FxHashMap;
 
-use crate::commit::admit;
+use crate::admit;
 use crate::manifests::manifest::Manifest;
 use crate::retention::{Retention, Tag};
 use frames::Frames;

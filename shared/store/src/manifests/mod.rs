@@ -2,5 +2,4 @@
 
 pub mod catalog;
 pub mod manifest;
-pub mod rebuild;
 pub mod sealed_manifest;

@@ -1,5 +1,7 @@
 //! A branch at a version: what a reader sees, whatever is written meanwhile.
 
+pub mod ahead;
+pub mod delta;
 mod pages;
 
 use std::ops::Deref;
@@ -9,10 +11,10 @@ use maniac_base::{BranchId, PageError, PageErrorKind, PageNo, Version};
 use maniac_chunk::{Packs, Root};
 use maniac_log::{LogError, Losses};
 
-use crate::commit::ahead::Ahead;
 use crate::epoch::Epoch;
 use crate::error::{StoreError, before_history};
 use crate::index::{Lineage, Origin};
+use crate::snapshot::ahead::Ahead;
 use crate::store::Store;
 
 pub(crate) use pages::StoredPage;

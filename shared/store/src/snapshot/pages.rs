@@ -7,10 +7,10 @@ use maniac_base::{Kind, PageError, PageErrorKind, PageNo, PageSource};
 use maniac_log::LogError;
 
 use super::{BEGINNING, Behind, Snapshot};
-use crate::commit::delta;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::index::{FrameId, Index, Location};
+use crate::snapshot::delta;
 
 impl PageSource for Snapshot {
     fn page_size(&self) -> usize {
