@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::messages::{News, Since};
 use crate::machine::checkpoint;
-use crate::node::{LINGER, Node};
+use crate::node::Node;
 use crate::reader::{Reader, point_at};
 
 /// How often it is noticed that nobody listens any more, while nothing is committed.
@@ -76,10 +76,6 @@ impl Feed {
             };
             last = Version(last.0 + entries.len() as u64);
             self.send(News::entries(&entries))?;
-            // What is committed meanwhile goes in one message, unless there is more already.
-            if log.visible() == last {
-                log.disk().sleep(LINGER);
-            }
         }
     }
 
