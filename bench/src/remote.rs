@@ -169,8 +169,7 @@ fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
     add("boto3, the same objects", fetched, bytes);
 
     connection.execute_batch(&format!("VACUUM INTO 'file:{}/plain.db?vfs=unix'", directory.path().display()))?;
-    let (fetched, plain) = fetch(server, bucket, directory.path(), "plain.db")?;
-    add("boto3, the database as one plain file", fetched, plain);
+    let (_, plain) = fetch(server, bucket, directory.path(), "plain.db")?;
     add("litestream restore, of the same", litestream::restore(directory.path(), "plain.db", server, bucket)?, plain);
     let scan = |name: &str| -> Outcome<f64> {
         let mut reader = session(directory.path());
@@ -180,7 +179,18 @@ fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
         reader.run("SELECT sum(length(body)) FROM t")?;
         Ok(began.elapsed().as_secs_f64())
     };
-    add("a scan of the bucket, nothing cached", scan(&url)?, plain);
+    std::fs::remove_file(directory.path().join("plain.db"))?;
+    let turns = if scale() == 1 { 5 } else { 1 };
+    let (mut downloads, mut cold, cache) = (Vec::new(), Vec::new(), directory.path().join("cache"));
+    for _ in 0..turns {
+        downloads.push(fetch(server, bucket, directory.path(), "plain.db")?.0);
+        if cache.exists() {
+            std::fs::remove_dir_all(&cache)?;
+        }
+        cold.push(scan(&url)?);
+    }
+    add(&format!("boto3, the database as one plain file (median of {turns})"), median(&downloads), plain);
+    add("a scan of the bucket, nothing cached, in turns with that", median(&cold), plain);
     let (mut cached, mut local) = (Vec::new(), Vec::new());
     for _ in 0..7 {
         cached.push(scan(&url)?);
@@ -218,7 +228,8 @@ fn fetch(server: &str, bucket: &str, directory: &Path, prefix: &str) -> Outcome<
          keys = [o['Key'] for p in s3.get_paginator('list_objects_v2').paginate(Bucket='{bucket}', Prefix='{prefix}') for o in p.get('Contents', [])]\n\
          start = time.time()\n\
          for n, key in enumerate(keys): s3.download_file('{bucket}', key, f'fetched-{{n}}')\n\
-         print(time.time() - start, sum(os.path.getsize(f'fetched-{{n}}') for n in range(len(keys))))"
+         print(time.time() - start, sum(os.path.getsize(f'fetched-{{n}}') for n in range(len(keys))))\n\
+         for n in range(len(keys)): os.remove(f'fetched-{{n}}')"
     );
     let root = maniac_sql_tests::workspace_root();
     let output = std::process::Command::new(maniac_sql_tests::tools::python())
