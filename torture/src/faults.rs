@@ -25,6 +25,8 @@ pub const ENOSPC: i32 = 28;
 pub const DATA: u64 = 1;
 pub const WRITES: u64 = DATA | 4 | 8;
 pub const ALL: u64 = WRITES | 2;
+/// Leaves out the calls of checkpoints in the background, which come at no fixed moment.
+pub const MAIN_THREAD: u64 = 16;
 
 /// One store's shim: a control file, and, if wanted, a file of notes.
 pub struct Faults {

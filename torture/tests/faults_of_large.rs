@@ -3,7 +3,7 @@
 
 use maniac_sql_tests::dice::Dice;
 use maniac_torture::engine::scratch;
-use maniac_torture::faults::{DATA, EIO, ENOSPC, Fault, Faults, WRITES};
+use maniac_torture::faults::{DATA, EIO, ENOSPC, Fault, Faults, MAIN_THREAD, WRITES};
 use maniac_torture::host::{Host, HostKind};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -58,7 +58,7 @@ fn a_transaction_larger_than_memory() {
     host.value("SELECT maniac_branch_create('counted')");
     host.open(&format!("{STORE}&branch=counted")).unwrap();
     host.run("PRAGMA cache_size = 100").unwrap();
-    faults.arm(u64::MAX, WRITES, Fault { errno: EIO, persistent: false, short: false });
+    faults.arm(u64::MAX, WRITES | MAIN_THREAD, Fault { errno: EIO, persistent: false, short: false });
     large_transaction(&mut host).unwrap();
     let calls = faults.seen();
     println!("{calls} calls");
@@ -77,7 +77,7 @@ fn a_transaction_larger_than_memory() {
             _ => calls / parts * part + dice.below(calls / parts),
         };
         let what = format!("call {n} of {calls}, {fault:?}");
-        faults.arm(n, WRITES, fault);
+        faults.arm(n, WRITES | MAIN_THREAD, fault);
         let code = large_transaction(&mut host).expect_err(&what);
         assert!(faults.failed() > 0, "{what}");
         assert!(if fault.errno == ENOSPC { code == FULL } else { code & 0xff == IOERR }, "{what}: {code}");

@@ -6,7 +6,7 @@
 //! | 8 | 8 | the call that fails, counted from 1; 0 for none |
 //! | 16 | 8 | its error number |
 //! | 24 | 8 | flags: 1 all later calls fail too, 2 a write is cut short instead |
-//! | 32 | 8 | what is counted: 1 writes, 2 syncs, 4 truncations, 8 renames |
+//! | 32 | 8 | what is counted: 1 writes, 2 syncs, 4 truncations, 8 renames; with 16, those of the main thread alone |
 //! | 40 | 8 | calls that failed |
 //! | 48 | 8 | milliseconds that each sync takes longer |
 
@@ -30,6 +30,7 @@ struct Words {
 
 const PERSISTENT: u64 = 1;
 const SHORT: u64 = 2;
+const MAIN_THREAD: u64 = 16;
 
 #[derive(Clone, Copy)]
 pub enum Call {
@@ -72,7 +73,10 @@ pub fn next(call: Call) -> Option<Fault> {
     if matches!(call, Call::Sync) {
         std::thread::sleep(std::time::Duration::from_millis(words.slower_ms.load(SeqCst)));
     }
-    if words.counted.load(SeqCst) & call as u64 == 0 {
+    let counted = words.counted.load(SeqCst);
+    // SAFETY: neither call has arguments, or can fail.
+    let is_main_thread = || unsafe { libc::gettid() == libc::getpid() };
+    if counted & call as u64 == 0 || (counted & MAIN_THREAD != 0 && !is_main_thread()) {
         return None;
     }
     let number = words.seen.fetch_add(1, SeqCst) + 1;
