@@ -11,8 +11,8 @@
 //! `host/` is the only place that knows DuckDB's C API, and, but for the symbol in `entry`, the only one with `unsafe`. `schema/`
 //! and the netting decide without a database, so that their tests run without one.
 //!
-//! Files know each other in one direction: `functions`, `branches`, `past`, `instance`, `mirror`, `apply`, `materialized`, `target`,
-//! `sessions`, `config`, `host`, `schema`, `source`.
+//! Files know each other in one direction: `functions`, `branches`, `past`, `instance`, `mirror`, `apply`, `load`, `materialized`,
+//! `target`, `sessions`, `config`, `host`, `schema`, `source`.
 
 mod apply;
 mod branches;
@@ -23,6 +23,7 @@ mod functions;
 mod host;
 mod instance;
 mod literals;
+mod load;
 mod materialized;
 mod mirror;
 mod past;

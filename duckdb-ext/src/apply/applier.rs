@@ -6,13 +6,13 @@ use std::sync::Arc;
 use maniac_base::Version;
 
 use super::configured::Mapped;
-use super::copy::{Copied, Tally, copy_table};
 use super::copy_cost::CopyCosts;
 use super::placement::Placement;
-use super::rejects::{self, Rejects};
 use super::shadow::Shadow;
 use super::views::{OfferedView, Views};
 use crate::error::{Error, Result};
+use crate::load::copy::{Copied, Tally, copy_table};
+use crate::load::rejects::{self, Rejects};
 use crate::materialized::MaintainedViews;
 use crate::schema::{MirrorTable, Tables};
 use crate::sessions::Answer;

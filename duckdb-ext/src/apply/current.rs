@@ -2,9 +2,9 @@
 
 use maniac_base::Version;
 
-use super::copy::{Attached, Copied};
 use crate::error::Result;
 use crate::host::Session;
+use crate::load::copy::{Attached, Copied};
 use crate::schema::{OnMismatch, Selection, Tables};
 use crate::source::Identity;
 use crate::target::state::{self, State};

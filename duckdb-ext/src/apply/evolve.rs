@@ -11,10 +11,10 @@ use maniac_base::Version;
 
 use super::Applier;
 use super::configured::{Evolution, Stage};
-use super::expressions::{form, name_taken};
 use super::shadow::{Shadow, Site, Stepped};
 use crate::error::{Error, Result};
 use crate::host::columns;
+use crate::load::expressions::{form, name_taken};
 use crate::materialized::{OLD, Readiness, SHADOW};
 use crate::schema::{Mapping, Mappings, MirrorTable, Names, Step};
 use crate::source::now_ms;

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use super::attach::Progress;
 use super::configured::{Mapped, Stopped};
-use super::copy::Attached;
-use super::expressions::{form, name_taken, project};
 use super::{Applier, FailedMappings};
 use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::load::copy::Attached;
+use crate::load::expressions::{form, name_taken, project};
 use crate::schema::{Mappings, MirrorTable, Tables};
 use crate::source::{SourceTable, TableChange};
 use crate::target::{Connection, state};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use maniac_base::Version;
 
 use super::Applier;
-use super::copy::Copied;
-use super::transform::transform;
 use crate::error::{Error, Result};
+use crate::load::copy::Copied;
+use crate::load::transform::transform;
 use crate::materialized::MaintainedViews;
 use crate::schema::{Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
 use crate::source::{Commit, Identity, Row, RowChange, TableChanges, Value};

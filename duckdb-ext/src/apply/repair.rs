@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 
 use super::attach::Progress;
-use super::rejects::Rejects;
 use super::{Applier, FailedMappings};
 use crate::error::Result;
+use crate::load::rejects::Rejects;
 use crate::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE, Tables};
 use crate::target::{Connection, Damage, state};
 

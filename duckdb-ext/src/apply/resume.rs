@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::attach::Progress;
-use super::copy::Attached;
 use super::current::counted;
-use super::rejects::Rejects;
 use super::{Applier, FailedMappings};
 use crate::error::{Error, Result};
+use crate::load::copy::Attached;
+use crate::load::rejects::Rejects;
 use crate::materialized::Functions;
 use crate::schema::renew;
 use crate::source::Identity;

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
-use super::copy::widen;
-use super::expressions::bind;
-use super::rejects::{Rejects, Settled, make_fit};
-use super::transform::{RowsJob, put_failures_aside, transform};
-use super::whole_rows::complete;
 use crate::error::{Error, Result};
 use crate::host::Session;
+use crate::load::copy::widen;
+use crate::load::expressions::bind;
+use crate::load::rejects::{Rejects, Settled, make_fit};
+use crate::load::transform::{RowsJob, put_failures_aside, transform};
+use crate::load::whole_rows::complete;
 use crate::schema::{MirrorTable, OnMismatch, quote};
 use crate::source::{Commit, Reader, Row, Source};
 use crate::target::netting::{Net, NetTable, net};

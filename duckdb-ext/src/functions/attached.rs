@@ -6,10 +6,11 @@ use std::sync::Arc;
 use maniac_base::Version;
 use parking_lot::Mutex;
 
-use crate::apply::{Attached, Choices, Current, current};
+use crate::apply::{Choices, Current, current};
 use crate::error::{Error, Result};
 use crate::host::{Args, Field, Rows, Session};
 use crate::instance::Instance;
+use crate::load::copy::Attached;
 use crate::mirror::{Mirror, Settings, State};
 use crate::source::Identity;
 use crate::target::Target;

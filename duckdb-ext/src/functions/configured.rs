@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::maintained::make_view;
-use crate::apply::check_mapping;
 use crate::config::{Config, Document, OfKey, ViewText};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
+use crate::load::expressions;
 use crate::mirror::Mirror;
 use crate::schema::Pairs;
 use crate::sessions::Lease;
@@ -51,7 +51,7 @@ impl Configured {
                 let message = format!("the source has no such table, only {}", known.join(", "));
                 return Err(self.document.complain(&format!("tables.{name}"), &message));
             };
-            check_mapping(session, table, mapping).map_err(|error| self.locate(error))?;
+            expressions::check(session, table, mapping).map_err(|error| self.locate(error))?;
         }
         Ok(())
     }

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use super::fill::Filler;
-use crate::apply::{CopyJob, CopyOutput};
 use crate::error::{Error, Result};
 use crate::host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use crate::instance::Instance;
+use crate::load::copy::{CopyJob, CopyOutput};
 use crate::past::PastTable;
 use crate::schema::{Cell, ColumnType, class, fit, reason};
 use crate::source::{BorrowedValue, Reader, RowsView};

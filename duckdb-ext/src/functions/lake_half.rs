@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::apply::{Applier, Choices, Occasion, Tally};
+use crate::apply::{Applier, Choices, Occasion};
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
+use crate::load::copy::Tally;
 use crate::mirror::{self, Mirror, Settings};
 use crate::target::new_owner;
 use crate::target::tiering::Link;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::attached::rows;
-use crate::apply::{Tally, check_mapping};
 use crate::error::{Error, Result};
 use crate::host::{Args, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
+use crate::load::copy::Tally;
+use crate::load::expressions;
 use crate::mirror::{Mirror, tables_of};
 use crate::schema::{Mapping, Pairs};
 use crate::source::Value;
@@ -67,7 +68,7 @@ pub fn asked(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, Stri
         let known: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
         return Err(Error::input(format!("{} has no table {table}, only {}", mirror.location, known.join(", "))));
     };
-    check_mapping(&instance.sessions.lease()?, source, &mapping)?;
+    expressions::check(&instance.sessions.lease()?, source, &mapping)?;
     // The mapping is for the table as it is now. A mirror that is paused, or has stopped, has to take it as it stands.
     drop(mirror.wait(head, PATIENCE));
     Ok((mirror, source.name.clone(), mapping))

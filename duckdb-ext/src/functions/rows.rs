@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::apply::RowsJob;
 use crate::error::{Error, Result};
 use crate::host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use crate::instance::Instance;
+use crate::load::transform::RowsJob;
 use crate::schema::{Cell, fit};
 
 pub static ROWS: ScanFunction<Instance> =

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
-use crate::apply::{Applied, Differing, OfferedView, Tally};
+use crate::apply::{Applied, Differing, OfferedView};
 use crate::error::Error;
+use crate::load::copy::Tally;
 use crate::materialized::MaintainedView;
 use crate::schema::Mappings;
 use crate::source::now_ms;

@@ -9,8 +9,9 @@ use maniac_base::Version;
 use parking_lot::{Condvar, Mutex};
 
 use super::report::{Report, State};
-use crate::apply::{Applier, Tally};
+use crate::apply::Applier;
 use crate::error::{Error, Result};
+use crate::load::copy::Tally;
 use crate::source::{Identity, Source};
 use crate::target::Target;
 use crate::target::tiering::Link;

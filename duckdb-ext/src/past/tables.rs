@@ -6,9 +6,10 @@ use std::sync::Arc;
 use maniac_base::Version;
 use parking_lot::Mutex;
 
-use crate::apply::{CopyJob, bind, form, widen};
 use crate::error::{Error, Result};
 use crate::host::Session;
+use crate::load::copy::{CopyJob, widen};
+use crate::load::expressions::{bind, form};
 use crate::mirror::Mirror;
 use crate::schema::{MirrorTable, OnMismatch, Tables, keep_widened};
 use crate::source::Source;
