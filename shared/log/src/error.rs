@@ -88,6 +88,11 @@ impl LogError {
         }
     }
 
+    /// Whether a file that was asked for is not there.
+    pub(crate) fn is_missing_file(&self) -> bool {
+        matches!(self, LogError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+
     pub fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> LogError {
         move |source| LogError::Io { path: path.to_owned(), action, source }
     }

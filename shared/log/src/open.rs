@@ -23,9 +23,10 @@ impl Log {
     /// else nothing is touched.
     pub fn open(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>) -> Result<Log, LogError> {
         let is_encrypted = key::open(&*disk, &path, key)?.is_some();
-        let first = segment::list(&*disk, &path)?.first().copied();
-        let first =
-            first.ok_or_else(|| LogError::NotAStore { path: path.clone(), reason: "its log is empty".into() })?;
+        let empty = || LogError::NotAStore { path: path.clone(), reason: "its log is empty".into() };
+        if segment::list(&*disk, &path)?.is_empty() {
+            return Err(empty());
+        }
         // A file system or directory that this process may not write to can still be read.
         let lock = match LockFile::open(&*disk, &path) {
             Ok(lock) => Some(lock),
@@ -38,7 +39,8 @@ impl Log {
         let given = key.filter(|_| is_encrypted);
         let keys = given.map(|given| Keys::begin(&disk, &path, given, lock.is_some()).map(Arc::new)).transpose()?;
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);
-        let first = Segment::open(&*disk, &path, first, lock.is_some(), data_keys)?;
+        let open = |first| Segment::open(&*disk, &path, first, lock.is_some(), data_keys);
+        let first = segment::open_first(&*disk, &path, open)?.ok_or_else(empty)?;
         if let Some(keys) = data_keys
             && keys.store() != first.store.0
         {

@@ -30,8 +30,10 @@ impl Log {
         let newest = keys.newest_number();
         let mut found = Vec::new();
         for first in self.list()? {
-            if segment::key_of(&*self.disk, &self.path, first)? < newest {
-                found.push(first);
+            match segment::key_of(&*self.disk, &self.path, first) {
+                // Somebody has removed it meanwhile.
+                Err(error) if error.is_missing_file() => (),
+                key => found.extend((key? < newest).then_some(first)),
             }
         }
         Ok(found)

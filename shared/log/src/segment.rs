@@ -354,11 +354,29 @@ impl Segment {
     }
 }
 
+/// Opens the first segment of a log, if there is one. Another process may remove it meanwhile: then another is the first.
+pub fn open_first<T>(
+    disk: &dyn Disk,
+    store: &Path,
+    open: impl Fn(Version) -> Result<T, LogError>,
+) -> Result<Option<T>, LogError> {
+    let first = || list(disk, store).ok()?.first().copied();
+    loop {
+        let listed = first();
+        match listed.map(&open).transpose() {
+            Err(error) if error.is_missing_file() && first() != listed => (),
+            opened => return opened,
+        }
+    }
+}
+
 /// Whether the first segment of a log, if there is one, is that of an encrypted store.
 pub fn is_sealed(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
-    let Some(first) = list(disk, store).ok().and_then(|segments| segments.first().copied()) else { return Ok(false) };
-    let path = segment_path(store, first);
-    let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+    let open = |first| {
+        let path = segment_path(store, first);
+        disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))
+    };
+    let Some(file) = open_first(disk, store, open)? else { return Ok(false) };
     let mut header = [0; HEADER as usize];
     // What is wrong with it is told when it is opened.
     let read = file.read_exact_at(&mut header, 0).is_ok();

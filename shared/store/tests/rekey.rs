@@ -168,3 +168,24 @@ fn files_are_sealed_anew_in_the_background() {
     eventually("the end of the old key", || old_bytes(&store) == 0);
     assert_eq!(shown(&store), whole);
 }
+
+/// Whoever opens a store lists its segments, of which the first may be gone a moment later.
+#[test]
+fn a_store_opens_and_tells_its_status_while_segments_go() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("s.maniac");
+    let store = open(&path, 1).unwrap();
+    store.retain(Retention::Versions(0)).unwrap();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for fill in 1..=150 {
+                commit(&store, MAIN, &[(1, fill)]).unwrap();
+                store.checkpoint().unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            open(&path, 1).unwrap().status().unwrap();
+        }
+    });
+    assert!(store.log_start().unwrap() > Version(100));
+}
