@@ -140,8 +140,9 @@ impl Cluster for Client {
         match granted {
             Ok(None) => return Ok(None),
             Ok(Some(Granted { lease, written })) => {
-                // The commit will tell if this is not enough.
-                store.wait_until(Some(SOON), || store.log().head().written() >= written)?;
+                // The last writer's entry is on its way here. The commit will tell if this is not enough.
+                let patience = patience.min(timeout(store)).max(SOON);
+                store.wait_until(Some(patience), || store.log().head().written() >= written)?;
                 return Ok(Some(lease));
             }
             Err(_) if running(store).is_some() => (),
