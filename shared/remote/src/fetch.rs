@@ -90,5 +90,10 @@ pub fn fetch(
 }
 
 fn is_refusal(error: &Error) -> bool {
-    matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. } | Error::Precondition { .. })
+    match error {
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } | Error::Precondition { .. } => true,
+        // So it comes when the rest of an answer that was cut short is refused.
+        Error::Generic { source, .. } => source.downcast_ref().is_some_and(is_refusal),
+        _ => false,
+    }
 }
