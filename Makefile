@@ -81,38 +81,7 @@ bench-full: build ## every benchmark in full, for hours: bench/RESULTS.md, which
 	bench/run.sh
 
 torture: build ## hours of it: 1,000 crashes, 500 machines that stop, a million captured transactions, fuzzing, 5 GB
-	MANIAC_CASES=20000 cargo test --locked -p maniac-store --test simulation -- --nocapture
-	MANIAC_CASES=10000 cargo test --locked -p maniac-connection --test model --test simulation -- --nocapture
-	MANIAC_CASES=5000 cargo test --locked -p maniac-raft --test simulation -- --nocapture
-	cd torture && MANIAC_ROUNDS=1000 cargo test --locked --release --test crash -- --nocapture
-	cd torture && MANIAC_ROUNDS=500 cargo test --locked --release --test lost_writes -- --nocapture
-	cd torture && MANIAC_CASES=2000 MANIAC_STEPS=500 cargo test --locked --release --test oracle -- --nocapture
-	cd torture && MANIAC_CASES=1000 cargo test --locked --release --test past -- --nocapture
-	cd torture && MANIAC_ROUNDS=1000 cargo test --locked --release --test many_stores -- --nocapture
-	cd torture && MANIAC_ROUNDS=300 cargo test --locked --release --test linearizable -- --nocapture
-	cd torture && MANIAC_STRIDE=1 cargo test --locked --release --test faults -- --nocapture
-	MANIAC_STRIDE=1 cargo test --locked -p maniac-store --test interrupted
-	MANIAC_STRIDE=1 cargo test --locked -p maniac-sql-tests --test bucket_kills -- --nocapture
-	# The same against another S3 server, so that no quirk of one is taken for the protocol.
-	cargo install --locked --quiet --debug --root $(TARGET)/s3s-fs s3s-fs@0.14.1 --features binary
-	MANIAC_S3S_FS=$(abspath $(TARGET)/s3s-fs/bin/s3s-fs) cargo test --locked -p maniac-sql-tests --test buckets --test bucket_kills --test bucket_replicas --test bucket_writers --test bucket_stalls --test partial_stores
-	cd oracle && MANIAC_SEEDS=34000 cargo test --locked --release --test random -- --nocapture
-	cd oracle && MANIAC_CASES=20000 cargo test --locked --release --test apply -- --nocapture
-	cd oracle && MANIAC_STRIDE=1 cargo test --locked --release --test merge_matrix -- --nocapture
-	MANIAC_CASES=300 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test mirror_histories -- --nocapture
-	MANIAC_ROUNDS=1000 cargo test --locked -p maniac-sql-tests --test tier_readers -- --nocapture
-	MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test mapped_histories -- --nocapture
-	MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test branches_over -- --nocapture
-	MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test maintained_views -- --nocapture
-	# The same as mirror_histories with every changed table copied instead of followed.
-	cargo build --release --locked -p maniac-duckdb --features copy-all
-	mkdir -p $(TARGET)/copy-all && cp dist/maniac.so $(TARGET)/copy-all/
-	$(PYTHON) tools/duckdb_footer.py $(TARGET)/release/libmaniac_duckdb.so $(TARGET)/copy-all/maniac.duckdb_extension --version v$(VERSION)
-	MANIAC_DIST=$(abspath $(TARGET)/copy-all) MANIAC_CASES=100 MANIAC_STEPS=60 cargo test --locked -p maniac-sql-tests --test mirror_histories -- --nocapture
-	MANIAC_ROWS=3000000 MANIAC_ROUNDS=2 cargo test --locked -p maniac-sql-tests --test mirror_kills in_large -- --nocapture
-	MANIAC_CASES=3000 cargo test --locked -p maniac-sql-tests --test virtual_merges -- --nocapture
-	cd fuzz && MANIAC_INPUTS=50000 cargo test --locked -- --nocapture
-	cd torture && cargo run --locked --release --bin torture-worker big 5
+	VERSION=$(VERSION) tools/torture.sh $(SUITES)
 
 clean: ## remove what builds and tests leave (the virtual environment stays)
 	cargo clean
