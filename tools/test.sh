@@ -6,6 +6,9 @@ cd "$(dirname "$0")/.."
 python=$1
 shift
 
+# Like all other random tests, these have the same cases each day. `make torture` draws new ones.
+export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
+
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 failed=0
