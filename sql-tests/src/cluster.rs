@@ -96,6 +96,7 @@ impl Node {
 pub fn unite(nodes: &mut [Node], more: &str) {
     let (first, others) = nodes.split_first_mut().expect("there are nodes");
     first.try_start(None, more).unwrap();
+    leader(std::slice::from_mut(first));
     for other in others {
         other.try_start(Some(&first.address), more).unwrap();
         let add = format!("SELECT maniac_cluster_add({}, '{}')", other.id, other.address);

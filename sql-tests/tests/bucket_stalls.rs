@@ -24,12 +24,13 @@ fn restore(bucket: &Bucket, fetch: &str) -> String {
     format!(r#"SELECT maniac_restore('{}', 'again.maniac', NULL, '{{"fetch": "{fetch}"}}')"#, bucket.url)
 }
 
-/// Returns when so many requests with a word in them have come.
-fn await_requests(bucket: &Bucket, word: &str, mut count: usize) {
+/// Waits until at least so many requests with a word in them have come, and gives how many have.
+fn await_requests(bucket: &Bucket, word: &str, count: usize) -> usize {
+    let mut come = 0;
     for _ in 0..80_000 {
-        count = count.saturating_sub(bucket.proxy.requests().iter().filter(|request| request.contains(word)).count());
-        if count == 0 {
-            return;
+        come += bucket.proxy.requests().iter().filter(|request| request.contains(word)).count();
+        if come >= count {
+            return come;
         }
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -132,10 +133,11 @@ fn a_restore_shows_how_far_it_is_and_goes_on_from_there() {
     let terminal = terminal.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::null());
     packs();
     let terminal = terminal.stdout(Stdio::piped()).spawn().unwrap();
+    let first = await_requests(&bucket, ".pack", 1);
     std::thread::sleep(Duration::from_secs(4));
     bucket.proxy.resume();
     let shown = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
     assert!(shown.contains("maniac: ") && shown.contains("% restored"), "{shown}");
-    assert!(packs() < all, "{all} requests without what had arrived");
+    assert!(first + packs() < all, "{all} requests without what had arrived");
     assert_eq!(bucket.open("again.maniac", "").text(BYTES), "90000000");
 }

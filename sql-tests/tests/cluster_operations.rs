@@ -29,7 +29,9 @@ fn nodes_are_restarted_in_turn() {
 #[test]
 fn a_dead_node_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", ""), BTreeSet::new());
+    // No election because the machine stalls, and one soon enough when the leader is killed.
+    let settings = r#", "election_ms": 3000"#;
+    let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", settings), BTreeSet::new());
     nodes[2].session.kill().unwrap();
     std::fs::remove_dir_all(directory.path().join("3.maniac")).unwrap();
     let error = Node::new(&Tools::find(), directory.path(), 3).try_start(Some(&nodes[0].address), "").unwrap_err();
@@ -39,7 +41,7 @@ fn a_dead_node_is_replaced() {
     let [first, writer, new] = &mut nodes[..] else { unreachable!() };
     under_load(writer, &mut keys, || {
         first.comes_to("SELECT versions_behind > 10 AND silent_ms > 200 FROM maniac_cluster WHERE node = 3");
-        new.start(Some(&first.address));
+        new.try_start(Some(&first.address), settings).unwrap();
         new.session.send("SELECT maniac_serve()").unwrap();
         first.session.run(&format!("SELECT maniac_cluster_add(4, '{}', 'learner')", new.address)).unwrap();
         assert_eq!(first.text(roles), "1 leader, 2 follower, 3 follower, 4 learner");

@@ -39,7 +39,7 @@ fn writers_of_all_nodes_take_turns() {
 #[test]
 fn a_turn_ends_with_its_transaction_or_its_process() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('dev')", "");
+    let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('dev')", STEADY);
     nodes[1].session.run("BEGIN IMMEDIATE").unwrap();
     nodes[0].refuses("INSERT INTO t VALUES (1, 'early')", "locked");
     nodes[2].refuses("INSERT INTO t VALUES (1, 'early')", "locked");

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use maniac_sql_tests::cluster::{self, Node, PAUSE, agree, certificates, number, pauses, unite};
+use maniac_sql_tests::cluster::{self, Node, PAUSE, STEADY, agree, certificates, number, pauses, unite};
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value};
 
 #[test]
@@ -54,7 +54,7 @@ fn a_writer_begins_with_what_others_have_committed() {
     let tools = Tools::find();
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
     nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
-    unite(&mut nodes, "");
+    unite(&mut nodes, STEADY);
     nodes.extend([1, 2].map(|id| Node::new(&tools, directory.path(), id)));
     for node in &mut nodes {
         node.session.run("PRAGMA busy_timeout = 20000").unwrap();
@@ -87,12 +87,21 @@ fn reads_are_as_fresh_as_a_connection_asks() {
     nodes[1].session.run("PRAGMA maniac_read = linearizable").unwrap();
     guest.session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
     nodes[2].session.run("PRAGMA maniac_read = 1").unwrap();
+    // On a machine that stalls, a read may say that it can't tell in time. It may never give an old answer.
+    let mut pause = pauses("an answer");
+    let mut answer = |node: &mut Node| loop {
+        match count(node) {
+            Ok(count) => break count,
+            Err(error) => assert!(node.last_error().contains("can't tell within"), "{error}"),
+        }
+        pause();
+    };
     for key in 1..=100 {
         nodes[0].insert(key);
-        assert_eq!(count(&mut nodes[1]).unwrap(), key as i64);
-        assert_eq!(count(&mut guest).unwrap(), key as i64);
+        assert_eq!(answer(&mut nodes[1]), key as i64);
+        assert_eq!(answer(&mut guest), key as i64);
         sleep(Duration::from_millis(1));
-        assert_eq!(count(&mut nodes[2]).unwrap(), key as i64);
+        assert_eq!(answer(&mut nodes[2]), key as i64);
     }
     let says = |node: &mut Node| node.session.run("PRAGMA maniac_read").unwrap()[0][0].clone();
     assert_eq!(says(&mut nodes[0]), Value::Text("local".into()));

@@ -92,8 +92,10 @@ fn run(seed: u64, steps: u64) {
         let statements = if upheaves { upheaval(&mut dice, large, step) } else { changes(&mut dice, 6) };
         lost_a_column |= statements.contains("RENAME COLUMN") || statements.contains("DROP COLUMN");
         let evolving = "SELECT state, error FROM maniac_evolve_status('shop') WHERE state <> 'Done'";
-        if dice.chance(25) && duckdb.run(evolving).unwrap().is_empty() {
-            let view = dice.below(6) as usize;
+        // What is drawn must not depend on how far an evolution has come.
+        if let Some(view) = dice.chance(25).then(|| dice.below(6) as usize)
+            && duckdb.run(evolving).unwrap().is_empty()
+        {
             let quoted = checks[view].1.replace('\'', "''");
             duckdb
                 .run(&format!("CALL maniac_evolve('shop', 'v{view}', query := '{quoted}', keep := '1 second')"))

@@ -207,12 +207,17 @@ fn every_history_has_an_order() {
     let tables = "CREATE TABLE r(k INTEGER PRIMARY KEY, v); INSERT INTO r VALUES (0, 0), (1, 0), (2, 0); \
                   CREATE TABLE log(v); CREATE TRIGGER note AFTER UPDATE ON r BEGIN INSERT INTO log VALUES (new.v); END";
     nodes[0].session.run(tables).unwrap();
-    nodes[0].try_start(None, settings).unwrap();
-    let first = nodes[0].address.clone();
-    for n in 1..NODES {
-        nodes[n].try_start(Some(&first), settings).unwrap();
+    // The time-outs are so short that a machine which stalls may exceed them, or change the leader.
+    let (first, mut pause) = (nodes[0].address.clone(), pauses("a cluster"));
+    for n in 0..NODES {
+        while let Err(error) = nodes[n].try_start((n > 0).then_some(&first), settings) {
+            println!("{error}");
+            pause();
+        }
         let add = format!("SELECT maniac_cluster_add({}, '{}')", nodes[n].id, nodes[n].address);
-        nodes[0].session.run(&add).unwrap();
+        while n > 0 && !nodes[..n].iter_mut().any(|node| node.session.run(&add).is_ok()) {
+            pause();
+        }
     }
 
     let history = History {

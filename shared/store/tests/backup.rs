@@ -6,7 +6,7 @@ mod common;
 
 use std::path::Path;
 
-use common::{at, commit, commit_on, last_segment, open, open_at};
+use common::{at, close, commit, commit_on, last_segment, open, open_at};
 use maniac_base::{BranchId, Version};
 use maniac_store::{Commit, Durability, Payload, Store, StoreError, Transaction};
 
@@ -53,7 +53,7 @@ fn a_backup_has_all_branches_versions_and_segments() {
     assert_eq!(commit(&copy, dev, &[(1, 200)]).unwrap(), Version(store.head().0 + 1));
     commit(&store, dev, &[(1, 201)]).unwrap();
     assert_eq!((at(&copy, dev, copy.head().0)[0], at(&store, dev, store.head().0)[0]), (200, 201));
-    drop(copy);
+    close(copy);
     // It is found whole without what the first opener knew, too.
     std::fs::remove_file(target.join("HEAD")).unwrap();
     assert_eq!(at(&open_at(&target).unwrap(), dev, store.head().0)[0], 200);

@@ -8,8 +8,9 @@ mod common;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use common::{at, commit, commit_on, fills, open, open_at};
+use common::{at, commit, commit_on, eventually, fills, open, open_at};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{
     Commit, Compression, Durability, EntryKind, Limits, Method, Moment, OpenOptions, Payload, Retention, Snapshot,
@@ -477,7 +478,7 @@ fn checkpoints_beside_a_writer_have_what_was_there_then() {
     let path = dir.path().join("s.maniac");
     let store = small(&path);
     store.retain(Retention::Versions(5)).unwrap();
-    let commits = 3_000u32;
+    let (commits, made) = (3_000u32, AtomicU32::new(0));
     let write = || {
         let dev = store.branch_create("dev", "main", None).unwrap().id;
         for n in 1..=commits {
@@ -486,14 +487,14 @@ fn checkpoints_beside_a_writer_have_what_was_there_then() {
             if n % 100 == 0 {
                 commit(&store, dev, &[(7, (n / 100) as u8)]).unwrap();
             }
+            eventually("a checkpoint for each 500 commits", || made.load(SeqCst) >= n / 500);
         }
     };
     std::thread::scope(|scope| {
-        let (writer, mut made) = (scope.spawn(write), 0);
+        let writer = scope.spawn(write);
         while !writer.is_finished() {
-            made += usize::from(store.checkpoint().unwrap().is_some());
+            made.fetch_add(store.checkpoint().unwrap().is_some().into(), SeqCst);
         }
-        assert!(made > 5);
     });
     let check = |store: &Arc<Store>| {
         let (main, dev) = (store.branch("main").unwrap(), store.branch("dev").unwrap());

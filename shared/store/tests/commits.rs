@@ -4,7 +4,7 @@
 
 mod common;
 
-use common::{at, commit, commit_on, open};
+use common::{at, close, commit, commit_on, open};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{Commit, Durability, Moment, Payload, StoreError, Transaction};
 
@@ -91,7 +91,7 @@ fn large_entries_and_many_segments() {
     // Large, and not the first: written aside, and then put in place.
     commit(&store, BranchId::MAIN, &big[..5000]).unwrap();
     commit(&store, BranchId::MAIN, &[(5, 99), (6, 98)]).unwrap();
-    drop(store);
+    close(store);
     std::fs::remove_file(dir.path().join("s.maniac/HEAD")).unwrap();
     let store = open(&dir);
     let expected: Vec<u8> = big.iter().map(|(no, fill)| if *no == 5 { 99 } else { *fill }).collect();

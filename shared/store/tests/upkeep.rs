@@ -40,6 +40,8 @@ fn a_store_with_few_commits_forgets_too() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with(&dir, Limits { entries: u64::MAX, bytes: u64::MAX, age_ms: 1, segment: u64::MAX });
     commit(&store, MAIN, &[(1, 1)]).unwrap();
+    // Else a checkpoint right behind the retention would show the first version.
+    commit(&store, MAIN, &[(1, 4)]).unwrap();
     store.retain(Retention::Time(200)).unwrap();
     let mut fills = [2, 3].into_iter().cycle();
     eventually("the end of the first version", || {

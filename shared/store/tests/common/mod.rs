@@ -73,3 +73,10 @@ pub fn eventually(what: &str, mut has_come: impl FnMut() -> bool) {
     }
     panic!("{what} never came");
 }
+
+/// Closes a store, which a checkpoint in the background may still have open.
+pub fn close(store: Arc<Store>) {
+    let weak = Arc::downgrade(&store);
+    drop(store);
+    eventually("the store's end", || weak.strong_count() == 0);
+}
