@@ -9,6 +9,8 @@ LONGEST_LINE = 100
 LONGEST_DESIGN_NOTE = 80
 # Written by bench/run.sh.
 GENERATED = ROOT / "bench" / "results"
+# The pages that people read first. Their tables and links must fit in a line too.
+STRICT = [ROOT / name for name in ("README.md", "docs/sqlite.md", "docs/duckdb.md", "docs/lakes.md")]
 
 
 def pages():
@@ -61,10 +63,12 @@ def missing_sources(page):
 
 
 def long_lines(page):
-    """A row of a table can't be broken, nor can a link, nor what a program prints."""
+    """What a program prints can't be broken. Outside the strict pages, table rows and links may be long too."""
     for number, line, block in lines(page):
-        unbroken = line.startswith("|") or "](" in line or "://" in line or (block or "").startswith("text")
-        if len(line) > LONGEST_LINE and not unbroken:
+        printed = (block or "").startswith("text")
+        row_or_link = line.startswith("|") or "](" in line or "://" in line
+        exempt = printed or (row_or_link and page not in STRICT)
+        if len(line) > LONGEST_LINE and not exempt:
             yield f"{page.relative_to(ROOT)}:{number}: {len(line)} characters"
 
 

@@ -51,9 +51,8 @@ impl Request {
         // Drivers have parameters of their own, which begin with an underscore.
         let unknown = keys.iter().find(|key| !key.starts_with('_') && !PARAMETERS.contains(&&***key));
         if let Some(key) = unknown {
-            let message = format!(
-                "no such URI parameter: {key}; a store takes branch, at, keyfile, compression, compression_level and mode"
-            );
+            let message =
+                format!("no such URI parameter: {key}; use branch, at, keyfile, compression, compression_level, mode");
             return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
         }
         if parameter("cache").as_deref() == Some("shared") {
