@@ -8,14 +8,13 @@ use maniac_base::Version;
 use super::configured::Mapped;
 use super::copy_cost::CopyCosts;
 use super::placement::Placement;
-use super::shadow::Shadow;
+use super::shadow::Building;
 use super::views::{OfferedView, Views};
 use crate::error::{Error, Result};
 use crate::load::copy::{Copied, Tally, copy_table};
 use crate::load::rejects::{self, Rejects};
 use crate::materialized::MaintainedViews;
 use crate::schema::{MirrorTable, Tables};
-use crate::sessions::Answer;
 use crate::source::{Commit, Source, SourceTable, Wanted, parts};
 use crate::target::netting::net;
 use crate::target::state::{self, Terms};
@@ -86,6 +85,21 @@ pub(super) struct Learnt {
     pub failed: FailedMappings,
 }
 
+/// What a transaction that has failed may have changed nevertheless. `make_sure` finds out.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Doubt {
+    None,
+    Version,
+    /// Also where the version is the same.
+    Configuration,
+}
+
+impl Doubt {
+    pub fn raise(&mut self) {
+        *self = Doubt::Version.max(*self);
+    }
+}
+
 /// Applies one source to one target. Owned by one thread.
 pub struct Applier {
     pub(super) source: Arc<dyn Source>,
@@ -94,21 +108,14 @@ pub struct Applier {
     /// The mirror's tables, and the version that they show.
     pub(super) tables: Tables,
     pub(super) version: Version,
-    /// A transaction failed, and what it was to do may have been done nevertheless.
-    pub(super) unsure: bool,
-    /// So it is with another configuration.
-    pub(super) config_unsure: bool,
+    pub(super) doubt: Doubt,
     pub(super) rejects: Rejects,
     pub(super) views: Views,
     /// Those that are tables, and change with the rows they are made of.
     pub(super) maintained: MaintainedViews,
     pub(super) copy_costs: CopyCosts,
     pub(super) mapped: Arc<Mapped>,
-    /// Of the evolution that is under way, and how many before it have failed.
-    pub(super) shadow: Option<Shadow>,
-    pub(super) failed_shadows: u32,
-    /// Whether the shadow of a view has the right rows.
-    pub(super) view_check: Option<Answer>,
+    pub(super) building: Building,
     /// Of the lake of a tiered mirror.
     pub(super) placement: Option<Placement>,
 }
@@ -177,7 +184,7 @@ impl Applier {
     pub fn apply(&mut self, commits: &[Commit]) -> Result<(usize, Applied)> {
         let error = match self.apply_whole(commits) {
             Ok(applied) => return Ok((commits.len(), applied)),
-            Err(error) if self.unsure => return Err(error),
+            Err(error) if self.doubt != Doubt::None => return Err(error),
             Err(error) => error,
         };
         // What comes before a misfit can be applied, and so can what comes before a change of the schema that fails.
@@ -227,7 +234,7 @@ impl Applier {
                 return Ok(Applied { rows, ..Applied::default() });
             }
             Prepared::Unsure => {
-                self.unsure = true;
+                self.doubt.raise();
                 self.make_sure()?;
                 if self.version == to {
                     return Ok(Applied::default());
@@ -255,7 +262,7 @@ impl Applier {
                     (self.tables, self.mapped) = (before.clone(), mapped.clone());
                     let is_of_view = self.maintained.undo(&views, &error);
                     // The connection may have failed after the commit was done.
-                    self.unsure = true;
+                    self.doubt.raise();
                     self.make_sure()?;
                     if self.version == to {
                         self.writer.learn(&self.tables)?;

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use maniac_base::Version;
 use parking_lot::Mutex;
 
+use super::applier::Doubt;
 use super::configured::Mapped;
 use super::copy_cost::CopyCosts;
 use super::over::{Forked, Over};
 use super::placement::Placement;
+use super::shadow::Building;
 use super::views::Views;
 use super::{Applier, FailedMappings};
 use crate::config::Config;
@@ -86,16 +88,13 @@ impl Applier {
             },
             tables: Tables::default(),
             version: Version(0),
-            unsure: false,
-            config_unsure: false,
+            doubt: Doubt::None,
             rejects: Rejects::default(),
             views: Views::default(),
             maintained: MaintainedViews::default(),
             copy_costs: CopyCosts::default(),
             mapped: Arc::<Mapped>::default(),
-            shadow: None,
-            failed_shadows: 0,
-            view_check: None,
+            building: Building::default(),
             placement,
         };
         let attached = match state {

@@ -91,7 +91,7 @@ impl Applier {
 
     pub fn evolutions(&self) -> Vec<Evolving> {
         let told = self.mapped.evolutions.iter().map(|evolution| {
-            let shadow = self.shadow.as_ref().filter(|shadow| shadow.table.name == evolution.beside());
+            let shadow = self.building.shadow.as_ref().filter(|shadow| shadow.table.name == evolution.beside());
             let mut progress = shadow.map(|shadow| (shadow.version, shadow.rows_read));
             let state = match evolution.stage {
                 Stage::Building if evolution.is_view => {
@@ -140,14 +140,14 @@ impl Applier {
             Ok(has_exchanged) => return Ok(has_exchanged),
             Err(error) => error,
         };
-        self.unsure = true;
+        self.doubt.raise();
         self.make_sure()?;
         // The connection may have failed after the exchange was committed.
         if self.evolution_of(&evolution.table).as_ref() != Some(&evolution) {
             return Ok(true);
         }
-        self.failed_shadows += 1;
-        if !self.writer.mend(&error, self.version)? && error.is_about_a_value() || self.failed_shadows >= ATTEMPTS {
+        self.building.failures += 1;
+        if !self.writer.mend(&error, self.version)? && error.is_about_a_value() || self.building.failures >= ATTEMPTS {
             let reason = error.to_string().replace(&evolution.beside(), &evolution.table);
             self.end(evolution, Stage::Failed(reason))?;
         }
@@ -155,9 +155,9 @@ impl Applier {
     }
 
     fn build(&mut self, evolution: &Evolution) -> Result<bool> {
-        let mut shadow = match self.shadow.take().filter(|shadow| shadow.table.name == evolution.beside()) {
+        let mut shadow = match self.building.shadow.take().filter(|shadow| shadow.table.name == evolution.beside()) {
             Some(shadow) => shadow,
-            None => self.begin_shadow(evolution, self.failed_shadows == 0)?,
+            None => self.begin_shadow(evolution, self.building.failures == 0)?,
         };
         let stepped = self.transaction(|applier| {
             applier.writer.check_owner()?;
@@ -175,7 +175,7 @@ impl Applier {
             Stepped::Made => self.writer.changed_tables(self.version),
             Stepped::On => {}
         }
-        self.shadow = Some(shadow);
+        self.building.shadow = Some(shadow);
         Ok(false)
     }
 
@@ -242,7 +242,7 @@ impl Applier {
     /// Ends an evolution, without the table beside the mirror's own.
     fn end(&mut self, evolution: Evolution, stage: Stage) -> Result<()> {
         let name = evolution.beside();
-        self.shadow.take_if(|shadow| shadow.table.name == name);
+        self.building.shadow.take_if(|shadow| shadow.table.name == name);
         let ended = Evolution { stage, ..evolution };
         self.note_evolution(&ended, &|applier| applier.drop_beside(&ended.table))
     }
@@ -266,7 +266,7 @@ impl Applier {
             applier.write_config()?;
             applier.writer.mark(&format!("{} evolves", evolution.table), Some(applier.version))
         })?;
-        (self.failed_shadows, self.view_check) = (0, None);
+        (self.building.failures, self.building.view_check) = (0, None);
         Ok(())
     }
 

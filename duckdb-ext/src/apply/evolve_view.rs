@@ -31,7 +31,7 @@ impl Applier {
 
     /// Does a step, and says whether that was the exchange.
     pub(super) fn build_view(&mut self, evolution: &Evolution) -> Result<bool> {
-        let (shadow, check) = (evolution.beside(), self.view_check.take());
+        let (shadow, check) = (evolution.beside(), self.building.view_check.take());
         let Connection { session, target, .. } = self.writer.connection();
         let check = match self.maintained.readiness(target, &shadow) {
             Readiness::Stopped(reason) => return Err(Error::input(reason)),
@@ -45,7 +45,7 @@ impl Applier {
         };
         let answer = match check.recv_timeout(LOOK) {
             Err(RecvTimeoutError::Timeout) => {
-                self.view_check = Some(check);
+                self.building.view_check = Some(check);
                 return Ok(false);
             }
             answer => answer.map_err(Error::source)??,

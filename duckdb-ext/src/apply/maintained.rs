@@ -115,7 +115,7 @@ impl Applier {
                 }
                 Err(error) => error,
             };
-            self.unsure = true;
+            self.doubt.raise();
             let is_own = self.maintained.has_failed(own);
             let is_of_other = self.maintained.undo(&before, &error) && !is_own;
             self.make_sure()?;

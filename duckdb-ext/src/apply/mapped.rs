@@ -12,6 +12,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::applier::Doubt;
 use super::attach::Progress;
 use super::configured::{Mapped, Stopped};
 use super::{Applier, FailedMappings};
@@ -54,7 +55,7 @@ impl Applier {
     ) -> Result<T> {
         let made = self.stopping(asked, work);
         if made.is_err() {
-            (self.unsure, self.config_unsure) = (true, true);
+            self.doubt = Doubt::Configuration;
         }
         let made = made?;
         self.writer.forget();

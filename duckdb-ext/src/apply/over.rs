@@ -66,7 +66,9 @@ impl Applier {
             let forked = forked.collect::<Result<Vec<_>>>()?;
             applier.writer.mark(&format!("forked for {reader}"), Some(applier.version)).map(|()| forked)
         });
-        self.unsure |= forked.is_err();
+        if forked.is_err() {
+            self.doubt.raise();
+        }
         let tables = forked?;
         self.writer.forget();
         self.writer.changed_tables(self.version);

@@ -29,7 +29,7 @@ impl Applier {
             }
             Err(error) => {
                 self.tables = tables;
-                self.unsure = true;
+                self.doubt.raise();
                 Err(error)
             }
         }

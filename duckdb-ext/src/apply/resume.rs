@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::applier::Doubt;
 use super::attach::Progress;
 use super::current::counted;
 use super::{Applier, FailedMappings};
@@ -61,10 +62,10 @@ impl Applier {
         let Connection { session, target, .. } = self.writer.connection();
         self.rejects = Rejects::open(session, target)?;
         // Only now can nobody else move it any more.
-        self.unsure = true;
+        self.doubt.raise();
         match self.make_sure() {
             Err(Error::Expired(_)) => {
-                self.unsure = false;
+                self.doubt = Doubt::None;
                 return self.start_over(progress);
             }
             sure => sure?,
@@ -106,7 +107,7 @@ impl Applier {
 
     /// Finds out, after a failure that could not be judged when it happened, which version the mirror shows.
     pub fn make_sure(&mut self) -> Result<()> {
-        if !self.unsure {
+        if self.doubt == Doubt::None {
             return Ok(());
         }
         self.writer.forget();
@@ -123,14 +124,14 @@ impl Applier {
                 target.shown()
             ))
         })?;
-        if shown != self.version || self.config_unsure {
+        if shown != self.version || self.doubt == Doubt::Configuration {
             self.version = shown;
             self.read_config()?;
             self.read_tables()?;
             self.map_stored()?;
             self.find_maintained()?;
         }
-        (self.unsure, self.config_unsure) = (false, false);
+        self.doubt = Doubt::None;
         Ok(())
     }
 
@@ -172,7 +173,7 @@ impl Applier {
     /// The same for a mirror that is attached.
     pub fn catch_up_by_copy(&mut self) -> Result<()> {
         // It may have been committed nevertheless.
-        self.start_over(&|_, _| ()).inspect_err(|_| self.unsure = true)?;
+        self.start_over(&|_, _| ()).inspect_err(|_| self.doubt.raise())?;
         self.writer.learn(&self.tables)?;
         self.finish_maintained(true)?;
         self.note_views(true);

@@ -18,6 +18,7 @@ use crate::load::rejects::{Rejects, Settled, make_fit};
 use crate::load::transform::{RowsJob, put_failures_aside, transform};
 use crate::load::whole_rows::complete;
 use crate::schema::{MirrorTable, OnMismatch, quote};
+use crate::sessions::Answer;
 use crate::source::{Commit, Reader, Row, Source};
 use crate::target::netting::{Net, NetTable, net};
 use crate::target::upsert::Outcome;
@@ -29,6 +30,16 @@ const MOST_ROWS: usize = 122_880;
 const ROWS_AT_ONCE: usize = 2048;
 /// A transaction that has changed more of the table is not followed: the shadow is filled anew.
 const MOST_FOLLOWED_BYTES: u64 = 64 << 20;
+
+/// How far the evolution that is under way has come.
+#[derive(Default)]
+pub struct Building {
+    pub shadow: Option<Shadow>,
+    /// How many shadows before it have failed.
+    pub failures: u32,
+    /// Whether the shadow of a view has the right rows.
+    pub view_check: Option<Answer>,
+}
 
 pub struct Shadow {
     pub table: MirrorTable,
