@@ -32,7 +32,7 @@ pub(crate) struct Epoch {
     pub cursor: Mutex<Cursor>,
     /// Where the checkpoint's pages are, if the epoch begins with one.
     pub packs: Option<Packs>,
-    /// Pages put together from differences, by where the newest of these lies.
+    /// Pages put together from differences, by where the newest of these lies, and sealed ones that were just written.
     pub assembled: Mutex<LruCache<Location, Arc<[u8]>, FxBuildHasher>>,
 }
 

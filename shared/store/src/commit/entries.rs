@@ -15,6 +15,9 @@ use crate::error::StoreError;
 use crate::index::Index;
 use crate::store::Store;
 
+/// Pages of a transaction that pushes no others out of the cache of assembled ones.
+const FEW: usize = 16;
+
 /// What capture adds to a transaction.
 #[derive(Default)]
 pub struct Payload {
@@ -159,8 +162,10 @@ impl<'a> Ready<'a> {
         let index = epoch.index.read();
         let lineage = index.lineage(base.branch(), version);
         let mut assembled = epoch.assembled.lock();
-        for (page, _) in &self.pages {
-            if let (Some(_), Some(image)) = (self.transaction.difference(*page), self.transaction.shared(*page))
+        // A whole page is read where it lies, unless it has to be decrypted.
+        let keeps_images = base.store().is_encrypted() && self.pages.len() <= FEW;
+        for (page, _) in self.pages.iter().filter(|(_, stored)| keeps_images || !stored.is_image()) {
+            if let Some(image) = self.transaction.shared(*page)
                 && let Some(newest) = index.find(&lineage[..1], *page)
             {
                 // Few ask for the page before, and its memory is still in the processor's caches.

@@ -275,11 +275,13 @@ impl Snapshot {
 
     /// The page that ends with a frame.
     fn assemble(&self, no: PageNo, frame: FrameId, newest: Location) -> Result<StoredPage<'_>, PageError> {
+        if (newest.stored.is_sealed() || !newest.stored.is_image())
+            && let Some(page) = self.epoch.assembled.lock().get(&newest)
+        {
+            return Ok(StoredPage::Assembled(page.clone()));
+        }
         if newest.stored.is_image() {
             return Ok(self.stored(&self.epoch, no, &newest)?.into());
-        }
-        if let Some(page) = self.epoch.assembled.lock().get(&newest) {
-            return Ok(StoredPage::Assembled(page.clone()));
         }
         let pieces = self.epoch.index.read().pieces(frame);
         let (mut page, differences) = match pieces.split_last() {
