@@ -1,7 +1,8 @@
 //! Who writes to a bucket: one directory at a time, and of a cluster its leader. Readers go on when that changes.
 
 use maniac_sql_tests::bucket::Bucket;
-use maniac_sql_tests::cluster::{cluster_of, leader};
+use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, leader, unite};
+use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
 const WAIT: &str = "SELECT maniac_wait_remote()";
@@ -98,4 +99,50 @@ fn of_a_cluster_the_leader_writes_whichever_that_is() {
     bucket.restore("alone.maniac", "").text(&bucket.connect());
     nodes[first].insert(5);
     nodes[first].refuses(WAIT, "has taken over");
+}
+
+#[test]
+fn a_new_leader_goes_on_with_what_is_there() {
+    for key in ["", "&keyfile=key"] {
+        let bucket = Bucket::new(&format!("succession{}", key.len()));
+        std::fs::write(bucket.home().join("key"), "ab".repeat(32)).unwrap();
+        let node = |id: usize| {
+            let mut node = Node::new(&Tools::find(), bucket.home(), id);
+            node.session.open(&format!("file:node{id}.maniac?vfs=maniac{key}")).unwrap();
+            node
+        };
+        let mut nodes: Vec<Node> = (1..=3).map(node).collect();
+        nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
+        unite(&mut nodes, STEADY);
+        nodes.iter_mut().for_each(|node| drop(node.text(&bucket.connect())));
+        let mut reader = bucket.open(&bucket.url, &format!("&mode=ro{key}"));
+        let (mut dice, mut past) = (Dice::new("succession", 1), Vec::new());
+        let (sum, sent) = ("SELECT count(*), sum(k), sum(length(x)) FROM t", "SELECT bytes_sent FROM maniac_remote");
+        for round in 0..9 {
+            let (old, new) = (round % 3, (round + 1) % 3);
+            // Each node ends its segments elsewhere, sometimes at the very end of the log. Some leaders commit nothing.
+            for _ in 0..if round % 4 == 2 { 0 } else { 4 } {
+                nodes[old].text("INSERT INTO t(x) VALUES (randomblob(300000))");
+                nodes[dice.below(3) as usize].text("SELECT maniac_gc()");
+            }
+            if round % 2 == 1 {
+                nodes[old].text("INSERT INTO t(x) VALUES ('short')");
+            }
+            past.push((nodes[old].text(WAIT), nodes[old].text(sum)));
+            let before: u64 = nodes[new].text(sent).parse().unwrap();
+            nodes[old].text(&format!("SELECT maniac_cluster_transfer_leader({})", new + 1));
+            nodes[new].comes_to("SELECT count(*) FROM maniac_cluster WHERE is_here AND role = 'leader'");
+            nodes[new].text(&format!("PRAGMA maniac_read = linearizable; {sum}; {WAIT}"));
+            // The root may have had 128 KiB of the log.
+            let bytes = nodes[new].text(sent).parse::<u64>().unwrap() - before;
+            assert!(bytes < 200_000, "round {round}{key}: {bytes} bytes were sent");
+            reader.comes_to(&format!("SELECT count(*) = {} FROM t", nodes[new].text("SELECT count(*) FROM t")));
+        }
+        assert_eq!(bucket.restore("newest.maniac", key).text("SELECT count(*) FROM maniac_fsck"), "0");
+        for (version, expected) in past {
+            let restore = format!("SELECT maniac_restore('{}', 'at{version}.maniac', {version})", bucket.url);
+            bucket.open(":memory:", "").text(&restore);
+            assert_eq!(bucket.open(&format!("at{version}.maniac"), key).text(sum), expected, "version {version}{key}");
+        }
+    }
 }

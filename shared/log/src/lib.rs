@@ -6,7 +6,7 @@
 //!   read <── cursor                    durable_to: one fsync for all who wait for one
 //! ```
 //!
-//! It knows entries, versions and what is on disk. It knows nothing of branches, nor of what lies in a page.
+//! It knows entries, versions and what is on disk. It carries the numbers of branches and pages, and does not interpret them.
 
 mod append;
 mod append_lock;
@@ -15,6 +15,7 @@ mod cursor;
 mod draft;
 mod entry;
 mod error;
+mod excerpt;
 mod follow;
 mod head;
 mod inspect;

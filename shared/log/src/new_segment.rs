@@ -43,14 +43,7 @@ pub struct NewSegment {
 impl NewSegment {
     pub fn begin(disk: &Arc<dyn Disk>, store: &Path, keys: Option<&dyn DataKeys>) -> Result<NewSegment, LogError> {
         let dir = log_dir(store);
-        let sealed = keys.map(|keys| {
-            let random = disk.random().map_err(LogError::io(&dir, "find a random number for a file in"))?;
-            let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
-            let (salt, key) = (*nonce.first_chunk::<8>().expect("twelve bytes"), keys.newest());
-            let seal = key.seal(Purpose::Segment, &salt);
-            Ok((key, salt, seal))
-        });
-        let sealed = sealed.transpose()?;
+        let sealed = keys.map(|keys| fresh_seal(&**disk, &dir, keys)).transpose()?;
         let created = disk.create_temporary(&dir, "segment-", UNNAMED);
         let (path, file) = created.map_err(LogError::io(&dir, "create a file in"))?;
         Ok(NewSegment { disk: disk.clone(), store: store.to_owned(), path, file, sealed, finished: false })
@@ -99,6 +92,19 @@ impl Drop for NewSegment {
             let _ = self.disk.remove(&self.path);
         }
     }
+}
+
+/// For a new segment in a directory: the newest data key, a salt, and the seal that they make.
+pub(crate) fn fresh_seal(
+    disk: &dyn Disk,
+    dir: &Path,
+    keys: &dyn DataKeys,
+) -> Result<(DataKey, [u8; 8], Seal), LogError> {
+    let random = disk.random().map_err(LogError::io(dir, "find a random number for a file in"))?;
+    let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
+    let (salt, key) = (*nonce.first_chunk::<8>().expect("twelve bytes"), keys.newest());
+    let seal = key.seal(Purpose::Segment, &salt);
+    Ok((key, salt, seal))
 }
 
 /// Removes what writers that died left unfinished. Nobody else may have the store open.

@@ -69,7 +69,7 @@ impl Uploader {
             Some(known) if store.log().is_replica() && is_node(known.root.writer) => return Ok(()),
             Some(known) if known.root.writer == self.writer => {
                 // Since then this directory may have got another key.
-                self.must_begin_anew(store, &known, &store.key_file()?.unwrap_or_default())?;
+                self.has_other_files(store, &known, &store.key_file()?.unwrap_or_default())?;
                 known
             }
             Some(mut known) => {
@@ -202,9 +202,10 @@ impl Uploader {
 
     /// Sends what is new of the log. Says whether it begins anew: then whoever restores still sees the old one, until an index
     /// is written.
-    fn send_log(&self, store: &Store, known: &mut Known, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
+    fn send_log(&self, store: &Arc<Store>, known: &mut Known, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
         let key = store.key_file()?.unwrap_or_default();
-        let mut begins_anew = self.must_begin_anew(store, known, &key)?;
+        let is_other = self.has_other_files(store, known, &key)?;
+        let mut begins_anew = is_other && !self.bridge(store, known, &key, go_on)?;
         let pieces = loop {
             let pieces = store.pieces(known.behind_pieces());
             let has = |tail: &LogPiece| match &pieces {
@@ -214,11 +215,7 @@ impl Uploader {
             match known.root.tail.take() {
                 // Only the root has it any more: a checkpoint has come here, and its segment has gone.
                 Some((tail, bytes)) if !begins_anew && !has(&tail) => {
-                    let read = |at: u64, out: &mut [u8]| {
-                        out.copy_from_slice(&bytes[at as usize..][..out.len()]);
-                        Ok(())
-                    };
-                    known.root.pieces.push(self.send_piece(store, tail, &read, go_on)?);
+                    known.root.pieces.push(self.send_bytes(store, tail, &bytes, go_on)?);
                 }
                 tail => {
                     known.root.tail = tail;
@@ -238,7 +235,7 @@ impl Uploader {
             Err(error) => return Err(error.into()),
         };
         let LogPlace { version, segment, .. } = known.root.end;
-        let is_new = |piece: &&LogPiece| begins_anew || (piece.last, piece.segment) != (version, segment);
+        let is_new = |piece: &&LogPiece| is_other || begins_anew || (piece.last, piece.segment) != (version, segment);
         let Some(newest) = pieces.last().filter(is_new) else { return Ok(begins_anew) };
         let (newest, mut tail) = (*newest, None);
         for piece in pieces {
@@ -258,7 +255,8 @@ impl Uploader {
         store.read_log(newest.segment, newest.end - 8, &mut last)?;
         let end = LogPlace { version: newest.last, segment: newest.segment, offset: newest.end };
         // A segment without an entry doesn't say when the last one was written.
-        let time_ms = newest.time_ms.max(known.root.time_ms);
+        let sent_ms = known.pieces().next_back().map_or(0, |stored| stored.piece.time_ms);
+        let time_ms = newest.time_ms.max(known.root.time_ms).max(sent_ms);
         known.root = Root { end, last, time_ms, tail, ..known.root.clone() };
         if begins_anew {
             return Ok(true);
@@ -270,9 +268,9 @@ impl Uploader {
         Ok(false)
     }
 
-    /// Whether what is there is of no use any more: files were sealed with another key since, or are another node's. A log
+    /// Whether the files there are others than here: they were sealed with another key since, or are another node's. A log
     /// that is another one is an error.
-    fn must_begin_anew(&self, store: &Store, known: &Known, key: &[u8]) -> Result<bool, RemoteError> {
+    fn has_other_files(&self, store: &Store, known: &Known, key: &[u8]) -> Result<bool, RemoteError> {
         let is_continued = known.is_continued_by(store)?.unwrap_or(true);
         let has_rekeyed = !opens_the_same(key, &known.root.key);
         let is_ahead = known.root.end.version > store.head();
@@ -280,6 +278,32 @@ impl Uploader {
             return Err(RemoteError::Diverged { url: self.bucket.url().to_owned(), there: known.root.end.version });
         }
         Ok(has_rekeyed || !is_continued)
+    }
+
+    /// Leads from the log that another node has sent to the next segment of this one. False if what is there can't go on so.
+    fn bridge(&self, store: &Arc<Store>, known: &mut Known, key: &[u8], go_on: GoOn<'_>) -> Result<bool, RemoteError> {
+        let has_same_key = opens_the_same(key, &known.root.key) && data_keys(key) <= 1;
+        let Some((end, _)) = known.end_in(store)?.filter(|_| has_same_key) else { return Ok(false) };
+        // A segment without an entry gives way to ours of the same name.
+        let tail = known.root.tail.take().filter(|(tail, _)| tail.last >= tail.segment);
+        for (piece, bytes) in tail.into_iter().chain(store.bridge(end)?) {
+            known.root.pieces.push(self.send_bytes(store, piece, &bytes, go_on)?);
+        }
+        Ok(known.behind_pieces().is_some())
+    }
+
+    fn send_bytes(
+        &self,
+        store: &Store,
+        piece: LogPiece,
+        bytes: &[u8],
+        go_on: GoOn<'_>,
+    ) -> Result<StoredPiece, RemoteError> {
+        let read = |at: u64, out: &mut [u8]| {
+            out.copy_from_slice(&bytes[at as usize..][..out.len()]);
+            Ok(())
+        };
+        self.send_piece(store, piece, &read, go_on)
     }
 
     fn send_piece(

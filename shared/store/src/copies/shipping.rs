@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_chunk::pack_path;
@@ -15,6 +16,9 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::retention::Retention;
 use crate::store::Store;
+
+/// How long a cluster may take to commit what its leader has written.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Where a copy of the log ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +87,7 @@ impl Store {
         Ok(pieces)
     }
 
-    /// Where the log goes on here behind a place that may be in a segment that has gone.
+    /// Where the log goes on here behind a place that may be in a segment that has gone, or is another node's.
     fn place_here(&self, from: Option<LogPlace>) -> Result<LogPlace, StoreError> {
         let segments = self.log.list()?;
         let begin = |segment: Version| LogPlace { version: Version(segment.0 - 1), segment, offset: 0 };
@@ -91,10 +95,28 @@ impl Store {
             return Ok(begin(segments.first().copied().unwrap_or(Version(1))));
         };
         let next = from.version.next();
-        match (segments.contains(&from.segment), segments.contains(&next)) {
-            (true, _) => Ok(from),
-            (false, true) => Ok(begin(next)),
+        match (segments.contains(&next) && from.segment != next, segments.contains(&from.segment)) {
+            (true, _) => Ok(begin(next)),
+            (false, true) => Ok(from),
             _ => Err(LogError::Purged { path: self.path().to_owned(), version: next }.into()),
+        }
+    }
+
+    /// What leads from a version that ends at `from` to the beginning of a segment here, as a segment of its own: for a copy that
+    /// has that version from another node. Nothing if a segment begins behind it anyway.
+    pub fn bridge(&self, from: LogPlace) -> Result<Option<(LogPiece, Vec<u8>)>, StoreError> {
+        if self.log.head().end().segment == from.segment {
+            let end = self.log.end_segment(0)?.version;
+            self.wait_until(Some(PATIENCE), || self.head() >= end)?;
+        }
+        let first = from.version.next();
+        match self.pieces(Some(from))?[..] {
+            _ if self.log.list()?.contains(&first) => Ok(None),
+            [rest, _, ..] => {
+                let bytes = self.log.excerpt(rest.segment, rest.start..rest.end)?;
+                Ok(Some((LogPiece { segment: first, start: 0, end: bytes.len() as u64, ..rest }, bytes)))
+            }
+            _ => Err(StoreError::Undecided { reason: "the end of the log is not committed yet".into() }),
         }
     }
 
