@@ -11,6 +11,7 @@ mod remote;
 mod transfer;
 
 use std::ffi::{CStr, c_int};
+use std::ops::RangeInclusive;
 
 use maniac_base::Version;
 use maniac_history::changeset;
@@ -46,6 +47,17 @@ impl Functions<'_> {
         let call = move |context: &Context<'_>| function(context).inspect_err(|error| newest.note(error.to_string()));
         self.connection.create_scalar_function(name, arguments, flags, call)
     }
+
+    /// The same for each of several numbers of arguments. SQLite refuses any other.
+    fn add_each<T: SqlFnOutput + 'static>(
+        &self,
+        name: &CStr,
+        mut arguments: RangeInclusive<c_int>,
+        flags: FunctionFlags,
+        function: fn(&Context<'_>) -> Result<T>,
+    ) -> Result<()> {
+        arguments.try_for_each(|arguments| self.add(name, arguments, flags, function))
+    }
 }
 
 pub fn register(connection: &Connection, known: Known) -> Result<()> {
@@ -66,19 +78,15 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
         let (from, to) = (version(0)?, version(1)?);
         on_store(context, |database| Ok(changeset(database.store(), database.branch(), from, to)?))
     })?;
-    for arguments in 1..=2 {
-        functions.add(c"maniac_apply", arguments, CHANGES, |context| {
-            check_writable(context, "maniac_apply")?;
-            apply::call(context)
-        })?;
-        functions.add(c"maniac_merge", arguments, CHANGES, |context| {
-            check_writable(context, "maniac_merge")?;
-            merge::call(context)
-        })?;
-    }
-    for arguments in 1..=3 {
-        functions.add(c"maniac_branch_create", arguments, CHANGES, branch_create)?;
-    }
+    functions.add_each(c"maniac_apply", 1..=2, CHANGES, |context| {
+        check_writable(context, "maniac_apply")?;
+        apply::call(context)
+    })?;
+    functions.add_each(c"maniac_merge", 1..=2, CHANGES, |context| {
+        check_writable(context, "maniac_merge")?;
+        merge::call(context)
+    })?;
+    functions.add_each(c"maniac_branch_create", 1..=3, CHANGES, branch_create)?;
     functions.add(c"maniac_import", 1, CHANGES, |context| {
         let path: String = context.get(0)?;
         check_writable(context, "maniac_import")?;
@@ -110,33 +118,27 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
             Ok(made.map(|made| made.version.0 as i64))
         })
     })?;
-    for arguments in 0..=1 {
-        functions.add(c"maniac_gc", arguments, CHANGES, gc)?;
-    }
+    functions.add_each(c"maniac_gc", 0..=1, CHANGES, gc)?;
     functions.add(c"maniac_rebuild", 0, CHANGES, |context| {
         check_writable(context, "maniac_rebuild")?;
         on_store(context, |database| Ok(database.store().rebuild()? as i64))
     })?;
-    functions.add(c"maniac_retain", -1, CHANGES, retain)?;
-    functions.add(c"maniac_compress", -1, CHANGES, compress)?;
-    functions.add(c"maniac_tag", -1, CHANGES, tag)?;
+    functions.add_each(c"maniac_retain", 0..=1, CHANGES, retain)?;
+    functions.add_each(c"maniac_compress", 0..=2, CHANGES, compress)?;
+    functions.add_each(c"maniac_tag", 1..=2, CHANGES, tag)?;
     functions.add(c"maniac_untag", 1, CHANGES, |context| {
         let name: String = context.get(0)?;
         check_writable(context, "maniac_untag")?;
         on_store(context, |database| Ok(database.store().untag(&name)?))?;
         Ok(name)
     })?;
-    for arguments in 1..=2 {
-        functions.add(c"maniac_remote", arguments, CHANGES, remote::connect)?;
-    }
-    functions.add(c"maniac_wait_remote", -1, READS, remote::wait)?;
-    functions.add(c"maniac_restore", -1, CHANGES, remote::restore)?;
+    functions.add_each(c"maniac_remote", 1..=2, CHANGES, remote::connect)?;
+    functions.add_each(c"maniac_wait_remote", 0..=1, READS, remote::wait)?;
+    functions.add_each(c"maniac_restore", 2..=4, CHANGES, remote::restore)?;
     functions.add(c"maniac_fetch", 0, CHANGES, remote::fetch)?;
-    for arguments in 0..=1 {
-        functions.add(c"maniac_gc_remote", arguments, CHANGES, remote::gc)?;
-    }
+    functions.add_each(c"maniac_gc_remote", 0..=1, CHANGES, remote::gc)?;
     functions.add(c"maniac_cluster_start", 1, CHANGES, cluster::start)?;
-    functions.add(c"maniac_cluster_add", -1, CHANGES, cluster::add)?;
+    functions.add_each(c"maniac_cluster_add", 2..=3, CHANGES, cluster::add)?;
     functions.add(c"maniac_cluster_remove", 1, CHANGES, |context| {
         cluster::change(context, "maniac_cluster_remove", Member::remove)
     })?;
