@@ -3,11 +3,11 @@
 use maniac_changeset::{Item, Reader, Target};
 use rusqlite::{Connection, ffi};
 
-use super::conflict::{Conflict, Policy};
 use super::engine::Engine;
 use super::guard::Guard;
 use super::transaction::Atomic;
 use super::{foreign_keys, virtual_tables};
+use crate::conflict::{Conflict, Policy};
 use crate::errors::{VfsError, VfsResult};
 
 /// What came of it.

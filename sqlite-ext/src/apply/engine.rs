@@ -13,8 +13,8 @@ use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader};
 use maniac_history::row;
 use rusqlite::{Connection, ErrorCode, ffi};
 
-use super::conflict::{Conflict, Kind, Policy, Resolution};
 use super::table::{Statements, TargetTable, quote};
+use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
 pub struct Engine<'c> {

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use rusqlite::Connection;
 
-use super::conflict::{Conflict, Kind, Resolution};
 use super::table::quote;
+use crate::conflict::{Conflict, Kind, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
 /// A row that refers to nothing: its table, rowid, and the table that it should be found in.

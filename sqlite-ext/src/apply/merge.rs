@@ -10,13 +10,13 @@ use rusqlite::{Connection, ffi};
 
 use super::changeset::{Applied, changed_tables};
 use super::compile_check::reason;
-use super::conflict::{Conflict, Kind, Policy, Resolution, object_key};
 use super::engine::{Engine, is_constraint};
 use super::guard::Guard;
 use super::objects::{Objects, broken, is_refusal};
 use super::qualify::qualified;
 use super::transaction::{Atomic, Trial};
 use super::{foreign_keys, settings, virtual_tables};
+use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult};
 

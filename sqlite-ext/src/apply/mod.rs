@@ -2,7 +2,6 @@
 
 mod changeset;
 mod compile_check;
-mod conflict;
 mod engine;
 mod foreign_keys;
 mod guard;
@@ -16,5 +15,4 @@ mod transaction;
 mod virtual_tables;
 
 pub use changeset::{Applied, apply};
-pub use conflict::{Conflict, Kind, Policy};
 pub use merge::{Merged, merge};

@@ -3,7 +3,7 @@
 use maniac_history::MergePlan;
 use rusqlite::Connection;
 
-use super::conflict::Policy;
+use crate::conflict::Policy;
 
 /// When all rows are in place.
 pub fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusqlite::Result<()> {

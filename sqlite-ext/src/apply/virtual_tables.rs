@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use maniac_history::{Encoding, Index, IndexStep, MergePlan, Raw, Schema, SchemaRow, Translated};
 use rusqlite::Connection;
 
-use super::conflict::{Conflict, Kind, Resolution, object_key};
 use super::table::quote;
+use crate::conflict::{Conflict, Kind, Resolution, object_key};
 use crate::errors::{VfsError, VfsResult};
 
 /// The virtual tables that the plan can't merge, and those that it could if this connection had their modules.

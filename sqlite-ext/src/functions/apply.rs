@@ -3,7 +3,8 @@
 use rusqlite::functions::Context;
 use rusqlite::{Result, ffi};
 
-use crate::apply::{self, Applied, Policy};
+use crate::apply::{self, Applied};
+use crate::conflict::Policy;
 use crate::connection::{schema_of, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 

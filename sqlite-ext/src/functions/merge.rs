@@ -5,7 +5,8 @@ use maniac_history::JsonObject;
 use rusqlite::functions::Context;
 use rusqlite::{Connection, Result, ffi};
 
-use crate::apply::{Conflict, Kind, Merged, Policy, merge};
+use crate::apply::{Merged, merge};
+use crate::conflict::{Conflict, Kind, Policy};
 use crate::connection::{schema_of, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 
