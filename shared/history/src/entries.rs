@@ -12,7 +12,7 @@ use maniac_store::{Entry, EntryKind, Store, StoreError};
 
 use crate::HistoryError;
 use crate::compare::compare;
-use crate::gaps::{Gaps, Teller};
+use crate::gaps::{GapReader, Gaps};
 
 /// Is told a version, a table as it is there, and about how much of it changed.
 pub type Wanted<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
@@ -116,13 +116,19 @@ impl Entries {
             return Ok(());
         }
         if let Some(last) = self.after.0.checked_sub(1) {
-            let last = self.store.entries(self.branch, Version(last))?.up_to(self.after).next().transpose()?;
-            if let Some(last) = last {
-                self.tell(last, &mut |_, _, extent| extent.bytes <= START)?;
+            match self.tell_again(Version(last)) {
+                // The stream begins with the oldest version that is kept.
+                Err(HistoryError::Store(StoreError::Forgotten { .. })) => (),
+                told => told?,
             }
         }
         self.started = true;
         Ok(())
+    }
+
+    fn tell_again(&mut self, before: Version) -> Result<(), HistoryError> {
+        let last = self.store.entries(self.branch, before)?.up_to(self.after).next().transpose()?;
+        last.map_or(Ok(()), |last| self.tell(last, &mut |_, _, extent| extent.bytes <= START).map(drop))
     }
 
     /// Compares the snapshots before and after, where the entry says that its changesets follow from them, and where
@@ -146,7 +152,7 @@ impl Entries {
                 Err(source) => return Err(HistoryError::Diff { version: entry.version, source }),
             }
         }
-        Teller { store: &self.store, branch: self.branch, gaps: &mut self.gaps }.tell(&mut entry)?;
+        GapReader { store: &self.store, branch: self.branch, gaps: &mut self.gaps }.tell(&mut entry)?;
         Ok(entry)
     }
 }

@@ -58,13 +58,13 @@ impl Gaps {
 }
 
 /// Tells the changes of entries of a branch as far as they can be read.
-pub struct Teller<'t> {
+pub struct GapReader<'t> {
     pub store: &'t Arc<Store>,
     pub branch: BranchId,
     pub gaps: &'t mut Gaps,
 }
 
-impl Teller<'_> {
+impl GapReader<'_> {
     pub fn tell(&mut self, entry: &mut Entry) -> Result<(), HistoryError> {
         (entry.schema, entry.changeset) = Changesets::default();
         entry.unreadable.clear();
