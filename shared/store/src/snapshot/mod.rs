@@ -125,7 +125,8 @@ impl Store {
             let first = newest.map_or_else(|| index.version_at(known, at), |(version, _)| version);
             if first <= index.start() && index.is_cut() {
                 let state = index.branch_ever(known).expect("the branch is known");
-                return Err(before_history(&state.name, format!("version {at}"), index.start().next().to_string()));
+                let first = format!("{}, and catalog/ has no checkpoint that can be read", index.start().next());
+                return Err(before_history(&state.name, format!("version {at}"), first));
             }
             (lineage, depth, origin, newest, index.page_size())
         };
