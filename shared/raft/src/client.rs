@@ -23,7 +23,7 @@ use tonic::Status;
 use crate::config::refused;
 use crate::member::{running, take_over};
 use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Undecided};
-use crate::progress::{Teller, follow};
+use crate::progress::{ProgressSender, follow};
 use crate::settings::Settings;
 use crate::threads::{Threads, wait};
 
@@ -206,7 +206,7 @@ impl Client {
         let not_sent = |reason: String| Undecided { is_open: false, reason };
         let (threads, mut found) = self.standby(store).map_err(|error| not_sent(error.to_string()))?;
         let entry = entry.clone();
-        let commit = |teller: Teller| async move {
+        let commit = |teller: ProgressSender| async move {
             let until = Instant::now() + within;
             let has_ended =
                 tokio::time::timeout(within, found.wait_for(Result::is_ok)).await.is_ok_and(|found| found.is_err());
@@ -217,7 +217,7 @@ impl Client {
             let within = until.saturating_duration_since(Instant::now());
             peer.commit(&entry, within, |version| teller.written(version)).await
         };
-        let begin = |teller: Teller| {
+        let begin = |teller: ProgressSender| {
             let decided = commit(teller.clone());
             drop(threads.spawn(async move { teller.decided(decided.await) }));
         };

@@ -235,7 +235,7 @@ async fn follow_one(store: &Weak<Store>, nodes: &Nodes, peer: &Peer, mut writer:
             let head = peer.leader_head(false, ANSWER).await?.version;
             let own = peer.nodes(ANSWER).await?.into_iter().find(|node| node.is_here).and_then(|node| node.version);
             if own.unwrap_or(0) < committed_before {
-                return Err(Status::unavailable("the node does not get what is committed"));
+                return Err(Status::unavailable("the node is not receiving committed entries"));
             }
             committed_before = head;
             continue;

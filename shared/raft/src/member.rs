@@ -26,7 +26,7 @@ use crate::net::{
     identify,
 };
 use crate::node::{Node, safe_settings};
-use crate::progress::{Teller, follow};
+use crate::progress::{ProgressSender, follow};
 use crate::purge::tend;
 use crate::settings::Settings;
 use crate::socket;
@@ -256,7 +256,7 @@ impl Member {
         within: Duration,
         written: &mut dyn FnMut(Version),
     ) -> Result<Version, Undecided> {
-        let begin = |teller: Teller| {
+        let begin = |teller: ProgressSender| {
             let told = teller.clone();
             let awaited = self.written.expect(entry, move |version| told.written(version));
             let (proposer, entry) = (self.proposer.clone(), entry.clone());

@@ -13,10 +13,10 @@ enum News {
 
 /// The side of those who see to it.
 #[derive(Clone)]
-pub struct Teller(Sender<News>);
+pub struct ProgressSender(Sender<News>);
 
 // A thread that does not listen any more needs no news.
-impl Teller {
+impl ProgressSender {
     /// The node's log has the entry as a version.
     pub fn written(&self, version: Version) {
         let _ = self.0.send(News::Written(version));
@@ -28,9 +28,9 @@ impl Teller {
 }
 
 /// Has something begun, and waits for the decision. `written` hears of all versions that the entry has had until then.
-pub fn follow(begin: impl FnOnce(Teller), written: &mut dyn FnMut(Version)) -> Result<Version, Undecided> {
+pub fn follow(begin: impl FnOnce(ProgressSender), written: &mut dyn FnMut(Version)) -> Result<Version, Undecided> {
     let (sender, news): (_, Receiver<News>) = channel();
-    begin(Teller(sender));
+    begin(ProgressSender(sender));
     for news in news {
         match news {
             News::Written(version) => written(version),
