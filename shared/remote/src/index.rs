@@ -96,9 +96,7 @@ impl Index {
         let (checkpoints, pieces) = self.archived();
         let end = self.pieces.partition_point(|stored| stored.piece.segment < newest.segment);
         let Some(pieces) = self.pieces.get(pieces..end).filter(|pieces| pieces.len() >= ARCHIVE) else { return Ok(()) };
-        let mut checkpoints = older.get(checkpoints..).unwrap_or_default().to_vec();
-        // Marks are erased when another writer takes over, which an archive can't follow.
-        checkpoints.iter_mut().flat_map(|at| &mut at.packs).for_each(|pack| pack.mark = 0);
+        let checkpoints = older.get(checkpoints..).unwrap_or_default().to_vec();
         let old = Index { checkpoints, pieces: pieces.to_vec(), ..Index::default() };
         let bytes = old.encode(store);
         let archive =

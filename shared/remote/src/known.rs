@@ -108,13 +108,6 @@ impl Known {
         Ok(store.end_of(self.root.end.version)?.filter(|(_, own_ms)| *own_ms == time_ms))
     }
 
-    /// Has another directory write here, from the next root on.
-    pub fn hand_to(&mut self, writer: u128) {
-        // Its packs may have the same numbers, and other content.
-        self.index.checkpoints.iter_mut().flat_map(|at| &mut at.packs).for_each(|pack| pack.mark = 0);
-        self.root.writer = writer;
-    }
-
     /// While this is the same, files of one name have the same bytes.
     pub fn generation(&self) -> String {
         let Root { store, writer, key, .. } = &self.root;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use maniac_base::{Checksum, checksum};
-use maniac_disk::{File, Open};
+use maniac_base::Checksum;
+use maniac_disk::{File, Open, Stat};
 use maniac_store::Store;
 
 use crate::bucket::ReadAt;
@@ -16,6 +16,7 @@ const READ: usize = 1 << 20;
 pub struct LocalFile {
     file: Box<dyn File>,
     path: PathBuf,
+    inode: u64,
     pub length: u64,
 }
 
@@ -23,8 +24,8 @@ impl LocalFile {
     /// By the disk that the store is read from: not all of it need be here.
     pub fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
         let file = store.log().disk().open(&path, Open::Read).map_err(io(&path, "open"))?;
-        let length = file.stat().map_err(io(&path, "look at"))?.length;
-        Ok(LocalFile { file, path, length })
+        let Stat { length, identity: (_, inode), .. } = file.stat().map_err(io(&path, "look at"))?;
+        Ok(LocalFile { file, path, inode, length })
     }
 
     pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
@@ -35,13 +36,9 @@ impl LocalFile {
         checksum_of(self.length, &|at, bytes| self.read(at, bytes))
     }
 
-    /// Never 0.
-    pub fn mark(&self) -> Result<u64, RemoteError> {
-        let mut ends = [0; 96];
-        let (header, footer) = ends.split_at_mut(64);
-        self.read(0, header)?;
-        self.read(self.length.saturating_sub(32), footer)?;
-        Ok(checksum(&ends).max(1))
+    /// Tells this file from others of its name without reading it, for as long as a bucket has one `writer`. Never 0.
+    pub fn mark(&self, writer: u128) -> u64 {
+        Checksum::default().with(&writer.to_le_bytes()).with(&self.inode.to_le_bytes()).value().max(1)
     }
 }
 

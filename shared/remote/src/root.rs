@@ -34,7 +34,7 @@ pub struct StoredPack {
     pub number: u32,
     pub length: u64,
     pub checksum: u64,
-    /// The checksum of the file's header and footer, which is found without reading all of it.
+    /// By which its writer knows the file again without reading it: see `LocalFile::mark`.
     pub mark: u64,
 }
 

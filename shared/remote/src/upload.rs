@@ -30,13 +30,16 @@ const PIECES: usize = 64;
 /// Objects that nothing refers to any more stay so long for those who found them in an earlier root.
 pub const GRACE_MS: i64 = 60 * 60 * 1000;
 
-/// What a directory is known by once it is a node of a cluster.
-fn as_node(writer: u128) -> u128 {
-    u128::from(u32::from_be_bytes(*b"NODE")) << 96 | writer << 32 >> 32
+const NODE: u128 = u32::from_be_bytes(*b"NODE") as u128;
+
+/// What a directory is known by as a node of a cluster that has taken over at the root of this number. When it leads again, the
+/// bucket has other files than it has left there.
+fn as_node(writer: u128, since: u64) -> u128 {
+    NODE << 96 | u128::from(since as u32) << 64 | u128::from(writer as u64)
 }
 
 fn is_node(writer: u128) -> bool {
-    as_node(writer) == writer
+    writer >> 96 == NODE
 }
 
 pub struct Uploader {
@@ -72,7 +75,7 @@ impl Uploader {
                 self.has_other_files(store, &known, &store.key_file()?.unwrap_or_default())?;
                 known
             }
-            Some(mut known) => {
+            Some(known) => {
                 let has_all = match known.is_continued_by(store)? {
                     Some(true) => true,
                     Some(false) if opens_the_same(&store.key_file()?.unwrap_or_default(), &known.root.key) => false,
@@ -81,7 +84,6 @@ impl Uploader {
                 if !has_all {
                     return Err(RemoteError::Diverged { url: url(), there: known.root.end.version });
                 }
-                known.hand_to(self.writer);
                 known
             }
         };
@@ -130,8 +132,9 @@ impl Uploader {
 
     fn send(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(LogPlace, i64), RemoteError> {
         let Root { number, index, .. } = known.root;
+        let takes_over = !self.has_written(&known);
         self.sign(store, &mut known);
-        let mut is_changed = self.send_log(store, &mut known, go_on)?;
+        let mut is_changed = self.send_log(store, &mut known, takes_over, go_on)?;
         while let Some(checkpoint) = due(store, &known)? {
             self.send_checkpoint(store, &mut known, checkpoint, go_on)?;
             is_changed = true;
@@ -157,11 +160,16 @@ impl Uploader {
     }
 
     fn sign(&self, store: &Store, known: &mut Known) {
-        known.root.writer = if store.log().is_replica() { as_node(self.writer) } else { self.writer };
+        if !store.log().is_replica() {
+            known.root.writer = self.writer;
+        } else if !is_node(known.root.writer) || !self.has_written(known) {
+            known.root.writer = as_node(self.writer, known.root.number);
+        }
     }
 
     fn has_written(&self, known: &Known) -> bool {
-        [self.writer, as_node(self.writer)].contains(&known.root.writer)
+        let writer = known.root.writer;
+        writer == self.writer || is_node(writer) && writer as u64 == self.writer as u64
     }
 
     /// What is there, if this directory may write it: a cluster's leader takes over from the one before.
@@ -170,7 +178,7 @@ impl Uploader {
             return self.own(go_on);
         }
         let url = self.bucket.url().to_owned();
-        let Some(mut known) = Known::read(&self.bucket, go_on)? else { return Err(RemoteError::Empty { url }) };
+        let Some(known) = Known::read(&self.bucket, go_on)? else { return Err(RemoteError::Empty { url }) };
         // It may have been deposed, or not show everything yet.
         store.read_within(std::time::Duration::ZERO)?;
         if !store.leads() {
@@ -185,7 +193,6 @@ impl Uploader {
             if there >= store.log_start()? && known.end_in(store)?.is_none() {
                 return Err(RemoteError::Diverged { url, there });
             }
-            known.hand_to(self.writer);
         }
         Ok(known)
     }
@@ -202,9 +209,16 @@ impl Uploader {
 
     /// Sends what is new of the log. Says whether it begins anew: then whoever restores still sees the old one, until an index
     /// is written.
-    fn send_log(&self, store: &Arc<Store>, known: &mut Known, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
+    fn send_log(
+        &self,
+        store: &Arc<Store>,
+        known: &mut Known,
+        takes_over: bool,
+        go_on: GoOn<'_>,
+    ) -> Result<bool, RemoteError> {
         let key = store.key_file()?.unwrap_or_default();
-        let is_other = self.has_other_files(store, known, &key)?;
+        // Another node's segment may end with the same bytes as ours, and be sealed with another salt.
+        let is_other = self.has_other_files(store, known, &key)? || takes_over;
         let mut begins_anew = is_other && !self.bridge(store, known, &key, go_on)?;
         let pieces = loop {
             let pieces = store.pieces(known.behind_pieces());
@@ -261,7 +275,8 @@ impl Uploader {
         if begins_anew {
             return Ok(true);
         }
-        if known.root.pieces.len() > PIECES {
+        // A restore without the root can't tell a bridge from what the last leader has left unfinished.
+        if is_other || known.root.pieces.len() > PIECES {
             known.write_index(&self.bucket, go_on)?;
         }
         self.publish(store, known, go_on)?;
@@ -282,8 +297,10 @@ impl Uploader {
 
     /// Leads from the log that another node has sent to the next segment of this one. False if what is there can't go on so.
     fn bridge(&self, store: &Arc<Store>, known: &mut Known, key: &[u8], go_on: GoOn<'_>) -> Result<bool, RemoteError> {
-        let has_same_key = opens_the_same(key, &known.root.key) && data_keys(key) <= 1;
-        let Some((end, _)) = known.end_in(store)?.filter(|_| has_same_key) else { return Ok(false) };
+        // No checkpoint of ours would fit in front of a log that lacks one.
+        let has_beginning = known.log().next().is_some() && !known.lacks_beginning();
+        let is_usable = has_beginning && opens_the_same(key, &known.root.key) && data_keys(key) <= 1;
+        let Some((end, _)) = known.end_in(store)?.filter(|_| is_usable) else { return Ok(false) };
         // A segment without an entry gives way to ours of the same name.
         let tail = known.root.tail.take().filter(|(tail, _)| tail.last >= tail.segment);
         for (piece, bytes) in tail.into_iter().chain(store.bridge(end)?) {
@@ -335,7 +352,7 @@ impl Uploader {
         let open: Vec<_> = files.packs.iter().copied().map(open).collect::<Result<_, _>>()?;
         let mut packs = Vec::new();
         for (number, file) in open {
-            let mark = file.mark()?;
+            let mark = file.mark(known.root.writer);
             let there = known.index.checkpoints.iter().flat_map(|at| &at.packs);
             let mut there = there.filter(|pack| pack.number == number && pack.length == file.length);
             let same = match there.clone().find(|pack| pack.mark == mark) {

@@ -95,7 +95,9 @@ impl Store {
             return Ok(begin(segments.first().copied().unwrap_or(Version(1))));
         };
         let next = from.version.next();
-        match (segments.contains(&next) && from.segment != next, segments.contains(&from.segment)) {
+        // One behind the log's end was left by a writer that died, and goes again.
+        let has_next = segments.contains(&next) && next <= self.log.head().end().segment;
+        match (has_next && from.segment != next, segments.contains(&from.segment)) {
             (true, _) => Ok(begin(next)),
             (false, true) => Ok(from),
             _ => Err(LogError::Purged { path: self.path().to_owned(), version: next }.into()),
