@@ -28,7 +28,7 @@ impl Store {
                 files += damaged.len();
                 self.begin_without(&damaged)?;
                 // Those who have a damaged one go on behind a newer one, and there is one for each version.
-                self.retain(self.retention()?)?;
+                self.add_version()?;
                 self.checkpoint_alone(false)?;
                 self.prune(COPIED_MS)?;
             }

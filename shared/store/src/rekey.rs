@@ -179,7 +179,7 @@ impl Store {
         if self.log.with_older_keys()?.contains(&self.log.head().end().segment) {
             // An entry that changes nothing. Whoever copies the store learns by it that there is something to send, and a
             // segment without an entry can't be ended.
-            self.retain(self.retention()?)?;
+            self.add_version()?;
             self.log.end_segment(0)?;
         }
         Ok(())

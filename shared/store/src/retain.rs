@@ -20,8 +20,18 @@ impl Store {
 
     /// From the next checkpoint on, what is older goes.
     pub fn retain(self: &Arc<Self>, retention: Retention) -> Result<(), StoreError> {
+        self.append_retention(Some(retention))
+    }
+
+    /// Appends an entry that changes nothing: it repeats the retention that holds at that moment.
+    pub(crate) fn add_version(self: &Arc<Self>) -> Result<(), StoreError> {
+        self.append_retention(None)
+    }
+
+    fn append_retention(self: &Arc<Self>, retention: Option<Retention>) -> Result<(), StoreError> {
         self.append_one(BranchId::MAIN, move |index, _| {
             let head = self.known_branch(index, BranchId::MAIN)?.head();
+            let retention = retention.unwrap_or(index.retention());
             Ok(plain(EntryKind::Retention, BranchId::MAIN, head, retention.encode().to_vec()))
         })?;
         Ok(())

@@ -189,3 +189,19 @@ fn a_store_opens_and_tells_its_status_while_segments_go() {
     });
     assert!(store.log_start().unwrap() > Version(100));
 }
+
+/// To leave a segment of the old key takes an entry, which repeats the retention.
+#[test]
+fn a_retention_that_is_set_beside_a_change_of_the_key_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir.path().join("s.maniac"), 1).unwrap();
+    commit(&store, MAIN, &[(1, 1)]).unwrap();
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| (2..20).for_each(|byte| store.rekey(&key(byte).key).unwrap()));
+        for versions in (1000..).take_while(|_| !changes.is_finished()) {
+            store.retain(Retention::Versions(versions)).unwrap();
+            commit(&store, MAIN, &[(1, versions as u8)]).unwrap();
+            assert_eq!(store.retention().unwrap(), Retention::Versions(versions));
+        }
+    });
+}

@@ -55,7 +55,7 @@ impl Store {
     fn checkpoint_thoroughly(self: &Arc<Self>) -> Result<(), StoreError> {
         if self.checkpoint_alone(true)?.is_none() && self.newest_sparse()?.is_some() {
             // A checkpoint is never changed, and there is one for each version: it takes another one.
-            self.retain(self.retention()?)?;
+            self.add_version()?;
             self.checkpoint_alone(true)?;
         }
         Ok(())
