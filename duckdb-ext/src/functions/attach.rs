@@ -217,7 +217,7 @@ fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {
 
 /// `data/shop.maniac` -> `shop`, with `__branch` behind it for a branch other than `main`. A cluster has no name.
 fn default_name(location: &str, branch: &str) -> String {
-    if location.contains("://") {
+    if location.contains("://") && !maniac_remote::is_url(location) {
         return String::new();
     }
     let last = location.trim_end_matches('/').rsplit('/').next().unwrap_or("");
