@@ -39,6 +39,8 @@ struct Upload {
     holds: AtomicBool,
     /// What was to be sent is not there yet.
     failed: AtomicBool,
+    /// That was because the bucket's root or index is missing, or can't be read: it takes a person to mend it.
+    lacks_root: AtomicBool,
     /// Somebody waits: what is there is sent at once.
     urgent: Mutex<bool>,
     bell: Condvar,
@@ -56,6 +58,9 @@ fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
 /// Has a store copied to a bucket from now on, and makes that its own. `options` is a JSON object, or empty.
 pub fn connect(store: &Arc<Store>, url: &str, options: &str, go_on: GoOn<'_>) -> Result<(), RemoteError> {
     let bucket = Bucket::open(url, options)?;
+    if bucket.folder().is_some_and(|folder| folder.starts_with(store.path())) {
+        return Err(RemoteError::BadUrl { url: bucket.url().to_owned(), reason: "it lies in the store itself".into() });
+    }
     let writer = store.writer_to(bucket.url())?;
     let remote = Remote { url: bucket.url().to_owned(), options: bucket.shown_options().to_owned(), writer };
     let mut uploader = Uploader::new(bucket, writer);
@@ -98,6 +103,7 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
         uploader: Mutex::new(uploader),
         holds: AtomicBool::new(false),
         failed: AtomicBool::new(false),
+        lacks_root: AtomicBool::new(false),
         urgent: Mutex::new(false),
         bell: Condvar::new(),
     });
@@ -121,6 +127,7 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
 
 /// Returns when a version is safe in the bucket, and gives the newest that is.
 pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Version, RemoteError> {
+    let failures = store.shipped()?.failures;
     loop {
         if store.remote()?.is_none() {
             return Err(RemoteError::NoRemote { path: store.path().display().to_string() });
@@ -133,7 +140,8 @@ pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Ver
         if !go_on() {
             return Err(RemoteError::Interrupted { what: "waiting for the bucket" });
         }
-        if shipped.refused {
+        let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
+        if shipped.refused || shipped.failures > failures && lacks_root() {
             return Err(RemoteError::Refused { reason: shipped.error.unwrap_or_default() });
         }
         if let Some(upload) = running(store) {
@@ -256,6 +264,11 @@ impl Upload {
             ..before.clone()
         };
         self.failed.store(sent.is_err(), Release);
+        let lacks_root = matches!(
+            sent,
+            Err(RemoteError::Empty { .. } | RemoteError::Damaged { .. } | RemoteError::NewerFormat { .. })
+        );
+        self.lacks_root.store(lacks_root, Release);
         match sent {
             Ok(Some((LogPlace { version, segment, offset }, time_ms))) if writes || version > before.version => {
                 let since_ms = before.orphans_ms;

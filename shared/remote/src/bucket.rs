@@ -208,6 +208,11 @@ impl Bucket {
         self.wait(what, finish, go_on)?.map(drop).map_err(failed)
     }
 
+    /// Where it is, if that is on this machine.
+    pub fn folder(&self) -> Option<&std::path::Path> {
+        self.place.folder.as_deref()
+    }
+
     /// Exchanges an object, if it still is the one that was `seen`. Gives nothing if it isn't.
     pub fn swap(&self, name: &str, seen: &Seen, bytes: Vec<u8>, go_on: GoOn<'_>) -> Result<Option<Seen>, RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));

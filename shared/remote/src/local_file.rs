@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use maniac_base::Checksum;
+use maniac_base::{Checksum, checksum};
 use maniac_disk::{File, Open, Stat};
 use maniac_store::Store;
 
@@ -36,9 +36,13 @@ impl LocalFile {
         checksum_of(self.length, &|at, bytes| self.read(at, bytes))
     }
 
-    /// Tells this file from others of its name without reading it, for as long as a bucket has one `writer`. Never 0.
-    pub fn mark(&self, writer: u128) -> u64 {
-        Checksum::default().with(&writer.to_le_bytes()).with(&self.inode.to_le_bytes()).value().max(1)
+    /// Tells a pack from others of its number without reading all of it, for as long as a bucket has one `writer`. Never 0.
+    pub fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
+        // Without the checksums that they end with: with these, all would give the same.
+        let (mut header, mut footer) = ([0; 56], [0; 24]);
+        self.read(0, &mut header)?;
+        self.read(self.length.saturating_sub(32), &mut footer)?;
+        Ok(checksum(&[&writer.to_le_bytes()[..], &self.inode.to_le_bytes(), &header, &footer].concat()).max(1))
     }
 }
 

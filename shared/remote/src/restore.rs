@@ -15,7 +15,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_disk::os::Os;
 use maniac_log::{LogError, segment_path, shorten};
-use maniac_store::{LogPiece, Moment, ORIGIN, OpenOptions, Store, StoreError, time_text};
+use maniac_store::{LogPiece, Moment, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, time_text};
 
 use crate::bring::{Whole, begin_missing, bring, manifest_path};
 use crate::bucket::{Bucket, GoOn};
@@ -73,7 +73,8 @@ fn version_of_tag(
     let tags = Store::open(&beside, OpenOptions::default()).and_then(|store| store.tags());
     remove()?;
     let tags = tags?;
-    let known = || tags.iter().map(|tag| tag.name.clone()).collect::<Vec<_>>().join(", ");
+    let names: Vec<&str> = tags.iter().map(|tag| tag.name.as_str()).collect();
+    let known = || if names.is_empty() { "there are none".to_owned() } else { names.join(", ") };
     let found = tags.iter().find(|tag| tag.name == name).map(|tag| tag.version);
     Ok(found.ok_or_else(|| StoreError::NoSuchTag {
         path: bucket.url().into(),
@@ -93,6 +94,8 @@ pub fn make(
 ) -> Result<Version, RemoteError> {
     let (mut known, lost_end) = what_is_there(bucket, follows, &|| progress(0, 0))?;
     let partial = partial_of(target)?;
+    choose(bucket, &known, at)?;
+    let _alone = begin(&partial, target)?;
     // What is lost there is done without: a checkpoint with the help of an older one, and a piece of the log with all behind it.
     let (mut earlier, mut loss) = (None, None);
     let version = loop {
@@ -126,10 +129,25 @@ pub fn make(
     {
         return Err(RemoteError::Incomplete { cause: cause.into(), whole: version });
     }
+    if let (Some(Moment::Time(ms)), Version(0)) = (at, version) {
+        fs::remove_dir_all(&partial).map_err(io(&partial, "remove"))?;
+        let (url, newest) = (bucket.url().to_owned(), known.root.end.version);
+        return Err(RemoteError::NotThere { url, asked: time_text(*ms), oldest: Version(1), newest });
+    }
     fs::rename(&partial, target).map_err(io(target, "put the store in place"))?;
     let parent = partial.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(parent).and_then(|dir| dir.sync_all()).map_err(io(parent, "fsync"))?;
     Ok(version)
+}
+
+/// Takes the directory where files gather, which no other restore may use meanwhile.
+fn begin(partial: &Path, target: &Path) -> Result<TaskLock, RemoteError> {
+    fs::create_dir_all(partial).map_err(io(partial, "create the directory"))?;
+    let busy = || StoreError::BadTarget { path: target.to_owned(), reason: "another restore is under way".into() };
+    let lock = TaskLock::take(&Os, partial, Task::Upload)?.ok_or_else(busy)?;
+    // Another one may just have ended.
+    partial_of(target).inspect_err(|_| drop(fs::remove_dir_all(partial)))?;
+    Ok(lock)
 }
 
 /// What a bucket has, and why there may have been more. Whoever `follows` it can't do without root and index.

@@ -77,7 +77,7 @@ impl Uploader {
             }
             Some(known) => {
                 let has_all = match known.is_continued_by(store)? {
-                    Some(true) => true,
+                    Some(true) => !known.has_other_time(store)?,
                     Some(false) if opens_the_same(&store.key_file()?.unwrap_or_default(), &known.root.key) => false,
                     _ => known.end_in(store)?.is_some(),
                 };
@@ -175,7 +175,12 @@ impl Uploader {
     /// What is there, if this directory may write it: a cluster's leader takes over from the one before.
     fn writable(&self, store: &Arc<Store>, go_on: GoOn<'_>) -> Result<Known, RemoteError> {
         if !store.log().is_replica() {
-            return self.own(go_on);
+            // The directory may have been taken back to an earlier day, and gone on from there.
+            let known = self.own(go_on)?;
+            return match known.has_other_time(store)? {
+                true => Err(RemoteError::Diverged { url: self.bucket.url().to_owned(), there: known.root.end.version }),
+                false => Ok(known),
+            };
         }
         let url = self.bucket.url().to_owned();
         let Some(known) = Known::read(&self.bucket, go_on)? else { return Err(RemoteError::Empty { url }) };
@@ -352,7 +357,7 @@ impl Uploader {
         let open: Vec<_> = files.packs.iter().copied().map(open).collect::<Result<_, _>>()?;
         let mut packs = Vec::new();
         for (number, file) in open {
-            let mark = file.mark(known.root.writer);
+            let mark = file.mark(known.root.writer)?;
             let there = known.index.checkpoints.iter().flat_map(|at| &at.packs);
             let mut there = there.filter(|pack| pack.number == number && pack.length == file.length);
             let same = match there.clone().find(|pack| pack.mark == mark) {

@@ -66,7 +66,7 @@ pub enum StoreError {
     Stale { branch: String, base: Version, head: Version },
     #[error("pages of this store have {store} bytes, not {asked}")]
     PageSize { store: u32, asked: u32 },
-    #[error("{path} cannot take a backup: {reason}")]
+    #[error("{path} cannot take a copy of the store: {reason}")]
     BadTarget { path: PathBuf, reason: String },
     /// The rest has been put right.
     #[error(
