@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use maniac_base::Kind;
-use object_store::{Error, ObjectStoreExt};
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetResultPayload, ObjectStore, ObjectStoreExt};
 
 use crate::bucket::{Bucket, GoOn};
 use crate::error::{RemoteError, reason};
 
 /// Requests that are under way at a time.
 const AT_ONCE: usize = 8;
+/// A part is handed on in pieces of so many bytes, which stay in the processor's cache. They are whole blocks of a pack.
+const PIECE: u64 = 256 << 10;
 
 /// What is refused is asked for again so often, after pauses that double: where keys are being changed, not all servers know the
 /// new ones yet. Failures of the network are object_store's to mend.
@@ -47,36 +50,12 @@ pub fn fetch(
     let named = parts.into_iter().map(|part| (bucket.path(&part.object), part)).collect::<Vec<_>>();
     let (storage, arrived) = (bucket.storage(), arrived.clone());
     let all = async move {
-        let one = |(path, part): (_, Part)| {
+        let one = |(path, part): (Path, Part)| {
             let (storage, arrived) = (storage.clone(), arrived.clone());
             async move {
                 let Part { object, range, to } = part;
-                let failed = |kind, reason: String| (object.clone(), kind, reason);
-                let mut tried = 1;
-                let bytes = loop {
-                    match storage.get_range(&path, range.clone()).await {
-                        Ok(bytes) => break bytes,
-                        Err(Error::NotFound { .. }) => {
-                            return Err(failed(Kind::NotFound, "it is not there any more".into()));
-                        }
-                        Err(error) if tried == TRIES || !is_refusal(&error) => {
-                            // To ask for what lies behind an object's end is an error like any other.
-                            let there = tokio::time::timeout(LOOK, storage.head(&path)).await;
-                            return Err(match there {
-                                Ok(Ok(there)) if there.size < range.end => failed(Kind::Corrupt, SHORTER.into()),
-                                _ => failed(Kind::Unavailable, reason(&error)),
-                            });
-                        }
-                        Err(_) => tokio::time::sleep(PAUSE * (1 << tried)).await,
-                    }
-                    tried += 1;
-                };
-                if bytes.len() as u64 != range.end - range.start {
-                    return Err(failed(Kind::Corrupt, SHORTER.into()));
-                }
-                to.put(range.start, &bytes).map_err(|error| failed(Kind::of_io(&error), error.to_string()))?;
-                arrived.fetch_add(bytes.len() as u64, Relaxed);
-                Ok::<_, (String, Kind, String)>(())
+                let download = Download { storage: &*storage, path, rest: range, to: &*to, arrived: &arrived };
+                download.run().await.map_err(|(kind, reason)| (object, kind, reason))
             }
         };
         stream::iter(named).map(one).buffer_unordered(AT_ONCE).try_collect::<()>().await
@@ -87,6 +66,76 @@ pub fn fetch(
         reason,
         kind,
     })
+}
+
+/// A part on its way.
+struct Download<'a> {
+    storage: &'a dyn ObjectStore,
+    path: Path,
+    /// What has not been put where it belongs yet.
+    rest: Range<u64>,
+    to: &'a dyn Target,
+    arrived: &'a AtomicU64,
+}
+
+enum Failure {
+    There(Error),
+    Here(io::Error),
+}
+
+impl Download<'_> {
+    async fn run(mut self) -> Result<(), (Kind, String)> {
+        let mut tried = 1;
+        loop {
+            match self.request().await {
+                Ok(()) if self.rest.is_empty() => return Ok(()),
+                Ok(()) => return Err((Kind::Corrupt, SHORTER.into())),
+                Err(Failure::Here(error)) => return Err((Kind::of_io(&error), error.to_string())),
+                Err(Failure::There(Error::NotFound { .. })) => {
+                    return Err((Kind::NotFound, "it is not there any more".into()));
+                }
+                Err(Failure::There(error)) if tried == TRIES || !is_refusal(&error) => {
+                    // To ask for what lies behind an object's end is an error like any other.
+                    return Err(match tokio::time::timeout(LOOK, self.storage.head(&self.path)).await {
+                        Ok(Ok(there)) if there.size < self.rest.end => (Kind::Corrupt, SHORTER.into()),
+                        _ => (Kind::Unavailable, reason(&error)),
+                    });
+                }
+                Err(Failure::There(_)) => tokio::time::sleep(PAUSE * (1 << tried)).await,
+            }
+            tried += 1;
+        }
+    }
+
+    /// Asks for the rest once, and hands it on while it arrives.
+    async fn request(&mut self) -> Result<(), Failure> {
+        let options = GetOptions::new().with_range(Some(self.rest.clone()));
+        let answer = self.storage.get_opts(&self.path, options).await.map_err(Failure::There)?;
+        let mut body = match answer.payload {
+            GetResultPayload::Stream(body) => body,
+            // As a stream, a file would come in pieces of a few KiB.
+            GetResultPayload::File(..) => stream::once(answer.bytes()).boxed(),
+        };
+        let mut piece = Vec::with_capacity(self.next_length());
+        while let Some(bytes) = body.try_next().await.map_err(Failure::There)? {
+            let mut bytes = &bytes[..];
+            while !bytes.is_empty() && !self.rest.is_empty() {
+                let taken = bytes.split_off(..bytes.len().min(self.next_length() - piece.len()));
+                piece.extend_from_slice(taken.expect("there are so many"));
+                if piece.len() == self.next_length() {
+                    self.to.put(self.rest.start, &piece).map_err(Failure::Here)?;
+                    self.arrived.fetch_add(piece.len() as u64, Relaxed);
+                    self.rest.start += piece.len() as u64;
+                    piece.clear();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn next_length(&self) -> usize {
+        (self.rest.end - self.rest.start).min(PIECE) as usize
+    }
 }
 
 fn is_refusal(error: &Error) -> bool {
