@@ -21,6 +21,7 @@ const BETWEEN: Duration = Duration::from_millis(200);
 
 /// Replaces the branch's database by the one in a plain file, as one version, which is returned.
 pub fn import(database: &mut Database, path: &str) -> VfsResult<i64> {
+    check_is_path(path)?;
     if Path::new(path).is_dir() {
         let message =
             format!("{path} is a directory, and no SQLite file: open it as a store, and maniac_export it to one");
@@ -47,6 +48,11 @@ pub fn import(database: &mut Database, path: &str) -> VfsResult<i64> {
 
 /// Writes this connection's snapshot to a new plain file, and gives its size in bytes.
 pub fn export(database: &mut Database, path: &str) -> VfsResult<i64> {
+    check_is_path(path)?;
+    let folder = Path::new(".").join(path).parent().and_then(|folder| folder.canonicalize().ok());
+    if folder.is_some_and(|folder| folder.starts_with(database.store().path())) {
+        return Err(VfsError::new(ffi::SQLITE_ERROR, format!("{path} lies in the store itself; choose another place")));
+    }
     if Path::new(path).exists() {
         let message = format!("{path} exists already; choose another name, or remove it first");
         return Err(VfsError::new(ffi::SQLITE_ERROR, message));
@@ -110,6 +116,17 @@ impl Drop for Progress {
             eprintln!();
         }
     }
+}
+
+/// SQLite would open these names as an empty database, or as another file than the one that was looked at.
+fn check_is_path(path: &str) -> VfsResult<()> {
+    if path.is_empty() || path == ":memory:" || path.starts_with("file:") {
+        return Err(VfsError::new(
+            ffi::SQLITE_ERROR,
+            format!("'{path}' is no path: give that of a file, such as 'shop.db'"),
+        ));
+    }
+    Ok(())
 }
 
 fn open_file(path: &str, flags: OpenFlags) -> VfsResult<Connection> {
