@@ -117,6 +117,11 @@ pub fn project(session: &Session, target: &Target, mapping: &Mapping, table: &mu
         let uses = read(session, expression)?;
         names.extend(uses.map_err(|message| misfit_of(&table.source, Complaint::new(key, message)))?.names);
     }
+    if target.has_lake && !target.lake {
+        // The lake of a tiered mirror takes the same mapping later, when nobody can be told any more.
+        map_table(mapping, &mut table.clone(), &names, &Names::of_columns(true))
+            .map_err(|complaint| misfit_of(&table.source, complaint))?;
+    }
     map_table(mapping, table, &names, &target.reserved_names())
         .map_err(|complaint| misfit_of(&table.source, complaint))?;
     bind(session, target, table)
@@ -145,6 +150,11 @@ pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Resu
     let huge = projection.shown.iter().find(|column| !target.has_hugeint() && column.data_type.contains("HUGEINT"));
     if let Some(column) = huge {
         let message = "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR";
+        return Err(misfit_of(&table.source, Complaint::new(format!("computed.{}", column.name), message)));
+    }
+    if let Some(column) = projection.shown.iter().find(|column| target.has_lake && column.data_type.contains("UNION("))
+    {
+        let message = "a lake has no UNION: cast it to VARCHAR";
         return Err(misfit_of(&table.source, Complaint::new(format!("computed.{}", column.name), message)));
     }
     if !target.has_lake && !projection.layout.partitions.is_empty() {
