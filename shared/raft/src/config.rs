@@ -89,6 +89,9 @@ impl Config {
                 "\"election_ms\" is from {ELECTION_MS} to {LONGEST_ELECTION_MS}, not {asked}"
             )));
         }
+        if config.timeout_ms == Some(0) {
+            return Err(misconfigured("\"timeout_ms\" is at least 1, not 0"));
+        }
         let addresses = [Some(config.address()), Some(config.listen.to_string()), config.join.clone()];
         let far = addresses.into_iter().flatten().find(|address| !is_local(address));
         match far {
