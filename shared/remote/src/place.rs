@@ -88,6 +88,7 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
             let with = |builder: AmazonS3Builder, key, value: &str| builder.with_config(key, value);
             let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry);
             let builder = with_profile(configured(builder, &options, with).map_err(bad_options)?);
+            check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
             // S3 takes nothing without a checksum into a bucket that locks its objects. Not all others know checksums.
             let builder = if endpoint.is_none() { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
@@ -118,6 +119,21 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     let storage = built.map_err(|error| bad(&reason(&error)))?;
     let shown_options = if shown.is_empty() { String::new() } else { Value::Object(shown).to_string() };
     Ok(Place { storage, prefix, folder, interval, when_to_fetch, shown_options })
+}
+
+/// Refuses settings that no request can be made of: `object_store` panics when it signs one.
+fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
+    use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, Token};
+    for key in [Endpoint, Region, AccessKeyId, Token] {
+        if builder.get_config_value(&key).is_some_and(|value| !value.chars().all(|char| char.is_ascii_graphic())) {
+            return Err(format!("{} has a space, a line break or a letter that is not ASCII", key.as_ref()));
+        }
+    }
+    let is_web = |text: String| text.parse::<Url>().is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
+    match builder.get_config_value(&Endpoint).is_none_or(is_web) {
+        true => Ok(()),
+        false => Err("the endpoint is no URL, such as http://localhost:9000".into()),
+    }
 }
 
 /// The same storage for objects that are sent in parts. To put those together takes a server minutes, and other requests are

@@ -10,7 +10,7 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result, ffi};
 
-use super::caller::{check_writable, go_on, moment, on_store};
+use super::caller::{check_may_change, check_writable, go_on, moment, on_store};
 use super::transfer::Progress;
 use crate::errors::{VfsError, sql};
 use crate::vfs::percent;
@@ -54,6 +54,7 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
 /// Makes a store anew from its bucket, and gives the version that it shows.
 pub fn restore(context: &Context<'_>) -> Result<i64> {
     let (url, path): (String, String) = (context.get(0)?, context.get(1)?);
+    check_may_change(context, "maniac_restore")?;
     let at = if context.len() > 2 { moment(context.get_raw(2)).transpose()? } else { None };
     let options = match context.len() {
         0..=3 => None,
