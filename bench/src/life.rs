@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 use maniac_sql_tests::dice::Dice;
+use maniac_sql_tests::{Kind, Session, Tools};
 use rusqlite::Connection;
 
 use crate::engine::{Engine, scratch};
@@ -21,35 +22,72 @@ const UPDATE: &str = "UPDATE t SET v = hex(randomblob(2)) WHERE id = (SELECT 1 +
 
 pub fn run() -> Outcome<String> {
     let lives = format!("{}\n{}", long_life("none")?, long_life("lz4")?);
-    Ok(format!("## In the long run\n\n{lives}\n{}\n{}", beside_checkpoints()?, opening()?))
+    Ok(format!("## In the long run\n\n{lives}\n{}\n{}\n{}", hours_later()?, beside_checkpoints()?, opening()?))
 }
 
-/// 1.1 million commits of one row each, of which nothing is retained.
-fn long_life(compression: &str) -> Outcome<String> {
-    let directory = scratch()?;
+/// The store `long`, closed after 1.1 million commits of one row each.
+struct Lived {
+    commits: u64,
+    rate: f64,
+    /// Bytes of the database as a plain file.
+    plain: f64,
+    /// Commits so far, and the bytes of the directory then.
+    course: Vec<(u64, f64)>,
+}
+
+fn live(directory: &Path, compression: &str, retention: &str) -> Outcome<Lived> {
     let (inserts, updates) = (1_000_000 / scale(), 100_000 / scale());
     eprintln!("{} commits", inserts + updates);
-    let connection = Engine::Maniac.open_with(directory.path(), "long", &format!("&compression={compression}"))?;
-    connection.execute_batch(
-        "PRAGMA synchronous = NORMAL; CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT); SELECT maniac_retain(0)",
-    )?;
+    let connection = Engine::Maniac.open_with(directory, "long", &format!("&compression={compression}"))?;
+    connection.execute_batch(&format!(
+        "PRAGMA synchronous = NORMAL; CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT); SELECT maniac_retain('{retention}')"
+    ))?;
     let start = Instant::now();
     let mut insert = connection.prepare("INSERT INTO t(v) VALUES ('abc')")?;
-    let (store, tenth) = (directory.path().join("long.maniac"), inserts / 10);
-    let mut sizes = Vec::new();
-    for _ in 0..10 {
+    let (tenth, mut course) = (inserts / 10, Vec::new());
+    for tenths in 1..=10 {
         (0..tenth).try_for_each(|_| insert.execute([]).map(drop))?;
-        sizes.push(size(&store)?);
+        course.push((tenths * tenth, size(&directory.join("long.maniac"))?));
     }
     let mut update = connection.prepare("UPDATE t SET v = ?1 WHERE id = ?2")?;
     (0..updates).try_for_each(|n| update.execute((n.to_string(), (n * 7919 % inserts + 1) as i64)).map(drop))?;
     let rate = (inserts + updates) as f64 / start.elapsed().as_secs_f64();
-    drop((insert, update));
-    let plain =
-        connection.query_row("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size", [], |row| {
-            row.get::<_, i64>(0)
-        })? as f64;
-    drop(connection);
+    let plain = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+    let plain = connection.query_row(plain, [], |row| row.get(0))?;
+    Ok(Lived { commits: inserts + updates, rate, plain, course })
+}
+
+/// The same commits with a retention of one hour, as a process finds them whose clock is two hours ahead.
+fn hours_later() -> Outcome<String> {
+    let mut table = Table::new(&[
+        "one hour retained",
+        "the directory at first",
+        "two hours later, after `maniac_gc()`",
+        "opening it",
+        "its index",
+    ]);
+    for compression in ["none", "lz4"] {
+        let directory = scratch()?;
+        let (store, Lived { plain, .. }) =
+            (directory.path().join("long.maniac"), live(directory.path(), compression, "1 hour")?);
+        let times = |bytes: f64| format!("{} MB, {:.2}x", number(bytes / 1e6), bytes / plain);
+        let at_first = times(size(&store)?);
+        let mut later = Session::new(Kind::Sqlite, &Tools::find(), directory.path());
+        later.set_clock("+2h");
+        later.open("file:long.maniac?vfs=maniac")?;
+        later.run("SELECT maniac_gc()")?;
+        let (opened, index) = open(directory.path(), "long")?;
+        let (opened, index) = (format!("{:.1} ms", opened * 1e3), format!("{:.2} MB", index / 1e6));
+        table.row(&[compression, &at_first, &times(size(&store)?), &opened, &index]);
+    }
+    Ok(table.finish())
+}
+
+/// Nothing of the commits is retained.
+fn long_life(compression: &str) -> Outcome<String> {
+    let directory = scratch()?;
+    let Lived { commits, rate, plain, course: sizes } = live(directory.path(), compression, "0")?;
+    let store = directory.path().join("long.maniac");
     let left = size(&store)?;
     let (opened, index) = open(directory.path(), "long")?;
     let connection = Engine::Maniac.open(directory.path(), "long")?;
@@ -69,7 +107,7 @@ fn long_life(compression: &str) -> Outcome<String> {
     drop(connection);
     let (opened_with_tail, index_with_tail) = open(directory.path(), "long")?;
     let times = |bytes: f64| format!("{} MB, {:.2}x", number(bytes / 1e6), bytes / plain);
-    let commits = number((inserts + updates) as f64);
+    let commits = number(commits as f64);
     let mut table = Table::new(&[&format!("after {commits} commits of one row, nothing retained"), compression]);
     table.row(&["commits a second, NORMAL", &number(rate)]);
     table.row(&["the database as a plain file", &format!("{} MB", number(plain / 1e6))]);
@@ -80,9 +118,12 @@ fn long_life(compression: &str) -> Outcome<String> {
     let both = format!("{:.1} ms, {:.2} MB", opened_with_tail * 1e3, index_with_tail / 1e6);
     table.row(&[&format!("both, with {} commits behind the checkpoint", number(TAIL as f64)), &both]);
     table.row(&["`maniac_fsck`", &format!("{checked:.2} s")]);
-    let moments = (1..=10).map(|tenths| number((tenths * tenth) as f64)).chain(["closed".to_string()]);
+    let moments = sizes.iter().map(|(commits, _)| number(*commits as f64)).chain(["closed".to_string()]);
     let mut course = Table::of(once("MB in the directory, after commits".to_string()).chain(moments));
-    course.add(once(compression.to_string()).chain(sizes.iter().chain([&left]).map(|bytes| number(bytes / 1e6))));
+    course.add(
+        once(compression.to_string())
+            .chain(sizes.iter().map(|(_, bytes)| bytes).chain([&left]).map(|bytes| number(bytes / 1e6))),
+    );
     Ok(format!("{}\n{}", table.finish(), course.finish()))
 }
 
