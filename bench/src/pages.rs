@@ -45,12 +45,13 @@ struct Work {
 type Turn = fn(&mut Work, u64) -> Outcome<u64>;
 
 /// What is measured, in the order of `Side::measured`.
-const MEASURED: [(&str, Turn); 5] = [
+const MEASURED: [(&str, Turn); 6] = [
     ("point reads/s", points),
     ("scanned rows/s", scan),
     ("single-row commits/s, NORMAL", |work, _| commits(work, "NORMAL", 20_000)),
     ("single-row commits/s, FULL", |work, _| commits(work, "FULL", 2_000)),
     ("inserted rows/s", bulk),
+    ("single-row updates/s, NORMAL", updates),
 ];
 
 pub fn run() -> Outcome<String> {
@@ -176,4 +177,15 @@ fn commits(work: &mut Work, synchronous: &str, all: u64) -> Outcome<u64> {
 fn bulk(work: &mut Work, turn: u64) -> Outcome<u64> {
     let rows = work.rows / 5 / TURNS;
     fill(&work.writer, &format!("orders{turn}"), rows).map(|()| rows)
+}
+
+/// Of the rows that `bulk` has inserted.
+fn updates(work: &mut Work, turn: u64) -> Outcome<u64> {
+    work.writer.pragma_update(None, "synchronous", "NORMAL")?;
+    let count = 10_000 / TURNS / scale();
+    let mut update = work.writer.prepare(&format!("UPDATE orders{turn} SET amount = amount + 1 WHERE id = ?1"))?;
+    for _ in 0..count {
+        update.execute([work.dice.below(work.rows / 5 / TURNS) as i64 + 1])?;
+    }
+    Ok(count)
 }
