@@ -103,18 +103,16 @@ impl Known {
         if self.root.end.version == Version(0) {
             return Ok(Some((self.root.end, 0)));
         }
-        Ok(store.end_of(self.root.end.version)?.filter(|(_, own_ms)| *own_ms == self.time_ms()))
+        // A log without an entry has its time in the checkpoint.
+        let time_ms = self.root.time_ms.max(self.index.checkpoints.last().map_or(0, |at| at.time_ms));
+        Ok(store.end_of(self.root.end.version)?.filter(|(_, own_ms)| *own_ms == time_ms))
     }
 
     /// Whether a store has committed the newest version here at another time. Two histories may end with the same bytes.
     pub fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
-        let version = self.root.end.version;
-        Ok(version > Version(0) && store.end_of(version)?.is_some_and(|(_, own_ms)| own_ms != self.time_ms()))
-    }
-
-    /// That of the newest version. A log without an entry has it in the checkpoint.
-    fn time_ms(&self) -> i64 {
-        self.root.time_ms.max(self.index.checkpoints.last().map_or(0, |at| at.time_ms))
+        // A piece without an entry does not tell.
+        let Some(newest) = self.log().filter(|piece| piece.last >= piece.segment).last() else { return Ok(false) };
+        Ok(store.end_of(newest.last)?.is_some_and(|(_, own_ms)| own_ms != newest.time_ms))
     }
 
     /// While this is the same, files of one name have the same bytes.
