@@ -179,7 +179,7 @@ fn restore_and_go_on(fixture: &str) {
         &mut writer,
         &format!("SELECT maniac_remote('{url}'); DELETE FROM shop WHERE id > 1; SELECT maniac_wait_remote()"),
     );
-    text(&mut session, &format!("SELECT maniac_restore('{url}', 'd.maniac')"));
+    text(&mut writer, &format!("SELECT maniac_restore('{url}', 'd.maniac')"));
     session.open("file:d.maniac?vfs=maniac").unwrap();
     assert_eq!(text(&mut session, "SELECT * FROM shop"), "1 lamp 1.0");
 }
