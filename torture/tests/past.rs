@@ -19,3 +19,9 @@ fn the_past_is_what_it_was() {
     }
     println!("{done} steps");
 }
+
+/// A version gets a tag while the process still reads it by a checkpoint that has gone, whose packs were sealed anew since.
+#[test]
+fn a_version_is_kept_from_packs_that_were_sealed_anew() {
+    run_past(620, 300).unwrap();
+}

@@ -83,12 +83,14 @@ impl Packs {
         }
     }
 
-    /// These packs and others. Those that are open stay so.
+    /// These packs and others. Those that are open stay so. Of one that was sealed anew in between, the older file counts: the
+    /// newer one lacks what only removed checkpoints need, and somebody may still read one of those.
     pub fn and(&self, others: &Packs) -> Packs {
+        let key = |pack: &OnceLock<Arc<Pack>>| pack.get()?.key().map(DataKey::number);
         let mut both = self.with(self.numbers());
         for (number, pack) in &others.packs {
             let known = both.packs.entry(*number).or_default();
-            if known.get().is_none() {
+            if known.get().is_none() || key(pack).is_some() && key(pack) < key(known) {
                 *known = pack.clone();
             }
         }

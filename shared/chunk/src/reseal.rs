@@ -1,7 +1,7 @@
 //! After a change of key: a pack that is sealed with an older data key is written again with the newest.
 //!
 //! What is needed of it keeps its place, and the rest is left out. The salt stays, since manifests tell a pack by it; the key
-//! that comes from it is another one. So it makes no difference to anybody which of the two files he finds.
+//! that comes from it is another one. So either file serves the checkpoints that are left.
 
 use maniac_disk::File;
 use maniac_seal::TAG;
