@@ -42,7 +42,7 @@ impl Packs {
     /// Bytes of each pack that databases are made of. What several share counts once.
     pub fn live(&self, roots: &[Root]) -> Result<BTreeMap<u32, u64>, ChunkError> {
         let (mut live, mut seen) = (BTreeMap::new(), FxHashSet::default());
-        let mut dictionaries = FxHashSet::default();
+        let (mut dictionaries, mut walked) = (FxHashSet::default(), FxHashSet::default());
         let mut count = |place: Place, bytes: u64, once: bool| {
             let new = !once || seen.insert(place);
             if new {
@@ -53,7 +53,12 @@ impl Packs {
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { place, bytes } => count(place, u64::from(bytes), true),
-                Visit::Chunk { place, bytes } => count(place, u64::from(bytes) + NAME as u64, true),
+                Visit::Base { place, bytes } => count(place, u64::from(bytes) + NAME as u64, true),
+                Visit::Chunk { place, bytes } => {
+                    // It may have been counted as a base, without all of its pages.
+                    count(place, u64::from(bytes) + NAME as u64, true);
+                    walked.insert(place)
+                }
                 Visit::Page(slot) => {
                     dictionaries.insert(slot.dictionary);
                     // One database alone has each of its pages once.

@@ -86,7 +86,7 @@ impl Packs {
                     needed.extend((new && here(place)).then(|| prefixed(place.offset(), bytes, false)));
                     new
                 }
-                Visit::Chunk { place, bytes } => {
+                Visit::Chunk { place, bytes } | Visit::Base { place, bytes } => {
                     needed.extend(here(place).then(|| prefixed(place.offset(), bytes, true)));
                     true
                 }

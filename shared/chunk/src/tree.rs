@@ -28,8 +28,13 @@ pub enum Visit {
         place: Place,
         bytes: u32,
     },
-    /// Its pages follow. One that builds on another has that one in front of them.
+    /// Its pages follow.
     Chunk {
+        place: Place,
+        bytes: u32,
+    },
+    /// The chunk that the last one builds on. Only those of its pages follow that the last one has, too.
+    Base {
         place: Place,
         bytes: u32,
     },
@@ -103,7 +108,7 @@ fn walk(packs: &Packs, place: Place, level: u8, visit: &mut impl FnMut(Visit) ->
         if visit(Visit::Chunk { place, bytes: bytes as u32 }) {
             if let Some(place) = base {
                 let (_, bytes) = packs.base(place)?;
-                visit(Visit::Chunk { place, bytes: bytes as u32 });
+                visit(Visit::Base { place, bytes: bytes as u32 });
             }
             packs.slots(place)?.iter().flatten().for_each(|slot| {
                 visit(Visit::Page(*slot));

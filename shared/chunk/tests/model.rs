@@ -83,7 +83,7 @@ fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     root.walk(packs, &mut |visit| {
         found.insert(match visit {
-            Visit::Node { place, .. } | Visit::Chunk { place, .. } => place.pack(),
+            Visit::Node { place, .. } | Visit::Chunk { place, .. } | Visit::Base { place, .. } => place.pack(),
             Visit::Page(slot) => slot.place.pack(),
         });
         true
