@@ -36,7 +36,8 @@ suite() {
     other_s3)
         # So that no quirk of one S3 server is taken for the protocol.
         cargo install --locked --quiet --debug --root "$target/s3s-fs" s3s-fs@0.14.1 --features binary &&
-            MANIAC_S3S_FS=$target/s3s-fs/bin/s3s-fs sql --test 'bucket*' --test partial_stores ;;
+            MANIAC_S3S_FS=$target/s3s-fs/bin/s3s-fs sql --test buckets --test bucket_kills \
+                --test bucket_replicas --test bucket_writers --test bucket_stalls --test partial_stores ;;
     capture) MANIAC_SEEDS=34000 beside oracle random ;;
     apply) MANIAC_CASES=20000 beside oracle "$1" ;;
     merge_matrix) MANIAC_STRIDE=1 beside oracle "$1" ;;
