@@ -12,7 +12,7 @@ use crate::items::{Items, Kind};
 use crate::node::FANOUT;
 use crate::packs::{Packs, stored_name};
 use crate::place::Place;
-use crate::tree::{self, Root};
+use crate::tree::{self, Root, Visit};
 
 /// What is told of a damaged item: which pages can't be read because of it, and what is wrong where.
 pub type Found<'a> = dyn FnMut(RangeInclusive<PageNo>, ChunkError) + 'a;
@@ -63,6 +63,21 @@ impl Packs {
             }
             Err(error) => found(all(), error),
         }
+    }
+
+    /// Fails if databases need a pack that is not one of these. It reads their trees, and none of their pages.
+    pub fn check_complete<'r>(&self, roots: impl IntoIterator<Item = &'r Root>) -> Result<(), ChunkError> {
+        let (mut seen, mut needed) = (FxHashSet::default(), FxHashSet::default());
+        for root in roots {
+            // The walk itself fails at a node, a chunk or a base that is not there.
+            root.walk(self, &mut |visit| match visit {
+                Visit::Node { place, .. } | Visit::Chunk { place, .. } => seen.insert(place),
+                Visit::Base { .. } => true,
+                Visit::Page(slot) => needed.insert((slot.place.pack(), slot.dictionary)),
+            })?;
+        }
+        let mut numbers = needed.into_iter().flat_map(|(pack, dictionary)| [pack, dictionary]);
+        numbers.try_for_each(|number| if number == 0 { Ok(()) } else { self.pack(number).map(drop) })
     }
 
     /// Checks that each chunk that a pack names is there: whoever looks for an equal one reads it.

@@ -92,6 +92,17 @@ fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
     found
 }
 
+/// Gives the packs that databases need: these are enough, and none can be spared.
+fn assert_needs_what_is_live(packs: &Packs, roots: &[Root]) -> Vec<u32> {
+    let live: Vec<u32> = packs.live(roots).unwrap().into_keys().collect();
+    packs.with(live.iter().copied()).check_complete(roots).unwrap();
+    for spared in &live {
+        let others = packs.with(live.iter().copied().filter(|pack| pack != spared));
+        assert!(others.check_complete(roots).is_err(), "pack {spared} of {live:?}");
+    }
+    live
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     /// Another database from one of those there are: new length, pages with what fills them.
@@ -185,11 +196,12 @@ proptest! {
                 prop_assert_eq!(root.pages as usize, model.len());
             }
         }
+        let roots: Vec<Root> = databases.iter().rev().map(|(root, _)| *root).collect();
+        let live = assert_needs_what_is_live(&there, &roots);
         for (root, model) in &databases {
-            assert_holds(&there, root, model);
+            assert_holds(&there.with(live.iter().copied()), root, model);
         }
         if sealed {
-            let roots: Vec<Root> = databases.iter().map(|(root, _)| *root).collect();
             let there = resealed(dir.path(), &there.sorted_numbers(), &roots);
             for (root, model) in &databases {
                 assert_holds(&there, root, model);
@@ -274,7 +286,7 @@ fn pages_share_a_dictionary() {
         let there = there.with([1, 2]);
         let model: Pages = pages.into_iter().map(|(_, page)| Some(page)).collect();
         assert_holds(&there, &root, &model);
-        assert_eq!(there.live(&[root]).unwrap().into_keys().collect::<Vec<_>>(), [1, 2]);
+        assert_eq!(assert_needs_what_is_live(&there, &[root]), [1, 2]);
         // Whoever copies them goes on needing it, unless they are stored otherwise.
         for (number, method, needed) in [(3, Method::Zstd, true), (4, Method::Lz4, false)] {
             let mut writer = Writer::begin(&there, number, Compression::new(method), 1).unwrap();
@@ -310,6 +322,19 @@ fn chunks_are_stored_as_differences() {
     let copy = packs(dir.path(), [3]);
     assert_eq!(copies[0].differing(&copies[1], &copy).unwrap().len(), changed.len());
     assert_eq!(copy.page(&copies[1], PageNo(101)).unwrap().as_deref(), Some(&changed[1].1[..]));
+}
+
+#[test]
+fn a_chunk_that_is_also_a_base_needs_all_its_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    let there = packs(dir.path(), []);
+    let (first, _) = write(&there, 1, &Root::EMPTY, 64, &[(1, fill(1, 1, true))], PLAIN).unwrap();
+    let others: Vec<(u32, Vec<u8>)> = (2..=64).map(|no| (no, fill(no, 1, true))).collect();
+    let (base, _) = write(&there.with([1]), 2, &first, 64, &others, PLAIN).unwrap();
+    let (branch, _) = write(&there.with([1, 2]), 3, &base, 64, &[(1, fill(1, 2, true))], PLAIN).unwrap();
+    let there = there.with([1, 2, 3]);
+    assert_eq!(assert_needs_what_is_live(&there, &[branch]), [2, 3]);
+    assert_eq!(assert_needs_what_is_live(&there, &[branch, base]), [1, 2, 3]);
 }
 
 /// A database may come back to what it was when the pages of that time are gone.

@@ -263,6 +263,10 @@ impl Store {
         }
         manifest.packs.retain(|pack| !is_sparse(*pack));
         manifest.packs.extend((written > 0).then_some(number));
+        if uses.sparse().next().is_some() {
+            // Those packs are going to be removed, and nothing could bring one back that was counted wrong.
+            packs.with(manifest.packs.iter().copied()).check_complete(manifest.roots())?;
+        }
         manifest.live_bytes = uses.dense_bytes() + written;
         Ok(written)
     }
