@@ -25,6 +25,21 @@ fn the_second_of_two_writers_fences_the_first() {
 }
 
 #[test]
+fn a_profile_may_name_a_program_that_gives_the_keys() {
+    let bucket = Bucket::new("process");
+    let (config, keys) = (bucket.home().join(".aws/config"), bucket.home().join("keys"));
+    let profile = std::fs::read_to_string(&config).unwrap();
+    let without_keys = &profile[..profile.find("aws_access_key_id").unwrap()];
+    std::fs::write(config, format!("{without_keys}credential_process = cat keys")).unwrap();
+    let (mut writer, connect) = (bucket.open("shop.maniac", ""), bucket.connect());
+    writer.text("CREATE TABLE t(x); INSERT INTO t VALUES ('signed')");
+    writer.refuses(&connect, "the credential_process of profile \"default\" has failed");
+    std::fs::write(keys, r#"{"Version": 1, "AccessKeyId": "test", "SecretAccessKey": "test"}"#).unwrap();
+    writer.text(&format!("{connect}; {WAIT}"));
+    assert_eq!(bucket.restore("again.maniac", "").text(ROWS), "signed");
+}
+
+#[test]
 fn a_process_that_was_there_before_uploads_too() {
     let bucket = Bucket::new("before");
     let [mut application, mut operator] = [(); 2].map(|()| bucket.open("shop.maniac", ""));

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use url::Url;
 
-use crate::credentials;
+use crate::credentials::with_profile;
 use crate::error::{RemoteError, reason};
 use crate::runtime::choose_cryptography;
 
@@ -206,19 +206,6 @@ fn no_more(options: &BTreeMap<String, String>) -> Result<(), String> {
 
 fn unknown(name: &str) -> String {
     format!("\"{name}\" is not known there")
-}
-
-/// Fills in what neither a variable nor an option has said. Credentials are never mixed.
-fn with_profile(mut builder: AmazonS3Builder) -> AmazonS3Builder {
-    let has_credentials = builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_some();
-    for (name, value) in credentials::profile() {
-        let key: AmazonS3ConfigKey = name.parse().expect("the storage knows these names");
-        let is_credential = !matches!(key, AmazonS3ConfigKey::Region | AmazonS3ConfigKey::Endpoint);
-        if builder.get_config_value(&key).is_none() && !(is_credential && has_credentials) {
-            builder = builder.with_config(key, value);
-        }
-    }
-    builder
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
