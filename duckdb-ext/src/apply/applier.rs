@@ -156,6 +156,11 @@ impl Applier {
         self.writer.direct_writes()
     }
 
+    /// Whether a batch may rename a table that it has altered.
+    pub fn renames_altered(&self) -> bool {
+        self.writer.renames_altered()
+    }
+
     /// The source's views.
     pub fn views(&self) -> Vec<OfferedView> {
         self.views.offered()

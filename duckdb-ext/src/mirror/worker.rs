@@ -451,7 +451,7 @@ fn at_work<T>(
 fn gather(mirror: &Mirror, applier: &mut Applier, behind: bool) -> Result<(Vec<Commit>, bool)> {
     let limit = if behind { mirror.settings().batch_size.max(CATCH_UP_COMMITS) } else { mirror.settings().batch_size };
     let mut batch: Vec<Commit> = Vec::new();
-    let mut joining = Coalesce::default();
+    let mut joining = Coalesce::new(applier.renames_altered());
     let mut memory = 0;
     let mut unreadable = None;
     applier.begin_batch(behind);

@@ -3,9 +3,6 @@
 //! A batch makes its changes of the schema first, each as it comes, then copies, then rows. So rows that were changed before
 //! their table was altered would come in another shape than it then has: the batch ends before that. What a batch has made
 //! itself is copied as the last commit left it, whatever became of it in between, and what is dropped has no rows.
-//!
-//! Nor is a table renamed after it was altered: a transaction of DuckLake 1.5.5 forgets the columns that it had added to the
-//! table, or fails.
 
 use std::collections::HashSet;
 
@@ -13,6 +10,8 @@ use super::{Commit, TableChange};
 
 #[derive(Default)]
 pub struct Coalesce {
+    /// Whether the target can rename a table in the transaction that has altered it.
+    renames_altered: bool,
     /// Tables that the batch has made, by their names now.
     made: HashSet<String>,
     /// Other tables of which it has changed rows.
@@ -22,13 +21,17 @@ pub struct Coalesce {
 }
 
 impl Coalesce {
+    pub fn new(renames_altered: bool) -> Coalesce {
+        Coalesce { renames_altered, ..Coalesce::default() }
+    }
+
     /// Whether the commit may join those before it; if so, it does.
     pub fn takes(&mut self, commit: &Commit) -> bool {
         let changes = commit.schema.as_deref().unwrap_or_default();
         let fits = |change: &TableChange| match (&change.before, &change.after) {
             (Some(before), Some(after)) => {
-                let stays = before.eq_ignore_ascii_case(&after.name) || !self.altered.contains(before);
-                stays && !self.written.contains(before)
+                let renames_altered = !before.eq_ignore_ascii_case(&after.name) && self.altered.contains(before);
+                (self.renames_altered || !renames_altered) && !self.written.contains(before)
             }
             _ => true,
         };
@@ -101,7 +104,7 @@ mod tests {
 
     /// How many of the commits are taken before the first that is not.
     fn taken(commits: &[&str]) -> usize {
-        let mut joining = Coalesce::default();
+        let mut joining = Coalesce::new(false);
         commits.iter().take_while(|what| joining.takes(&commit(what))).count()
     }
 
@@ -117,6 +120,8 @@ mod tests {
         assert_eq!(taken(&["a>a", "a>a", "b>c", "c>c", "a>b"]), 4);
         assert_eq!(taken(&["a>a", "a>", "b>a", "a>c"]), 3);
         assert_eq!(taken(&[">a", "a>a", "a>b", "b>a"]), 4, "it is made when its last name is known");
+        let mut joining = Coalesce::new(true);
+        assert!(["a>a", "a>b"].iter().all(|what| joining.takes(&commit(what))), "unless the target can do that");
     }
 
     #[test]

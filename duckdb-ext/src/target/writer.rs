@@ -128,6 +128,11 @@ pub trait Writer: Send {
     /// Whether a table can take the steps of a changed schema. If not, it is dropped and copied.
     fn can_alter(&self, table: &str) -> bool;
 
+    /// Whether one transaction can alter a table and then rename it.
+    fn renames_altered(&self) -> bool {
+        true
+    }
+
     // ---- In a transaction
 
     /// Fails if the mirror is not this applier's any more, unless `advance` is about to find that out.

@@ -406,6 +406,10 @@ impl Writer for LakeWriter {
         maintenance::run(&mut self.lake, &mut self.upkeep, order, keep, (&stored, &others), version)
     }
 
+    fn renames_altered(&self) -> bool {
+        !self.lake.faults.forgets_alterations
+    }
+
     fn direct_writes(&self) -> Option<String> {
         Some(self.direct_writes.clone())
     }

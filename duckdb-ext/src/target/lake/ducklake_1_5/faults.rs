@@ -1,6 +1,6 @@
 //! Which faults a DuckLake has.
 
-/// The first DuckDB whose DuckLake keeps schemas for a transaction, and that reads fractions exactly.
+/// The first DuckDB with the mends that `mod.rs` lists.
 const MENDED: (u32, u32) = (2, 0);
 
 /// What the DuckLake of a DuckDB needs. What was reported and is open counts for every version.
@@ -14,6 +14,8 @@ pub struct Faults {
     pub spoils_compactions: bool,
     /// Long fractions are rounded on their way into the catalog.
     pub rounds_fractions: bool,
+    /// A transaction that renames a table forgets how it has altered it before.
+    pub forgets_alterations: bool,
 }
 
 impl Faults {
@@ -22,7 +24,13 @@ impl Faults {
         let mut numbers = duckdb.trim_start_matches('v').split(['.', '-']).map(str::parse::<u32>);
         let mended =
             matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= MENDED);
-        Faults { frees_schemas: !mended, drops_read_tables: true, spoils_compactions: true, rounds_fractions: !mended }
+        Faults {
+            frees_schemas: !mended,
+            drops_read_tables: true,
+            spoils_compactions: true,
+            rounds_fractions: !mended,
+            forgets_alterations: !mended,
+        }
     }
 }
 
@@ -37,6 +45,7 @@ mod tests {
         {
             let faults = Faults::of(version);
             assert_eq!((faults.frees_schemas, faults.rounds_fractions), (frees_schemas, frees_schemas), "{version}");
+            assert_eq!(faults.forgets_alterations, frees_schemas, "{version}");
             assert!(faults.drops_read_tables && faults.spoils_compactions, "{version}");
         }
     }

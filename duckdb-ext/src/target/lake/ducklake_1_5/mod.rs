@@ -10,17 +10,11 @@
 //! | `flush_check` | a flush that is started over brings deleted rows back | issue 1364, open | `tests/lake_flushes` finds no damage without it |
 //! | `compaction` | a compaction can't be started over, and spoils `AT` | no issue known; design notes 026 and 034 | `slt/lake/past_tables` passes without it |
 //! | `long_fractions` | a DOUBLE in a statement is rounded twice | duckdb issue 22837; `slt/lake/doubles` | DuckDB 1.5 is no longer supported |
+//! | `Faults::forgets_alterations` | a rename forgets what its transaction has altered | issue 1332, mended by pull request 1339 | DuckDB 1.5 is no longer supported |
 //!
-//! Five more are a line or two in the middle of something else, do no harm to other versions, and always apply. The first is issue
-//! 1248; we know of none for the others.
-//!
-//! | where | what | may go when |
-//! |---|---|---|
-//! | `Lease::look_around`, `Sessions::lake` | mirrors don't look at a lake, or compact it, while another one changes it | `schema_pin` goes |
-//! | `source/coalesce.rs` | no table is renamed after it was altered in the same transaction: its new columns are forgotten | `tests/mirror_histories` passes without it |
-//! | `Maintenance::flush_tables` | a statement for each table: several at once have corrupted the heap (design note 034) | `tests/lake_upkeep` passes without it |
-//! | `OTHER_ID` in `lake/cold.rs` | a moved file is scheduled for deletion under another id: all deletions of an id are forgotten when one is done | DuckLake forgets them by their paths |
-//! | `default_for` in `target/place.rs` | an added column's default is a plain literal | DuckLake takes a cast, and DuckDB can replay one |
+//! Two rules elsewhere serve more than this version, and stay when the folder goes: `Lease::look_around` keeps an instance's
+//! connections out of each other's changes of a schema (issue 1248), and `default_for` in `target/place.rs` writes plain literals,
+//! which native tables need too (issue 1290).
 
 mod compaction;
 mod faults;
