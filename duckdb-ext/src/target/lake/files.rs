@@ -43,12 +43,14 @@ impl Catalogued {
             )
         };
         let rows = session.query(&format!(
-            "WITH stats AS (SELECT data_file_id, lower(column_name) AS name, min_value, max_value \
+            "WITH stats AS (SELECT data_file_id, lower(column_name) AS name, min_value, max_value, null_count \
                FROM {place}.ducklake_file_column_stats JOIN {place}.ducklake_column USING (table_id, column_id) \
                SEMI JOIN {ours} USING (table_id) WHERE end_snapshot IS NULL AND parent_column IS NULL) \
              SELECT table_name, f.path, f.data_file_id::VARCHAR, f.record_count::VARCHAR, d.delete_count::VARCHAR, \
                f.file_size_bytes::VARCHAR, k.min_value, k.max_value, epoch_ms(TRY_CAST(a.min_value AS TIMESTAMP))::VARCHAR, \
-               epoch_ms(TRY_CAST(a.max_value AS TIMESTAMP))::VARCHAR \
+               epoch_ms(TRY_CAST(a.max_value AS TIMESTAMP))::VARCHAR, a.null_count::VARCHAR, \
+               (SELECT list(partition_value ORDER BY partition_key_index)::VARCHAR \
+                FROM {place}.ducklake_file_partition_value AS p WHERE p.data_file_id = f.data_file_id) \
              FROM {ours} JOIN (VALUES {}) AS wanted(table_name, k_column, a_column) USING (table_name) \
                JOIN {place}.ducklake_data_file AS f USING (table_id) \
                LEFT JOIN (FROM {place}.ducklake_delete_file WHERE end_snapshot IS NULL) AS d ON d.data_file_id = f.data_file_id \
@@ -66,7 +68,9 @@ impl Catalogued {
                 None => written_ms(&path).map(|written| (written, written)),
             };
             let (id, keys) = (count(2) as i64, number(&row, 6).zip(number(&row, 7)));
-            let file = File { id, path, rows: count(3), deleted: count(4), bytes: count(5), keys, times };
+            let (rows, deleted, bytes) = (count(3), count(4), count(5));
+            let (is_ageless, partition) = (count(10) == rows, row[11].clone().unwrap_or_default());
+            let file = File { id, path, rows, deleted, bytes, keys, times, is_ageless, partition };
             files.entry(table).or_default().push(file);
         }
         let rows = session.query(&format!(

@@ -10,6 +10,8 @@
 //! DuckLake's own rewrite drops deleted rows, but leaves their successors in the deltas. Here a range is deleted and inserted again
 //! in order, in an ordinary transaction. A file of which every row is deleted leaves the table.
 
+use std::cmp::Reverse;
+
 use maniac_base::Version;
 
 use super::connection::LakeConnection;
@@ -33,30 +35,50 @@ pub enum Fold {
     Files(Vec<String>),
 }
 
-/// Whether a table's files are folded here. Those of a table with a layout of its own are left to DuckLake.
+/// Whether a table's files are folded by their keys. Others are left to DuckLake, as long as none of them is cold.
 pub fn is_folded(table: &MirrorTable) -> bool {
     table.key_is_rowid && table.projection.as_ref().is_none_or(|projection| projection.lake_layout().is_empty())
 }
 
 /// The base files of which more than a part of the rows is deleted.
 pub fn dirty(files: &[File], ratio: f64) -> Vec<Fold> {
-    let dirty = parted(files).0.into_iter().filter(|file| file.deleted as f64 > file.rows as f64 * ratio);
+    let dirty = parted(files).0.into_iter().filter(|file| is_dirty(file, ratio));
     dirty.filter_map(|file| Some(Fold::Keys(file.keys?, 1))).collect()
 }
 
-/// Small base files that are neighbours, and deltas that are many or mostly deleted.
+/// The same of a table that is not folded by its keys: each such file by itself.
+pub fn dirty_files(files: &[File], ratio: f64) -> Vec<Fold> {
+    files.iter().filter(|file| is_dirty(file, ratio)).map(|file| Fold::of(&[file])).collect()
+}
+
+fn is_dirty(file: &File, ratio: f64) -> bool {
+    file.deleted as f64 > file.rows as f64 * ratio
+}
+
+/// Small base files that are neighbours, and deltas that are many or mostly deleted. Cold files are not joined with warm ones.
 pub fn small(files: &[File]) -> Vec<Fold> {
-    let (bases, mut deltas) = parted(files);
-    let of_bases = runs(&bases).into_iter().filter_map(|run| {
+    let (bases, deltas) = parted(files);
+    let of_bases = bases.chunk_by(|one, other| one.is_cold() == other.is_cold()).flat_map(runs).filter_map(|run| {
         let keys = run.iter().filter_map(|file| file.keys);
         Some(Fold::Keys(keys.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))?, run.len()))
     });
-    let mut chosen: Vec<&File> = deltas.extract_if(.., |file| file.deleted > file.live()).collect();
-    deltas.sort_by_key(|file| std::cmp::Reverse(file.bytes));
-    chosen.extend(runs(&deltas).into_iter().next().unwrap_or_default());
+    let (cold, warm): (Vec<&File>, _) = deltas.into_iter().partition(|file| file.is_cold());
+    let of_deltas = [cold, warm].into_iter().filter_map(|mut deltas| {
+        let mut chosen: Vec<&File> = deltas.extract_if(.., |file| file.deleted > file.live()).collect();
+        deltas.sort_by_key(|file| Reverse(file.bytes));
+        chosen.extend(runs(&deltas).into_iter().next().unwrap_or_default());
+        (!chosen.is_empty()).then(|| Fold::of(&chosen))
+    });
     // The deltas first: folds of keys may leave nothing of them.
-    let of_deltas = (!chosen.is_empty()).then(|| Fold::Files(chosen.iter().map(|file| file.path.clone()).collect()));
-    of_deltas.into_iter().chain(of_bases).collect()
+    of_deltas.chain(of_bases).collect()
+}
+
+/// The same of a table that is not folded by its keys: small files of one partition and tier.
+pub fn small_files(files: &[File]) -> Vec<Fold> {
+    let place = |file: &File| (file.is_cold(), file.partition.clone());
+    let mut files: Vec<&File> = files.iter().collect();
+    files.sort_by_cached_key(|file| (place(file), Reverse(file.bytes)));
+    files.chunk_by(|one, other| place(one) == place(other)).flat_map(runs).map(Fold::of).collect()
 }
 
 /// The base files in the order of their keys, and the deltas. How many rows other files have in a file's range is estimated as if
@@ -95,6 +117,15 @@ fn runs<'f>(files: &'f [&'f File]) -> Vec<&'f [&'f File]> {
 }
 
 impl Fold {
+    fn of(files: &[&File]) -> Fold {
+        Fold::Files(files.iter().map(|file| file.path.clone()).collect())
+    }
+
+    /// Rows can't be found by their files where a column hides DuckLake's `filename`.
+    pub fn is_possible(&self, table: &MirrorTable) -> bool {
+        matches!(self, Fold::Keys(..)) || !table.shown().iter().any(|(name, _)| name.eq_ignore_ascii_case("filename"))
+    }
+
     pub fn files(&self) -> u64 {
         match self {
             Fold::Keys(_, files) => *files as u64,
@@ -112,11 +143,7 @@ impl Fold {
                 format!("parse_filename(filename) IN ({})", quote_texts(&names.collect::<Vec<_>>()))
             }
         };
-        // A column of that name hides DuckLake's own.
-        if matches!(self, Fold::Files(_)) && table.shown().iter().any(|(name, _)| name.eq_ignore_ascii_case("filename"))
-        {
-            return Ok(());
-        }
+        let order = if is_folded(table) { format!(" ORDER BY {key}") } else { String::new() };
         lake.applied.lost_count();
         lake.transaction(|lake| {
             lake.check_owner()?;
@@ -124,7 +151,7 @@ impl Fold {
             let name = target.table(&table.name);
             session.run(&format!("CREATE OR REPLACE TEMP TABLE {FOLDED} AS FROM {name} WHERE {condition}"))?;
             let deleted = session.run(&format!("DELETE FROM {name} WHERE {condition}"))?;
-            let inserted = session.run(&format!("INSERT INTO {name} FROM {FOLDED} ORDER BY {key}"))?;
+            let inserted = session.run(&format!("INSERT INTO {name} FROM {FOLDED}{order}"))?;
             session.run(&format!("DROP TABLE {FOLDED}"))?;
             if deleted != inserted {
                 return Err(Error::source(format!("{deleted} rows of {} would have become {inserted}", table.name)));
@@ -147,7 +174,7 @@ mod tests {
             deleted,
             bytes: rows * 10,
             keys: Some((first, last)),
-            times: None,
+            ..File::default()
         };
         (0..).zip(files).map(file).collect()
     }
@@ -165,6 +192,15 @@ mod tests {
         let new = |count: i64| (0..count).map(|n| (1001 + n * 10, 1010 + n * 10, 10, 0));
         assert_eq!(small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(7)))), []);
         assert_eq!(small(&files([(1, 1000, 1000, 0)].into_iter().chain(new(8)))), [Fold::Keys((1001, 1080), 8)]);
+    }
+
+    #[test]
+    fn files_are_joined_within_their_tier_and_partition() {
+        let mut files = files((0..17).map(|n| (n * 10, n * 10 + 9, 10, 0)));
+        files[0].path = "s3://cold/1-ducklake-0".into();
+        assert_eq!(small(&files), [Fold::Keys((10, 169), 16)]);
+        files.iter_mut().for_each(|file| file.partition = (file.id % 2).to_string());
+        assert_eq!(small_files(&files).iter().map(Fold::files).collect::<Vec<_>>(), [8, 8]);
     }
 
     #[test]

@@ -29,9 +29,9 @@ use super::files::Catalogued;
 use super::fold::{self, Fold, is_folded};
 use crate::error::{Error, Result};
 use crate::host::TextRow;
-use crate::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE, Tables, quote_text};
+use crate::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables, quote_text};
 use crate::source::{Commit, now_ms};
-use crate::target::tiering::{File, Link};
+use crate::target::tiering::{File, Link, Rules};
 use crate::target::{Connection, Done, MaintenanceStep, Order};
 
 /// How long every snapshot of the mirror's is kept; of older ones the last of each minute.
@@ -116,7 +116,7 @@ pub fn run(
     let own = OWN_TABLES.iter().map(|table| table.to_string()).chain(views.iter().cloned()).collect();
     let Upkeep { inlined, link, .. } = upkeep;
     let mut run = Run { lake, inlined, link: link.as_deref(), order, keep, tables, own, version, done: Vec::new() };
-    let outcome = order.steps.iter().try_for_each(|step| run.step_or_refresh(*step));
+    let outcome = run.steps();
     let done = run.done;
     if compacts {
         lake.applied.lost_count();
@@ -144,6 +144,18 @@ struct Run<'r> {
 }
 
 impl Run<'_> {
+    fn steps(&mut self) -> Result<()> {
+        let mut moved = Ok(());
+        for step in &self.order.steps {
+            match self.step_or_refresh(*step) {
+                // While cold storage is away, snapshots and files still have to go.
+                outcome if *step == MaintenanceStep::Move => moved = outcome,
+                outcome => outcome?,
+            }
+        }
+        moved
+    }
+
     fn step_or_refresh(&mut self, step: MaintenanceStep) -> Result<()> {
         let mut outcome = self.step(step);
         if outcome.as_ref().is_err_and(|error| was_stale(self.lake, error)) {
@@ -213,11 +225,7 @@ impl Run<'_> {
         if !self.order.dry_run && !self.order.steps.contains(&MaintenanceStep::Flush) {
             self.flush()?;
         }
-        if let Some(link) = self.link {
-            self.fold(MaintenanceStep::Rewrite, link, &|files| fold::dirty(files, link.rules.dirty_ratio))?;
-        }
-        read_versions(self.lake, &self.names())?;
-        for (table, files) in self.files()? {
+        for (table, files) in self.fold(MaintenanceStep::Rewrite)? {
             let whole = files.deletions >= MANY_FILES && files.bytes <= SMALL_TABLE;
             if files.deletions > 0 {
                 let share = if whole { 0.0 } else { self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio) };
@@ -235,11 +243,7 @@ impl Run<'_> {
     }
 
     fn merge(&mut self) -> Result<()> {
-        if let Some(link) = self.link {
-            self.fold(MaintenanceStep::Merge, link, &fold::small)?;
-        }
-        read_versions(self.lake, &self.names())?;
-        for (table, files) in self.files()? {
+        for (table, files) in self.fold(MaintenanceStep::Merge)? {
             if files.all - files.deletions.min(files.all) >= MANY_FILES {
                 let sql = format!(
                     "SELECT table_name::VARCHAR, files_processed::VARCHAR \
@@ -254,25 +258,35 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Does the folds that `choose` finds among the files of each table that is folded.
-    fn fold(&mut self, step: MaintenanceStep, link: &Link, choose: &dyn Fn(&[File]) -> Vec<Fold>) -> Result<()> {
-        let files = self.catalogued(link)?;
-        for table in self.tables.iter().filter(|table| is_folded(table)) {
-            for fold in files.get(&table.name).map(|files| choose(files)).unwrap_or_default() {
+    /// Rewrites or merges the tables that are folded here. Gives those that are left to DuckLake, the mirror's own among them,
+    /// with what they are stored in.
+    fn fold(&mut self, step: MaintenanceStep) -> Result<Vec<(String, Files)>> {
+        let mut catalogued = self.link.map(|link| self.catalogued(link)).transpose()?.unwrap_or_default();
+        let mut left = Vec::new();
+        for table in self.tables.iter() {
+            let files = catalogued.remove(&table.name).unwrap_or_default();
+            let Some(folds) = self.link.and_then(|link| folds(step, &link.rules, table, &files)) else {
+                left.push(table.name.clone());
+                continue;
+            };
+            for fold in folds.into_iter().filter(|fold| fold.is_possible(table)) {
                 if !self.order.dry_run {
                     fold.run(self.lake, table, self.version)?;
                 }
                 self.done.push(Done { step, name: table.name.clone(), count: fold.files(), unit: "files" });
             }
         }
-        Ok(())
+        left.extend(self.own.iter().cloned());
+        read_versions(self.lake, &left)?;
+        left.into_iter().map(|table| self.files_of(&table).map(|files| (table, files))).collect()
     }
 
     fn move_old(&mut self) -> Result<()> {
         let Some(link) = self.link else { return Ok(()) };
         let Some((directory, age)) = &link.rules.cold else { return Ok(()) };
         let young_ms = now_ms() - age.as_millis() as i64;
-        let is_due = |file: &&File| !file.is_in(directory) && file.times.is_some_and(|(_, newest)| newest <= young_ms);
+        let is_old = |file: &File| file.is_ageless || file.times.is_some_and(|(_, newest)| newest <= young_ms);
+        let is_due = |file: &&File| !file.is_in(directory) && is_old(file);
         let files = self.catalogued(link)?;
         for table in self.tables.iter() {
             let due: Vec<&File> = files.get(&table.name).into_iter().flatten().filter(is_due).collect();
@@ -372,17 +386,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The names of the mirror's tables that DuckLake compacts, its own among them.
-    fn names(&self) -> Vec<String> {
-        let tables = self.tables.iter().filter(|table| self.link.is_none() || !is_folded(table));
-        tables.map(|table| table.name.clone()).chain(self.own.iter().cloned()).collect()
-    }
-
-    /// The tables of the mirror, its own among them, with what they are stored in.
-    fn files(&self) -> Result<Vec<(String, Files)>> {
-        self.names().into_iter().map(|table| self.files_of(&table).map(|files| (table, files))).collect()
-    }
-
     fn files_of(&self, table: &str) -> Result<Files> {
         let rows = self.lake.connection.session.query(&format!(
             "SELECT count(*)::VARCHAR, count(delete_file)::VARCHAR, ifnull(sum(data_file_size_bytes), 0)::VARCHAR \
@@ -417,6 +420,18 @@ impl Run<'_> {
             target.function("current_snapshot")
         ))?;
         Ok(rows.into_iter().flatten().flatten().collect())
+    }
+}
+
+/// What a step has to fold of a table of a tiered mirror; `None` if that is DuckLake's to do. It can't with cold files, whose
+/// paths don't name their partitions.
+fn folds(step: MaintenanceStep, rules: &Rules, table: &MirrorTable, files: &[File]) -> Option<Vec<Fold>> {
+    match (step, is_folded(table)) {
+        (MaintenanceStep::Rewrite, true) => Some(fold::dirty(files, rules.dirty_ratio)),
+        (_, true) => Some(fold::small(files)),
+        (_, false) if !files.iter().any(File::is_cold) => None,
+        (MaintenanceStep::Rewrite, false) => Some(fold::dirty_files(files, rules.dirty_ratio)),
+        (_, false) => Some(fold::small_files(files)),
     }
 }
 

@@ -51,11 +51,20 @@ pub struct File {
     pub keys: Option<(i64, i64)>,
     /// Of its oldest and its newest row, in ms since 1970: by the table's column for that, or else when the file was written.
     pub times: Option<(i64, i64)>,
+    /// That column has nothing but NULL in it.
+    pub is_ageless: bool,
+    /// The values that its rows share, if the table has partitions.
+    pub partition: String,
 }
 
 impl File {
     pub fn live(&self) -> u64 {
         self.rows.saturating_sub(self.deleted)
+    }
+
+    /// Whether it was moved, to whatever cold storage there was then. A move puts the time in front of DuckLake's name for it.
+    pub fn is_cold(&self) -> bool {
+        self.path.rsplit('/').next().is_some_and(|name| name.contains("-ducklake-"))
     }
 
     pub fn is_in(&self, directory: &str) -> bool {
