@@ -147,15 +147,9 @@ pub fn bind(session: &Session, target: &Target, table: &mut MirrorTable) -> Resu
     };
     let mut projection = Projection::clone(projection);
     projection.shown.iter_mut().zip(types).for_each(|(column, data_type)| column.data_type = data_type);
-    let huge = projection.shown.iter().find(|column| !target.has_hugeint() && column.data_type.contains("HUGEINT"));
-    if let Some(column) = huge {
-        let message = "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR";
-        return Err(misfit_of(&table.source, Complaint::new(format!("computed.{}", column.name), message)));
-    }
-    if let Some(column) = projection.shown.iter().find(|column| target.has_lake && column.data_type.contains("UNION("))
-    {
-        let message = "a lake has no UNION: cast it to VARCHAR";
-        return Err(misfit_of(&table.source, Complaint::new(format!("computed.{}", column.name), message)));
+    let refused = projection.shown.iter().find_map(|column| Some((column, Target::lake_refuses(&column.data_type)?)));
+    if let Some((column, why)) = refused.filter(|_| target.has_lake) {
+        return Err(misfit_of(&table.source, Complaint::new(format!("computed.{}", column.name), why)));
     }
     if !target.has_lake && !projection.layout.partitions.is_empty() {
         let message = "only tables in a lake have partitions: give sort_by, and queries pass over rows as well";

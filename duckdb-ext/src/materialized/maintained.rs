@@ -114,6 +114,9 @@ impl MaintainedViews {
             let reason = "it keeps no rows: whoever reads it runs its query".to_string();
             return Ok(Plan { class: Class::Query, reason, joined: Vec::new(), shape: Shape::Whole, ..plan });
         }
+        if let Some(why) = plan.misfit(target) {
+            return Err(Refusal { why: why.to_string(), at: None, is_final: true });
+        }
         match views.iter().find(|view| !view.keeps_rows() && plan.reads(&view.name)) {
             Some(View { name, .. }) => {
                 let why = format!("it reads {name}, which keeps no rows: make that one with maniac_view first");

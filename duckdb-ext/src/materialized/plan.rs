@@ -165,6 +165,15 @@ impl Plan {
         }
     }
 
+    /// Why the target can't keep its table, if it can't.
+    pub fn misfit(&self, target: &Target) -> Option<&'static str> {
+        let kinds: Vec<&String> = match &self.shape {
+            Shape::Sums(sums) => sums.kept_values().collect(),
+            _ => self.columns.iter().map(|column| &column.kind).collect(),
+        };
+        kinds.into_iter().filter(|_| target.lake).find_map(|kind| Target::lake_refuses(stored_kind(target, kind)))
+    }
+
     /// Whether its rows have floating-point numbers.
     pub fn has_fractions(&self) -> bool {
         self.columns.iter().any(|column| matches!(column.kind.as_str(), "DOUBLE" | "FLOAT"))

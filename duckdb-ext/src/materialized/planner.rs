@@ -63,7 +63,7 @@ impl Planner<'_> {
             let (mut parts, mut joined) = (Vec::new(), Vec::new());
             let distinct = parts_of(node, &mut parts)?;
             for part in parts {
-                let select = self.select(parser, part)?;
+                let select = self.select(parser, part, columns)?;
                 if select.grouping != Grouping::None {
                     return Err(Refusal::new("a union of groups is not followed: make a view of each part", part));
                 }
@@ -77,7 +77,7 @@ impl Planner<'_> {
             };
             return Ok((Class::Additive, reason.to_string(), joined, shape));
         }
-        let select = self.select(parser, node)?;
+        let select = self.select(parser, node, columns)?;
         let mut listed = select.items.iter().map(|item| &item.tree);
         let Grouping::By(keys) = &select.grouping else {
             let joined = joined_of(&select, expressions(parser, &mut listed)?);
@@ -88,8 +88,11 @@ impl Planner<'_> {
                 let reason = "its columns come of counts and exact sums".to_string();
                 Ok((Class::Additive, reason, joined, Shape::Sums(sums)))
             }
-            Err(_) if keys.is_empty() => {
-                Err(Refusal::new("without groups, every change would compute everything anew", node))
+            Err(reason) if keys.is_empty() => {
+                let way_out = if reason.starts_with("avg ") { ": write sum(x) / count(x)" } else { "" };
+                let why =
+                    format!("without groups, every change would compute everything anew, since {reason}{way_out}");
+                Err(Refusal::new(why, node))
             }
             Err(reason) => {
                 let having = select.having.as_ref().map(|tree| parser.expression(tree)).transpose()?;
@@ -102,8 +105,11 @@ impl Planner<'_> {
     }
 
     /// Reads a SELECT. The keys of its LEFT JOINs get the type that the join compares, by which '1' and '01' are one number.
-    fn select(&self, parser: &Parser<'_>, node: &Json) -> Outcome<Select> {
+    fn select(&self, parser: &Parser<'_>, node: &Json, columns: &[Column]) -> Outcome<Select> {
         let mut select = select::read(parser, self.functions, &|name| self.relation(name), node)?;
+        if select.items.len() != columns.len() {
+            return Err(Refusal::new("an expression that makes several columns is not followed: name each", node));
+        }
         let links = select.sources.iter().filter_map(|source| source.link.as_ref());
         let sides = links.flat_map(|link| &link.keys).flat_map(|(outer, inner)| [outer, inner]).cloned();
         let joined = joined_of(&select, sides.collect());

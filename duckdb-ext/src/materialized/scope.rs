@@ -74,6 +74,7 @@ impl<'f> Scope<'f> {
                 return Err(Refusal::new("a subquery is not followed: make a view of it, and join that", tree));
             }
             "STAR" => return Err(Refusal::new("name the columns: a star is followed by itself only", tree)),
+            "POSITIONAL_REFERENCE" => return Err(Refusal::new("name the column: its number is not followed", tree)),
             "PARAMETER" => return Err(Refusal::last("a view has no parameters", tree)),
             "COLUMN_REF" => return self.resolve(tree),
             // Its names are its own.

@@ -74,6 +74,10 @@ pub fn read(
         let keys: Vec<Json> = keys.iter().map(|at| bare(&listed[*at].tree)).collect();
         reader.scope.check_having(having, &keys)?;
     }
+    // Texts that are equal by a collation would be one row, or one group, in some statements and not in others.
+    if let Some(tree) = listed.iter().map(|item| &item.tree).chain(&having).find(|tree| has_collation(tree)) {
+        return Err(Refusal::new("COLLATE is followed in WHERE and ON only: take lower() of the text", tree));
+    }
     let (from, from_tree) = (parser.tables(&from)?, from);
     Ok(Select { sources: reader.scope.sources, from, filter, from_tree, filter_tree, items: listed, grouping, having })
 }

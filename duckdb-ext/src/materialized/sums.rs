@@ -185,6 +185,11 @@ impl Sums {
         )
     }
 
+    /// The types of what is kept as it comes: keys, and least and greatest values.
+    pub fn kept_values(&self) -> impl Iterator<Item = &String> {
+        self.keys.iter().chain(self.parts.iter().filter(|part| part.is_extreme()).map(|part| &part.kind))
+    }
+
     /// Whether least or greatest values are kept.
     pub fn has_extremes(&self) -> bool {
         self.parts.iter().any(Part::is_extreme)

@@ -114,6 +114,16 @@ impl Target {
         !self.has_lake
     }
 
+    /// Why a lake can't keep values of a type, with the way out.
+    pub fn lake_refuses(kind: &str) -> Option<&'static str> {
+        const REFUSED: [(&str, &str); 3] = [
+            ("HUGEINT", "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR"),
+            ("UNION(", "a lake has no UNION: cast it to VARCHAR"),
+            ("INTERVAL", "a lake's files have no exact INTERVAL: take its epoch(), or cast it to VARCHAR"),
+        ];
+        REFUSED.into_iter().find(|(refused, _)| kind.contains(refused)).map(|(_, why)| why)
+    }
+
     pub fn has_indexes(&self) -> bool {
         !self.lake
     }
