@@ -9,6 +9,7 @@ use super::tables::PastTables;
 use crate::error::{Error, Result};
 use crate::host::{Answer, Question, Wanted};
 use crate::mirror::Mirror;
+use crate::schema::Mapping;
 use crate::sessions::Sessions;
 
 pub struct PastQuery {
@@ -68,7 +69,7 @@ impl Question for PastQuery {
 }
 
 impl PastQuery {
-    /// The name that the mirror's table would have, unless the query names one of another schema.
+    /// The name that the mirror's table would have, unless the query names something else in another schema.
     fn name_of<'r>(&self, reference: &'r Reference) -> Option<&'r str> {
         let target = &self.mirror.target;
         let is = |named: &str, ours: &str| named.is_empty() || named.eq_ignore_ascii_case(ours);
@@ -76,6 +77,11 @@ impl PastQuery {
         // `lake.orders` is short for `lake.main.orders`.
         let is_short =
             reference.catalog.is_empty() && target.schema == "main" && is(&reference.schema, &target.catalog);
-        (is_ours || is_short).then_some(&reference.table)
+        let is_alias = |(source, mapping): (&str, &Mapping)| {
+            let name = mapping.target.as_deref().unwrap_or(source);
+            let is_there = mapping.schema.as_ref().is_some_and(|schema| schema.eq_ignore_ascii_case(&reference.schema));
+            is_there && is(&reference.catalog, &target.catalog) && name.eq_ignore_ascii_case(&reference.table)
+        };
+        (is_ours || is_short || self.mirror.report().mappings.iter().any(is_alias)).then_some(&reference.table)
     }
 }
