@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::error::{Error, Result};
 use crate::host::{Answer, Question, Session, Wanted};
 use crate::mirror::Mirror;
-use crate::schema::{MirrorTable, Tables, quote};
+use crate::schema::{MirrorTable, Names, Tables, quote};
 use crate::sessions::Sessions;
 use crate::source::Value;
 use crate::target::netting::net;
@@ -110,14 +110,17 @@ fn statement((old, old_rows): (&MirrorTable, &str), (new, new_rows): (&MirrorTab
     let (old_key, new_key) = (key_of(old), key_of(new));
     let same = old_key.iter().zip(&new_key).map(|(old, new)| format!("o.{old} IS NOT DISTINCT FROM n.{new}"));
     let same = same.collect::<Vec<_>>().join(" AND ");
+    let mut names = Names::default();
+    old.shown().into_iter().chain(new.shown()).for_each(|(name, _)| names.keep(name));
+    let change_type = quote(&names.claim("change_type"));
     let part = |rows: &str, other: &str, alone: &str, both: &str| {
         format!(
-            "SELECT CASE WHEN EXISTS (FROM {other} WHERE {same}) THEN '{both}' ELSE '{alone}' END AS change_type, * FROM {rows}"
+            "SELECT CASE WHEN EXISTS (FROM {other} WHERE {same}) THEN '{both}' ELSE '{alone}' END AS {change_type}, * FROM {rows}"
         )
     };
     format!(
         "WITH _maniac_old AS MATERIALIZED (SELECT t.* FROM {old_rows}), \
-         _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) {} UNION ALL BY NAME {} ORDER BY {}, change_type DESC",
+         _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) {} UNION ALL BY NAME {} ORDER BY {}, {change_type} DESC",
         part("_maniac_old AS o", "_maniac_new AS n", "delete", "update_preimage"),
         part("_maniac_new AS n", "_maniac_old AS o", "insert", "update_postimage"),
         new_key.join(", "),

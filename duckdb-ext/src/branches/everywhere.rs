@@ -25,6 +25,9 @@ impl Question for Everywhere {
         let known: Vec<(&Mirror, Vec<String>)> = known.collect::<Result<_>>()?;
         let has = |tables: &[String], name: &str| tables.iter().any(|table| table.eq_ignore_ascii_case(name));
         let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
+        if !is_table && !self.asked.contains(char::is_whitespace) {
+            return Err(Error::input(format!("no mirror has a table {}: give a table's name, or a query", self.asked)));
+        }
         let sql = if is_table { format!("FROM {}", quote(&self.asked)) } else { self.asked.clone() };
         let mut references = references(&session, &sql)?;
         // Others are those of the database.

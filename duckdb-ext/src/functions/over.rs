@@ -23,7 +23,10 @@ pub fn fork_of(instance: &Arc<Instance>, over: String, of: &Identity, target: &T
             return refuse(format!("it mirrors branch {} itself", of.branch));
         }
         if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
-            return refuse(format!("it is in another database, {}. {WAY_OUT}", base.target.catalog));
+            let (catalog, parameter) = (&base.target.catalog, if base.target.lake { "lake" } else { "database" });
+            return refuse(format!(
+                "it is in another database, {catalog}. {WAY_OUT}, or give {parameter} := '{catalog}'"
+            ));
         }
         let (reader, selection) = (target.schema.clone(), selection.clone());
         base.on_thread(move |applier| applier.fork(&reader, &selection))
