@@ -145,6 +145,56 @@ fn a_backup_of_a_node_is_a_store_of_its_own() {
 }
 
 #[test]
+fn a_backup_in_the_place_of_a_node_is_another_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+    nodes[0].text("SELECT maniac_backup('backup.maniac')");
+    nodes[0].session.kill().unwrap();
+    std::fs::remove_dir_all(directory.path().join("1.maniac")).unwrap();
+    std::fs::rename(directory.path().join("backup.maniac"), directory.path().join("1.maniac")).unwrap();
+    nodes[0].start(None);
+    let first = leader(&mut nodes[1..]) + 1;
+    let add = format!("SELECT maniac_cluster_add(1, '{}')", nodes[0].address);
+    nodes[first].refuses(&add, "of another cluster");
+    nodes[0].insert(1);
+    nodes[1].insert(2);
+    agree(&mut nodes[1..], &BTreeSet::from([2]));
+    assert_eq!(nodes[0].text("SELECT group_concat(k) FROM t; SELECT count(*) FROM maniac_cluster"), "1|1");
+}
+
+#[test]
+fn a_node_that_was_removed_writes_no_more() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
+    nodes[2].text("BEGIN; INSERT INTO t VALUES (3, 'late')");
+    nodes[0].text("SELECT maniac_cluster_remove(3)");
+    for write in ["COMMIT", "INSERT INTO t VALUES (4, 'later')"] {
+        nodes[2].refuses(write, "disk I/O error");
+        let error = nodes[2].last_error();
+        assert!(error.contains("nothing was committed"), "{error}");
+    }
+    nodes[0].insert(1);
+    agree(&mut nodes[..2], &BTreeSet::from([1]));
+}
+
+#[test]
+fn a_node_moves_to_another_address() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
+    nodes[2].session.kill().unwrap();
+    nodes[0].insert(1);
+    let mut moved = Node::new(&Tools::find(), directory.path(), 3);
+    moved.try_start(None, STEADY).unwrap();
+    let add = format!("SELECT maniac_cluster_add(3, '{}')", moved.address);
+    nodes[0].refuses(&add, "remove it and add it again");
+    nodes[0].text(&format!("SELECT maniac_cluster_remove(3); {add}"));
+    assert_eq!(nodes[0].text("SELECT address FROM maniac_cluster WHERE node = 3"), moved.address);
+    moved.insert(2);
+    nodes[2] = moved;
+    agree(&mut nodes, &BTreeSet::from([1, 2]));
+}
+
+#[test]
 fn nodes_of_an_encrypted_store_join_with_its_key() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

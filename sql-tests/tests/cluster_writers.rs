@@ -163,3 +163,26 @@ fn a_node_tells_where_it_is_reached_and_what_is_at_rest() {
     assert!(first.last_error().contains("over several branches"), "{}", first.last_error());
     assert_eq!(first.text("SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM dev.t)"), "1|0");
 }
+
+#[test]
+fn writers_take_turns_across_an_election() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = r#", "election_ms": 1500, "timeout_ms": 60000"#;
+    let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 0)", settings);
+    let first = leader(&mut nodes);
+    nodes.remove(first).session.kill().unwrap();
+    all(&mut nodes, |node| node.text("PRAGMA busy_timeout = 60000; UPDATE t SET x = x + 1"));
+    nodes[0].comes_to("SELECT x = 2 FROM t");
+}
+
+#[test]
+fn a_change_of_branches_that_takes_long_is_proposed_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(4, directory.path(), "SELECT 1", &format!(r#"{STEADY}, "timeout_ms": 60000"#));
+    nodes[3].session.kill().unwrap();
+    nodes[2].session.kill().unwrap();
+    nodes[1].session.send("SELECT maniac_branch_create('slow')").unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    nodes[2].try_start(None, STEADY).unwrap();
+    nodes[1].session.receive().unwrap();
+}

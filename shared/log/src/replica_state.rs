@@ -11,7 +11,7 @@ use crate::segment::sync_dir;
 /// The file is never longer.
 const MOST: u64 = 16 << 20;
 const MAGIC: [u8; 4] = *b"MRFT";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 /// Flag: there is a vote.
 const VOTED: u8 = 1;
 /// Flag: a majority gave the same vote.
@@ -34,6 +34,7 @@ mod at {
     pub const STORE: usize = 8;
     pub const VOTE: usize = 24;
     pub const FLAGS: usize = 40;
+    pub const CLUSTER: usize = 44;
     pub const PURGED: usize = 48;
     pub const MEMBERSHIP: usize = 64;
     pub const ADOPTED: usize = 80;
@@ -74,6 +75,8 @@ pub struct ReplicaState {
     pub adopted: Option<Adopted>,
     /// The node was started to join a cluster. Until that takes it in, there is no membership.
     pub joins: bool,
+    /// Tells the cluster from others of the same store, such as one that was started from a backup.
+    pub cluster: u32,
 }
 
 /// A checkpoint of another node.
@@ -137,6 +140,7 @@ impl ReplicaState {
                     .then(|| (point(at::ADOPTED_MEMBERSHIP), bytes[middle..end].to_vec())),
             }),
             joins: has(JOINS),
+            cluster: u32_at(at::CLUSTER),
         })
     }
 
@@ -149,6 +153,7 @@ impl ReplicaState {
         put(at::MAGIC, &MAGIC);
         put(at::FORMAT, &FORMAT.to_le_bytes());
         put(at::STORE, &id.0.to_be_bytes());
+        put(at::CLUSTER, &self.cluster.to_le_bytes());
         let mut flags = if self.joins { JOINS } else { 0 };
         if let Some(vote) = self.vote {
             flags |= VOTED | if vote.elected { ELECTED } else { 0 };

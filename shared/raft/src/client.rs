@@ -133,22 +133,27 @@ impl Cluster for Client {
     }
 
     fn lease(&self, store: &Arc<Store>, branch: BranchId, patience: Duration) -> Result<Option<Lease>, StoreError> {
-        let granted = match running(store) {
-            Some(member) => member.lease(branch, patience),
-            None => self.lease_elsewhere(store, branch, patience),
-        };
-        match granted {
-            Ok(None) => return Ok(None),
-            Ok(Some(Granted { lease, written })) => {
-                // The last writer's entry is on its way here. The commit will tell if this is not enough.
-                let patience = patience.min(timeout(store)).max(SOON);
-                store.wait_until(Some(patience), || store.log().head().written() >= written)?;
-                return Ok(Some(lease));
+        let began = Instant::now();
+        let granted = loop {
+            let granted = match running(store) {
+                Some(member) => member.lease(branch, patience),
+                None => self.lease_elsewhere(store, branch, patience),
+            };
+            let Err(error) = granted else { break granted? };
+            if running(store).is_none() {
+                Settings::current(store)?;
             }
-            Err(_) if running(store).is_some() => (),
-            Err(_) => drop(Settings::current(store)?),
-        }
-        Ok(Some(Box::new(())))
+            // Without a turn, the writers of several nodes would all begin with the same version after an election.
+            if began.elapsed() + PAUSE > timeout(store) {
+                return Err(Undecided { is_open: false, reason: error.to_string() }.into());
+            }
+            std::thread::sleep(PAUSE);
+        };
+        let Some(Granted { lease, written }) = granted else { return Ok(None) };
+        // The last writer's entry is on its way here. The commit will tell if this is not enough.
+        let patience = patience.min(timeout(store)).max(SOON);
+        store.wait_until(Some(patience), || store.log().head().written() >= written)?;
+        Ok(Some(lease))
     }
 
     fn leads(&self, store: &Store) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -22,15 +23,15 @@ use crate::log_store::LogStore;
 use crate::machine::Machine;
 use crate::members::Address;
 use crate::net::{
-    Granted, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service, Undecided, doubt,
-    identify,
+    Granted, Identified, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service,
+    Undecided, doubt, identify,
 };
 use crate::node::{Node, safe_settings};
 use crate::progress::{ProgressSender, follow};
 use crate::purge::tend;
 use crate::settings::Settings;
 use crate::socket;
-use crate::threads::{threads, wait};
+use crate::threads::{Threads, threads, wait};
 use crate::worker::WorkerThread;
 use crate::written::Written;
 
@@ -46,6 +47,9 @@ const RECOVERY: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long changing the cluster's nodes may take: a new one gets all that there is first.
 const CHANGE: Duration = Duration::from_secs(600);
+
+/// Whether the caller still waits.
+pub type GoOn<'a> = &'a dyn Fn() -> bool;
 
 pub struct Member {
     id: u64,
@@ -70,17 +74,8 @@ pub fn running(store: &Store) -> Option<Arc<Member>> {
 /// Gives an empty store the identity and the keys of the cluster that a configuration joins, and opens it anew. Nothing if there
 /// is no need.
 pub fn ready_to_join(store: &Store, config: &Config) -> Result<Option<Arc<Store>>, StoreError> {
-    let Some(join) = config.join.clone().filter(|_| !store.log().is_replica()) else { return Ok(None) };
-    let (threads, tls) = (threads(1).map_err(refused)?, config.tls()?.map(|tls| tls.client));
-    let (address, doubt) = (join.clone(), doubt(tls.as_ref()));
-    let within = config.timeout();
-    let found = wait(threads.handle(), async move {
-        let found = identify(&join, tls.as_ref()).await?;
-        Ok::<_, Status>((found.peer.nodes(within).await?, found))
-    });
-    threads.shutdown_background();
-    let (nodes, found) =
-        found?.map_err(|status| refused(format!("{address} does not answer, {doubt}: {}", status.message())))?;
+    let Some(join) = config.join.as_ref().filter(|_| !store.log().is_replica()) else { return Ok(None) };
+    let (nodes, found) = ask_cluster(config, join)?;
     // It would have forgotten its vote, and entries that a majority counts on.
     if nodes.iter().any(|node| node.id == config.id) {
         let id = config.id;
@@ -92,6 +87,17 @@ pub fn ready_to_join(store: &Store, config: &Config) -> Result<Option<Arc<Store>
         return Ok(None);
     }
     store.take_identity(found.store, found.key_file.as_deref()).map(Some)
+}
+
+/// The nodes of the cluster that is to be joined, and what the one at an address says of itself.
+fn ask_cluster(config: &Config, address: &str) -> Result<(Vec<MemberState>, Identified), StoreError> {
+    let (threads, tls) = (Threads::begin(1).map_err(refused)?, config.tls()?.map(|tls| tls.client));
+    let (join, doubt, within) = (address.to_owned(), doubt(tls.as_ref()), config.timeout());
+    let found = wait(threads.handle(), async move {
+        let found = identify(&join, tls.as_ref()).await?;
+        Ok::<_, Status>((found.peer.nodes(within).await?, found))
+    });
+    found?.map_err(|status| refused(format!("{address} does not answer, {doubt}: {}", status.message())))
 }
 
 /// Looks again and again, and says whether it has come to that in time.
@@ -143,14 +149,19 @@ pub fn take_over(store: &Arc<Store>) -> Result<Option<Settings>, StoreError> {
 
 fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreError> {
     let (tls, runtime) = (config.tls()?, threads(THREADS).map_err(refused)?);
-    let peers = Peers { store: store.id(), tls: tls.as_ref().map(|tls| tls.client.clone()) };
+    let client = tls.as_ref().map(|tls| tls.client.clone());
     let (id, address, founds) = (config.id, Address(config.address()), config.join.is_none());
     // First, so that a store stays as it is where the address is taken.
     let listen = config.listen;
     let incoming = wait(runtime.handle(), async move { TcpIncoming::bind(listen) })?;
     let incoming = incoming.map_err(|error| refused(format!("{listen}: {error}")))?.with_nodelay(Some(true));
     let node = Node::open(store.clone(), Arc::new(WorkerThread::new().map_err(refused)?)).map_err(refused)?;
-    if founds { node.found(id, address.clone()) } else { node.join() }.map_err(refused)?;
+    match &config.join {
+        None => node.found(id, address.clone()).map_err(refused)?,
+        Some(join) if node.is_new() => node.join(ask_cluster(config, join)?.1.cluster).map_err(refused)?,
+        Some(_) => (),
+    }
+    let peers = Peers { store: store.id(), cluster: node.state().cluster, sender: id, tls: client };
     let settings = openraft::Config {
         cluster_name: format!("{:032x}", store.id().0),
         heartbeat_interval: HEARTBEAT_MS,
@@ -296,7 +307,11 @@ impl Member {
     }
 
     /// Changes what the leader decides on; only the leader's process can.
-    fn change<T, E>(&self, change: impl Future<Output = Result<T, E>> + Send + 'static) -> Result<(), StoreError>
+    fn change<T, E>(
+        &self,
+        go_on: GoOn<'_>,
+        change: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> Result<(), StoreError>
     where
         E: std::fmt::Display,
     {
@@ -307,19 +322,33 @@ impl Member {
             Some(leader) => return Err(refused(format!("node {leader} leads the cluster: ask there"))),
             None => return Err(refused(NOBODY_LEADS)),
         }
-        let change = async move {
-            let done = tokio::time::timeout(CHANGE, change).await;
-            done.map_err(|_| "it takes too long".to_owned())?.map(drop).map_err(|error| error.to_string())
-        };
-        wait(&self.handle, change)?.map_err(refused)
+        let (sender, outcome) = mpsc::channel();
+        drop(self.handle.spawn(async move { sender.send(change.await.map(drop).map_err(refused)).is_ok() }));
+        let until = Instant::now() + CHANGE;
+        loop {
+            match outcome.recv_timeout(PAUSE) {
+                Ok(done) => return done,
+                Err(RecvTimeoutError::Disconnected) => return Err(refused("the node has stopped")),
+                Err(RecvTimeoutError::Timeout) if go_on() && Instant::now() < until => (),
+                Err(RecvTimeoutError::Timeout) => {
+                    return Err(refused(
+                        "no majority has confirmed the change yet: maniac_cluster shows what becomes of it",
+                    ));
+                }
+            }
+        }
     }
 
     /// Takes in a node that has started, and brings it everything. It votes if it is no learner, unless the caller does not
     /// `go_on` until it has everything.
-    pub fn add(&self, id: u64, address: &str, learner: bool, go_on: &dyn Fn() -> bool) -> Result<(), StoreError> {
+    pub fn add(&self, id: u64, address: &str, learner: bool, go_on: GoOn<'_>) -> Result<(), StoreError> {
         let (raft, proposer) = (self.raft.clone(), self.proposer.clone());
         let (address, head) = (Address(address.to_owned()), self.store.head());
-        self.change(async move {
+        if let Some(known) = self.nodes().iter().find(|node| node.id == id && node.address != address.0) {
+            let there = &known.address;
+            return Err(misconfigured(format!("node {id} is at {there}: to move it, remove it and add it again")));
+        }
+        self.change(go_on, async move {
             let greeted = proposer.greet(id, &address.0).await;
             greeted.map_err(|status| format!("node {id} can't be reached at {address}: {}", status.message()))?;
             raft.add_learner(id, address, false).await.map_err(|error| error.to_string())
@@ -329,16 +358,16 @@ impl Member {
         if !has_all() {
             return Err(refused(format!("node {id} has not got everything yet; promote it when it has")));
         }
-        if learner { Ok(()) } else { self.promote(id) }
+        if learner { Ok(()) } else { self.promote(id, go_on) }
     }
 
     /// Has a learner vote from now on.
-    pub fn promote(&self, id: u64) -> Result<(), StoreError> {
+    pub fn promote(&self, id: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
         let raft = self.raft.clone();
-        self.change(async move { raft.change_membership(ChangeMembers::AddVoterIds([id].into()), true).await })
+        self.change(go_on, async move { raft.change_membership(ChangeMembers::AddVoterIds([id].into()), true).await })
     }
 
-    pub fn remove(&self, id: u64) -> Result<(), StoreError> {
+    pub fn remove(&self, id: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
         let (raft, voters) = (self.raft.clone(), self.raft.voter_ids().collect::<BTreeSet<u64>>());
         if !self.nodes().iter().any(|node| node.id == id) {
             return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
@@ -347,20 +376,20 @@ impl Member {
             true => ChangeMembers::RemoveVoters([id].into()),
             false => ChangeMembers::RemoveNodes([id].into()),
         };
-        self.change(async move { raft.change_membership(change, false).await })
+        self.change(go_on, async move { raft.change_membership(change, false).await })
     }
 
     /// Has another node lead, and returns when it does.
-    pub fn transfer_leader(&self, to: u64) -> Result<(), StoreError> {
+    pub fn transfer_leader(&self, to: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
         if !self.raft.voter_ids().any(|voter| voter == to) {
             return Err(misconfigured(format!("node {to} is none of those that vote: see maniac_cluster")));
         }
         // openraft would take no more entries until another node leads.
         if to == self.id {
-            return self.change(async { Ok::<_, StoreError>(()) });
+            return self.change(go_on, async { Ok::<_, StoreError>(()) });
         }
         let raft = self.raft.clone();
-        self.change(async move { raft.trigger().transfer_leader(to).await })?;
+        self.change(go_on, async move { raft.trigger().transfer_leader(to).await })?;
         match comes_to(Instant::now() + self.timeout, || self.leader() == Some(to)) {
             true => Ok(()),
             false => Err(refused(format!("node {to} does not lead yet"))),

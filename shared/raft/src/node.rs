@@ -70,12 +70,14 @@ impl Node {
         Ok(Arc::new(node))
     }
 
+    /// Whether it has neither founded a cluster nor been started to join one.
+    pub fn is_new(&self) -> bool {
+        matches!(self.state(), ReplicaState { joins: false, membership: None, vote: None, .. })
+    }
+
     /// Remembers that this node is to be taken in by a cluster, so that it founds none of its own meanwhile.
-    pub fn join(&self) -> io::Result<()> {
-        match self.state() {
-            ReplicaState { joins: false, membership: None, .. } => self.change_now(|state| state.joins = true),
-            _ => Ok(()),
-        }
+    pub fn join(&self, cluster: u32) -> io::Result<()> {
+        self.change_now(|state| (state.joins, state.cluster) = (true, cluster))
     }
 
     /// Makes this node the only one of a new cluster, if it is in none. Others are added to it.
@@ -87,6 +89,10 @@ impl Node {
             return Err(io::Error::other(
                 "the cluster that this store was to join has not taken it in: start it with \"join\" again, and add it there",
             ));
+        }
+        if self.is_new() {
+            let cluster = self.log().disk().random()? as u32;
+            self.change_now(|state| state.cluster = cluster)?;
         }
         let (Some(point), None) = (state.purged, &state.membership) else { return Ok(()) };
         let members = Membership::new(vec![[id].into()], BTreeMap::from([(id, address)])).map_err(io::Error::other)?;

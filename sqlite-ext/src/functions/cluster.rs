@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_raft::{Config, Member};
+use maniac_raft::{Config, GoOn, Member};
 use maniac_store::{CommitId, StoreError};
 use rusqlite::Result;
 use rusqlite::functions::Context;
@@ -67,10 +67,11 @@ pub fn add(context: &Context<'_>) -> Result<i64> {
 pub fn change(
     context: &Context<'_>,
     function: &str,
-    change: fn(&Member, u64) -> std::result::Result<(), StoreError>,
+    change: fn(&Member, u64, GoOn<'_>) -> std::result::Result<(), StoreError>,
 ) -> Result<i64> {
     let (node, id) = node(context)?;
-    on_member(context, function, |member| change(member, node))?;
+    let go_on = go_on(context)?;
+    on_member(context, function, |member| change(member, node, &go_on))?;
     Ok(id)
 }
 

@@ -250,6 +250,8 @@ pub struct Identity {
     /// The file `KEY` of an encrypted store: its data keys, wrapped with the master key.
     #[prost(bytes = "vec", optional, tag = "3")]
     pub key_file: Option<Vec<u8>>,
+    #[prost(uint32, tag = "4")]
+    pub cluster: u32,
 }
 
 /// Asks for all that is committed behind what a copy of the store has. The copy is no node.

@@ -7,8 +7,8 @@
 //!   Copy ────────────────> Peer ─────────────────────> Service ──> Feed
 //! ```
 //!
-//! Each request says first which protocol it is in, of which store it speaks and which node it is for. A node that is
-//! something else refuses it before it reads on.
+//! Each request says first which protocol it is in, of which store it speaks and which node it is for; one of a node also
+//! of which cluster that is. A node that is something else refuses it before it reads on.
 
 mod checkpoint;
 mod feed;
@@ -61,6 +61,9 @@ mod header {
     pub const PROTOCOL: &str = "maniac-protocol";
     pub const STORE: &str = "maniac-store";
     pub const NODE: &str = "maniac-node";
+    /// If it is a node that asks: its cluster, and its id.
+    pub const CLUSTER: &str = "maniac-cluster";
+    pub const SENDER: &str = "maniac-sender";
 }
 
 /// What can be asked of a node.

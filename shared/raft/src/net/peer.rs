@@ -28,6 +28,9 @@ const CONNECT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Peers {
     pub store: StoreId,
+    /// The cluster and the id of the node that reaches them.
+    pub cluster: u32,
+    pub sender: u64,
     pub tls: Option<ClientTlsConfig>,
 }
 
@@ -35,8 +38,8 @@ pub struct Peers {
 #[derive(Clone)]
 pub struct Peer {
     channel: Channel,
-    store: String,
-    node: String,
+    /// What each request says first.
+    headers: Vec<(&'static str, String)>,
 }
 
 fn channel(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Channel, Status> {
@@ -82,13 +85,15 @@ pub fn unavailable(error: impl std::fmt::Display) -> Status {
 
 impl Peers {
     pub fn at(&self, node: u64, address: &str) -> Result<Peer, Status> {
-        Ok(Peer::new(channel(address, self.tls.as_ref())?, self.store, node))
+        let mut peer = Peer::new(channel(address, self.tls.as_ref())?, self.store, node);
+        peer.headers.extend([(header::CLUSTER, self.cluster.to_string()), (header::SENDER, self.sender.to_string())]);
+        Ok(peer)
     }
 }
 
 impl Peer {
     fn new(channel: Channel, store: StoreId, node: u64) -> Peer {
-        Peer { channel, store: format!("{:032x}", store.0), node: node.to_string() }
+        Peer { channel, headers: vec![(header::STORE, format!("{:032x}", store.0)), (header::NODE, node.to_string())] }
     }
 
     /// Connects to the process that runs a node on this machine.
@@ -222,8 +227,8 @@ impl Peer {
     }
 
     fn introduce<T>(&self, mut request: Request<T>) -> Request<T> {
-        let headers = [(header::PROTOCOL, PROTOCOL), (header::STORE, &self.store), (header::NODE, &self.node)];
-        for (name, value) in headers {
+        let headers = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        for (name, value) in headers.chain([(header::PROTOCOL, PROTOCOL)]) {
             request.metadata_mut().insert(name, value.parse().expect("digits"));
         }
         request
@@ -242,14 +247,15 @@ pub fn doubt(tls: Option<&ClientTlsConfig>) -> &'static str {
 pub struct Identified {
     pub peer: Peer,
     pub store: StoreId,
+    pub cluster: u32,
     pub key_file: Option<Vec<u8>>,
 }
 
 /// Asks a node, whichever it is, of what store it is.
 pub async fn identify(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Identified, Status> {
-    let peer = Peer { channel: channel(address, tls)?, store: String::new(), node: String::new() };
-    let Identity { store, node, key_file } = peer.ask(path::IDENTIFY, Nothing {}, CONNECT * 5).await?;
+    let peer = Peer { channel: channel(address, tls)?, headers: Vec::new() };
+    let Identity { store, node, key_file, cluster } = peer.ask(path::IDENTIFY, Nothing {}, CONNECT * 5).await?;
     let store = store.try_into().map_err(|_| Status::internal("a node that does not know its store"))?;
     let store = StoreId(u128::from_be_bytes(store));
-    Ok(Identified { peer: Peer::new(peer.channel, store, node), store, key_file })
+    Ok(Identified { peer: Peer::new(peer.channel, store, node), store, cluster, key_file })
 }

@@ -1,9 +1,11 @@
 //! The way of an entry to the node that leads, whichever that is.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::{Either, select};
 use maniac_base::{BranchId, Term, Version};
 use maniac_log::EntryCopy;
 use maniac_store::{Lease, Store};
@@ -16,13 +18,13 @@ use super::lease::{Granted, Leases};
 use super::messages::{AskHead, Decision, Has, Head, Identity, MemberState, Nothing, Proposal};
 use super::peer::{Peer, Peers, unavailable};
 use super::undecided::Undecided;
-use super::{Raft, path, time_for};
+use super::{Raft, path};
 use crate::machine::referred_by;
 use crate::members::Address;
 use crate::point::version;
 use crate::propose::propose;
 
-/// How long to wait for a leader's answer before asking again, perhaps another one.
+/// How long to wait for the answer to a question that may be asked again.
 const ANSWER: Duration = Duration::from_secs(2);
 /// Between two attempts while nobody leads.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -84,9 +86,27 @@ impl Proposer {
             return decided.unwrap_or_else(|_| Err(Status::deadline_exceeded("no majority of the nodes answers")));
         }
         let proposal = Proposal { entry: entry.bytes().to_vec() };
-        self.way_to(leader, &address)?
-            .ask(path::PROPOSE, proposal, within.min(ANSWER + time_for(entry.bytes().len())))
-            .await
+        self.while_leads(leader, self.way_to(leader, &address)?.ask(path::PROPOSE, proposal, within)).await
+    }
+
+    /// Waits for a leader's answer until another one is elected. One that has frozen would keep it until its connection ends.
+    async fn while_leads<T>(&self, leader: u64, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let mut metrics = self.0.raft.server_metrics();
+        let deposed = async {
+            let stays = |now: Option<u64>| now.is_none_or(|now| now == leader);
+            while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
+        };
+        match select(pin!(answer), pin!(deposed)).await {
+            Either::Left((answer, _)) => answer,
+            Either::Right(_) => Err(Status::unavailable(format!("node {leader} has lost the lead"))),
+        }
+    }
+
+    /// Whether this node leads a cluster that has no such node.
+    pub fn has_left_out(&self, id: u64) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.current_leader == Some(self.0.id) && metrics.membership_config.membership().get_node(&id).is_none()
     }
 
     fn leader(&self) -> Option<(u64, String)> {
@@ -107,7 +127,10 @@ impl Proposer {
         let (leader, address) = self.leader().ok_or_else(|| Status::unavailable(NOBODY_LEADS))?;
         match leader == self.0.id {
             true => self.head(confirmed).await,
-            false => self.way_to(leader, &address)?.ask(path::HEAD, AskHead { confirmed }, ANSWER).await,
+            false => {
+                self.while_leads(leader, self.way_to(leader, &address)?.ask(path::HEAD, AskHead { confirmed }, ANSWER))
+                    .await
+            }
         }
     }
 
@@ -136,7 +159,7 @@ impl Proposer {
                 Ok(self.0.leases.take(branch, other.unwrap_or(leader), patience).await.map(|lease| self.grant(lease)))
             }
             Some((leader, address)) if other.is_none() => {
-                self.way_to(leader, &address)?.lease(branch, Some(self.0.id), patience).await
+                self.while_leads(leader, self.way_to(leader, &address)?.lease(branch, Some(self.0.id), patience)).await
             }
             _ => Err(Status::unavailable(NOBODY_LEADS)),
         }

@@ -41,6 +41,7 @@ pub struct Service(Arc<Shared>);
 
 struct Shared {
     id: u64,
+    cluster: u32,
     node: Arc<Node>,
     raft: Raft,
     proposer: Proposer,
@@ -51,7 +52,8 @@ struct Shared {
 
 impl Service {
     pub fn new(id: u64, node: Arc<Node>, raft: Raft, proposer: Proposer, pace: Arc<Pace>) -> Service {
-        Service(Arc::new(Shared { id, node, raft, proposer, pace, incoming: tokio::sync::Mutex::default() }))
+        let cluster = node.state().cluster;
+        Service(Arc::new(Shared { id, cluster, node, raft, proposer, pace, incoming: tokio::sync::Mutex::default() }))
     }
 }
 
@@ -120,13 +122,13 @@ fn proposed(entry: Vec<u8>) -> Result<EntryCopy, Status> {
 
 impl Shared {
     /// Whether a request is for this node. Nothing else of it has been read then.
-    fn check(&self, headers: &HeaderMap, may_be_stranger: bool) -> Result<(), Status> {
+    fn check(&self, headers: &HeaderMap, path: &str) -> Result<(), Status> {
         let said = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
         if said(header::PROTOCOL) != PROTOCOL {
             let reason = format!("this node speaks protocol {PROTOCOL} of Maniac, not {:?}", said(header::PROTOCOL));
             return Err(Status::failed_precondition(reason));
         }
-        if may_be_stranger && said(header::STORE).is_empty() {
+        if path == path::IDENTIFY && said(header::STORE).is_empty() {
             return Ok(());
         }
         if said(header::STORE) != format!("{:032x}", self.node.log().id().0) {
@@ -135,12 +137,19 @@ impl Shared {
         if said(header::NODE) != self.id.to_string() {
             return Err(Status::failed_precondition(format!("this is node {}, not {}", self.id, said(header::NODE))));
         }
+        let Ok(sender) = said(header::SENDER).parse() else { return Ok(()) };
+        if said(header::CLUSTER) != self.cluster.to_string() {
+            return Err(Status::failed_precondition("this node is of another cluster, which has a copy of the store"));
+        }
+        if [path::PROPOSE, path::LEASE].contains(&path) && self.proposer.has_left_out(sender) {
+            return Err(Status::aborted(format!("node {sender} is not in the cluster")));
+        }
         Ok(())
     }
 
     async fn answer(self: &Arc<Self>, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path().to_owned();
-        if let Err(status) = self.check(request.headers(), path == path::IDENTIFY) {
+        if let Err(status) = self.check(request.headers(), &path) {
             return status.into_http();
         }
         if [path::PROPOSE, path::HEAD].contains(&path.as_str()) {
@@ -219,7 +228,12 @@ impl Shared {
             path::IDENTIFY => {
                 let identify = async |Nothing {}| {
                     let key_file = self.node.store.key_file().map_err(unavailable)?;
-                    Ok(Identity { store: self.node.log().id().0.to_be_bytes().to_vec(), node: self.id, key_file })
+                    Ok(Identity {
+                        store: self.node.log().id().0.to_be_bytes().to_vec(),
+                        node: self.id,
+                        key_file,
+                        cluster: self.cluster,
+                    })
                 };
                 one(request, identify).await
             }
