@@ -186,3 +186,18 @@ fn a_change_of_branches_that_takes_long_is_proposed_once() {
     nodes[2].try_start(None, STEADY).unwrap();
     nodes[1].session.receive().unwrap();
 }
+
+/// That takes a version of its own, which must not be one that undoes another node's change of the retention.
+#[test]
+fn a_follower_compacts_its_newest_checkpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(2, directory.path(), "SELECT 1", STEADY);
+    // Too little of the first pack is wasted for a checkpoint to mind, and enough for the collection.
+    nodes[1].text("INSERT INTO t VALUES (1, randomblob(80000)), (2, randomblob(40000)); SELECT maniac_checkpoint()");
+    nodes[1].text("UPDATE t SET x = randomblob(80000) WHERE k = 1; SELECT maniac_checkpoint()");
+    let committed = "SELECT version FROM maniac_cluster WHERE is_here";
+    let before: u64 = nodes[1].text(committed).parse().unwrap();
+    nodes[1].text("SELECT maniac_gc()");
+    nodes[0].comes_to(&format!("SELECT ({committed}) = {before} + 1"));
+    nodes[0].insert(3);
+}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maniac_base::BranchId;
+use maniac_base::{BranchId, Version};
 use maniac_log::{EntryKind, TagNote};
 
 use crate::branches::{Reference, plain};
@@ -23,9 +23,14 @@ impl Store {
         self.append_retention(Some(retention))
     }
 
-    /// Appends an entry that changes nothing: it repeats the retention that holds at that moment.
+    /// Appends an entry that changes nothing: it repeats the retention that holds at that moment. In a cluster another node's
+    /// might come in between, so there it is a blank one.
     pub(crate) fn add_version(self: &Arc<Self>) -> Result<(), StoreError> {
-        self.append_retention(None)
+        if !self.log.is_replica() {
+            return self.append_retention(None);
+        }
+        self.append_one(BranchId::MAIN, |_, _| Ok(plain(EntryKind::Blank, BranchId::MAIN, Version(0), Vec::new())))?;
+        Ok(())
     }
 
     fn append_retention(self: &Arc<Self>, retention: Option<Retention>) -> Result<(), StoreError> {

@@ -29,7 +29,7 @@ pub enum EntryKind {
     Compression = 8,
     /// The nodes of a cluster, which are the note.
     Membership = 128,
-    /// Nothing: a leader's first entry, by which all in front of it is committed.
+    /// Nothing, in a cluster. By a leader's first one, all in front of it is committed.
     Blank = 129,
 }
 

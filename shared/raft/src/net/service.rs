@@ -114,7 +114,7 @@ where
 /// An entry that somebody wants to have committed.
 fn proposed(entry: Vec<u8>) -> Result<EntryCopy, Status> {
     let entry = copy(entry)?;
-    if matches!(entry.header().kind, Some(EntryKind::Membership | EntryKind::Blank)) {
+    if entry.header().kind == Some(EntryKind::Membership) {
         return Err(Status::invalid_argument("an entry that only a leader makes"));
     }
     Ok(entry)
