@@ -15,8 +15,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-/// How long a request waits for a program's keys.
+/// How long a program has for its keys, and how often it is looked at meanwhile.
 const PATIENCE: Duration = Duration::from_secs(30);
+const LOOK: Duration = Duration::from_millis(5);
 /// Keys are renewed so long before they expire.
 const MARGIN_MS: i64 = 5 * 60 * 1000;
 
@@ -102,10 +103,20 @@ struct Program {
 }
 
 impl Program {
-    fn run(&self) -> Result<Keys, String> {
+    fn run(&self, patience: Duration) -> Result<Keys, String> {
         let mut command = Command::new(&self.command[0]);
-        let output = command.args(&self.command[1..]).stdin(Stdio::null()).stderr(Stdio::null()).output();
-        let output = output.map_err(|error| format!("can't be started: {error}"))?;
+        command.args(&self.command[1..]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let failed = |error: std::io::Error| format!("can't be run: {error}");
+        let (mut child, began) = (command.spawn().map_err(failed)?, Os.monotonic_ns());
+        // Keys fit into the pipe, so that it ends before they are read.
+        while child.try_wait().map_err(failed)?.is_none() {
+            if Duration::from_nanos(Os.monotonic_ns() - began) > patience {
+                child.kill().and_then(|()| child.wait()).map_err(failed)?;
+                return Err(format!("has not answered within {} seconds", patience.as_secs()));
+            }
+            Os.sleep(LOOK);
+        }
+        let output = child.wait_with_output().map_err(failed)?;
         if !output.status.success() {
             return Err(format!("has failed ({}): run it yourself to see why", output.status));
         }
@@ -156,7 +167,7 @@ impl Renewed {
         }
         let program = self.program.clone();
         // It goes on when this request is given up, so that the next one has its keys.
-        let renew = move || match program.run() {
+        let renew = move || match program.run(PATIENCE) {
             Ok(keys) => Ok(kept.insert(keys).credential.clone()),
             Err(error) => {
                 let valid = kept.as_ref().filter(|keys| Os.now_ms() < keys.expire_ms);
@@ -178,9 +189,9 @@ impl CredentialProvider for Renewed {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let late = |_| Err(format!("has not answered within {} seconds", PATIENCE.as_secs()));
-        tokio::time::timeout(PATIENCE, self.keys()).await.unwrap_or_else(late).map_err(|reason| {
-            object_store::Error::Generic { store: "S3", source: format!("{} {reason}", self.program.title).into() }
+        self.keys().await.map_err(|reason| object_store::Error::Generic {
+            store: "S3",
+            source: format!("{} {reason}", self.program.title).into(),
         })
     }
 }
@@ -240,6 +251,12 @@ mod tests {
         assert_eq!(key_id(&renewed).unwrap(), "b");
         renewed.keys.blocking_lock().as_mut().unwrap().expire_ms = 0;
         assert!(key_id(&renewed).is_err());
+    }
+
+    #[test]
+    fn a_program_that_hangs_is_ended() {
+        let program = profile("credential_process = exec sleep 1000").program().unwrap();
+        assert!(program.run(Duration::ZERO).is_err_and(|error| error.contains("has not answered")));
     }
 
     #[test]
