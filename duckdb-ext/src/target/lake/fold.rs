@@ -31,8 +31,8 @@ const FOLDED: &str = "temp.main._maniac_folded";
 pub enum Fold {
     /// From the first key to the last. So many base files have them.
     Keys((i64, i64), usize),
-    /// Those of files, by their paths.
-    Files(Vec<String>),
+    /// Those of files, by their paths. If their keys are known, the table's other files need not be opened.
+    Files(Vec<String>, Option<(i64, i64)>),
 }
 
 /// Whether a table's files are folded by their keys. Others are left to DuckLake, as long as none of them is cold.
@@ -58,10 +58,10 @@ fn is_dirty(file: &File, ratio: f64) -> bool {
 /// Small base files that are neighbours, and deltas that are many or mostly deleted. Cold files are not joined with warm ones.
 pub fn small(files: &[File]) -> Vec<Fold> {
     let (bases, deltas) = parted(files);
-    let of_bases = bases.chunk_by(|one, other| one.is_cold() == other.is_cold()).flat_map(runs).filter_map(|run| {
-        let keys = run.iter().filter_map(|file| file.keys);
-        Some(Fold::Keys(keys.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))?, run.len()))
-    });
+    let of_bases = bases
+        .chunk_by(|one, other| one.is_cold() == other.is_cold())
+        .flat_map(runs)
+        .filter_map(|run| Some(Fold::Keys(keys_of(run)?, run.len())));
     let (cold, warm): (Vec<&File>, _) = deltas.into_iter().partition(|file| file.is_cold());
     let of_deltas = [cold, warm].into_iter().filter_map(|mut deltas| {
         let mut chosen: Vec<&File> = deltas.extract_if(.., |file| file.deleted > file.live()).collect();
@@ -79,6 +79,12 @@ pub fn small_files(files: &[File]) -> Vec<Fold> {
     let mut files: Vec<&File> = files.iter().collect();
     files.sort_by_cached_key(|file| (place(file), Reverse(file.bytes)));
     files.chunk_by(|one, other| place(one) == place(other)).flat_map(runs).map(Fold::of).collect()
+}
+
+/// The least and the greatest key, if all files tell theirs.
+fn keys_of(files: &[&File]) -> Option<(i64, i64)> {
+    let keys: Vec<(i64, i64)> = files.iter().map(|file| file.keys).collect::<Option<_>>()?;
+    keys.into_iter().reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
 }
 
 /// The base files in the order of their keys, and the deltas. How many rows other files have in a file's range is estimated as if
@@ -118,7 +124,7 @@ fn runs<'f>(files: &'f [&'f File]) -> Vec<&'f [&'f File]> {
 
 impl Fold {
     fn of(files: &[&File]) -> Fold {
-        Fold::Files(files.iter().map(|file| file.path.clone()).collect())
+        Fold::Files(files.iter().map(|file| file.path.clone()).collect(), keys_of(files))
     }
 
     /// Rows can't be found by their files where a column hides DuckLake's `filename`.
@@ -129,18 +135,20 @@ impl Fold {
     pub fn files(&self) -> u64 {
         match self {
             Fold::Keys(_, files) => *files as u64,
-            Fold::Files(paths) => paths.len() as u64,
+            Fold::Files(paths, _) => paths.len() as u64,
         }
     }
 
     /// Does it in a transaction of its own. The mirror shows `version`.
     pub fn run(&self, lake: &mut LakeConnection, table: &MirrorTable, version: Version) -> Result<()> {
         let key = delta::key_of(table);
+        let between = |(first, last): (i64, i64)| format!("{key} BETWEEN {first} AND {last}");
         let condition = match self {
-            Fold::Keys((first, last), _) => format!("{key} BETWEEN {first} AND {last}"),
-            Fold::Files(paths) => {
+            Fold::Keys(keys, _) => between(*keys),
+            Fold::Files(paths, keys) => {
                 let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default().to_string());
-                format!("parse_filename(filename) IN ({})", quote_texts(&names.collect::<Vec<_>>()))
+                let near = keys.map_or_else(|| "true".to_string(), between);
+                format!("{near} AND parse_filename(filename) IN ({})", quote_texts(&names.collect::<Vec<_>>()))
             }
         };
         let order = if is_folded(table) { format!(" ORDER BY {key}") } else { String::new() };
@@ -207,8 +215,14 @@ mod tests {
     fn deltas_are_joined_with_each_other() {
         let deltas = |count| [(1, 10_000, 10_000, 0)].into_iter().chain((0..count).map(|n| (n + 1, 9_990 + n, 10, 0)));
         assert_eq!(small(&files(deltas(7))), []);
-        assert_eq!(small(&files(deltas(8))), [Fold::Files((1..=8).map(|id| id.to_string()).collect())]);
-        assert_eq!(small(&files([(1, 1000, 1000, 0), (5, 995, 30, 16)])), [Fold::Files(vec!["1".to_string()])]);
+        assert_eq!(
+            small(&files(deltas(8))),
+            [Fold::Files((1..=8).map(|id| id.to_string()).collect(), Some((1, 9_997)))]
+        );
+        assert_eq!(
+            small(&files([(1, 1000, 1000, 0), (5, 995, 30, 16)])),
+            [Fold::Files(vec!["1".to_string()], Some((5, 995)))]
+        );
     }
 
     #[test]

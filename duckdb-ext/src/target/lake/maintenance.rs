@@ -145,15 +145,15 @@ struct Run<'r> {
 
 impl Run<'_> {
     fn steps(&mut self) -> Result<()> {
-        let mut moved = Ok(());
+        let (has_cold, mut first) = (self.link.is_some_and(|link| link.rules.cold.is_some()), Ok(()));
         for step in &self.order.steps {
             match self.step_or_refresh(*step) {
                 // While cold storage is away, snapshots and files still have to go.
-                outcome if *step == MaintenanceStep::Move => moved = outcome,
+                outcome if has_cold && *step != MaintenanceStep::Flush => first = first.and(outcome),
                 outcome => outcome?,
             }
         }
-        moved
+        first
     }
 
     fn step_or_refresh(&mut self, step: MaintenanceStep) -> Result<()> {
