@@ -168,11 +168,10 @@ fn a_node_that_was_removed_writes_no_more() {
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     nodes[2].text("BEGIN; INSERT INTO t VALUES (3, 'late')");
     nodes[0].text("SELECT maniac_cluster_remove(3)");
-    for write in ["COMMIT", "INSERT INTO t VALUES (4, 'later')"] {
-        nodes[2].refuses(write, "disk I/O error");
-        let error = nodes[2].last_error();
-        assert!(error.contains("nothing was committed"), "{error}");
-    }
+    nodes[2].refuses("COMMIT", "disk I/O error");
+    nodes[2].refuses("BEGIN IMMEDIATE", "disk I/O error");
+    let error = nodes[2].last_error();
+    assert!(error.contains("nothing was committed"), "{error}");
     nodes[0].insert(1);
     agree(&mut nodes[..2], &BTreeSet::from([1]));
 }

@@ -229,8 +229,7 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
         && let Some(left) = lock.turn().woken_with()
         && lock.try_acquire()?
     {
-        // The commit will say if nobody runs the node.
-        if lock.extend_to_cluster(Some(left)).unwrap_or(true) {
+        if lock.extend_to_cluster(Some(left)).inspect_err(|_| lock.release())? {
             let snapshot = view.store().snapshot_to_write(view.branch());
             return Ok(snapshot.inspect_err(|_| lock.release())?);
         }
@@ -250,16 +249,10 @@ fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLoc
         if lock.is_held() {
             return Ok(());
         }
-        if !lock.try_acquire()? {
-            return Err(ConnectionError::Busy);
-        }
-        let caught_up = lock.extend_to_cluster(None);
-        if matches!(caught_up, Ok(false)) {
+        if !lock.try_acquire()? || !lock.extend_to_cluster(None)? {
             return Err(ConnectionError::Busy);
         }
         let Some(head) = store.overtaken(snapshot)? else { return Ok(()) };
-        // Nobody would ever commit what is in the way.
-        caught_up?;
         Err(ConnectionError::Stale { base: snapshot.version(), head })
     })();
     match taken {

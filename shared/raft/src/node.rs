@@ -70,9 +70,9 @@ impl Node {
         Ok(Arc::new(node))
     }
 
-    /// Whether it has neither founded a cluster nor been started to join one.
+    /// Whether it has neither founded a cluster nor heard from one.
     pub fn is_new(&self) -> bool {
-        matches!(self.state(), ReplicaState { joins: false, membership: None, vote: None, .. })
+        matches!(self.state(), ReplicaState { membership: None, vote: None, .. })
     }
 
     /// Remembers that this node is to be taken in by a cluster, so that it founds none of its own meanwhile.

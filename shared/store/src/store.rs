@@ -88,8 +88,8 @@ pub trait Cluster: Send + Sync {
     /// Keeps the writers of other nodes from a branch, and waits a moment until this node's log has what they wrote. Nothing
     /// if one of them has not done within `patience`.
     ///
-    /// Safety does not depend on it: a transaction that builds on less than the head is refused. So where no leader answers,
-    /// the lease keeps nobody away. An error says that nobody runs the node, nor is going to.
+    /// Safety does not depend on it: a transaction that builds on less than the head is refused. An error says that nobody
+    /// runs the node, or that no leader has answered for as long as a commit would wait.
     fn lease(&self, store: &Arc<Store>, branch: BranchId, patience: Duration) -> Result<Option<Lease>, StoreError>;
 
     /// Whether this process runs the node that leads, as far as it knows.
