@@ -541,6 +541,7 @@ fn a_mirror_at_a_version_is_sqlite_at_that_version() {
             }
             panic!("{message}\nMANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this one alone");
         }
+        println!("seed {seed} has passed");
         statements += case.historian.statements;
         compared += case.compared;
         merged += case.merged;
