@@ -79,6 +79,10 @@ pub struct Size {
 
 impl Costs {
     fn follow(&self, rows: u64, size: Size) -> u64 {
+        // Rows by which a table grows count only if they double it. Otherwise a writer that appends without pause would bring
+        // enough rows during each copy for the next one, and the lag would grow with the table.
+        let growth = size.after.saturating_sub(size.before);
+        let rows = if growth < size.before { rows.saturating_sub(growth) } else { rows };
         rows.saturating_mul(self.decode).saturating_add(written(rows, size).saturating_mul(self.write))
     }
 
@@ -131,6 +135,7 @@ mod tests {
             assert!(copies(costs, 3_000_000, 3_000_000, 0), "delete");
             assert!(copies(costs, 400_000, 3_000_000, 3_000_000));
             assert!(!copies(costs, 100_000, 3_000_000, 3_000_000));
+            assert!(!copies(costs, 1_400_000, 1_600_000, 3_000_000), "new rows that don't double it");
             assert!(!copies(costs, 9_000, 9_000, 9_000), "that takes no time");
             assert!(!copies(costs, 1_000_000, 100, 100), "few rows change again and again");
         }
