@@ -49,6 +49,19 @@ fn a_read_of_a_page_gives_up() {
     assert_eq!(reader.text(BYTES), "3000000");
 }
 
+#[test]
+fn pages_that_were_read_take_no_request() {
+    let (bucket, mut writer) = filled("cached", 3);
+    writer.text(&restore(&bucket, "on_demand"));
+    writer.exit().unwrap();
+    let requests = [(); 2].map(|()| {
+        bucket.proxy.requests();
+        assert_eq!(bucket.open("again.maniac", "").text(BYTES), "3000000");
+        bucket.proxy.requests().into_iter().filter(|request| request.contains(".pack")).count()
+    });
+    assert!(requests[0] > 0 && requests[1] == 0, "{requests:?}");
+}
+
 /// apsw has a SQLite that tells of interrupts.
 const INTERRUPTED: &str = r#"
 import apsw, sys, threading, time

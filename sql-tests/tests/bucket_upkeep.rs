@@ -92,6 +92,21 @@ fn what_has_expired_goes_if_the_credentials_allow_it() {
     assert_eq!(bucket.restore("again.maniac", "").text(ROWS), writer.text(ROWS));
 }
 
+#[test]
+fn nothing_of_another_prefix_is_removed() {
+    // One begins with the same letters, and one lies below it.
+    let others = ["shop2", "shop/log", "shop/inner"].map(Bucket::new);
+    for other in &others {
+        writer(other, "INSERT INTO t VALUES (randomblob(300000))").exit().unwrap();
+    }
+    let bucket = Bucket::new("shop");
+    with_garbage(&bucket).text("SELECT maniac_gc_remote()");
+    assert!(count(&bucket.proxy.requests(), "delete") > 0);
+    for other in &others {
+        assert_eq!(other.restore("again.maniac", "").text(ROWS), "2|300001", "{}", other.url);
+    }
+}
+
 /// To remove an index takes none, which would have to be removed an hour later.
 #[test]
 fn removing_comes_to_an_end() {
