@@ -36,7 +36,9 @@ impl Fill {
             Fill::Number | Fill::Size => dice.below(7).to_string(),
             Fill::Large => dice.pick(&["9223372036854775807", "-9223372036854775807", "5"]).to_string(),
             Fill::Cents => format!("{}.{}", dice.below(3), dice.pick(&["0", "25", "5"])),
-            Fill::Quarters | Fill::Fraction => format!("{}", dice.below(12) as f64 / 4.0),
+            Fill::Quarters => format!("{}", dice.below(12) as f64 / 4.0),
+            // A union may have made texts of them.
+            Fill::Fraction => format!("'{}'", dice.below(12) as f64 / 4.0),
             Fill::Day => format!("'2026-01-0{}'", 1 + dice.below(4)),
         }
     }

@@ -91,12 +91,14 @@ impl Case {
                 7 => self.kill(),
                 8 => self.pause(mirror),
                 9 => drop(self.duck("CALL maniac_maintain('laked')")),
-                _ => drop(self.check(mirror)),
+                _ => drop(self.check(mirror, 0)),
             }
         }
         for (mirror, (name, _)) in MIRRORS.into_iter().enumerate() {
             self.duck(&format!("CALL maniac_wait('{name}')"));
-            assert_eq!(self.check(mirror), self.head());
+            // Commits that change nothing there leave no snapshot in a lake, which has the head's rows all the same.
+            let head = self.head();
+            assert!(self.check(mirror, head) == head || mirror > 0);
         }
         let status = self.duck("SELECT state, errors, repaired_tables FROM maniac_status()");
         let right = [Value::Text("Streaming".into()), Value::Integer("0".into()), Value::Integer("0".into())];
@@ -217,7 +219,7 @@ impl Case {
         );
         let head = self.head();
         self.mappings.insert((table, mirror), (mapping, head));
-        self.check(mirror);
+        self.check(mirror, 0);
     }
 
     fn kill(&mut self) {
@@ -236,7 +238,7 @@ impl Case {
         self.write();
         self.alter();
         self.write();
-        self.check(mirror);
+        self.check(mirror, 0);
         self.duck(&format!("CALL maniac_resume('{name}')"));
     }
 
@@ -258,9 +260,9 @@ impl Case {
     }
 
     /// Compares what a mirror shows, wherever it is, and returns its version.
-    fn check(&mut self, mirror: usize) -> i64 {
+    fn check(&mut self, mirror: usize, least: i64) -> i64 {
         for _ in 0..MOST_RETRIES {
-            match self.compare(mirror) {
+            match self.compare(mirror, least) {
                 Ok(version) => return version,
                 // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035). The next transaction is well.
                 Err(error) if error.to_string().contains("ducklake_inlined_") => drop(self.duck("ROLLBACK")),
@@ -270,14 +272,16 @@ impl Case {
         panic!("{} can't be read", MIRRORS[mirror].1)
     }
 
-    fn compare(&mut self, mirror: usize) -> Result<i64, Failure> {
+    /// Compares at the version that the mirror tells, which it returns, or at `least` if that is later.
+    fn compare(&mut self, mirror: usize, least: i64) -> Result<i64, Failure> {
         let (name, schema) = MIRRORS[mirror];
         let version = match mirror {
             0 => format!("SELECT version FROM {schema}._maniac_state"),
             _ => content::version_in_lake(name),
         };
-        let version = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
-        self.log.add(format!("-- {schema} shows version {version}"));
+        let told = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
+        self.log.add(format!("-- {schema} shows version {told}"));
+        let version = told.max(least);
         for table in TABLES {
             let (mapping, since) = self.mappings.get(&(table, mirror)).cloned().unwrap_or_default();
             // One that doesn't fit shows what was there before.
@@ -310,7 +314,7 @@ impl Case {
             }
         }
         self.duckdb.run("COMMIT")?;
-        Ok(version)
+        Ok(told)
     }
 }
 

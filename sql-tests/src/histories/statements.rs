@@ -34,6 +34,7 @@ const REFUSALS: &[&str] = &[
     "already exists",
     "already another table",
     "already a table named",
+    "already an index named",
     "duplicate column name",
     "type mismatch on DEFAULT",
     "error in index",
