@@ -88,7 +88,7 @@ impl Case {
             match self.dice.below(20) {
                 0 | 1 => self.alter(),
                 2..=6 => self.map(mirror),
-                7 => self.kill(),
+                7 => self.kill(true),
                 8 => self.pause(mirror),
                 9 => drop(self.duck("CALL maniac_maintain('laked')")),
                 _ => drop(self.check(mirror, 0)),
@@ -192,7 +192,8 @@ impl Case {
             self.log.add(format!("-- duckdb: {call} -- killed"));
             self.duckdb.send(&call).unwrap();
             std::thread::sleep(Duration::from_millis(self.dice.below(60)));
-            self.kill();
+            // The mapping has to fit when it is given again.
+            self.kill(false);
         }
         self.duck(&call);
         let head = self.head();
@@ -222,11 +223,11 @@ impl Case {
         self.check(mirror, 0);
     }
 
-    fn kill(&mut self) {
+    fn kill(&mut self, may_alter: bool) {
         self.log.add("-- duckdb is killed");
         self.duckdb.kill().unwrap();
         self.write();
-        if self.dice.chance(30) {
+        if self.dice.chance(30) && may_alter {
             self.alter();
         }
         self.attach_all();
