@@ -39,7 +39,6 @@ fn upheaval(dice: &mut Dice, large: bool, step: u64) -> String {
 fn run(seed: u64, steps: u64) {
     let mut dice = Dice::seeded(seed);
     let tools = Tools::find();
-    // Without maintenance: DuckLake 1.5.5 loses a column's least and greatest values in a rewrite, and queries trust them.
     let lake = dice.chance(20);
     let (schema, attach) = match lake {
         true => (
@@ -115,6 +114,9 @@ fn run(seed: u64, steps: u64) {
             0..=1 => drop(duckdb.run(&attach).unwrap()),
             2..=5 => drop(duckdb.run("CALL maniac_resume('shop')").unwrap()),
             _ => {}
+        }
+        if lake && step % 10 == 5 {
+            duckdb.run("CALL maniac_maintain('shop')").unwrap();
         }
         let rows = duckdb.run(&all);
         if !rows.as_ref().is_ok_and(|rows| right(rows)) {

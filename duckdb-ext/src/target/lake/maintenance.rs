@@ -23,7 +23,8 @@ use super::applied_version;
 use super::cold::move_file;
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{
-    SchemaPin, alter_nothing, altered, flush_drops, read_versions, refresh_schema, start_over, was_stale,
+    SchemaPin, alter_nothing, altered, flush_drops, prepare_rewrite, read_versions, refresh_schema, start_over,
+    was_stale,
 };
 use super::files::Catalogued;
 use super::fold::{self, Fold, is_folded};
@@ -227,7 +228,7 @@ impl Run<'_> {
         }
         for (table, files) in self.fold(MaintenanceStep::Rewrite)? {
             let whole = files.deletions >= MANY_FILES && files.bytes <= SMALL_TABLE;
-            if files.deletions > 0 {
+            if files.deletions > 0 && prepare_rewrite(self.lake, &table, self.order.dry_run)? {
                 let share = if whole { 0.0 } else { self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio) };
                 let sql = format!(
                     "SELECT table_name::VARCHAR, files_processed::VARCHAR FROM \

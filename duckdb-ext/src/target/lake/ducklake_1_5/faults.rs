@@ -12,6 +12,8 @@ pub struct Faults {
     pub drops_read_tables: bool,
     /// A compaction, a flush among them, does harm when DuckLake starts its commit over, and reads versions wrong.
     pub spoils_compactions: bool,
+    /// A rewrite loses the least and greatest values of a column that has only NULL in one file.
+    pub loses_bounds: bool,
     /// Long fractions are rounded on their way into the catalog.
     pub rounds_fractions: bool,
     /// A transaction that renames a table forgets how it has altered it before.
@@ -28,6 +30,7 @@ impl Faults {
             frees_schemas: !mended,
             drops_read_tables: true,
             spoils_compactions: true,
+            loses_bounds: true,
             rounds_fractions: !mended,
             forgets_alterations: !mended,
         }
