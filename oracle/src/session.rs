@@ -29,6 +29,14 @@ unsafe extern "C" {
     fn sqlite3changegroup_add(group: *mut c_void, len: c_int, input: *mut c_void) -> c_int;
     fn sqlite3changegroup_output(group: *mut c_void, len: *mut c_int, out: *mut *mut c_void) -> c_int;
     fn sqlite3changegroup_delete(group: *mut c_void);
+    fn sqlite3changeset_op(
+        change: *mut c_void,
+        table: *mut *const c_char,
+        columns: *mut c_int,
+        op: *mut c_int,
+        indirect: *mut c_int,
+    ) -> c_int;
+    fn sqlite3changeset_old(change: *mut c_void, column: c_int, value: *mut *mut ffi::sqlite3_value) -> c_int;
     fn sqlite3changeset_apply(
         db: *mut sqlite3,
         len: c_int,
@@ -138,12 +146,44 @@ pub const CONSTRAINT: c_int = 4;
 struct Handler {
     policy: Policy,
     kinds: Vec<c_int>,
+    /// The changes that had a conflict of data. SQLite tells it again when it comes back to one that a constraint has held up.
+    told: Vec<Vec<Vec<u8>>>,
 }
 
-unsafe extern "C" fn handle_conflict(context: *mut c_void, kind: c_int, _: *mut c_void) -> c_int {
+/// What tells an update or a delete from the others of its changeset: its table and its old values.
+///
+/// # Safety
+/// `change` is the iterator that a conflict handler was given, at such a change.
+unsafe fn identity(change: *mut c_void) -> Vec<Vec<u8>> {
+    let (mut table, mut columns, mut op, mut indirect) = (std::ptr::null(), 0, 0, 0);
+    // SAFETY: by the caller's word. Values are read from copies, so that they keep their types.
+    unsafe {
+        check(sqlite3changeset_op(change, &raw mut table, &raw mut columns, &raw mut op, &raw mut indirect));
+        let values = (0..columns).map(|column| {
+            let mut value = std::ptr::null_mut();
+            check(sqlite3changeset_old(change, column, &raw mut value));
+            if value.is_null() {
+                return Vec::new();
+            }
+            let (kind, copy) = (ffi::sqlite3_value_type(value) as u8, ffi::sqlite3_value_dup(value));
+            let (bytes, length) = (ffi::sqlite3_value_blob(copy).cast::<u8>(), ffi::sqlite3_value_bytes(copy));
+            let told = [kind].into_iter().chain((0..length as usize).map(|at| *bytes.add(at))).collect();
+            ffi::sqlite3_value_free(copy);
+            told
+        });
+        values.chain([std::ffi::CStr::from_ptr(table).to_bytes().to_vec()]).collect()
+    }
+}
+
+unsafe extern "C" fn handle_conflict(context: *mut c_void, kind: c_int, change: *mut c_void) -> c_int {
     // SAFETY: `apply_with` passes a handler that outlives the call.
     let handler = unsafe { &mut *context.cast::<Handler>() };
-    handler.kinds.push(kind);
+    // SAFETY: only updates and deletes have conflicts of data.
+    let identity = (kind == DATA).then(|| unsafe { identity(change) });
+    if !identity.as_ref().is_some_and(|identity| handler.told.contains(identity)) {
+        handler.kinds.push(kind);
+        handler.told.extend(identity);
+    }
     match handler.policy {
         Policy::Replace if matches!(kind, DATA | EXISTS) => CHANGESET_REPLACE,
         Policy::Omit | Policy::Replace => CHANGESET_OMIT,
@@ -160,7 +200,7 @@ pub fn apply(db: &Connection, changeset: &[u8]) -> Vec<c_int> {
 
 /// The same with a policy; gives SQLite's code, too.
 pub fn apply_with(db: &Connection, changeset: &[u8], policy: Policy) -> (c_int, Vec<c_int>) {
-    let mut handler = Handler { policy, kinds: Vec::new() };
+    let mut handler = Handler { policy, kinds: Vec::new(), told: Vec::new() };
     // SAFETY: the connection is open, and the input and the handler outlive the call.
     let code = unsafe {
         sqlite3changeset_apply(
