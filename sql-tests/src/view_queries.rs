@@ -144,8 +144,16 @@ pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Ve
             let having = match query.dice.below(10) {
                 0 => " HAVING count(*) > 1".to_string(),
                 1 => format!(" HAVING {} IS NOT NULL", query.aggregate(true).0),
-                // Tables that are views have a column of that name too.
-                2 => " HAVING a0 IS NOT NULL".to_string(),
+                // Tables that are views have a column of that name too. DuckDB refuses it if two of them do.
+                2 if query
+                    .tables
+                    .iter()
+                    .filter(|(_, table)| table.columns.iter().any(|(name, _)| name == "a0"))
+                    .count()
+                    < 2 =>
+                {
+                    " HAVING a0 IS NOT NULL".to_string()
+                }
                 _ => String::new(),
             };
             (format!("SELECT {keys}, {sums} {from} GROUP BY {by}{having}"), columns)

@@ -361,6 +361,9 @@ fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| case.run(steps))) {
             println!("{}", case.log.text());
             println!("mapped_histories: failed with MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
+            if std::env::var_os("MANIAC_SLT_KEEP").is_some() {
+                println!("kept: {}", directory.keep().display());
+            }
             std::panic::resume_unwind(panic);
         }
         compared.iter_mut().zip(case.compared).for_each(|(all, of_case)| *all += of_case);
