@@ -25,3 +25,9 @@ fn the_past_is_what_it_was() {
 fn a_version_is_kept_from_packs_that_were_sealed_anew() {
     run_past(620, 300).unwrap();
 }
+
+/// One branch has a chunk that another one's builds on, and nothing else needs the pack with its other pages.
+#[test]
+fn a_pack_stays_for_a_chunk_that_is_also_a_base() {
+    run_past(978, 300).unwrap();
+}
