@@ -4,7 +4,7 @@
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are. A failure prints its seed.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,6 +34,8 @@ enum Told {
 struct Ledger {
     /// By the number that each transaction fills its pages with.
     transactions: HashMap<u64, (BranchId, Vec<PageNo>, Told)>,
+    /// By the same number: how many pages the database had before, and has with it.
+    lengths: HashMap<u64, (u32, u32)>,
     last: u64,
     /// The keys that an encrypted store may have: that of a rekey that was cut short, or the one before.
     keys: Vec<u8>,
@@ -45,8 +47,9 @@ fn key(byte: u8) -> GivenKey {
 }
 
 impl Ledger {
-    fn begin(&mut self, branch: BranchId, pages: &[PageNo]) -> u64 {
+    fn begin(&mut self, branch: BranchId, pages: &[PageNo], lengths: (u32, u32)) -> u64 {
         self.last += 1;
+        self.lengths.insert(self.last, lengths);
         self.transactions.insert(self.last, (branch, pages.to_vec(), Told::Nothing));
         self.last
     }
@@ -155,13 +158,16 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         let mut pages: Vec<PageNo> = (0..1 + world.below(3)).map(|_| PageNo(1 + world.below(PAGES) as u32)).collect();
         pages.sort_unstable();
         pages.dedup();
-        let id = ledger.lock().unwrap().begin(branch, &pages);
+        // The database shrinks, and grows by pages that are not written.
+        let length = pages[pages.len() - 1].0.max(1 + world.below(PAGES) as u32);
+        let id = ledger.lock().unwrap().begin(branch, &pages, (base.page_count(), length));
         let durability = if world.below(4) == 0 { Durability::Off } else { Durability::Full };
         let outcome = (|| {
             let mut transaction = Transaction::new(base);
             for page in &pages {
                 transaction.write(*page, &image(id))?;
             }
+            transaction.truncate(length);
             let changed = transaction.changed()?;
             let payload = Payload { changeset: id.to_le_bytes().to_vec(), ..Payload::default() };
             let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
@@ -221,11 +227,17 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             }
             let id = u64::from_le_bytes(entry.changeset[..].try_into().unwrap());
             let (of, pages, _) = &ledger.transactions[&id];
-            assert_eq!((*of, pages), (entry.branch, &entry.pages), "version {}", entry.version);
+            let (before, length) = ledger.lengths[&id];
+            let new = || (before + 1..=length).map(PageNo);
+            let stored: BTreeSet<PageNo> = pages.iter().copied().chain(new()).collect();
+            assert_eq!((*of, &Vec::from_iter(stored)), (entry.branch, &entry.pages), "version {}", entry.version);
+            shown.retain(|page, _| page.0 <= length);
+            // The image of 0 is zeroes.
+            shown.extend(new().map(|page| (page, 0)));
             shown.extend(pages.iter().map(|page| (*page, id)));
             found.insert(id, entry.version);
             let snapshot = store.snapshot(branch.id, entry.version).unwrap();
-            assert_eq!(snapshot.version(), entry.version);
+            assert_eq!((snapshot.version(), snapshot.page_count()), (entry.version, length));
             for (page, id) in &shown {
                 assert!(snapshot.page(*page).unwrap()[..] == image(*id), "page {page} of version {}", entry.version);
             }

@@ -296,9 +296,10 @@ impl Transaction {
     /// The pages whose bytes differ from the base, in order. Pages that came back to what they were are forgotten: a
     /// rollback after a cache spill writes them back one by one.
     ///
-    /// The branch's write lock is held, so what the branch stored last of a page stays that, and a page may be stored as
-    /// the difference to it.
+    /// The transaction counts only if its base is the branch's head, so a page may be stored as the difference to what the
+    /// branch stored last of it.
     pub fn changed(&mut self) -> Result<Vec<PageNo>, StoreError> {
+        self.fill_gaps()?;
         let mut changed = Vec::with_capacity(self.pages.len());
         let (mut same, mut compared) = (Vec::new(), Vec::with_capacity(self.pages.len().min(LARGE)));
         // A large transaction passes through as it is: its differences would have to be held in memory.
@@ -333,6 +334,18 @@ impl Transaction {
         self.compared = compared;
         same.iter().for_each(|no| drop(self.pages.remove(no)));
         Ok(changed)
+    }
+
+    /// Gives zeroes to the new pages that were not written: SQLite leaves out those that it has freed again. Where the database
+    /// was larger before, the log may still have such a page and a checkpoint not, so that readers would not agree on it, nor on
+    /// what is later stored as a difference to it.
+    fn fill_gaps(&mut self) -> Result<(), StoreError> {
+        for no in (self.base.page_count()..self.page_count).map(|before| PageNo(before + 1)) {
+            if !self.pages.contains_key(&no) {
+                self.write(no, &vec![0; self.page_size as usize])?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether all that was written is as in the base. Needs no lock, and leaves all pages where they are.
