@@ -201,3 +201,20 @@ fn a_follower_compacts_its_newest_checkpoint() {
     nodes[0].comes_to(&format!("SELECT ({committed}) = {before} + 1"));
     nodes[0].insert(3);
 }
+
+/// Both commits count the same change in page 1, which must not make the later one look as if it had changed nothing.
+#[test]
+fn a_writer_that_has_lost_its_turn_is_told() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 'old'), (2, 'old')", STEADY);
+    let mut beside = Node::new(&Tools::find(), directory.path(), 3);
+    nodes[2].comes_to("SELECT count(*) = 2 FROM t");
+    nodes[2].session.run("BEGIN; UPDATE t SET x = 'one' WHERE rowid = 1").unwrap();
+    nodes[0].text("SELECT maniac_cluster_transfer_leader(2)");
+    nodes[1].session.run("PRAGMA busy_timeout = 60000; UPDATE t SET x = 'two' WHERE rowid = 2").unwrap();
+    beside.comes_to("SELECT count(*) FROM t WHERE x = 'two'");
+    // A reader in the writer's own process brings its index up to date.
+    nodes[2].text("SELECT count(*) FROM maniac_branches");
+    nodes[2].refuses("COMMIT", "locked");
+    assert_eq!(nodes[1].text("SELECT group_concat(x) FROM t"), "old,two");
+}

@@ -153,15 +153,16 @@ impl Snapshot {
         self.put_together(no, found)
     }
 
-    /// The page, and whether its successor may be stored as a difference to it. The snapshot is its branch's head.
+    /// The page, and whether its successor may be stored as a difference to it. The branch may have gone on since the snapshot:
+    /// a write lock does not keep other nodes of a cluster out.
     pub(crate) fn stored_before(&self, no: PageNo) -> Result<(StoredPage<'_>, bool), PageError> {
         if let Some(page) = self.stored_ahead(no)? {
             return Ok((page, self.differences_ahead(no) < MOST_DIFFERENCES));
         }
         let (found, own) = {
             let index = self.epoch.index.read();
-            let own = index.find_own(self.branch, no);
-            let found = own.or_else(|| self.frame(&index, no));
+            let found = self.frame(&index, no);
+            let own = found.filter(|frame| index.find_own(self.branch, no) == Some(*frame));
             let found = found.map(|frame| (frame, index.location(frame)));
             (found, own.is_some_and(|frame| index.differences(frame) < MOST_DIFFERENCES))
         };
