@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use maniac_base::checksum;
-use maniac_disk::{Disk, Map, Open};
+use maniac_disk::{Disk, Map, Open, Stat};
 use maniac_seal::{DataKey, DataKeys, NoKey, Purpose, Seal};
 
 use crate::compression::Compression;
@@ -147,6 +147,8 @@ pub fn footer(mut names: Vec<(u64, u64)>) -> Vec<u8> {
 /// A pack that is complete, mapped.
 pub struct Pack {
     path: PathBuf,
+    /// Which file it is.
+    identity: (u64, u64),
     header: Header,
     map: Box<dyn Map>,
     /// What its items are sealed with, if the store is encrypted.
@@ -172,7 +174,7 @@ impl Pack {
     ) -> Result<Pack, ChunkError> {
         let path = pack_path(dir, number);
         let file = disk.open(&path, Open::Read).map_err(ChunkError::io(&path, "open"))?;
-        let length = file.stat().map_err(ChunkError::io(&path, "look at"))?.length;
+        let Stat { length, identity, .. } = file.stat().map_err(ChunkError::io(&path, "look at"))?;
         if length < HEADER + FOOTER {
             return Err(ChunkError::corrupt(&path, length, "the file is too short for a pack"));
         }
@@ -205,11 +207,15 @@ impl Pack {
             NoKey::Changed(reason) => ChunkError::NoDataKey { path: path.clone(), reason },
         })?;
         let seal = key.as_ref().zip(header.salt).map(|(key, salt)| seal(key, number, salt));
-        Ok(Pack { path, header, map, seal, key, end, names: names as usize, dictionary: OnceLock::new() })
+        Ok(Pack { path, identity, header, map, seal, key, end, names: names as usize, dictionary: OnceLock::new() })
     }
 
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    pub fn is_same_file(&self, other: &Pack) -> bool {
+        self.identity == other.identity
     }
 
     /// Bytes that the pages which it stores have without compression.

@@ -97,6 +97,14 @@ impl Packs {
         both
     }
 
+    /// Whether those that are open here and there under one number are the same files.
+    pub fn agree_with(&self, others: &Packs) -> bool {
+        let both = |(number, pack): (&u32, &OnceLock<Arc<Pack>>)| {
+            Some(pack.get()?.is_same_file(others.packs.get(number)?.get()?))
+        };
+        std::ptr::eq(self, others) || self.packs.iter().filter_map(both).all(|is_same| is_same)
+    }
+
     pub fn directory(&self) -> &Path {
         &self.dir
     }

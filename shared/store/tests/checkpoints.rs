@@ -587,3 +587,46 @@ fn what_lies_in_front_of_the_last_checkpoint_goes_too() {
     store.checkpoint_before_closing();
     assert!(store.status().unwrap().log_bytes < 100_000);
 }
+
+#[test]
+fn pages_that_a_growing_database_leaves_out_are_zeroes() {
+    for has_checkpoint in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir);
+        commit(&store, BranchId::MAIN, &[(1, 7), (2, 7), (3, 7)]).unwrap();
+        shrink(&store, BranchId::MAIN, 1);
+        if has_checkpoint {
+            store.checkpoint().unwrap().unwrap();
+        }
+        commit(&store, BranchId::MAIN, &[(3, 8)]).unwrap();
+        assert_eq!(at(&store, BranchId::MAIN, 3), [7, 0, 8], "with a checkpoint: {has_checkpoint}");
+    }
+}
+
+#[test]
+fn pages_differ_from_those_at_the_same_places_in_another_nodes_packs() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = open(&dir);
+    commit(&node, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
+    let other = open_at(&common::copy(node.path(), &dir.path().join("other"), false)).unwrap();
+    commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
+    [&node, &other].iter().for_each(|store| assert!(store.checkpoint().unwrap().is_some()));
+    let old = node.snapshot(BranchId::MAIN, Version(1)).unwrap();
+    node.log().save_replica_state(&Default::default()).unwrap();
+    node.adopt(&other.image().unwrap().unwrap()).unwrap();
+    let new = node.snapshot(BranchId::MAIN, Version(2)).unwrap();
+    assert_eq!((fills(&old).unwrap(), fills(&new).unwrap()), (vec![1, 1], vec![1, 2]));
+    assert!(old.differing_pages(&new).unwrap().contains(&PageNo(2)));
+}
+
+#[test]
+fn what_a_transaction_changes_does_not_depend_on_later_commits() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
+    let mut transaction = maniac_store::Transaction::new(store.snapshot(BranchId::MAIN, Version(1)).unwrap());
+    commit(&store, BranchId::MAIN, &[(1, 2)]).unwrap();
+    let newest = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
+    transaction.write(PageNo(1), &newest.page(PageNo(1)).unwrap()).unwrap();
+    assert_eq!(transaction.changed().unwrap(), [PageNo(1)]);
+}

@@ -256,6 +256,10 @@ impl Snapshot {
     fn differing_origins(&self, newer: &Snapshot) -> Result<Vec<PageNo>, StoreError> {
         let ((mut pages, one), (more, other)) = (self.at_rest(), newer.at_rest());
         match (one, other) {
+            // The node has taken another one's checkpoint in between, in whose packs the same places have other pages.
+            (Some((packs, _)), Some((more, _))) if self.store.log.is_replica() && !packs.agree_with(more) => {
+                pages.extend((1..=newer.page_count).map(PageNo));
+            }
             (Some((_, one)), Some((_, other))) if one == other => (),
             (Some((packs, one)), Some((more, other))) => {
                 pages.extend(one.differing(&other, &packs.and(more))?);
