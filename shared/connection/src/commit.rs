@@ -31,7 +31,7 @@ impl Database {
 
     /// Every database of the transaction is committed, and so is their group, if they have one.
     pub fn commit_is_over(&mut self) -> Result<(), ConnectionError> {
-        self.go(|state, database| match state {
+        let over = self.go(|state, database| match state {
             State::Joined(joined) => joined.finish(&mut database.view),
             State::Broken => (State::Broken, Err(ConnectionError::Broken)),
             // It has changed nothing. What it has read must be true all the same.
@@ -39,7 +39,11 @@ impl Database {
                 let settled = other.settle(Duration::MAX);
                 (other, settled)
             }
-        })
+        });
+        if let Some(hold) = self.state.hold() {
+            hold.shortened = None;
+        }
+        over
     }
 
     fn propose(&mut self, mut writing: Writing, group: Option<&[u8]>) -> Step {
@@ -92,6 +96,12 @@ impl Database {
     /// What the transaction changes; nothing if it has been rolled back.
     fn prepare(&self, writing: &mut Writing) -> Result<Option<(Vec<PageNo>, Captured)>, ConnectionError> {
         let Writing { transaction, hold, .. } = writing;
+        // SQLite cuts a file short only when the commit is over, so it takes the pages behind the new end to be there still.
+        if let Some(before) = hold.shortened.as_ref().filter(|before| before.page_count() == transaction.page_count()) {
+            for no in (transaction.base().page_count() + 1..=before.page_count()).map(PageNo) {
+                transaction.write(no, &before.page(no)?)?;
+            }
+        }
         if hold.committed && !transaction.changed()?.is_empty() {
             page_one::count_change(transaction)?;
         }

@@ -125,6 +125,8 @@ impl Database {
         if level >= Level::Shared && self.level() == Level::Unlocked {
             self.reread |= self.view.has_lost();
             self.go(|state, database| state.pin(&mut database.view))?;
+            // That may have waited for as long as an election takes.
+            self.reread |= self.view.has_lost();
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
             self.go(|state, _| state.reserve())?;
@@ -203,11 +205,12 @@ impl Database {
             return Err(ConnectionError::PartOfPage);
         }
         let page = u32::try_from(offset / bytes.len() as u64 + 1).map_err(|_| ConnectionError::TooManyPages)?;
-        if page == 1
-            && let Some(bytes) = page_one::without_wal(bytes)
-        {
-            self.reread = true;
-            return Ok(self.transaction()?.write(PageNo(page), &bytes)?);
+        if page == 1 {
+            page_one::check_page_size(bytes)?;
+            if let Some(bytes) = page_one::without_wal(bytes) {
+                self.reread = true;
+                return Ok(self.transaction()?.write(PageNo(page), &bytes)?);
+            }
         }
         Ok(self.transaction()?.write(PageNo(page), bytes)?)
     }

@@ -1,5 +1,7 @@
 //! What can stand in the way of a connection, by what its host can do about it.
 
+use std::path::PathBuf;
+
 use maniac_base::{Kind, PageError, Version};
 use maniac_diff::DiffError;
 use maniac_store::StoreError;
@@ -22,6 +24,8 @@ pub enum ConnectionError {
          PRAGMA locking_mode = normal, and start the transaction again"
     )]
     Overtaken { base: Version, head: Version },
+    #[error("the transaction is committed in {}, and not in another store: {cause}", committed.display())]
+    Partly { committed: PathBuf, cause: Box<ConnectionError> },
     #[error("a write to a snapshot that is only read")]
     ReadOnly,
     #[error("a write that is not one whole page")]
@@ -42,6 +46,7 @@ impl ConnectionError {
             ConnectionError::Page(error) => error.kind(),
             ConnectionError::Busy => Kind::Busy,
             ConnectionError::Stale { .. } | ConnectionError::Overtaken { .. } => Kind::Stale,
+            ConnectionError::Partly { .. } => Kind::Undecided,
             ConnectionError::ReadOnly => Kind::ReadOnly,
             ConnectionError::TooManyPages => Kind::Full,
             ConnectionError::Unreadable(error) => error.kind(),

@@ -55,6 +55,10 @@ impl Groups {
         }
     }
 
+    pub fn close(&self, name: &[u8]) {
+        self.0.lock().remove(name);
+    }
+
     pub fn commit(&self, name: &[u8]) -> Result<(), ConnectionError> {
         let members = self.0.lock().remove(name);
         members.map_or(Ok(()), |members| commit_all(&members))
@@ -66,10 +70,18 @@ pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError
     let mut members: Vec<_> = members.iter().map(|member| member.lock()).collect();
     // One whose database has rolled back took its member away.
     let mut left: Vec<&mut Member> = members.iter_mut().filter_map(|member| member.as_mut()).collect();
+    // A cluster may still say that another writer was first.
+    left.sort_by_key(|member| !member.transaction.base().store().log().is_replica());
+    let mut committed = None;
     while let Some(store) = left.first().map(|member| member.transaction.base().store().clone()) {
         let (mut ours, others): (Vec<_>, Vec<_>) =
             left.into_iter().partition(|member| Arc::ptr_eq(member.transaction.base().store(), &store));
-        commit_together(&mut ours)?;
+        commit_together(&mut ours).map_err(|error| match committed.take() {
+            // Nobody must take that for a transaction to run again.
+            Some(committed) if error.is_busy() => ConnectionError::Partly { committed, cause: Box::new(error) },
+            _ => error,
+        })?;
+        committed = Some(store.path().to_owned());
         left = others;
     }
     Ok(())

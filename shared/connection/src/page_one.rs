@@ -2,24 +2,45 @@
 //!
 //! | offset | bytes | big-endian |
 //! |---|---|---|
+//! | 16 | 2 | bytes of a page; 1 for 65,536 |
 //! | 24 | 4 | change counter |
 //! | 28 | 4 | pages in the database |
+//! | 40 | 4 | schema cookie |
 //! | 92 | 4 | change counter when the number of pages was written, which counts while both are equal |
 
 use std::ops::Range;
 
 use maniac_base::{PageNo, PageSource};
-use maniac_store::Transaction;
+use maniac_store::{StoreError, Transaction};
 
 use crate::error::ConnectionError;
 
 /// Where page 1 counts changes; SQLite reads 16 bytes from here when it takes a SHARED lock.
 pub const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
+const SCHEMA_COOKIE: usize = 40;
 const VALID_FOR: usize = 92;
 
 fn u32_at(page: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(page[at..at + 4].try_into().expect("four bytes"))
+}
+
+/// What counts the changes of the schema. Nothing without a page 1 that can be read.
+pub fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
+    let mut cookie = [0; 4];
+    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok()).then_some(cookie)
+}
+
+/// Refuses a page 1 that tells another size than it has. So VACUUM and the backup API change the size: they write the new
+/// pages in pieces of the old size.
+pub fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
+    let asked = match page.strip_prefix(b"SQLite format 3\0") {
+        Some([0, 1, ..]) => 1 << 16,
+        Some([high, low, ..]) => u32::from(u16::from_be_bytes([*high, *low])),
+        _ => return Ok(()),
+    };
+    let store = page.len() as u32;
+    if asked == store { Ok(()) } else { Err(StoreError::PageSize { store, asked }) }
 }
 
 /// Ends the database where its header says. SQLite cuts off the rest of a file only after the

@@ -40,6 +40,11 @@ impl Process {
         self.groups.commit(name)
     }
 
+    /// Gives up the group of this name, if there is one.
+    pub fn close_group(&self, name: &[u8]) {
+        self.groups.close(name);
+    }
+
     pub(crate) fn capture(&self, store: &Arc<Store>, branch: BranchId) -> Arc<Capture> {
         let mut known = self.captures.lock();
         known.retain(|_, capture| capture.strong_count() > 0);

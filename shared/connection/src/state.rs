@@ -20,6 +20,7 @@ use maniac_store::{Snapshot, Transaction, Turn, WriteLock};
 
 use crate::error::ConnectionError;
 use crate::group::{Member, SharedMember};
+use crate::page_one::schema_cookie;
 use crate::peers::Announced;
 use crate::view::View;
 
@@ -93,6 +94,8 @@ pub(crate) struct Hold {
     pub announced: Option<Announced>,
     /// A transaction was committed in between: SQLite's exclusive locking mode.
     pub committed: bool,
+    /// What that one has made shorter, until its commit is over: another database's may still fail, and SQLite roll back.
+    pub shortened: Option<Snapshot>,
 }
 
 impl State {
@@ -162,7 +165,7 @@ impl State {
         let State::Reading(Reading { snapshot, mut lock, .. }) = self else { return (self, Ok(())) };
         match reserve(&snapshot, &mut lock) {
             Ok(lock) => {
-                let hold = Hold { level: Level::Reserved, announced: None, committed: false };
+                let hold = Hold { level: Level::Reserved, announced: None, committed: false, shortened: None };
                 (State::Reserved(Reserved { snapshot, lock, hold }), Ok(()))
             }
             Err(error) => {
@@ -230,12 +233,23 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
         && lock.try_acquire()?
     {
         if lock.extend_to_cluster(Some(left)).inspect_err(|_| lock.release())? {
-            let snapshot = view.store().snapshot_to_write(view.branch());
-            return Ok(snapshot.inspect_err(|_| lock.release())?);
+            let snapshot = view.store().snapshot_to_write(view.branch()).inspect_err(|_| lock.release())?;
+            if has_committed_schema(&snapshot, view, left) {
+                return Ok(snapshot);
+            }
         }
         lock.release();
     }
     view.pin()
+}
+
+/// Waits until the schema of a snapshot is committed. SQLite keeps what it has parsed for as long as the schema cookie is the same,
+/// and another schema may get the cookie of one that is lost.
+fn has_committed_schema(snapshot: &Snapshot, view: &mut View, patience: Duration) -> bool {
+    let Some(losses) = snapshot.losses() else { return true };
+    let committed = view.newest().ok().and_then(|newest| schema_cookie(&newest));
+    committed.is_some() && committed == schema_cookie(snapshot)
+        || snapshot.store().publish_within(patience, snapshot.version(), losses).is_ok()
 }
 
 /// Takes the branch's lock, unless the snapshot is no longer its head.
@@ -333,6 +347,8 @@ pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
     let Member { transaction, lock, version, .. } = member;
     let committed = version.map(|version| {
         hold.committed = true;
+        let base = transaction.base();
+        hold.shortened = (transaction.page_count() < base.page_count()).then(|| base.clone());
         view.committed(version, &lock)
     });
     let (snapshot, outcome) = match committed {

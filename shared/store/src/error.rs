@@ -64,7 +64,7 @@ pub enum StoreError {
     /// The transaction was built on a version that is no longer the head; roll back and start over.
     #[error("branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again")]
     Stale { branch: String, base: Version, head: Version },
-    #[error("pages of this store have {store} bytes, not {asked}")]
+    #[error("pages of this store have {store} bytes, not {asked}: import into a new store to change that")]
     PageSize { store: u32, asked: u32 },
     #[error("{path} cannot take a copy of the store: {reason}")]
     BadTarget { path: PathBuf, reason: String },

@@ -3,14 +3,24 @@
 //!
 //! Its start lies in memory. What goes beyond, of transactions that change much of a large database, goes to a file
 //! without a name in the store's directory, sealed if the store is encrypted.
+//!
+//! It never tells SQLite of a super-journal. Whichever database is rolled back first would delete that, since it can't see
+//! journals like this one, and all others would take its absence for a commit.
 
 use std::cell::Cell;
-use std::io;
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::{fs, io};
 
 use maniac_connection::Journalled;
 use maniac_store::SpillFile;
+
+use super::database::PROCESS;
+
+/// Written by itself, it ends the name of a super-journal: name, its length (4), a checksum (4), and this.
+const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 
 thread_local! {
     /// The first block of the journal before: each transaction has a journal of its own, and most need one block.
@@ -27,6 +37,8 @@ pub struct Journal {
     /// What lies behind `MEMORY`, at the same offsets.
     file: Option<SpillFile>,
     length: usize,
+    /// The name that SQLite has written last.
+    super_journal: Option<Vec<u8>>,
 }
 
 impl Journal {
@@ -37,7 +49,7 @@ impl Journal {
 
     /// An empty journal that may make a file in a directory.
     pub fn new(directory: PathBuf, sealed: bool, in_use: Journalled) -> Journal {
-        Journal { directory, sealed, in_use, blocks: Vec::new(), file: None, length: 0 }
+        Journal { directory, sealed, in_use, blocks: Vec::new(), file: None, length: 0, super_journal: None }
     }
 
     pub fn len(&self) -> usize {
@@ -62,6 +74,16 @@ impl Journal {
     }
 
     pub fn write(&mut self, bytes: &[u8], offset: usize) -> io::Result<()> {
+        if bytes == MAGIC && offset >= 8 {
+            let mut length = [0; 4];
+            self.read(&mut length, offset - 8)?;
+            let start = (offset - 8).saturating_sub(u32::from_be_bytes(length) as usize);
+            let mut name = vec![0; offset - 8 - start];
+            self.read(&mut name, start)?;
+            self.leave_super_journal();
+            self.super_journal = Some(name);
+            return self.write(&[0; MAGIC.len()], offset);
+        }
         let (near, far) = bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
         while done < near.len() {
@@ -85,6 +107,18 @@ impl Journal {
             self.in_use.store(bytes[0] != 0, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Removes the super-journal of a commit that has failed, unless a plain file's journal may need it: then SQLite does.
+    fn leave_super_journal(&mut self) {
+        let Some(name) = self.super_journal.take() else { return };
+        PROCESS.close_group(&name);
+        let path = |name| Path::new(OsStr::from_bytes(name));
+        let Ok(journals) = fs::read(path(&name)) else { return };
+        if !journals.split(|byte| *byte == 0).any(|journal| path(journal).exists()) {
+            // It harms nothing where it stays.
+            let _ = fs::remove_file(path(&name));
+        }
     }
 
     /// A block that has at least so many bytes, with full ones in front of it.
@@ -123,6 +157,7 @@ impl Journal {
 
 impl Drop for Journal {
     fn drop(&mut self) {
+        self.leave_super_journal();
         self.in_use.store(false, Ordering::Relaxed);
         if let Some(mut block) = self.blocks.drain(..).next() {
             block.clear();

@@ -24,7 +24,11 @@ unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
 pub unsafe extern "C" fn delete(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sync_dir: c_int) -> c_int {
     // SAFETY: SQLite's C string, handed on.
     let call = || unsafe {
-        PROCESS.commit_group(CStr::from_ptr(name).to_bytes())?;
+        // A super-journal is deleted after a rollback too, but only a commit wants that on disk.
+        match sync_dir {
+            0 => PROCESS.close_group(CStr::from_ptr(name).to_bytes()),
+            _ => PROCESS.commit_group(CStr::from_ptr(name).to_bytes())?,
+        }
         Ok(match (*behind(vfs)).xDelete {
             Some(delete) if !is_journal(vfs, name) => delete(behind(vfs), name, sync_dir),
             _ => ffi::SQLITE_OK,
