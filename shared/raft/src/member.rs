@@ -151,6 +151,10 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     let (tls, runtime) = (config.tls()?, threads(THREADS).map_err(refused)?);
     let client = tls.as_ref().map(|tls| tls.client.clone());
     let (id, address, founds) = (config.id, Address(config.address()), config.join.is_none());
+    // What was before the cluster comes to other nodes as a checkpoint, and there is none without pages.
+    if founds && !store.log().is_replica() && store.refresh()? > Version(0) && store.page_size() == 0 {
+        return Err(misconfigured("this store has branches or settings, but no table: create one first".to_owned()));
+    }
     // First, so that a store stays as it is where the address is taken.
     let listen = config.listen;
     let incoming = wait(runtime.handle(), async move { TcpIncoming::bind(listen) })?;

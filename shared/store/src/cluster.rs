@@ -205,6 +205,10 @@ impl Store {
             }
         });
         let found = committed.and_then(|_| {
+            let (store, asked) = (self.refresh().map_or(0, |_| self.page_size()), entry.header().page_size);
+            if store != 0 && store != asked {
+                return Err(StoreError::PageSize { store, asked });
+            }
             let found = self.find_again(id, entry.header().term, losses);
             let found = match (found, told) {
                 (Err(StoreError::Forgotten { .. }), Some(told)) if self.has_become(told, id.branch, losses) => Ok(told),

@@ -116,7 +116,10 @@ impl Store {
         let (losses, written) = (self.log.losses(), self.log.head().written());
         // The lock keeps the cursor where the index ends.
         let place = epoch.cursor.lock();
-        let end = epoch.index.read().last();
+        let (end, mut page_size) = {
+            let index = epoch.index.read();
+            (index.last(), index.page_size())
+        };
         let (mut cursor, mut last) = (*place, end);
         let mut heads: FxHashMap<BranchId, Version> = FxHashMap::default();
         while last < written {
@@ -128,6 +131,7 @@ impl Store {
             let header = entry.header;
             let known = || epoch.index.read().branch(header.branch).map(BranchState::head);
             let commits = header.kind == Some(EntryKind::Transaction)
+                && [0, header.page_size].contains(&page_size)
                 && heads
                     .get(&header.branch)
                     .copied()
@@ -135,6 +139,7 @@ impl Store {
                     .is_none_or(|head| admit::counts(header.base, head));
             if commits {
                 heads.insert(header.branch, header.version);
+                page_size = header.page_size;
             }
             let changes_nothing = [EntryKind::Transaction, EntryKind::Membership, EntryKind::Blank];
             let changes_branches = header.kind.is_some_and(|kind| !changes_nothing.contains(&kind));

@@ -347,11 +347,10 @@ impl Index {
             // Its last transaction is gone with the log's beginning.
             branch.fork = header.base;
         }
-        if branch.dropped || !admit::counts(header.base, branch.head()) {
+        // Two nodes of a cluster may each have made the first pages, on two branches.
+        let fits = [0, header.page_size].contains(&self.page_size);
+        if branch.dropped || !admit::counts(header.base, branch.head()) || !fits {
             return Ok(false);
-        }
-        if self.page_size != 0 && header.page_size != self.page_size {
-            return Err(format!("pages of {} bytes among pages of {}", header.page_size, self.page_size));
         }
         // A note is hearsay until the whole entry has been checked, and few tell of a merge.
         let merged = match header.note_len as usize {
