@@ -163,6 +163,9 @@ impl Store {
             if let Some((_, child)) = index.branches().find(|(_, child)| child.parent == Some(id)) {
                 return Err(refuse(format!("branch \"{}\" was made from it; drop that one first", child.name)));
             }
+            if let Some(tag) = index.tags().find(|tag| tag.branch == id) {
+                return Err(refuse(format!("tag \"{}\" is of one of its versions; call maniac_untag first", tag.name)));
+            }
             Ok(plain(EntryKind::BranchDropped, id, state.head(), Vec::new()))
         })?;
         Ok(())

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{PageSource, Version};
 use maniac_log::segment_path;
 use rustc_hash::FxHashSet;
 
@@ -21,7 +21,8 @@ impl Store {
         self.alone(|| {
             let mut files = self.restore_catalog()? + self.mend_manifests()?;
             let damaged = self.damaged_checkpoints()?;
-            if !damaged.is_empty() {
+            let obstacle = if damaged.is_empty() { None } else { self.try_without(&damaged).err() };
+            if !damaged.is_empty() && obstacle.is_none() {
                 for version in &damaged {
                     catalog::remove_with_copy(&**self.log.disk(), self.path(), *version)?;
                 }
@@ -34,7 +35,9 @@ impl Store {
             }
             let lost = self.examine(self.head())?;
             let Some(first) = lost.first() else { return Ok(files) };
-            let first = format!("{}: {}", first.file.display(), first.reason);
+            let obstacle =
+                obstacle.map_or(String::new(), |error| format!("; its checkpoint has what nothing else has: {error}"));
+            let first = format!("{}: {}{obstacle}", first.file.display(), first.reason);
             Err(StoreError::Unrecoverable { path: self.path().to_owned(), places: lost.len(), first })
         })
     }
@@ -116,6 +119,31 @@ impl Store {
             }
         }
         Ok(damaged)
+    }
+
+    /// Reads the branches, and the older versions that some checkpoints keep, without those checkpoints. One that is damaged in
+    /// one page may be the only place of another.
+    fn try_without(self: &Arc<Self>, damaged: &[Version]) -> Result<(), StoreError> {
+        let (head, all) = (self.head(), catalog::list(&**self.log.disk(), self.path())?);
+        let epoch = Arc::new(match all.into_iter().rfind(|version| !damaged.contains(version)) {
+            Some(sound) => Epoch::behind(&self.log, &self.manifest(sound)?)?,
+            None => Epoch::of_whole_log(&self.log)?,
+        });
+        epoch.read_to(head)?;
+        let pins = damaged.iter().filter_map(|version| self.manifest(*version).ok()).flat_map(|manifest| manifest.pins);
+        let pins: FxHashSet<_> = pins.map(|pin| (pin.branch, pin.at)).collect();
+        let needed: Vec<_> = {
+            let index = epoch.index.read();
+            let older = index.tags().map(|tag| (tag.branch, tag.version)).chain(index.ancestors());
+            index.branches().map(|(id, _)| (id, head)).chain(older.filter(|at| pins.contains(at))).collect()
+        };
+        for (branch, at) in needed {
+            let snapshot = self.snapshot_in(&epoch, branch, at)?;
+            for no in snapshot.touched().into_iter().filter(|no| no.0 <= snapshot.page_count()) {
+                snapshot.page(no).map_err(|error| snapshot.broken(&error))?;
+            }
+        }
+        Ok(())
     }
 
     /// Goes on behind the newest checkpoint that is left.
