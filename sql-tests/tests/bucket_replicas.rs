@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use maniac_sql_tests::bucket::write_profile;
+use maniac_sql_tests::bucket::{Bucket, write_profile};
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes};
@@ -118,4 +118,18 @@ fn a_bucket_is_only_read() {
     assert!(error.contains("a bucket can only be read: open it with mode=ro"), "{error}");
     let error = session.open(&format!("file:{url}?vfs=maniac&mode=ro")).unwrap_err().to_string();
     assert!(error.contains("has no store: check the bucket and the prefix"), "{error}");
+}
+
+#[test]
+fn buckets_of_one_name_on_two_servers_have_a_cache_each() {
+    let (one, other) = (Bucket::new("namesakes"), Bucket::new("namesakes"));
+    one.open("shop.maniac", "").text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", one.connect()));
+    let cache = one.home().join("cache");
+    let readers = [&one, &other].map(|machine| {
+        let mut reader = Session::new(Kind::Sqlite, &Tools::find(), machine.home());
+        reader.set_variable("MANIAC_CACHE", cache.to_str().unwrap());
+        reader.open(&format!("file:{}?vfs=maniac&mode=ro", machine.url)).unwrap();
+        reader.text("SELECT path FROM maniac_store")
+    });
+    assert_ne!(readers[0], readers[1]);
 }

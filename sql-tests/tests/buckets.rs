@@ -93,8 +93,9 @@ impl Case<'_> {
                 2 => {
                     // It is called by the version that makes it.
                     let name = writer.text("SELECT 'b' || (head + 1) FROM maniac_store");
+                    let from = if self.forgets || step % 2 == 0 { "" } else { ", 'main', maniac_head() / 2 + 1" };
                     writer.text(&format!(
-                        "SELECT maniac_branch_create('{name}'); ATTACH 'file:shop.maniac?branch={name}' AS b; \
+                        "SELECT maniac_branch_create('{name}'{from}); ATTACH 'file:shop.maniac?branch={name}' AS b; \
                          INSERT INTO b.t(x) VALUES (randomblob(5000)); DETACH b"
                     ));
                 }

@@ -79,6 +79,7 @@ pub fn disconnect(store: &Arc<Store>) -> Result<(), RemoteError> {
         // Whatever is under way gives up first.
         drop(upload.uploader.lock());
     }
+    store.clear_rebase_directory();
     Ok(store.set_remote(None)?)
 }
 
@@ -256,11 +257,15 @@ impl Upload {
         }
         // Another process may have been at it just now.
         let before = store.shipped()?;
+        if !writes && uploader.has_seen_another() {
+            store.clear_rebase_directory();
+        }
         let sent = observed.unwrap_or_else(|| uploader.flush(store, before.version, go_on).map(Some));
         let now = uploader.bucket.totals();
         let totals = Shipped {
             requests: before.requests + now.0 - requests,
             bytes: before.bytes + now.1 - bytes,
+            foreign: if sent.is_ok() { uploader.foreign(store) } else { before.foreign },
             ..before.clone()
         };
         self.failed.store(sent.is_err(), Release);

@@ -35,11 +35,15 @@ pub fn manifest_path(store: &Path, version: Version) -> PathBuf {
     store.join(format!("catalog/{:016x}.manifest", version.0))
 }
 
+pub fn pack_path(store: &Path, number: u32) -> PathBuf {
+    store.join(format!("chunks/{number:08x}.pack"))
+}
+
 /// Makes room for the packs that a store doesn't have, and gives them.
 pub fn begin_missing(store: &Path, packs: &[StoredPack]) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
     let mut missing = Vec::new();
     for pack in packs {
-        let path = store.join(format!("chunks/{:08x}.pack", pack.number));
+        let path = pack_path(store, pack.number);
         if path.exists() {
             let StoredPack { length, checksum, .. } = *pack;
             let whole = Whole { object: pack.name(), path: path.clone(), at: 0, length, checksum, checked: length };

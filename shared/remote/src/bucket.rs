@@ -67,6 +67,11 @@ impl Bucket {
         &self.url
     }
 
+    /// Tells it from a bucket of the same name on another server.
+    pub fn address(&self) -> String {
+        format!("{}{}", self.place.server, self.url)
+    }
+
     pub fn interval(&self) -> Duration {
         self.place.interval
     }

@@ -14,8 +14,8 @@ use crate::bucket::{Bucket, GoOn, Seen};
 use crate::error::RemoteError;
 use crate::index::unreadable;
 use crate::root::{
-    Archive, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, Unreadable, index_name, is_index,
-    own_checksum,
+    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, Unreadable, index_name,
+    is_index, own_checksum,
 };
 
 /// The time of garbage that the newest root still refers to. The next index has the right one.
@@ -77,6 +77,11 @@ impl Known {
     /// Whether the log begins behind a checkpoint, and there is none.
     pub fn lacks_beginning(&self) -> bool {
         self.index.checkpoints.is_empty() && self.log().next().is_some_and(|piece| piece.segment > Version(1))
+    }
+
+    /// The newest checkpoint, if it is not made of the writer's own packs.
+    pub fn foreign(&self) -> Option<&StoredCheckpoint> {
+        self.index.checkpoints.last().filter(|newest| newest.packs.iter().any(|pack| pack.mark == FOREIGN))
     }
 
     /// Whether a store has the same bytes where the log ends here. Nothing if it has let go of that place.

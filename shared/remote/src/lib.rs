@@ -10,6 +10,7 @@
 mod background;
 mod bring;
 mod bucket;
+mod checkpoint;
 mod credentials;
 mod error;
 mod fetch;
@@ -20,6 +21,7 @@ mod known;
 mod local_file;
 mod partial;
 mod place;
+mod rebase;
 mod replica;
 mod restore;
 mod root;

@@ -36,7 +36,8 @@ impl LocalFile {
         checksum_of(self.length, &|at, bytes| self.read(at, bytes))
     }
 
-    /// Tells a pack from others of its number without reading all of it, for as long as a bucket has one `writer`. Never 0.
+    /// Tells a pack from others of its number without reading all of it, for as long as a bucket has one `writer`. Never
+    /// `FOREIGN`.
     pub fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
         // Without the checksums that they end with: with these, all would give the same.
         let (mut header, mut footer) = ([0; 56], [0; 24]);

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
@@ -44,6 +44,8 @@ pub struct Place {
     pub prefix: Path,
     /// If that is a folder on this machine.
     pub folder: Option<PathBuf>,
+    /// Endpoint and account, where the URL means another bucket with others.
+    pub server: String,
     /// How long commits gather before they are sent.
     pub interval: Duration,
     pub when_to_fetch: WhenToFetch,
@@ -81,7 +83,7 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     let (scheme, prefix) =
         ObjectStoreScheme::parse(&url).map_err(|_| bad("its scheme is not known; s3, gs, az and file are"))?;
     choose_cryptography();
-    let mut folder = None;
+    let (mut folder, mut server) = (None, String::new());
     let retry = RetryConfig { retry_timeout: PATIENCE, ..RetryConfig::default() };
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         ObjectStoreScheme::AmazonS3 => {
@@ -90,6 +92,7 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
             let builder = with_profile(configured(builder, &options, with).map_err(bad_options)?);
             check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
+            server.extend(endpoint.clone());
             // S3 takes nothing without a checksum into a bucket that locks its objects. Not all others know checksums.
             let builder = if endpoint.is_none() { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
             let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
@@ -103,7 +106,10 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
         ObjectStoreScheme::MicrosoftAzure => {
             let builder = MicrosoftAzureBuilder::from_env().with_url(text).with_retry(retry);
             let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
-            builder.map_err(bad_options)?.build().map(|built| Arc::new(built) as _)
+            let builder = builder.map_err(bad_options)?;
+            let keys = [AzureConfigKey::Endpoint, AzureConfigKey::AccountName];
+            server.extend(keys.iter().filter_map(|key| builder.get_config_value(key)));
+            builder.build().map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::Local => {
             no_more(&options).map_err(bad_options)?;
@@ -118,7 +124,7 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     };
     let storage = built.map_err(|error| bad(&reason(&error)))?;
     let shown_options = if shown.is_empty() { String::new() } else { Value::Object(shown).to_string() };
-    Ok(Place { storage, prefix, folder, interval, when_to_fetch, shown_options })
+    Ok(Place { storage, prefix, folder, server, interval, when_to_fetch, shown_options })
 }
 
 /// Refuses settings that no request can be made of: `object_store` panics when it signs one.

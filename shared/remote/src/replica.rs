@@ -50,15 +50,22 @@ static FOLLOWED: LazyLock<Mutex<BTreeMap<String, Weak<Store>>>> = LazyLock::new(
 /// The store that a URL has, as it is now and will be. It can only be read.
 pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     let url = url.trim_end_matches('/');
-    let path = place_of(url)?;
-    let alone = lock(&path)?;
     FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
-    let known = FOLLOWED.lock().get(url).and_then(Weak::upgrade);
-    if let Some(_open) = known.filter(|store| store.is_in_place() && store.check_process().is_ok()) {
+    let followed = || {
+        let known = FOLLOWED.lock().get(url).and_then(Weak::upgrade);
+        known.filter(|store| store.is_in_place() && store.check_process().is_ok())
+    };
+    let open = || Bucket::open(url, r#"{"fetch": "on_demand"}"#);
+    let (path, bucket) = match followed() {
+        Some(store) => (store.path().to_owned(), None),
+        None => open().and_then(|bucket| Ok((place_of(&bucket)?, Some(bucket))))?,
+    };
+    let alone = lock(&path)?;
+    if let Some(_open) = followed() {
         // That one, if the key is right.
         return Ok(Store::open_with(&path, OpenOptions::default(), key)?);
     }
-    let bucket = Arc::new(Bucket::open(url, r#"{"fetch": "on_demand"}"#)?);
+    let bucket = Arc::new(bucket.map_or_else(open, Ok)?);
     let given = key.find().map_err(|reason| StoreError::BadKey { path: url.into(), reason })?;
     let mut follower = Follower { bucket, path: path.clone(), key: given, lock: None, store: None, known: None };
     // Where the bucket can't be reached, readers have what is here.
@@ -89,14 +96,14 @@ fn lock(store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
 }
 
 /// Where a bucket's store is on this machine.
-fn place_of(url: &str) -> Result<PathBuf, RemoteError> {
+fn place_of(bucket: &Bucket) -> Result<PathBuf, RemoteError> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let cache = variable("MANIAC_CACHE")
         .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("maniac")))
         .or_else(|| Some(variable("HOME")?.join(".cache/maniac")))
         .unwrap_or_else(|| std::env::temp_dir().join("maniac"));
     fs::create_dir_all(&cache).map_err(io(&cache, "create the directory"))?;
-    Ok(cache.join(format!("{:016x}.maniac", checksum(url.as_bytes()))))
+    Ok(cache.join(format!("{:016x}.maniac", checksum(bucket.address().as_bytes()))))
 }
 
 struct Follower {

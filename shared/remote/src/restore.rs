@@ -100,7 +100,8 @@ pub fn make(
     let (mut earlier, mut loss) = (None, None);
     let version = loop {
         let error = match gather(bucket, &known, &partial, earlier.as_ref().or(at), fetch, follows, progress) {
-            Ok(version) => break version,
+            Ok((_, Some(needed))) if go_back_to(needed, bucket, &mut known, earlier.as_ref().or(at)) => continue,
+            Ok((version, _)) => break version,
             Err(error) => error,
         };
         let checkpoints = known.index.checkpoints.len();
@@ -140,6 +141,17 @@ pub fn make(
     Ok(version)
 }
 
+/// Leaves out the checkpoints behind a version, if a restore can do without them.
+fn go_back_to(version: Version, bucket: &Bucket, known: &mut Known, at: Option<&Moment>) -> bool {
+    let all = &mut known.index.checkpoints;
+    let later = all.split_off(all.partition_point(|checkpoint| checkpoint.version <= version));
+    let is_possible = !later.is_empty() && choose(bucket, known, at).is_ok();
+    if !is_possible {
+        known.index.checkpoints.extend(later);
+    }
+    is_possible
+}
+
 /// Takes the directory where files gather, which no other restore may use meanwhile.
 fn begin(partial: &Path, target: &Path) -> Result<TaskLock, RemoteError> {
     fs::create_dir_all(partial).map_err(io(partial, "create the directory"))?;
@@ -170,7 +182,7 @@ fn what_is_there(bucket: &Bucket, follows: bool, go_on: GoOn<'_>) -> Result<(Kno
     }
 }
 
-/// Makes a store of a directory that may have some of it already.
+/// Makes a store of a directory that may have some of it already. Gives what `finish` does.
 fn gather(
     bucket: &Arc<Bucket>,
     known: &Known,
@@ -179,7 +191,7 @@ fn gather(
     fetch: WhenToFetch,
     follows: bool,
     progress: Progress<'_>,
-) -> Result<Version, RemoteError> {
+) -> Result<(Version, Option<Version>), RemoteError> {
     let chosen = choose(bucket, known, at)?;
     for dir in ["log", "chunks", "catalog"].map(|name| partial.join(name)) {
         fs::create_dir_all(&dir).map_err(io(&dir, "create the directory"))?;
@@ -338,8 +350,8 @@ fn begin_packs(partial: &Path, packs: &[StoredPack]) -> Result<Vec<Arc<PartialPa
     begin_missing(partial, packs)
 }
 
-/// Ends the log where it should, and brings everything to disk.
-fn finish(partial: &Path, chosen: &Chosen<'_>, at: Option<&Moment>) -> Result<Version, RemoteError> {
+/// Ends the log where it should, and brings everything to disk. Gives its version, and the oldest that it needs and lacks.
+fn finish(partial: &Path, chosen: &Chosen<'_>, at: Option<&Moment>) -> Result<(Version, Option<Version>), RemoteError> {
     let version = shorten(&Os, partial, chosen.last, &|header| match at {
         Some(Moment::Version(asked)) => header.version <= *asked,
         Some(Moment::Time(ms)) => header.time_ms <= *ms,
@@ -357,9 +369,12 @@ fn finish(partial: &Path, chosen: &Chosen<'_>, at: Option<&Moment>) -> Result<Ve
     File::open(partial).and_then(|dir| dir.sync_all()).map_err(failed(partial))?;
     // Whoever has no key can restore an encrypted store, and not look into it.
     match Store::open(partial, OpenOptions::default()) {
-        Ok(store) => store.refresh().map(drop)?,
-        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. })) => (),
-        Err(error) => return Err(error.into()),
+        Ok(store) => {
+            store.refresh()?;
+            let start = store.log_start()?;
+            Ok((version, store.needed_before_checkpoint().filter(|_| start > Version(0))))
+        }
+        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. })) => Ok((version, None)),
+        Err(error) => Err(error.into()),
     }
-    Ok(version)
 }

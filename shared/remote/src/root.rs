@@ -34,9 +34,12 @@ pub struct StoredPack {
     pub number: u32,
     pub length: u64,
     pub checksum: u64,
-    /// By which its writer knows the file again without reading it: see `LocalFile::mark`.
+    /// By which its writer knows the file again without reading it: see `LocalFile::mark`. Or `FOREIGN`.
     pub mark: u64,
 }
+
+/// The mark of a pack that is not one of the writer's own: another node has made it, or it builds on those.
+pub const FOREIGN: u64 = 0;
 
 impl StoredPack {
     pub fn name(&self) -> String {

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Nothing refers to an object before it is there, and whoever reads finds all that its root refers to: what is not needed
-//! any more stays for an hour.
+//! any more stays for an hour. The newest checkpoint and the log behind it are the whole store: an entry that refers to an older
+//! version, such as a branch of yesterday's, comes together with a checkpoint that has that version.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use maniac_log::{LogError, segment_path};
 use maniac_store::{CHECKPOINT_EVERY, CheckpointFiles, LogPiece, LogPlace, Store, StoreError};
 
 use crate::bucket::{Bucket, GoOn, ReadAt, Seen};
+use crate::checkpoint::CheckpointSender;
 use crate::error::RemoteError;
 use crate::known::Known;
 use crate::local_file::{LocalFile, checksum_of};
-use crate::root::{Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, is_index, own_checksum};
+use crate::root::{FOREIGN, Index, ROOT_NAME, Root, StoredPiece, is_index};
 
 /// The end of the log is in the root while it is not longer: that is one request for each upload.
 const TAIL: u64 = 128 << 10;
@@ -42,9 +44,20 @@ fn is_node(writer: u128) -> bool {
     writer >> 96 == NODE
 }
 
+/// How it stands with the log that was sent.
+#[derive(PartialEq)]
+enum Sent {
+    Published,
+    /// It begins anew. Whoever restores still sees the old one, until an index is written.
+    Anew,
+    /// It needs more than the newest checkpoint there has, and the root does not name it yet.
+    HeldBack,
+}
+
 pub struct Uploader {
-    pub bucket: Bucket,
+    pub bucket: Arc<Bucket>,
     writer: u128,
+    checkpoints: CheckpointSender,
     /// What this one has written last, and what it has seen another node write.
     known: Option<Known>,
     observed: Option<Known>,
@@ -54,7 +67,8 @@ pub struct Uploader {
 
 impl Uploader {
     pub fn new(bucket: Bucket, writer: u128) -> Uploader {
-        Uploader { bucket, writer, known: None, observed: None, complaint: None }
+        let (bucket, checkpoints) = (Arc::new(bucket), CheckpointSender::default());
+        Uploader { bucket, writer, checkpoints, known: None, observed: None, complaint: None }
     }
 
     /// Makes a bucket this store's own, if it has nothing that the store lacks. The caller holds the lock for uploads.
@@ -122,28 +136,46 @@ impl Uploader {
             self.observed = Some(known);
         }
         self.known = None;
-        self.observed.as_ref().map_or(Ok(None), |known| known.end_in(store))
+        self.observed.as_ref().filter(|known| !known.lacks_beginning()).map_or(Ok(None), |known| known.end_in(store))
+    }
+
+    /// The checkpoint that this directory's next one would be rebased onto, as far as is known.
+    pub fn foreign(&self, store: &Store) -> Option<Version> {
+        let known = self.known.as_ref().or(self.observed.as_ref()).filter(|_| store.log().is_replica())?;
+        let newest = if self.has_written(known) { known.foreign() } else { known.index.checkpoints.last() };
+        newest.map(|newest| newest.version)
+    }
+
+    /// Whether the bucket was seen to be written by another node.
+    pub fn has_seen_another(&self) -> bool {
+        self.observed.as_ref().is_some_and(|known| !self.has_written(known))
     }
 
     /// Whether a checkpoint has come since the last upload that is worth its copy. It takes no request to know.
     pub fn has_checkpoint_due(&self, store: &Store) -> bool {
-        self.known.as_ref().is_some_and(|known| due(store, known).is_ok_and(|due| due.is_some()))
+        self.known.as_ref().is_some_and(|known| due(store, known, false).is_ok_and(|due| due.is_some()))
     }
 
     fn send(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(LogPlace, i64), RemoteError> {
         let Root { number, index, .. } = known.root;
         let takes_over = !self.has_written(&known);
-        self.sign(store, &mut known);
-        let mut is_changed = self.send_log(store, &mut known, takes_over, go_on)?;
-        while let Some(checkpoint) = due(store, &known)? {
-            self.send_checkpoint(store, &mut known, checkpoint, go_on)?;
-            is_changed = true;
+        if takes_over {
+            store.clear_rebase_directory();
         }
-        // A node of a cluster may have taken over a log that begins late, and made none yet.
-        if known.lacks_beginning() {
-            store.checkpoint()?;
+        self.sign(store, &mut known);
+        let newest = known.index.checkpoints.last().map(|at| at.version);
+        let sent = self.send_log(store, &mut known, takes_over, None, go_on)?;
+        let mut is_whole = self.send_checkpoints(store, &mut known, sent == Sent::HeldBack, go_on)?;
+        if !is_whole {
+            // The log there ends with the new checkpoint, so that nothing in it needs yet another.
+            let made = store.checkpoint_in_turn(go_on)?.map_or(known.root.end.version, |made| made.version);
+            self.send_log(store, &mut known, false, Some(made), go_on)?;
+            is_whole = self.send_checkpoints(store, &mut known, true, go_on)?;
+        }
+        if !is_whole {
             return Err(RemoteError::Outrun { url: self.bucket.url().to_owned() });
         }
+        let is_changed = sent != Sent::Published || known.index.checkpoints.last().map(|at| at.version) != newest;
         if expire(store, &mut known)? || is_changed {
             known.write_index(&self.bucket, go_on)?;
             self.publish(store, &mut known, go_on)?;
@@ -159,10 +191,41 @@ impl Uploader {
         Ok(there)
     }
 
+    /// Sends those that are due. Says whether the newest one there and the log behind it are the whole store then, which they
+    /// are not so far if the log `needs_more`.
+    fn send_checkpoints(
+        &mut self,
+        store: &Arc<Store>,
+        known: &mut Known,
+        mut needs_more: bool,
+        go_on: GoOn<'_>,
+    ) -> Result<bool, RemoteError> {
+        while let Some(checkpoint) = due(store, known, needs_more)? {
+            let CheckpointFiles { version, segment, offset, .. } = checkpoint;
+            let lacks = store.log_needs_more(version, LogPlace { version, segment, offset }, known.root.end.version)?;
+            if lacks && !known.lacks_beginning() {
+                if !needs_more {
+                    // That one is sent the next time.
+                    store.checkpoint()?;
+                }
+                break;
+            }
+            let sent = self.checkpoints.send(&self.bucket, store, known, &checkpoint, go_on)?;
+            known.index.checkpoints.push(sent);
+            needs_more = lacks;
+        }
+        // A node of a cluster may have taken over a log that begins late, and made none yet.
+        Ok(!needs_more && !known.lacks_beginning())
+    }
+
     fn sign(&self, store: &Store, known: &mut Known) {
         if !store.log().is_replica() {
             known.root.writer = self.writer;
-        } else if !is_node(known.root.writer) || !self.has_written(known) {
+        } else if !self.has_written(known) {
+            known.root.writer = as_node(self.writer, known.root.number);
+            let newest = known.index.checkpoints.last_mut().into_iter();
+            newest.flat_map(|newest| &mut newest.packs).for_each(|pack| pack.mark = FOREIGN);
+        } else if !is_node(known.root.writer) {
             known.root.writer = as_node(self.writer, known.root.number);
         }
     }
@@ -212,21 +275,22 @@ impl Uploader {
         }
     }
 
-    /// Sends what is new of the log. Says whether it begins anew: then whoever restores still sees the old one, until an index
-    /// is written.
+    /// Sends what is new of the log. What is sent for a `checkpoint` ends with that, and is held back.
     fn send_log(
         &self,
         store: &Arc<Store>,
         known: &mut Known,
         takes_over: bool,
+        checkpoint: Option<Version>,
         go_on: GoOn<'_>,
-    ) -> Result<bool, RemoteError> {
+    ) -> Result<Sent, RemoteError> {
         let key = store.key_file()?.unwrap_or_default();
         // Another node's segment may end with the same bytes as ours, and be sealed with another salt.
         let is_other = self.has_other_files(store, known, &key)? || takes_over;
+        let before = if is_other { known.end_in(store)?.map(|(end, _)| end) } else { Some(known.root.end) };
         let mut begins_anew = is_other && !self.bridge(store, known, &key, go_on)?;
         let pieces = loop {
-            let pieces = store.pieces(known.behind_pieces());
+            let pieces = store.pieces_to(known.behind_pieces(), checkpoint);
             let has = |tail: &LogPiece| match &pieces {
                 Ok(pieces) => pieces.iter().any(|piece| (piece.segment, piece.start) == (tail.segment, tail.start)),
                 Err(error) => !matches!(error, StoreError::Log(LogError::Purged { .. })),
@@ -249,13 +313,18 @@ impl Uploader {
                 begins_anew = true;
                 known.root.key = key;
                 known.drop_where(|_| true, |_| true);
-                store.pieces(None)?
+                store.pieces_to(None, checkpoint)?
             }
             Err(error) => return Err(error.into()),
         };
         let LogPlace { version, segment, .. } = known.root.end;
         let is_new = |piece: &&LogPiece| is_other || begins_anew || (piece.last, piece.segment) != (version, segment);
-        let Some(newest) = pieces.last().filter(is_new) else { return Ok(begins_anew) };
+        let sent = match checkpoint {
+            _ if begins_anew => Sent::Anew,
+            Some(_) => Sent::HeldBack,
+            None => Sent::Published,
+        };
+        let Some(newest) = pieces.last().filter(is_new) else { return Ok(sent) };
         let (newest, mut tail) = (*newest, None);
         for piece in pieces {
             let length = piece.end - piece.start;
@@ -277,15 +346,20 @@ impl Uploader {
         let sent_ms = known.pieces().next_back().map_or(0, |stored| stored.piece.time_ms);
         let time_ms = newest.time_ms.max(known.root.time_ms).max(sent_ms);
         known.root = Root { end, last, time_ms, tail, ..known.root.clone() };
-        if begins_anew {
-            return Ok(true);
+        if sent != Sent::Published {
+            return Ok(sent);
+        }
+        if let Some((checkpoint, before)) = known.index.checkpoints.last().zip(before)
+            && store.log_needs_more(checkpoint.version, before, end.version)?
+        {
+            return Ok(Sent::HeldBack);
         }
         // A restore without the root can't tell a bridge from what the last leader has left unfinished.
         if is_other || known.root.pieces.len() > PIECES {
             known.write_index(&self.bucket, go_on)?;
         }
         self.publish(store, known, go_on)?;
-        Ok(false)
+        Ok(sent)
     }
 
     /// Whether the files there are others than here: they were sealed with another key since, or are another node's. A log
@@ -340,51 +414,6 @@ impl Uploader {
         store.expect_orphans()?;
         self.bucket.put_file(&stored.name(), length, read, go_on)?;
         Ok(stored)
-    }
-
-    /// Sends a checkpoint, which the next index will have.
-    fn send_checkpoint(
-        &self,
-        store: &Store,
-        known: &mut Known,
-        files: CheckpointFiles,
-        go_on: GoOn<'_>,
-    ) -> Result<(), RemoteError> {
-        store.expect_orphans()?;
-        // All of them are there now, and a newer checkpoint may have some removed before it is their turn.
-        let manifest = LocalFile::open(store, store.manifest_path(files.version))?;
-        let open = |number: u32| LocalFile::open(store, store.pack_path(number)).map(|file| (number, file));
-        let open: Vec<_> = files.packs.iter().copied().map(open).collect::<Result<_, _>>()?;
-        let mut packs = Vec::new();
-        for (number, file) in open {
-            let mark = file.mark(known.root.writer)?;
-            let there = known.index.checkpoints.iter().flat_map(|at| &at.packs);
-            let mut there = there.filter(|pack| pack.number == number && pack.length == file.length);
-            let same = match there.clone().find(|pack| pack.mark == mark) {
-                Some(same) => Some(*same),
-                None => {
-                    let checksum = file.checksum()?;
-                    there.find(|pack| pack.checksum == checksum).copied()
-                }
-            };
-            let pack = match same {
-                Some(same) => StoredPack { mark, ..same },
-                None => {
-                    let pack = StoredPack { number, length: file.length, checksum: file.checksum()?, mark };
-                    self.bucket.put_file(&pack.name(), pack.length, &|at, bytes| file.read(at, bytes), go_on)?;
-                    pack
-                }
-            };
-            packs.push(pack);
-        }
-        let mut sum = [0; 8];
-        manifest.read(manifest.length.saturating_sub(8), &mut sum)?;
-        let (length, checksum) = (manifest.length, own_checksum(&sum));
-        let CheckpointFiles { version, time_ms, segment, .. } = files;
-        let checkpoint = StoredCheckpoint { version, time_ms, segment, length, checksum, packs };
-        self.bucket.put_file(&checkpoint.name(), length, &|at, bytes| manifest.read(at, bytes), go_on)?;
-        known.index.checkpoints.push(checkpoint);
-        Ok(())
     }
 
     /// Has the root name what was sent, unless the store has got another key meanwhile: then the root's opens not all of it.
@@ -448,9 +477,9 @@ fn expire(store: &Store, known: &mut Known) -> Result<bool, RemoteError> {
     Ok(known.index.garbage.len() > before)
 }
 
-/// The checkpoint to send, if one is worth it: whoever restores reads all of the log behind it, and nothing in front of the
+/// The checkpoint to send, if one `is_needed` or worth it: whoever restores reads all of the log behind it, and nothing in front of the
 /// first one ever expires.
-fn due(store: &Store, known: &Known) -> Result<Option<CheckpointFiles>, RemoteError> {
+fn due(store: &Store, known: &Known, is_needed: bool) -> Result<Option<CheckpointFiles>, RemoteError> {
     let newest = known.index.checkpoints.last().map(|at| at.version);
     let behind = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
     let bytes: u64 = known.pieces().filter(behind).map(|stored| stored.piece.end - stored.piece.start).sum();
@@ -464,7 +493,7 @@ fn due(store: &Store, known: &Known) -> Result<Option<CheckpointFiles>, RemoteEr
     match () {
         // The oldest, so that all can be restored that the store still shows.
         () if known.lacks_beginning() => Ok(store.oldest_checkpoint(known.root.end)?),
-        () if bytes < CHECKPOINT_EVERY && !is_old => Ok(None),
+        () if bytes < CHECKPOINT_EVERY && !is_old && !is_needed => Ok(None),
         () => Ok(store.newest_checkpoint(known.root.end)?.filter(|files| Some(files.version) > newest && fits(files))),
     }
 }

@@ -215,6 +215,8 @@ fn a_log_whose_beginning_is_gone_opens() {
             assert!(error.contains("its history starts at 5"), "{error}");
         }
         assert_eq!(commit(&store, BranchId::MAIN, &[(7, 6)]).unwrap(), Version(8));
+        assert!(store.checkpoint().unwrap_err().to_string().contains("where the log begins"));
+        assert!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(5000)).is_err());
         drop(store);
         std::fs::remove_file(path.join("HEAD")).unwrap();
         let store = open_at(&path).unwrap();

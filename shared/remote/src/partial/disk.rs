@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use maniac_disk::os::Os;
@@ -29,9 +29,12 @@ pub fn bring_here(is_interrupted: fn() -> bool) {
 
 fn disk_of(store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
     match origin::of(store) {
-        Ok(Some(Origin { bucket, follows })) => {
-            Ok(Arc::new(PartialDisk { bucket, writable: !follows, most: follows.then(most_bytes) }))
-        }
+        Ok(Some(Origin { bucket, follows })) => Ok(Arc::new(PartialDisk {
+            bucket,
+            writable: !follows,
+            most: follows.then(most_bytes),
+            stopped: Arc::default(),
+        })),
         // The last of it has come meanwhile.
         Ok(None) => Ok(Arc::new(Os)),
         Err(RemoteError::Store(error)) => Err(error),
@@ -41,7 +44,12 @@ fn disk_of(store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
 
 /// The disk for whoever changes a store that follows a bucket.
 pub fn disk_to_follow(bucket: &Arc<Bucket>) -> Arc<dyn Disk> {
-    Arc::new(PartialDisk { bucket: bucket.clone(), writable: true, most: Some(most_bytes()) })
+    Arc::new(PartialDisk { bucket: bucket.clone(), writable: true, most: Some(most_bytes()), stopped: Arc::default() })
+}
+
+/// The disk for whoever makes a checkpoint of packs in a bucket. What was read stays, and nothing comes once it is `stopped`.
+pub fn disk_to_rebase(bucket: &Arc<Bucket>, stopped: &Arc<AtomicBool>) -> Arc<dyn Disk> {
+    Arc::new(PartialDisk { bucket: bucket.clone(), writable: true, most: None, stopped: stopped.clone() })
 }
 
 struct PartialDisk {
@@ -50,6 +58,7 @@ struct PartialDisk {
     writable: bool,
     /// Bytes that packs may take, if what was read may go again.
     most: Option<u64>,
+    stopped: Arc<AtomicBool>,
 }
 
 /// Does something with the file that stands for a pack which isn't there as a whole.
@@ -70,7 +79,7 @@ fn remove_part(pack: &Path) -> io::Result<()> {
 
 impl Disk for PartialDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn File>> {
-        let partly = |_: &Path| match Reader::open(path, self.bucket.clone(), self.most) {
+        let partly = |_: &Path| match Reader::open(path, self.bucket.clone(), self.most, self.stopped.clone()) {
             // The last of it has come meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Os.open(path, how),
             reader => Ok(Box::new(PartialFile(Arc::new(reader?))) as _),

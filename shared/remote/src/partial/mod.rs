@@ -19,6 +19,6 @@ mod reader;
 mod tests;
 
 pub use background::fetch_in_background;
-pub use disk::{bring_here, disk_to_follow};
+pub use disk::{bring_here, disk_to_follow, disk_to_rebase};
 pub use fill::{Progress, ends_of, fetch_rest, finish, missing_of};
-pub use pack::PartialPack;
+pub use pack::{PartialPack, data_path, table_path};

@@ -37,13 +37,15 @@ pub struct Reader {
     bucket: Arc<Bucket>,
     /// Bytes that all packs of the store may take, if what was read may go again.
     most: Option<u64>,
+    /// Set when nobody waits for what is read any more.
+    stopped: Arc<AtomicBool>,
     /// Whoever comes second finds what the first one has fetched.
     fetching: Mutex<()>,
 }
 
 impl Reader {
-    pub fn open(path: &Path, bucket: Arc<Bucket>, most: Option<u64>) -> io::Result<Reader> {
-        Ok(Reader { pack: Arc::new(PartialPack::open(path)?), bucket, most, fetching: Mutex::default() })
+    pub fn open(path: &Path, bucket: Arc<Bucket>, most: Option<u64>, stopped: Arc<AtomicBool>) -> io::Result<Reader> {
+        Ok(Reader { pack: Arc::new(PartialPack::open(path)?), bucket, most, stopped, fetching: Mutex::default() })
     }
 
     /// Has these bytes here.
@@ -53,7 +55,8 @@ impl Reader {
             return Ok(());
         }
         let start = Instant::now();
-        let go_on = || start.elapsed() < PATIENCE && !IS_INTERRUPTED.get().is_some_and(|asked| asked());
+        let is_interrupted = || self.stopped.load(Relaxed) || IS_INTERRUPTED.get().is_some_and(|asked| asked());
+        let go_on = || start.elapsed() < PATIENCE && !is_interrupted();
         let failed = |error: RemoteError| match error.kind() {
             Kind::Interrupted if start.elapsed() >= PATIENCE => {
                 io::Error::other(format!("{} has not answered for {} seconds", self.bucket.url(), PATIENCE.as_secs()))

@@ -41,7 +41,7 @@ fn read(path: &Path, bucket: &Arc<Bucket>, at: u64, length: usize) -> io::Result
 
 fn read_within(path: &Path, bucket: &Arc<Bucket>, most: Option<u64>, at: u64, length: usize) -> io::Result<Vec<u8>> {
     // Each reader is as one of another process.
-    let file = PartialFile(Arc::new(Reader::open(path, bucket.clone(), most)?));
+    let file = PartialFile(Arc::new(Reader::open(path, bucket.clone(), most, Arc::default())?));
     let mut copied = vec![0; length];
     file.read_exact_at(&mut copied, at)?;
     let map = file.map(LENGTH as usize)?;

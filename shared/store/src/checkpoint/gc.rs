@@ -36,6 +36,7 @@ impl Store {
     /// writers go on meanwhile.
     pub fn gc(self: &Arc<Self>) -> Result<Garbage, StoreError> {
         self.alone(|| {
+            self.clear_rebase_directory();
             let mut removed = Vec::new();
             if let Err(error) = self.checkpoint_thoroughly() {
                 // Not after other failures: what would go may be what mends a damaged checkpoint.

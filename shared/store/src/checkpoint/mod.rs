@@ -4,5 +4,7 @@ pub mod auto;
 pub mod compression;
 pub mod gc;
 pub mod prune;
+pub mod rebase;
+pub mod references;
 pub mod uses;
 pub mod write;

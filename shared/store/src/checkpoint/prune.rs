@@ -13,8 +13,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use maniac_base::Version;
-use maniac_log::{BranchNote, EntryKind, TARGET_BYTES, TagNote, TransactionNote, segment_path};
+use maniac_log::{TARGET_BYTES, segment_path};
 
+use crate::checkpoint::references::referred_by;
 use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::manifests::catalog;
@@ -139,17 +140,8 @@ impl Store {
     fn oldest_referred(&self) -> Result<Option<Version>, StoreError> {
         self.refresh()?;
         let visited = self.visit_tail(|referred: &mut Vec<Version>, unseen| {
-            let note = unseen.entry.note().map_err(|defect| defect.at(self.path(), unseen.offset))?;
-            let note = &*note;
-            match unseen.entry.header.kind {
-                Some(EntryKind::BranchCreated) => referred.extend(BranchNote::decode(note).map(|note| note.fork)),
-                Some(EntryKind::Tagged) => referred.extend(TagNote::decode(note).map(|note| note.version)),
-                Some(EntryKind::Transaction) => {
-                    let merged = TransactionNote::decode(note).and_then(|note| note.merged);
-                    referred.extend(merged.map(|(_, version)| version));
-                }
-                _ => (),
-            }
+            let found = referred_by(&unseen.entry).map_err(|defect| defect.at(self.path(), unseen.offset))?;
+            referred.extend(found.map(|(_, version)| version));
             Ok(true)
         })?;
         let before = visited.epoch.index.read().referred_before();
@@ -183,7 +175,7 @@ impl Store {
     pub(crate) fn base(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<Option<usize>, StoreError> {
         let behind = self.expired(checkpoints, slack_ms)?;
         // Nothing goes that is to be copied elsewhere and is not there yet.
-        let may_go = self.may_go()?;
+        let may_go = self.may_go(slack_ms > 0)?;
         Ok(behind.min(checkpoints.partition_point(|checkpoint| checkpoint.version <= may_go)).checked_sub(1))
     }
 

@@ -8,6 +8,7 @@
 //! the next checkpoint.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,9 +116,7 @@ impl Store {
         }
         disk.sync_directory(self.path()).map_err(StoreError::io(self.path(), "fsync"))?;
         let number = self.next_pack()?.max(epoch.index.read().last_pack().saturating_add(1));
-        if number > Place::MAX_PACK - PACKS {
-            return Err(StoreError::corrupt(&pack_directory(&self.log), 0, "no numbers are left for packs"));
-        }
+        check_pack_number(number, &pack_directory(&self.log))?;
         let unnamed = Unnamed { store: self, first: number };
         let none = Packs::new(disk.clone(), pack_directory(&self.log), self.id().0, page_size, [])
             .with_keys(self.log.shared_keys());
@@ -186,7 +185,8 @@ impl Store {
                     let beside = self.snapshot_in(epoch, parent, version)?;
                     (roots[parent.0 as usize].1, beside.differing_pages(&snapshot)?)
                 }
-                (None, None) => (Root::EMPTY, snapshot.touched()),
+                // All, so that a page which is gone with the log's beginning fails, and does not become zeroes.
+                (None, None) => (Root::EMPTY, (1..=snapshot.page_count()).map(PageNo).collect()),
             };
             let root = put_to_rest(&snapshot, &old, &changed, writer)?;
             roots.push((snapshot.version(), root));
@@ -233,7 +233,7 @@ impl Store {
     /// Copies what is needed of packs that are mostly needless into a new one, when there is more than a bit of that or if it
     /// is to be thorough, and what is needed of packs that are compressed otherwise than is wanted now. Gives the bytes that
     /// were written.
-    fn compact(
+    pub(crate) fn compact(
         &self,
         manifest: &mut Manifest,
         packs: &Packs,
@@ -344,8 +344,16 @@ impl Drop for Unnamed<'_> {
     }
 }
 
+/// Whether all packs of a checkpoint have a number, if the first one has this.
+pub(crate) fn check_pack_number(first: u32, directory: &Path) -> Result<(), StoreError> {
+    if first > Place::MAX_PACK - PACKS {
+        return Err(StoreError::corrupt(directory, 0, "no numbers are left for packs"));
+    }
+    Ok(())
+}
+
 /// A snapshot's pages, given a database that differs from it by no more than the changed ones.
-fn put_to_rest(
+pub(crate) fn put_to_rest(
     snapshot: &Snapshot,
     old: &Root,
     changed: &[PageNo],

@@ -37,6 +37,8 @@ pub struct Shipped {
     /// Where that ends in the log: first version of its segment, and the offset there.
     pub segment: Version,
     pub offset: u64,
+    /// The newest checkpoint there, if it is not made of this directory's packs: the next one is rebased onto it.
+    pub foreign: Option<Version>,
     /// Since `REMOTE` was written.
     pub requests: u64,
     pub bytes: u64,
@@ -105,6 +107,7 @@ impl Store {
             time_ms: number("time") as i64,
             segment: Version(number("segment")),
             offset: number("offset"),
+            foreign: Some(Version(number("foreign"))).filter(|version| version.0 > 0),
             requests: number("requests"),
             bytes: number("bytes"),
             failures: number("failures"),
@@ -128,6 +131,7 @@ impl Store {
                 ("orphans", shipped.orphans_ms.to_string()),
                 ("refused", u8::from(shipped.refused).to_string()),
             ];
+            lines.extend(shipped.foreign.map(|version| ("foreign", version.to_string())));
             lines.extend(shipped.error.clone().map(|error| ("error", error)));
             lines
         };
@@ -167,9 +171,17 @@ impl Store {
         }
     }
 
-    /// The newest version that may go from here: all of them, unless the store is to be copied first.
-    pub(crate) fn may_go(&self) -> Result<Version, StoreError> {
-        Ok(if self.remote()?.is_some() { self.shipped()?.version } else { Version(u64::MAX) })
+    /// The newest version that may go from here: all of them, unless the store is to be copied first. With `spare`, what
+    /// has changed since another node's checkpoint there stays known, which saves comparing all pages with it.
+    pub(crate) fn may_go(&self, spare: bool) -> Result<Version, StoreError> {
+        if self.remote()?.is_none() {
+            return Ok(Version(u64::MAX));
+        }
+        let Shipped { version, foreign, .. } = self.shipped()?;
+        match foreign {
+            Some(foreign) if spare && foreign >= self.log.start()? => Ok(foreign.min(version)),
+            _ => Ok(version),
+        }
     }
 }
 

@@ -47,8 +47,9 @@ pub struct LogPiece {
 pub struct CheckpointFiles {
     pub version: Version,
     pub time_ms: i64,
-    /// First version of the segment that the log goes on in behind it.
+    /// First version of the segment that the log goes on in behind it, and the offset there.
     pub segment: Version,
+    pub offset: u64,
     pub packs: Vec<u32>,
 }
 
@@ -56,7 +57,12 @@ impl Store {
     /// The log behind `from`, or all that there is, in order: what is visible, once it is on disk. An error of the kind
     /// `Purged` says that it does not reach back so far.
     pub fn pieces(&self, from: Option<LogPlace>) -> Result<Vec<LogPiece>, StoreError> {
-        let to = self.whole_head()?;
+        self.pieces_to(from, None)
+    }
+
+    /// The same, up to the version of a checkpoint at most.
+    pub fn pieces_to(&self, from: Option<LogPlace>, most: Option<Version>) -> Result<Vec<LogPiece>, StoreError> {
+        let to = self.whole_head()?.min(most.unwrap_or(Version(u64::MAX)));
         self.log.durable_to(to, self.log.losses())?;
         let from = self.place_here(from)?;
         let (stretch, mut cursor) = self.log.stretch_at(from.segment, from.offset.max(HEADER))?;
@@ -85,6 +91,20 @@ impl Store {
         }
         pieces.retain(|piece| piece.start < piece.end);
         Ok(pieces)
+    }
+
+    /// Whether whoever has only a checkpoint may lack a version that the log behind `from` refers to, up to a version.
+    pub fn log_needs_more(
+        self: &Arc<Self>,
+        checkpoint: Version,
+        from: LogPlace,
+        to: Version,
+    ) -> Result<bool, StoreError> {
+        if from.version >= to {
+            return Ok(false);
+        }
+        let from = self.place_here(Some(from))?;
+        self.refer_before(checkpoint, (from.segment, from.offset), (from.version, to))
     }
 
     /// Where the log goes on here behind a place that may be in a segment that has gone, or is another node's.
@@ -169,9 +189,9 @@ impl Store {
     ) -> Result<Option<CheckpointFiles>, StoreError> {
         let start = self.log.list()?.first().copied();
         for version in versions.filter(|version| *version <= before.version) {
-            let Manifest { time_ms, segment, packs, .. } = self.manifest(version)?;
+            let Manifest { time_ms, segment, offset, packs, .. } = self.manifest(version)?;
             if segment <= before.segment && start.is_some_and(|start| start <= segment) {
-                return Ok(Some(CheckpointFiles { version, time_ms, segment, packs }));
+                return Ok(Some(CheckpointFiles { version, time_ms, segment, offset, packs }));
             }
         }
         Ok(None)
@@ -192,10 +212,6 @@ impl Store {
                 }
         };
         Ok(checkpoints.partition_point(is_old).checked_sub(1))
-    }
-
-    pub fn manifest_path(&self, version: Version) -> PathBuf {
-        catalog::path_of(self.path(), version)
     }
 
     pub fn pack_path(&self, number: u32) -> PathBuf {
