@@ -277,7 +277,7 @@ impl Query<'_> {
         let (exact, of_exact) = self.column(&Fill::is_exact);
         let (number, of_number) = self.column(&Fill::is_number);
         // Without groups, only what adds up is followed.
-        match self.dice.below(if grouped { 13 } else { 7 }) {
+        match self.dice.below(if grouped { 13 } else { 8 }) {
             0 => ("count(*)".to_string(), Fill::Number),
             1 => (format!("count({any})"), Fill::Number),
             2 => (format!("sum({exact})"), of_exact),

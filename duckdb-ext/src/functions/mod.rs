@@ -30,9 +30,11 @@ use std::sync::Arc;
 
 use crate::error::Result;
 use crate::host::{
-    ScanFunction, Session, bind_hold, register, register_filter, register_lookup, register_query, register_scan,
+    ScanFunction, Session, bind_hold, register, register_filter, register_lookup, register_number, register_query,
+    register_scan,
 };
 use crate::instance::Instance;
+use crate::materialized::AVERAGE;
 use crate::target::KEY_FILTER;
 use crate::target::tiering::READ_FILTER;
 
@@ -81,6 +83,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_query(session, &branches::BRANCH_DIFF, instance)?;
     register_query(session, &branches::ALL_BRANCHES, instance)?;
     register_lookup(session, &past::AT, instance)?;
+    register_number(session, &AVERAGE)?;
     register_filter(session, &READ_FILTER)?;
     register_filter(session, &KEY_FILTER)
 }

@@ -10,6 +10,7 @@
 //! - `query_function`: table functions that give a query's result; `result_columns` compares two results,
 //!   and `vector_copy` hands the rows on
 //! - `lookup_function`: scalar functions that look a number up
+//! - `number_function`: scalar functions that compute one
 //! - `filter_function`: conditions on whole numbers that SQL calls
 //! - `loans`: what our own statements name by number
 //! - `caller`, `hold_function`: keep a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
@@ -27,6 +28,7 @@ mod filter_function;
 mod hold_function;
 mod loans;
 mod lookup_function;
+mod number_function;
 mod priority;
 mod python;
 mod query_function;
@@ -46,6 +48,7 @@ pub use filter_function::{FilterFunction, NumberSet, register_filter};
 pub use hold_function::bind_hold;
 pub use loans::{Loan, Loans};
 pub use lookup_function::{LookupFunction, register_lookup};
+pub use number_function::{NumberFunction, register_number};
 pub use priority::give_way;
 pub use query_function::{Answer, QueryFunction, Question, Wanted, register_query};
 pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, register_scan};

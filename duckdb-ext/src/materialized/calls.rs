@@ -4,7 +4,7 @@ use serde_json::{Value as Json, json};
 
 use super::column::Column;
 use super::functions::Functions;
-use super::sums::{Part, Sums, What};
+use super::sums::{Part, Sums, What, sum_of};
 use super::tree::{arguments, bare, column, text};
 
 /// What was found so far in a view's columns, and its HAVING.
@@ -64,6 +64,7 @@ impl<'f> Calls<'f> {
             ("count" | "count_star", 0) => What::Rows,
             ("count", 1) => What::Count,
             ("sum", 1) => What::Sum,
+            ("avg" | "mean", 1) => What::Average,
             ("min", 1) => What::Least,
             ("max", 1) => What::Greatest,
             _ => return Err(format!("{name} can't be added up")),
@@ -89,34 +90,17 @@ impl<'f> Calls<'f> {
         let mut parts = Vec::new();
         for (_, mut part) in self.found {
             part.kind = part.value.and_then(|at| kinds.get(at)).map_or(String::new(), |column| column.kind.clone());
-            if part.what == What::Sum {
-                part.kind = sum_of(&part.kind)
-                    .ok_or_else(|| format!("sums of {} depend on the order in which they are made", part.kind))?;
+            match part.what {
+                What::Sum | What::Average if ["FLOAT", "DOUBLE"].contains(&part.kind.as_str()) => {
+                    return Err(format!("sums of {} depend on the order in which they are made", part.kind));
+                }
+                What::Sum | What::Average if sum_of(&part.kind).is_none() => {
+                    return Err(format!("values of {} are not kept as a sum", part.kind));
+                }
+                _ => (),
             }
             parts.push(part);
         }
         Ok(Sums { keys, places: Vec::new(), parts, shown, having, is_split: false })
-    }
-}
-
-/// The type of a sum, if it is exact.
-fn sum_of(kind: &str) -> Option<String> {
-    const INTEGERS: [&str; 9] =
-        ["BOOLEAN", "TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT", "UTINYINT", "USMALLINT", "UINTEGER"];
-    match kind.strip_prefix("DECIMAL(").and_then(|rest| rest.split_once(',')) {
-        Some((_, scale)) => Some(format!("DECIMAL(38,{scale}")),
-        None => INTEGERS.contains(&kind).then(|| "HUGEINT".to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::sum_of;
-
-    #[test]
-    fn exact_sums_have_duckdbs_types() {
-        assert_eq!(sum_of("DECIMAL(10,2)").as_deref(), Some("DECIMAL(38,2)"));
-        assert_eq!(sum_of("BIGINT").as_deref(), Some("HUGEINT"));
-        assert_eq!(sum_of("DOUBLE"), None);
     }
 }

@@ -20,6 +20,7 @@
 //! Nothing here knows an applier, or the source.
 
 mod asked;
+mod average;
 mod calls;
 mod change;
 mod column;
@@ -42,6 +43,7 @@ mod tree;
 mod view;
 
 pub use asked::{MaintainedView, PlannedView};
+pub use average::AVERAGE;
 pub use functions::Functions;
 pub use kept::{ALWAYS, Asked, OLD, SHADOW};
 pub use maintained::MaintainedViews;

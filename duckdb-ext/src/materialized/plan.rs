@@ -13,7 +13,7 @@
 use super::column::{Column, stored_kind};
 use super::select::TOKEN;
 use super::source::Source;
-use super::sums::Sums;
+use super::sums::{Sums, What};
 use crate::schema::{MirrorColumn, MirrorTable, quote};
 use crate::target::Target;
 
@@ -174,9 +174,10 @@ impl Plan {
         kinds.into_iter().filter(|_| target.lake).find_map(|kind| Target::lake_refuses(stored_kind(target, kind)))
     }
 
-    /// Whether its rows have floating-point numbers.
+    /// Whether its rows, or what is kept for them, have floating-point numbers.
     pub fn has_fractions(&self) -> bool {
-        self.columns.iter().any(|column| matches!(column.kind.as_str(), "DOUBLE" | "FLOAT"))
+        matches!(&self.shape, Shape::Sums(sums) if sums.parts.iter().any(|part| part.what == What::Average))
+            || self.columns.iter().any(|column| matches!(column.kind.as_str(), "DOUBLE" | "FLOAT"))
     }
 
     /// The table that is kept, by the view's name: the view itself, or what a view of DuckDB's shows the columns of.

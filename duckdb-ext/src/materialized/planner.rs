@@ -89,9 +89,7 @@ impl Planner<'_> {
                 Ok((Class::Additive, reason, joined, Shape::Sums(sums)))
             }
             Err(reason) if keys.is_empty() => {
-                let way_out = if reason.starts_with("avg ") { ": write sum(x) / count(x)" } else { "" };
-                let why =
-                    format!("without groups, every change would compute everything anew, since {reason}{way_out}");
+                let why = format!("without groups, every change would compute everything anew, since {reason}");
                 Err(Refusal::new(why, node))
             }
             Err(reason) => {

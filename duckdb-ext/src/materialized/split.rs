@@ -26,7 +26,7 @@ pub fn split(
     let Some((last, others)) = select.sources.split_last() else { return Ok(None) };
     let keys = sums.keys.len();
     let adds_nothing = sums.parts.iter().all(|part| {
-        matches!(part.what, What::Count | What::Sum) && part.value.is_some_and(|at| is_null_without(row[at], last))
+        (part.what == What::Count || part.is_summed()) && part.value.is_some_and(|at| is_null_without(row[at], last))
     });
     let mut reads_others = true;
     for tree in row[..keys].iter().copied().chain(&select.filter_tree) {

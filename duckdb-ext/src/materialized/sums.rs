@@ -5,9 +5,11 @@
 //!   n           joined rows in the group: without any, it is gone
 //!   c1          values that are not NULL: without any, their sum is NULL
 //!   s1          their sum
+//!   q1          their average, so that whoever reads it needs no extension
 //!   m2          the least or greatest, as long as that one stays
 //! ```
 
+use super::average;
 use super::column::{Column, stored_kind};
 use super::touched::{Touched, same};
 use crate::target::Target;
@@ -17,6 +19,7 @@ pub enum What {
     Rows,
     Count,
     Sum,
+    Average,
     Least,
     Greatest,
 }
@@ -28,7 +31,7 @@ pub struct Part {
     /// The place of its argument in a joined row, and that of its FILTER.
     pub value: Option<usize>,
     pub filter: Option<usize>,
-    /// The type of the sum, or of the value.
+    /// The type of the value.
     pub kind: String,
 }
 
@@ -66,6 +69,10 @@ impl Part {
             Some(filter) => format!("CASE WHEN r{filter} THEN {value} END"),
             None => value,
         }
+    }
+
+    pub fn is_summed(&self) -> bool {
+        matches!(self.what, What::Sum | What::Average)
     }
 
     fn is_extreme(&self) -> bool {
@@ -109,13 +116,22 @@ impl Sums {
         let mut kept = vec![added("n".to_string(), "sum(w)".to_string(), "BIGINT")];
         for (at, part) in self.parts.iter().enumerate() {
             let value = part.value();
-            if matches!(part.what, What::Count | What::Sum) || part.what == What::Rows && part.filter.is_some() {
+            if part.what == What::Count || part.is_summed() || part.what == What::Rows && part.filter.is_some() {
                 kept.push(added(format!("c{at}"), format!("sum(w) FILTER (WHERE ({value}) IS NOT NULL)"), "BIGINT"));
             }
-            if part.what == What::Sum {
-                let value = if part.kind == "HUGEINT" { format!("CAST({value} AS HUGEINT)") } else { value };
+            if let Some(kind) = sum_of(&part.kind).filter(|_| part.is_summed()) {
+                let value = if kind == "HUGEINT" { format!("CAST({value} AS HUGEINT)") } else { value.clone() };
                 let total = format!("sum(CASE WHEN w > 0 THEN {value} ELSE -({value}) END)");
-                kept.push(added(format!("s{at}"), total, &part.kind));
+                kept.push(added(format!("s{at}"), total, &kind));
+            }
+            if let (What::Average, [.., count, sum]) = (part.what, &kept[..]) {
+                kept.push(Kept {
+                    name: format!("q{at}"),
+                    kind: "DOUBLE".to_string(),
+                    total: average::expression(&part.kind, &sum.total, &count.total),
+                    merged: average::expression(&part.kind, &sum.merged, &count.merged),
+                    is_idle: "true".to_string(),
+                });
             } else if part.is_extreme() {
                 let (aggregate, function, _) = part.extreme();
                 kept.push(Kept {
@@ -159,6 +175,7 @@ impl Sums {
             What::Rows if part.filter.is_none() => format!("n AS a{at}"),
             What::Rows | What::Count => format!("c{at} AS a{at}"),
             What::Sum => format!("CASE WHEN c{at} > 0 THEN s{at} END AS a{at}"),
+            What::Average => format!("q{at} AS a{at}"),
             What::Least | What::Greatest => format!("m{at} AS a{at}"),
         });
         let values = self.key_names().into_iter().chain(aggregates).collect::<Vec<_>>();
@@ -223,5 +240,27 @@ impl Sums {
             self.select(changes, columns),
             lost.collect::<Vec<_>>().join(" OR ")
         ))
+    }
+}
+
+/// The type of a sum, if it is exact.
+pub fn sum_of(kind: &str) -> Option<String> {
+    const INTEGERS: [&str; 9] =
+        ["BOOLEAN", "TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT", "UTINYINT", "USMALLINT", "UINTEGER"];
+    match kind.strip_prefix("DECIMAL(").and_then(|rest| rest.split_once(',')) {
+        Some((_, scale)) => Some(format!("DECIMAL(38,{scale}")),
+        None => INTEGERS.contains(&kind).then(|| "HUGEINT".to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sum_of;
+
+    #[test]
+    fn exact_sums_have_duckdbs_types() {
+        assert_eq!(sum_of("DECIMAL(10,2)").as_deref(), Some("DECIMAL(38,2)"));
+        assert_eq!(sum_of("BIGINT").as_deref(), Some("HUGEINT"));
+        assert_eq!(sum_of("DOUBLE"), None);
     }
 }

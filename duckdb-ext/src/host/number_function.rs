@@ -1,0 +1,72 @@
+//! Scalar functions that compute a floating-point number of a text and a whole number.
+
+#![allow(unsafe_code)]
+
+use libduckdb_sys as ffi;
+
+use super::Session;
+use super::exit::watch;
+use super::session::text_of;
+use super::table_function::{Kind, c_string, contain, with_type};
+use crate::error::{Error, Result};
+
+/// `name(text, number)`. It is NULL where one of these is.
+pub struct NumberFunction {
+    pub name: &'static str,
+    /// `None` for NULL.
+    pub compute: fn(&str, i64) -> Result<Option<f64>>,
+}
+
+pub fn register_number(session: &Session, function: &'static NumberFunction) -> Result<()> {
+    // SAFETY: the session's connection is open; DuckDB copies name and types. The extra info is a static, which DuckDB neither
+    // changes nor frees.
+    let state = unsafe {
+        let mut scalar = ffi::duckdb_create_scalar_function();
+        ffi::duckdb_scalar_function_set_name(scalar, c_string(function.name).as_ptr());
+        for kind in [Kind::Text, Kind::Integer] {
+            with_type(kind, |t| ffi::duckdb_scalar_function_add_parameter(scalar, t));
+        }
+        with_type(Kind::Double, |t| ffi::duckdb_scalar_function_set_return_type(scalar, t));
+        ffi::duckdb_scalar_function_set_extra_info(scalar, std::ptr::from_ref(function).cast_mut().cast(), None);
+        ffi::duckdb_scalar_function_set_function(scalar, Some(compute));
+        let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
+        ffi::duckdb_destroy_scalar_function(&mut scalar);
+        state
+    };
+    let is_registered = state == ffi::duckdb_state_DuckDBSuccess;
+    is_registered.then_some(()).ok_or_else(|| Error::input(format!("DuckDB refused the function {}", function.name)))
+}
+
+unsafe extern "C" fn compute(
+    info: ffi::duckdb_function_info,
+    input: ffi::duckdb_data_chunk,
+    output: ffi::duckdb_vector,
+) {
+    watch();
+    contain(
+        // SAFETY: the extra info is what registration left; DuckDB passes a chunk of a flat VARCHAR and a flat BIGINT vector, and
+        // a DOUBLE vector with room for as many rows. All are alive during the call. What is NULL is not looked at.
+        || unsafe {
+            let function = &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<NumberFunction>();
+            let vectors = [0, 1].map(|place| ffi::duckdb_data_chunk_get_vector(input, place));
+            let [texts, numbers] = vectors.map(|vector| ffi::duckdb_vector_get_data(vector));
+            let masks = vectors.map(|vector| ffi::duckdb_vector_get_validity(vector));
+            ffi::duckdb_vector_ensure_validity_writable(output);
+            let results = ffi::duckdb_vector_get_data(output).cast::<f64>();
+            for row in 0..ffi::duckdb_data_chunk_get_size(input) {
+                let is_given = masks.iter().all(|mask| ffi::duckdb_validity_row_is_valid(*mask, row));
+                let result = is_given.then(|| {
+                    let text = text_of(texts.cast::<ffi::duckdb_string_t>().add(row as usize));
+                    (function.compute)(&text, *numbers.cast::<i64>().add(row as usize))
+                });
+                match result.transpose()?.flatten() {
+                    Some(result) => results.add(row as usize).write(result),
+                    None => ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(output), row),
+                }
+            }
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
+    );
+}
