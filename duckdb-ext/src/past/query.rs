@@ -7,7 +7,7 @@ use maniac_base::Version;
 use super::references::{Reference, references, replace};
 use super::tables::PastTables;
 use crate::error::{Error, Result};
-use crate::host::{Answer, Question, Wanted};
+use crate::host::{Answer, Question, Session, Wanted};
 use crate::mirror::Mirror;
 use crate::schema::Mapping;
 use crate::sessions::Sessions;
@@ -24,7 +24,7 @@ impl Question for PastQuery {
         let (mirror, session) = (&self.mirror, self.sessions.lease()?);
         // Without the lake's turn: the mirror's thread may have it, and bind a view that calls this.
         let mut tables = PastTables::of(&session, mirror, self.at)?;
-        let references = references(&session, &self.sql)?;
+        let (sql, references) = self.without_views(&session)?;
         loop {
             let (mut read, mut loans, mut sources) = (Vec::new(), Vec::new(), Vec::new());
             for reference in &references {
@@ -49,7 +49,7 @@ impl Question for PastQuery {
                 loans.push((loan, call, name));
                 read.push(table);
             }
-            let mut answer = session.answer(&replace(&self.sql, sources)?);
+            let mut answer = session.answer(&replace(&sql, sources)?);
             // Values that don't fit came as NULL, whatever the answer then was.
             let mut widened = false;
             for table in &read {
@@ -69,6 +69,25 @@ impl Question for PastQuery {
 }
 
 impl PastQuery {
+    /// The query with those of maintained views in the places of their names, and the tables that it reads then.
+    fn without_views(&self, session: &Session) -> Result<(String, Vec<Reference>)> {
+        let (mut sql, views) = (self.sql.clone(), self.mirror.report().maintained_views);
+        // A view reads only those before it, so this ends.
+        loop {
+            let references = references(session, &sql)?;
+            let query_of = |reference: &Reference| {
+                let name = self.name_of(reference)?;
+                let view = views.iter().find(|view| view.name.eq_ignore_ascii_case(name) && !view.query.is_empty())?;
+                Some((reference.clone(), format!("({})", view.query)))
+            };
+            let queries: Vec<_> = references.iter().filter_map(query_of).collect();
+            if queries.is_empty() {
+                return Ok((sql, references));
+            }
+            sql = replace(&sql, queries)?;
+        }
+    }
+
     /// The name that the mirror's table would have, unless the query names something else in another schema.
     fn name_of<'r>(&self, reference: &'r Reference) -> Option<&'r str> {
         let target = &self.mirror.target;
