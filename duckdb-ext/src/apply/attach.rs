@@ -74,6 +74,8 @@ impl Applier {
             _ => None,
         };
         let stored = stored.and_then(|mapped| mapped.config.maintenance.direct_writes);
+        let stored = stored.map(|written| written.resolve()).transpose();
+        let stored = stored.map_err(|why| Error::input(format!("config, maintenance.direct_writes: {why}")))?;
         let direct_writes = choices.direct_writes.or(stored).unwrap_or(true);
         let placement = choices.link.clone().filter(|link| link.lake == target).map(Placement::new);
         let flushed = choices.link.as_ref().and_then(|link| link.survey());

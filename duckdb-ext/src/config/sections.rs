@@ -45,6 +45,8 @@ pub struct Place {
     #[serde(skip_serializing_if = "is_default")]
     pub branch: Option<Written<String>>,
     #[serde(skip_serializing_if = "is_default")]
+    pub over: Option<Written<String>>,
+    #[serde(skip_serializing_if = "is_default")]
     pub keyfile: Option<Written<String>>,
     #[serde(skip_serializing_if = "is_default")]
     pub schema: Option<Written<String>>,
@@ -57,14 +59,14 @@ pub struct Place {
     #[serde(skip_serializing_if = "is_default")]
     pub exclude: Vec<Written<String>>,
     #[serde(skip_serializing_if = "is_default")]
-    pub on_mismatch: Option<OnMismatch>,
+    pub on_mismatch: Option<Written<OnMismatch>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ingestion {
     #[serde(skip_serializing_if = "is_default")]
-    pub mode: Option<Mode>,
+    pub mode: Option<Written<Mode>>,
     #[serde(skip_serializing_if = "is_default")]
     pub batch_size: Option<Written<u32>>,
     #[serde(skip_serializing_if = "is_default")]
@@ -78,6 +80,23 @@ pub enum Mode {
     Streaming,
 }
 
+impl FromStr for Mode {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Mode, ()> {
+        [Mode::MicroBatch, Mode::Streaming].into_iter().find(|mode| mode.name() == text).ok_or(())
+    }
+}
+
+impl Mode {
+    fn name(self) -> &'static str {
+        match self {
+            Mode::MicroBatch => "micro_batch",
+            Mode::Streaming => "streaming",
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Maintenance {
@@ -86,7 +105,7 @@ pub struct Maintenance {
     #[serde(skip_serializing_if = "is_default")]
     pub keep_snapshots_s: Option<Written<u32>>,
     #[serde(skip_serializing_if = "is_default")]
-    pub direct_writes: Option<bool>,
+    pub direct_writes: Option<Written<bool>>,
 }
 
 /// For a tiered mirror. Periods are in DuckDB's words, such as `24 hours`.
@@ -151,6 +170,7 @@ impl Config {
         let mut found = self.kept_parameters()?;
         let texts = [
             ("branch", &mirror.branch),
+            ("over", &mirror.over),
             ("keyfile", &mirror.keyfile),
             ("schema", &mirror.schema),
             ("database", &mirror.database),
@@ -163,7 +183,8 @@ impl Config {
             let texts = resolved_all(name, texts)?;
             found.extend((!texts.is_empty()).then_some((name, Field::Texts(texts))));
         }
-        found.extend(mirror.on_mismatch.map(|policy| ("on_mismatch", Field::text(policy.to_string()))));
+        let on_mismatch = resolved("mirror", "on_mismatch", &mirror.on_mismatch)?;
+        found.extend(on_mismatch.map(|policy| ("on_mismatch", Field::text(policy.to_string()))));
         let Maintenance { maintain_every_s, keep_snapshots_s, .. } = &self.maintenance;
         for (name, value) in [("maintain_every_s", maintain_every_s), ("keep_snapshots_s", keep_snapshots_s)] {
             found.extend(resolved("maintenance", name, value)?.map(|number| (name, Field::Integer(number.into()))));
@@ -175,7 +196,8 @@ impl Config {
     /// Those that the mirror has from its configuration alone when it is attached again.
     pub fn kept_parameters(&self) -> OfKey<Parameters> {
         let mut found = self.ingestion.parameters()?;
-        found.extend(self.maintenance.direct_writes.map(|wanted| ("direct_writes", Field::Boolean(wanted))));
+        let direct_writes = resolved("maintenance", "direct_writes", &self.maintenance.direct_writes)?;
+        found.extend(direct_writes.map(|wanted| ("direct_writes", Field::Boolean(wanted))));
         Ok(found)
     }
 }
@@ -217,11 +239,10 @@ impl Tiers {
 impl Ingestion {
     fn parameters(&self) -> OfKey<Parameters> {
         let mut found = Vec::new();
-        let mode = self.mode.map(|mode| match mode {
-            Mode::MicroBatch => "micro_batch",
-            Mode::Streaming => "streaming",
-        });
-        found.extend(mode.map(|mode| ("mode", Field::text(mode))));
+        found.extend(resolved("ingestion", "mode", &self.mode)?.map(|mode| ("mode", Field::text(mode.name()))));
+        if resolved("ingestion", "batch_size", &self.batch_size)? == Some(0) {
+            return Err(("ingestion.batch_size".to_string(), "0 is too small: give 1 or more".to_string()));
+        }
         for (name, value) in [("batch_size", &self.batch_size), ("batch_timeout_ms", &self.batch_timeout_ms)] {
             found.extend(resolved("ingestion", name, value)?.map(|number| (name, Field::Integer(number.into()))));
         }

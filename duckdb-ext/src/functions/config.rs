@@ -32,13 +32,14 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     config.mirror.tables = all_now("tables", config.mirror.tables, selection.tables);
     config.mirror.exclude = all_now("exclude", config.mirror.exclude, selection.exclude);
-    config.mirror.on_mismatch = Some(on_mismatch);
+    config.mirror.on_mismatch = now(config.mirror.on_mismatch.take(), on_mismatch);
     ingestion(&mut config, mirror.settings());
     if let Some(upkeep) = upkeep {
         let seconds = |time: std::time::Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
         config.maintenance.maintain_every_s = now(config.maintenance.maintain_every_s.take(), seconds(upkeep.every));
         config.maintenance.keep_snapshots_s = now(config.maintenance.keep_snapshots_s.take(), seconds(upkeep.keep));
-        config.maintenance.direct_writes = mirror.tiers().is_none().then_some(mirror.settings().direct_writes);
+        let direct_writes = now(config.maintenance.direct_writes.take(), mirror.settings().direct_writes);
+        config.maintenance.direct_writes = direct_writes.filter(|_| mirror.tiers().is_none());
     }
     let views = mirror.report().maintained_views.into_iter().map(|view| {
         let refresh = view.refresh.map(|refresh| match refresh.as_secs() {
@@ -64,7 +65,8 @@ fn ingestion(config: &mut Config, settings: Settings) {
     let ingestion = &mut config.ingestion;
     let number = |number: u128| u32::try_from(number).unwrap_or(u32::MAX);
     ingestion.batch_size = now(ingestion.batch_size.take(), number(settings.batch_size as u128));
-    ingestion.mode = Some(if settings.batch_timeout.is_zero() { Mode::Streaming } else { Mode::MicroBatch });
+    let mode = if settings.batch_timeout.is_zero() { Mode::Streaming } else { Mode::MicroBatch };
+    ingestion.mode = now(ingestion.mode.take(), mode);
     ingestion.batch_timeout_ms = match settings.batch_timeout.is_zero() {
         true => None,
         false => now(ingestion.batch_timeout_ms.take(), number(settings.batch_timeout.as_millis())),
