@@ -87,8 +87,10 @@ impl Applier {
             let lost = learnt.damaged.contains(&self.tables[place].source)
                 || !unfollowed.contains(name.as_str()) && !self.writer.is_intact(&self.tables[place]);
             // Rows without a key are found by nothing, and others cost more to follow than to copy.
-            let copied_anew =
-                unfollowed.contains(name.as_str()) || !lost && self.writer.is_bloated(&self.tables[place], &changes)?;
+            let copied_anew = unfollowed.contains(name.as_str())
+                || !lost
+                    && self.writer.is_bloated(&self.tables[place], &changes)?
+                    && !self.copy_in_background(place)?;
             let outcome = match copied_anew || lost {
                 true => Outcome::Diverged,
                 false => self.write_rows(place, &mut changes, at, keeps_schema, &mut applied)?,

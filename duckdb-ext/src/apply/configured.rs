@@ -48,6 +48,9 @@ pub struct Evolution {
     /// The table's name in the source, or the view's.
     pub table: String,
     pub is_view: bool,
+    /// Nobody has asked for it: the table stands over another mirror's, and is copied because much of it differs.
+    #[serde(default)]
+    pub is_copy: bool,
     pub stage: Stage,
     /// Of the table beside the mirror's own: first the new one, then the old one.
     pub mapping: Mapping,

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::host::columns;
 use crate::load::expressions::{form, name_taken};
 use crate::materialized::{OLD, Readiness, SHADOW};
-use crate::schema::{Mapping, Mappings, MirrorTable, Names, Step};
+use crate::schema::{Mapping, Mappings, MirrorTable, Names, Step, keep_widened};
 use crate::source::now_ms;
 use crate::target::{Connection, state};
 
@@ -47,13 +47,39 @@ impl Applier {
     pub(super) fn new_evolution(&mut self, table: &str, keep: Duration) -> Result<Evolution> {
         self.make_sure()?;
         self.check_not_evolving(table)?;
+        Ok(self.next_evolution(table, keep))
+    }
+
+    fn next_evolution(&mut self, table: &str, keep: Duration) -> Evolution {
         let mut number = self.mapped.evolutions.iter().map(|other| other.number).max().unwrap_or(0) + 1;
         while [SHADOW, OLD].iter().any(|name| !self.tables.names().is_free(&format!("{name}{number}"))) {
             number += 1;
         }
         let (table, keep_ms) = (table.to_string(), keep.as_millis().try_into().unwrap_or(i64::MAX));
-        let mapping = Mapping::default();
-        Ok(Evolution { number, table, is_view: false, stage: Stage::Building, mapping, keep_ms, exchanged: None })
+        let (stage, mapping) = (Stage::Building, Mapping::default());
+        Evolution { number, table, is_view: false, is_copy: false, stage, mapping, keep_ms, exchanged: None }
+    }
+
+    /// Has a table that stands over another mirror's copied between the batches, from within one. False for other tables, and
+    /// where the last evolution is still to be told or rolled back: they have to be copied at once.
+    pub(super) fn copy_in_background(&mut self, place: usize) -> Result<bool> {
+        let table = self.tables[place].source.clone();
+        match self.evolution_of(&table) {
+            _ if !self.is_overlay(&table) => Ok(false),
+            Some(Evolution { stage: Stage::Building, .. }) => Ok(true),
+            Some(Evolution { stage: Stage::Failed(_) | Stage::Kept, .. }) => Ok(false),
+            _ => {
+                let mapping = self.mapping_of(&table);
+                let copy = Evolution { is_copy: true, mapping, ..self.next_evolution(&table, Duration::ZERO) };
+                self.writer.pin_schema();
+                self.write_evolution(&copy).map(|()| true)
+            }
+        }
+    }
+
+    /// By its name in the source. Only overlays can't be altered.
+    fn is_overlay(&self, table: &str) -> bool {
+        self.tables.place(table).is_some_and(|place| !self.writer.can_alter(&self.tables[place].name))
     }
 
     /// Drops what stands beside a table or view.
@@ -67,7 +93,7 @@ impl Applier {
 
     pub fn check_not_evolving(&self, table: &str) -> Result<()> {
         match self.evolution_of(table) {
-            Some(Evolution { stage: Stage::Building, .. }) => Err(Error::input(format!(
+            Some(Evolution { stage: Stage::Building, is_copy: false, .. }) => Err(Error::input(format!(
                 "{table} is evolving: wait until maniac_evolve_status says that it has, or call maniac_evolve_rollback"
             ))),
             _ => Ok(()),
@@ -132,7 +158,9 @@ impl Applier {
     pub fn step_evolution(&mut self) -> Result<bool> {
         self.make_sure()?;
         let Some(evolution) = self.due_evolution() else { return Ok(false) };
-        if evolution.stage == Stage::Kept {
+        // The table may have been copied meanwhile, or have got another mapping.
+        let is_wanted = || self.is_overlay(&evolution.table) && self.mapping_of(&evolution.table) == evolution.mapping;
+        if evolution.stage == Stage::Kept || evolution.is_copy && !is_wanted() {
             return self.end(evolution, Stage::Done).map(|()| false);
         }
         let built = if evolution.is_view { self.build_view(&evolution) } else { self.build(&evolution) };
@@ -196,14 +224,17 @@ impl Applier {
         mappings.set(table, mapping.clone());
         let Connection { session, target, .. } = self.writer.connection();
         let former = self.tables.place(&source.name).map(|place| &*self.tables[place]);
-        let mapped = form(session, target, &mappings, &source, former)?;
-        Ok(mapped.unwrap_or_else(|| MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names())))
+        Ok(form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {
+            let mut plain = MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
+            former.into_iter().for_each(|former| keep_widened(former, &mut plain));
+            plain
+        }))
     }
 
     /// Puts a shadow in the place of its table.
     fn exchange(&mut self, evolution: &Evolution, shadow: &MirrorTable) -> Result<()> {
         let (source, at, rolls_back) = (&shadow.source, self.version, evolution.exchanged.is_some());
-        let mapping = self.mappings().get(source).cloned().unwrap_or_default();
+        let mapping = self.mapping_of(source);
         let next = Evolution { mapping, ..evolution.exchanged_at(at) };
         self.note_evolution(&next, &|applier| {
             let stored = applier.tables.clone();
@@ -257,17 +288,26 @@ impl Applier {
             applier.writer.check_owner()?;
             applier.writer.pin_schema();
             work(applier)?;
-            let evolutions = &mut Arc::make_mut(&mut applier.mapped).evolutions;
-            evolutions.retain(|other| !other.table.eq_ignore_ascii_case(&evolution.table));
-            evolutions.push(evolution.clone());
+            applier.write_evolution(evolution)?;
             let Connection { session, target, owner, .. } = applier.writer.connection();
-            state::write_evolutions(session, target, &serde_json::to_string(evolutions).map_err(Error::source)?)?;
             state::settle(session, target, owner, applier.version, false)?;
             applier.write_config()?;
             applier.writer.mark(&format!("{} evolves", evolution.table), Some(applier.version))
         })?;
         (self.building.failures, self.building.view_check) = (0, None);
         Ok(())
+    }
+
+    fn write_evolution(&mut self, evolution: &Evolution) -> Result<()> {
+        let evolutions = &mut Arc::make_mut(&mut self.mapped).evolutions;
+        evolutions.retain(|other| !other.table.eq_ignore_ascii_case(&evolution.table));
+        evolutions.push(evolution.clone());
+        let Connection { session, target, .. } = self.writer.connection();
+        state::write_evolutions(session, target, &serde_json::to_string(evolutions).map_err(Error::source)?)
+    }
+
+    fn mapping_of(&self, table: &str) -> Mapping {
+        self.mappings().get(table).cloned().unwrap_or_default()
     }
 
     fn evolution_of(&self, table: &str) -> Option<Evolution> {

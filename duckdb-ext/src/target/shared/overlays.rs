@@ -7,7 +7,7 @@
 //!                                 keys that it has no row of ─────┘
 //! ```
 //!
-//! A table whose columns change, or that has diverged far, is copied as any other that can't be followed.
+//! A table whose columns change is copied as any other that can't be followed, and one that has diverged far by an evolution.
 
 use std::collections::{HashMap, HashSet};
 
