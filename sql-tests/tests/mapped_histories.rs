@@ -302,7 +302,9 @@ impl Case {
             if at == version && since <= version {
                 let then = since + self.dice.below((version - since) as u64 + 1) as i64;
                 let (columns, rows) = (self.columns_at(table, then), rows_at(table, then));
-                if let Some(differences) = mapping.differences_in_history(&columns, &rows, schema, then) {
+                let in_deletes = mapping.differences_in_deletes(table, &columns, &rows, schema, then);
+                if let Some(differences) = mapping.differences_in_history(&columns, &rows, schema, then).or(in_deletes)
+                {
                     let found = self.duckdb.run(&differences)?;
                     let right = found[0].iter().all(|count| *count == Value::Integer("0".into()));
                     let call = mapping.call(name, table);

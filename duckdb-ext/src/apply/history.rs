@@ -6,6 +6,8 @@
 //!                                            1   12      09:05       NULL      3             NULL        true
 //! ```
 //!
+//! One for soft deletes has only the last version of each row, with `deleted_at` and `deleted_version`.
+//!
 //! What is new is found by comparing the mapped table with the rows that are valid in its history: of the changed keys, or all of
 //! them after a copy.
 
@@ -14,50 +16,57 @@ use maniac_base::Version;
 use super::Applier;
 use crate::error::{Error, Result};
 use crate::host::columns;
-use crate::schema::{MirrorTable, quote};
+use crate::schema::{History, Mapping, MirrorTable, quote};
 use crate::source::{Commit, Value, now_ms};
 use crate::target::{Connection, upsert};
 
-/// What a history has beside the columns of its table.
-const OWN_COLUMNS: [(&str, &str); 5] = [
+/// What a history has beside the columns of its table: one with versions, and one for soft deletes.
+const OF_VERSIONS: [(&str, &str); 5] = [
     ("valid_from", "TIMESTAMP"),
     ("valid_to", "TIMESTAMP"),
     ("from_version", "BIGINT"),
     ("to_version", "BIGINT"),
     ("is_last", "BOOLEAN"),
 ];
+const OF_DELETES: [(&str, &str); 2] = [("deleted_at", "TIMESTAMP"), ("deleted_version", "BIGINT")];
 /// The keys whose rows are not what they were, and whether there is a row now.
 const CHANGED: &str = "temp.main._maniac_versions";
+
+/// The columns that tell when a row has ended: the time, and the version.
+fn end_of(history: &History) -> (&'static str, &'static str) {
+    if history.has_versions { ("valid_to", "to_version") } else { ("deleted_at", "deleted_version") }
+}
 
 impl Applier {
     /// Whether a batch has to end with the commit: two versions of a row can't come from one.
     pub fn ends_batch(&self, commit: &Commit) -> bool {
         let mappings = self.mappings();
-        let has_history = |table: &str| mappings.get(table).is_some_and(|mapping| mapping.history.is_some());
+        let has_history = |table: &str| mappings.get(table).is_some_and(Mapping::has_history);
         let mut tables = commit.tables.iter().map(|changes| &changes.table).chain(commit.unfollowed());
         self.has_histories() && (commit.schema.is_some() || tables.any(|table| has_history(table)))
     }
 
     pub(super) fn has_histories(&self) -> bool {
-        self.mappings().iter().any(|(_, mapping)| mapping.history.is_some())
+        self.mappings().iter().any(|(_, mapping)| mapping.has_history())
     }
 
     /// The tables with histories, by their names.
     pub(super) fn histories(&self) -> Vec<String> {
-        self.tables.iter().filter_map(|table| table.history()).map(str::to_string).collect()
+        self.tables.iter().filter_map(|table| table.history()).map(|history| history.name.clone()).collect()
     }
 
     /// Brings a table's history to the version that the table shows now. `changed` are the keys that may have other rows than
     /// before; `None` for all.
     pub(super) fn record(&mut self, place: usize, at: Version, changed: Option<&[&[Value]]>) -> Result<()> {
         let table = self.tables[place].clone();
-        let Some(name) = table.history() else { return Ok(()) };
+        let Some(kept @ History { name, has_versions }) = table.history() else { return Ok(()) };
+        let (ended, _) = end_of(kept);
         let Connection { session, target, .. } = self.writer.connection();
         // Somebody may have dropped it.
         let changed = changed.filter(|_| columns(session, &target.catalog, &target.schema, name).is_some());
         if changed.is_none() {
             self.writer.pin_schema();
-            self.shape_history(&table, name)?;
+            self.shape_history(&table, kept)?;
             self.writer.pin_schema();
         }
         let has_fractions =
@@ -77,25 +86,38 @@ impl Applier {
             ))
         };
         match changed {
-            None => compare(&now, &format!("{history} WHERE valid_to IS NULL"))?,
+            None => compare(&now, &format!("{history} WHERE {ended} IS NULL"))?,
             Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
                 let history = MirrorTable { name: name.to_string(), ..MirrorTable::clone(&table) };
                 upsert::of_keys(session, target, &history, changed, |rows| {
-                    compare(now, &format!("{rows} AND valid_to IS NULL"))
+                    compare(now, &format!("{rows} AND {ended} IS NULL"))
                 })
             })?,
         };
         let same = table.key.iter().map(|place| quote(&table.columns[*place].name));
         let same = same.map(|key| format!("t.{key} IS NOT DISTINCT FROM k.{key}")).collect::<Vec<_>>().join(" AND ");
         let time = self.time_of(at)?;
-        session.run(&format!(
-            "UPDATE {history} AS t SET valid_to = ifnull(t.valid_to, {time}), to_version = ifnull(t.to_version, {at}), \
-             is_last = NOT k._maniac_new FROM {CHANGED} AS k WHERE t.is_last AND {same}"
-        ))?;
-        session.run(&format!(
-            "INSERT INTO {history} ({shown}, valid_from, from_version, is_last) SELECT t.*, {time}, {at}, true \
-             FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new"
-        ))?;
+        let new = format!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
+        let statements = match has_versions {
+            true => vec![
+                format!(
+                    "UPDATE {history} AS t SET valid_to = ifnull(t.valid_to, {time}), to_version = ifnull(t.to_version, {at}), \
+                     is_last = NOT k._maniac_new FROM {CHANGED} AS k WHERE t.is_last AND {same}"
+                ),
+                format!(
+                    "INSERT INTO {history} ({shown}, valid_from, from_version, is_last) SELECT t.*, {time}, {at}, true {new}"
+                ),
+            ],
+            false => vec![
+                format!("DELETE FROM {history} AS t USING {CHANGED} AS k WHERE k._maniac_new AND {same}"),
+                format!(
+                    "UPDATE {history} AS t SET deleted_at = {time}, deleted_version = {at} FROM {CHANGED} AS k \
+                     WHERE NOT k._maniac_new AND t.deleted_at IS NULL AND {same}"
+                ),
+                format!("INSERT INTO {history} ({shown}) SELECT t.* {new}"),
+            ],
+        };
+        statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
         self.writer.choose_view_storage(false)
     }
 
@@ -103,15 +125,16 @@ impl Applier {
     pub(super) fn end_history(&self, table: &MirrorTable, at: Version) -> Result<()> {
         let has_stopped = self.mapped.stopped.values().any(|stopped| stopped.table.as_ref() == Some(&table.name));
         // It may have gone on under another name.
-        let goes_on = |name: &&str| has_stopped || self.histories().iter().any(|other| other == name);
-        let Some(name) = table.history().filter(|name| !goes_on(name)) else { return Ok(()) };
+        let goes_on = |history: &History| has_stopped || self.histories().contains(&history.name);
+        let Some(history) = table.history().filter(|history| !goes_on(history)) else { return Ok(()) };
+        let (name, (ended, version)) = (&history.name, end_of(history));
         let Connection { session, target, .. } = self.writer.connection();
         if columns(session, &target.catalog, &target.schema, name).is_none() {
             return Ok(());
         }
         session
             .run(&format!(
-                "UPDATE {} SET valid_to = {}, to_version = {at} WHERE valid_to IS NULL",
+                "UPDATE {} SET {ended} = {}, {version} = {at} WHERE {ended} IS NULL",
                 target.table(name),
                 self.time_of(at)?
             ))
@@ -125,25 +148,28 @@ impl Applier {
     }
 
     /// Makes the history's table, or gives the one that is there the columns that the mapped table has.
-    fn shape_history(&self, table: &MirrorTable, name: &str) -> Result<()> {
+    fn shape_history(&self, table: &MirrorTable, history: &History) -> Result<()> {
+        let name = &history.name;
+        let own_columns: &[_] = if history.has_versions { &OF_VERSIONS } else { &OF_DELETES };
         let Connection { session, target, .. } = self.writer.connection();
-        let complain = |message| Error::Mapping { table: table.source.clone(), key: "history".to_string(), message };
+        let complain =
+            |message| Error::Mapping { table: table.source.clone(), key: history.key().to_string(), message };
         let is_taken = |other: &MirrorTable| {
             other.name.eq_ignore_ascii_case(name)
                 || other.source != table.source
-                    && other.history().is_some_and(|history| history.eq_ignore_ascii_case(name))
+                    && other.history().is_some_and(|its| its.name.eq_ignore_ascii_case(name))
         };
         let place = target.table(name);
         let shown = table.shown();
         if self.tables.iter().any(|other| is_taken(other)) {
             return Err(complain(format!("the mirror has a table {name} already: choose another name")));
         }
-        let own = |column: &str| OWN_COLUMNS.iter().any(|(own, _)| own.eq_ignore_ascii_case(column));
+        let own = |column: &str| own_columns.iter().any(|(own, _)| own.eq_ignore_ascii_case(column));
         if let Some((column, _)) = shown.iter().find(|(column, _)| own(column)) {
             return Err(complain(format!("{name} has a column {column} of its own: rename the table's")));
         }
         if columns(session, &target.catalog, &target.schema, name).is_none() {
-            let own = OWN_COLUMNS.iter().map(|(name, data_type)| format!("{name} {data_type}"));
+            let own = own_columns.iter().map(|(name, data_type)| format!("{name} {data_type}"));
             let columns = shown.iter().map(|(name, data_type)| format!("{} {data_type}", quote(name))).chain(own);
             return session
                 .run(&format!("CREATE TABLE {place} ({})", columns.collect::<Vec<_>>().join(", ")))
@@ -155,10 +181,9 @@ impl Applier {
                 |row: &&Vec<Option<String>>| row[0].as_deref().is_some_and(|known| known.eq_ignore_ascii_case(name));
             found.iter().find(same).and_then(|row| row[1].as_deref())
         };
-        if OWN_COLUMNS.iter().any(|(name, data_type)| type_of(name) != Some(data_type)) {
-            return Err(complain(format!(
-                "there is a table {name} that is no history: choose another name, or drop it"
-            )));
+        if own_columns.iter().any(|(name, data_type)| type_of(name) != Some(data_type)) {
+            let wanted = if history.has_versions { "is no history" } else { "has no soft deletes" };
+            return Err(complain(format!("there is a table {name} that {wanted}: choose another name, or drop it")));
         }
         for (column, data_type) in shown {
             let (column, before) = (quote(column), type_of(column));

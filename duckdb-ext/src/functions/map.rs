@@ -27,6 +27,7 @@ pub const PARAMETERS: &[Parameter] = &[
     Parameter::Named("partition_by", Kind::Texts),
     Parameter::Named("sort_by", Kind::Texts),
     Parameter::Named("history", Kind::Text),
+    Parameter::Named("soft_deletes", Kind::Text),
     Parameter::Named("keep", Kind::Text),
     Parameter::Named("query", Kind::Text),
     Parameter::Named("refresh", Kind::Text),
@@ -52,6 +53,7 @@ pub fn mapping_of(args: &Args) -> Result<Mapping> {
         partition_by: args.texts("partition_by"),
         sort_by: args.texts("sort_by"),
         history: args.text("history"),
+        soft_deletes: args.text("soft_deletes"),
         rename: pairs(args, "rename", "{old: 'new'}")?,
         computed: pairs(args, "computed", "{name: 'expression'}")?,
     })

@@ -59,7 +59,7 @@ pub fn map_table(
     let names: Vec<&str> = shown.iter().map(|column| column.name.as_str()).collect();
     let layout = Layout::of(mapping, &names)?;
     table.projection =
-        Some(Arc::new(Projection { inputs, shown, condition, needed, layout, history: mapping.history.clone() }));
+        Some(Arc::new(Projection { inputs, shown, condition, needed, layout, history: mapping.history()? }));
     Ok(())
 }
 

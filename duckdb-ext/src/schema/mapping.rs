@@ -38,6 +38,9 @@ pub struct Mapping {
     /// The table that has each version of its rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
+    /// The table that has its rows, and those that were deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub soft_deletes: Option<String>,
     /// Columns' names in the source, and in the mirror.
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     pub rename: Pairs,
@@ -47,11 +50,41 @@ pub struct Mapping {
 }
 
 impl Mapping {
+    pub fn has_history(&self) -> bool {
+        self.history.is_some() || self.soft_deletes.is_some()
+    }
+
+    pub fn history(&self) -> Result<Option<History>, Complaint> {
+        match (self.history.clone(), self.soft_deletes.clone()) {
+            (Some(_), Some(_)) => {
+                let message = "a history has the deleted rows too, where is_last is true: leave one of the two out";
+                Err(Complaint::new("soft_deletes", message))
+            }
+            (Some(name), None) => Ok(Some(History { name, has_versions: true })),
+            (None, name) => Ok(name.map(|name| History { name, has_versions: false })),
+        }
+    }
+
     /// Its expressions, with the keys that they are given by.
     pub fn expressions(&self) -> impl Iterator<Item = (String, &str)> {
         let computed =
             self.computed.0.iter().map(|(name, expression)| (format!("computed.{name}"), expression.as_str()));
         computed.chain(self.condition.as_deref().map(|condition| ("where".to_string(), condition)))
+    }
+}
+
+/// A table beside a mapped one that keeps what its rows were.
+#[derive(Clone, Debug, PartialEq)]
+pub struct History {
+    pub name: String,
+    /// It has each version of a row, and not only the last one.
+    pub has_versions: bool,
+}
+
+impl History {
+    /// The key of the mapping that names it.
+    pub fn key(&self) -> &'static str {
+        if self.has_versions { "history" } else { "soft_deletes" }
     }
 }
 
@@ -96,7 +129,9 @@ impl Mappings {
 
     pub fn without_histories(&self) -> Mappings {
         let mut without = Mappings::default();
-        self.iter().for_each(|(table, mapping)| without.set(table, Mapping { history: None, ..mapping.clone() }));
+        for (table, mapping) in self.iter() {
+            without.set(table, Mapping { history: None, soft_deletes: None, ..mapping.clone() });
+        }
         without
     }
 

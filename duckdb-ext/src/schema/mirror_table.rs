@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maniac_history::JsonObject;
 
+use super::mapping::History;
 use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection};
 use crate::source::{BorrowedValue, SourceTable};
 
@@ -100,9 +101,9 @@ impl MirrorTable {
         self.shown().iter().position(|(name, _)| Some(*name) == key).unwrap_or(0)
     }
 
-    /// The table that has each version of its rows, if there is one.
-    pub fn history(&self) -> Option<&str> {
-        self.projection.as_ref()?.history.as_deref()
+    /// The table that keeps what its rows were, if there is one.
+    pub fn history(&self) -> Option<&History> {
+        self.projection.as_ref()?.history.as_ref()
     }
 
     /// What a scan of the source's rows gives: its columns, and for a mapping the row's key.

@@ -22,7 +22,7 @@ pub use crate::literals::{quote_text, quote_texts};
 pub use convert::{Cell, Fitted, Store, fit, fit_into, is_exact, is_utf8, literal, show};
 pub use decimal::{SHOWN, has_short_text};
 pub use mapped_table::map_table;
-pub use mapping::{Complaint, Mapping, Mappings, Pairs};
+pub use mapping::{Complaint, History, Mapping, Mappings, Pairs};
 pub use mirror_table::{
     COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable, OVERLAYS_TABLE,
     REJECTS_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE, names_of,

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::layout::{Layout, listed};
+use super::mapping::History;
 use super::names::quote;
 use crate::literals::quote_text;
 
@@ -26,8 +27,7 @@ pub struct Projection {
     /// Those of the inputs that the table is made of, in lower case.
     pub needed: BTreeSet<String>,
     pub layout: Layout,
-    /// The table that has each version of its rows.
-    pub history: Option<String>,
+    pub history: Option<History>,
 }
 
 /// A column of the mapped table.

@@ -55,7 +55,7 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
-        table.history().into_iter().for_each(|history| inner.names.keep(history));
+        table.history().into_iter().for_each(|history| inner.names.keep(&history.name));
         match inner.places.get(&key) {
             Some(place) => inner.list[*place] = Arc::new(table),
             None => {

@@ -26,6 +26,7 @@ pub struct Mapping {
     partition_by: Vec<String>,
     sort_by: Vec<String>,
     history: Option<String>,
+    soft_deletes: Option<String>,
 }
 
 /// An expression over one column.
@@ -103,7 +104,10 @@ impl Mapping {
             }
         }
         // Another mapping's may have other types.
-        mapping.history = dice.chance(40).then(|| format!("{table}_history_{}", dice.below(1 << 20)));
+        match dice.chance(40).then(|| dice.below(1 << 20)) {
+            Some(number) if number % 3 == 0 => mapping.soft_deletes = Some(format!("{table}_all_{number}")),
+            number => mapping.history = number.map(|number| format!("{table}_history_{number}")),
+        }
         mapping.condition = dice.chance(50).then(|| Expression::random(dice, columns, &ABOUT_TEXTS, &ABOUT_NUMBERS));
         mapping
     }
@@ -129,7 +133,9 @@ impl Mapping {
 
     pub fn call(&self, mirror: &str, table: &str) -> String {
         let mut call = format!("CALL maniac_map({}, {}", literal(mirror), literal(table));
-        for (parameter, name) in [("target", &self.target), ("history", &self.history)] {
+        for (parameter, name) in
+            [("target", &self.target), ("history", &self.history), ("soft_deletes", &self.soft_deletes)]
+        {
             if let Some(name) = name {
                 call += &format!(", {parameter} := {}", literal(name));
             }
@@ -219,6 +225,27 @@ impl Mapping {
         );
         Some(format!(
             "SELECT (SELECT count(*) FROM ({then} EXCEPT ALL {expected})), (SELECT count(*) FROM ({expected} EXCEPT ALL {then}))"
+        ))
+    }
+
+    /// The same for its soft deletes, if it has them: the rows that are not deleted are the mapped table's, those that were deleted
+    /// right after a version are as they were then, and no fewer are left of that version than it had.
+    pub fn differences_in_deletes(
+        &self,
+        table: &str,
+        columns: &[Column],
+        rows: &str,
+        schema: &str,
+        at: i64,
+    ) -> Option<String> {
+        let (names, then) = self.query(columns, rows)?;
+        let kept = format!("SELECT {names} FROM {schema}.{} WHERE", quote(self.soft_deletes.as_ref()?));
+        let now = format!("SELECT {names} FROM {schema}.{}", quote(self.shown_as(table)));
+        Some(format!(
+            "SELECT (SELECT count(*) FROM ({kept} deleted_at IS NULL EXCEPT ALL {now})), \
+             (SELECT count(*) FROM ({now} EXCEPT ALL {kept} deleted_at IS NULL)), \
+             (SELECT count(*) FROM ({kept} deleted_version = {at} + 1 EXCEPT ALL {then})), \
+             greatest(0, (SELECT count(*) FROM ({then})) - (SELECT count(*) FROM ({kept} ifnull(deleted_version > {at}, true))))"
         ))
     }
 
