@@ -48,6 +48,7 @@ mod mappings;
 mod mirrors;
 mod mixed;
 mod pages;
+mod pg_ivm;
 mod remote;
 mod scan;
 mod schema;

@@ -1,7 +1,7 @@
 //! What views that maintain themselves cost a mirror, against computing them anew at each batch.
 //!
 //! First a view that joins and sums two tables, under single-row commits. Then five views that sum one large table, under
-//! batches of many rows.
+//! batches of many rows. pg_ivm does the same beside them.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use rusqlite::Connection;
 
 use crate::engine::{Engine, scratch};
 use crate::figures::{Table, median, number, percentile};
+use crate::pg_ivm::PgIvm;
 use crate::{Outcome, scale};
 
 const ORDERS: u64 = 1_000_000;
@@ -24,6 +25,7 @@ const FACTS: &str = "SELECT o.id, o.customer_id, sum(i.quantity) AS items, sum(i
 
 const SALES: u64 = 5_000_000;
 const BATCHES: &[(u64, usize)] = &[(1_000, 9), (20_000, 3)];
+const UPDATE_SALES: &str = "UPDATE sales SET amount = amount + 1, region = (region + 1) % 50 WHERE id";
 /// What the views over `sales` are grouped by.
 const GROUPS: [&str; 5] = ["region", "customer", "product", "day", "region, day"];
 
@@ -48,27 +50,32 @@ pub fn run() -> Outcome<String> {
         "ratio",
     ]);
     let ms = |seconds: f64| format!("{} ms", number(seconds * 1e3));
-    for (name, schema, options) in TARGETS {
+    for target in TARGETS.map(Some).into_iter().chain([None]) {
+        let name = target.map_or("pg_ivm", |(name, ..)| name);
         eprintln!("views: a join, {name}");
-        let Joined { alone, viewed, anew } = join(schema, options)?;
+        let Joined { alone, viewed, anew } =
+            target.map_or_else(join_in_peer, |(_, schema, options)| join(schema, options))?;
         let added = median(&viewed) - median(&alone);
         let both = |delays: &[f64]| format!("{}; {}", ms(median(delays)), ms(percentile(delays, 99.0)));
         joined.row(&[name, &both(&alone), &both(&viewed), &ms(added), &ms(anew), &ratio(anew, added)]);
         eprintln!("views: five sums, {name}");
-        for Summed { rows, alone, viewed, anew } in sums(schema, options)? {
+        let batches = target.map_or_else(sums_in_peer, |(_, schema, options)| sums(schema, options))?;
+        for Summed { rows, alone, viewed, anew } in batches {
             let added = viewed - alone;
             let cells = [alone, viewed, added, anew].map(ms);
             let rows = number(rows as f64);
             summed.row(&[name, &rows, &cells[0], &cells[1], &cells[2], &cells[3], &ratio(anew, added)]);
         }
     }
-    let (orders, items, sales) = (orders(), orders() * ITEMS_PER_ORDER, (SALES / scale()).max(1_000));
+    let (orders, items, sales) = (orders(), orders() * ITEMS_PER_ORDER, sales());
     let [orders, items, sales] = [orders, items, sales].map(|rows| number(rows as f64));
     Ok(format!(
         "## Views that maintain themselves\n\nA view of {orders} orders joined with {items} items, and summed by order. One writer, \
          {PER_SECOND} single-row commits per second; the time from a commit until `maniac_wait` for it returns, in a streaming mirror.\n\n\
          {}\nFive views of counts and sums over a table of {sales} rows, by {}. Random rows updated in one transaction; the median time \
-         from its commit until `maniac_wait` returns.\n\n{}\n",
+         from its commit until `maniac_wait` returns.\n\n{}\npg_ivm runs in PGlite (PostgreSQL as WebAssembly, without fsync) and keeps \
+         views inside the writer's transaction: its figures are that transaction's time. It refuses sums over a LEFT JOIN, and has \
+         an inner one. Its batches are one statement each.\n",
         joined.finish(),
         GROUPS.join("; "),
         summed.finish()
@@ -82,6 +89,47 @@ fn ratio(anew: f64, added: f64) -> String {
 
 fn orders() -> u64 {
     (ORDERS / scale()).max(1_000)
+}
+
+fn sales() -> u64 {
+    (SALES / scale()).max(1_000)
+}
+
+/// Begins a query over the numbers `i` from 1 on, in SQLite and in PostgreSQL.
+fn numbers(last: u64) -> String {
+    format!("WITH RECURSIVE s(i) AS (SELECT CAST(1 AS BIGINT) UNION ALL SELECT i + 1 FROM s WHERE i < {last})")
+}
+
+fn fill_orders() -> String {
+    format!(
+        "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer_id INTEGER); \
+         CREATE TABLE order_items(id INTEGER PRIMARY KEY, order_id INTEGER, quantity INTEGER, price INTEGER); \
+         INSERT INTO orders {} SELECT i, i * 7919 % 10000 FROM s; \
+         INSERT INTO order_items {} SELECT i, (i - 1) / {ITEMS_PER_ORDER} + 1, i % 5 + 1, i * 31 % 900 + 100 FROM s",
+        numbers(orders()),
+        numbers(orders() * ITEMS_PER_ORDER)
+    )
+}
+
+fn fill_sales() -> String {
+    format!(
+        "CREATE TABLE sales(id INTEGER PRIMARY KEY, region INTEGER, customer INTEGER, product INTEGER, day INTEGER, amount INTEGER); \
+         INSERT INTO sales {} SELECT i, i % 50, i * 7919 % 10000, i * 31 % 1000, i / 10000, i % 900 FROM s",
+        numbers(sales())
+    )
+}
+
+/// The single-row change of that number. A new item gets the key behind the last one.
+fn change(dice: &mut Dice, n: u64) -> String {
+    let (order, item) = (dice.below(orders()) + 1, dice.below(orders() * ITEMS_PER_ORDER) + 1);
+    match n % 2 {
+        0 => format!("INSERT INTO order_items SELECT max(id) + 1, {order}, 2, 250 FROM order_items"),
+        _ => format!("UPDATE order_items SET quantity = quantity + 1 WHERE id = {item}"),
+    }
+}
+
+fn sums_by(by: &str) -> String {
+    format!("SELECT {by}, count(*) AS sales, sum(amount) AS amount FROM sales GROUP BY {by}")
 }
 
 /// A mirror of what `fill` makes.
@@ -125,16 +173,7 @@ struct Joined {
 
 fn join(schema: &str, options: &str) -> Outcome<Joined> {
     let directory = scratch()?;
-    let (orders, items) = (orders(), orders() * ITEMS_PER_ORDER);
-    let fill = format!(
-        "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer_id INTEGER); \
-         CREATE TABLE order_items(id INTEGER PRIMARY KEY, order_id INTEGER, quantity INTEGER, price INTEGER); \
-         INSERT INTO orders WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {orders}) \
-           SELECT i, i * 7919 % 10000 FROM s; \
-         INSERT INTO order_items WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {items}) \
-           SELECT i, (i - 1) / {ITEMS_PER_ORDER} + 1, i % 5 + 1, i * 31 % 900 + 100 FROM s"
-    );
-    let (writer, mut duckdb) = mirror(directory.path(), &fill, options)?;
+    let (writer, mut duckdb) = mirror(directory.path(), &fill_orders(), options)?;
     writer.execute_batch("PRAGMA synchronous = FULL")?;
     let (writer, alone) = delays(writer, &mut duckdb)?;
     let anew = computed_anew(&mut duckdb, schema, &[FACTS.to_string()])?;
@@ -155,11 +194,7 @@ fn delays(writer: Connection, duckdb: &mut Session) -> Outcome<(Connection, Vec<
         let mut dice = Dice::seeded(1);
         let start = Instant::now();
         for n in 1..=commits {
-            let (order, item) = (dice.below(orders()) + 1, dice.below(orders() * ITEMS_PER_ORDER) + 1);
-            writer.execute_batch(&match n % 2 {
-                0 => format!("INSERT INTO order_items(order_id, quantity, price) VALUES ({order}, 2, 250)"),
-                _ => format!("UPDATE order_items SET quantity = quantity + 1 WHERE id = {item}"),
-            })?;
+            writer.execute_batch(&change(&mut dice, n))?;
             times.lock().expect("the reader doesn't panic with it").push(Instant::now());
             let next = start + Duration::from_micros(1_000_000 / PER_SECOND * n);
             std::thread::sleep(next.saturating_duration_since(Instant::now()));
@@ -191,16 +226,9 @@ struct Summed {
 
 fn sums(schema: &str, options: &str) -> Outcome<Vec<Summed>> {
     let directory = scratch()?;
-    let sales = (SALES / scale()).max(1_000);
-    let fill = format!(
-        "CREATE TABLE sales(id INTEGER PRIMARY KEY, region INTEGER, customer INTEGER, product INTEGER, day INTEGER, amount INTEGER); \
-         INSERT INTO sales WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {sales}) \
-           SELECT i, i % 50, i * 7919 % 10000, i * 31 % 1000, i / 10000, i % 900 FROM s"
-    );
-    let (writer, mut duckdb) = mirror(directory.path(), &fill, options)?;
+    let (writer, mut duckdb) = mirror(directory.path(), &fill_sales(), options)?;
     let mut dice = Dice::seeded(1);
-    let mut update =
-        writer.prepare("UPDATE sales SET amount = amount + 1, region = (region + 1) % 50 WHERE id = ?1")?;
+    let mut update = writer.prepare(&format!("{UPDATE_SALES} = ?1"))?;
     let mut measure = |duckdb: &mut Session| -> Outcome<Vec<f64>> {
         let mut medians = Vec::new();
         for (rows, rounds) in BATCHES {
@@ -208,7 +236,7 @@ fn sums(schema: &str, options: &str) -> Outcome<Vec<Summed>> {
             for _ in 0..*rounds {
                 writer.execute_batch("BEGIN")?;
                 for _ in 0..*rows / scale() {
-                    update.execute([dice.below(sales) as i64 + 1])?;
+                    update.execute([dice.below(sales()) as i64 + 1])?;
                 }
                 writer.execute_batch("COMMIT")?;
                 let start = Instant::now();
@@ -220,8 +248,7 @@ fn sums(schema: &str, options: &str) -> Outcome<Vec<Summed>> {
         Ok(medians)
     };
     let alone = measure(&mut duckdb)?;
-    let query = |by: &str| format!("SELECT {by}, count(*) AS sales, sum(amount) AS amount FROM sales GROUP BY {by}");
-    let queries = GROUPS.map(query);
+    let queries = GROUPS.map(sums_by);
     let anew = computed_anew(&mut duckdb, schema, &queries)?;
     for (place, query) in queries.iter().enumerate() {
         duckdb.run(&format!("CALL maniac_view('shop', 'sums_{place}', '{query}')"))?;
@@ -229,8 +256,47 @@ fn sums(schema: &str, options: &str) -> Outcome<Vec<Summed>> {
     let viewed = measure(&mut duckdb)?;
     check(&mut duckdb)?;
     duckdb.exit()?;
+    Ok(summed(alone, viewed, anew))
+}
+
+fn summed(alone: Vec<f64>, viewed: Vec<f64>, anew: f64) -> Vec<Summed> {
     let batches = BATCHES.iter().zip(alone.into_iter().zip(viewed));
-    Ok(batches.map(|((rows, _), (alone, viewed))| Summed { rows: rows / scale(), alone, viewed, anew }).collect())
+    batches.map(|((rows, _), (alone, viewed))| Summed { rows: rows / scale(), alone, viewed, anew }).collect()
+}
+
+fn join_in_peer() -> Outcome<Joined> {
+    let (directory, mut dice) = (scratch()?, Dice::seeded(1));
+    let mut peer = PgIvm::start(directory.path())?;
+    peer.seconds(&format!("{}; ANALYZE", fill_orders()))?;
+    let mut measure = |peer: &mut PgIvm| -> Outcome<Vec<f64>> {
+        (1..=(COMMITS / scale()).max(50)).map(|n| peer.seconds(&change(&mut dice, n))).collect()
+    };
+    let alone = measure(&mut peer)?;
+    let anew = peer.view("facts", &FACTS.replace("LEFT ", "").replace("ALL", "o.id, o.customer_id"))?;
+    let viewed = measure(&mut peer)?;
+    peer.check("facts", "SELECT sum(quantity * price) FROM order_items")?;
+    Ok(Joined { alone, viewed, anew })
+}
+
+fn sums_in_peer() -> Outcome<Vec<Summed>> {
+    let (directory, mut dice) = (scratch()?, Dice::seeded(1));
+    let mut peer = PgIvm::start(directory.path())?;
+    peer.seconds(&format!("{}; ANALYZE", fill_sales()))?;
+    let mut measure = |peer: &mut PgIvm| -> Outcome<Vec<f64>> {
+        let mut batch = |rows: u64| {
+            let keys: Vec<String> = (0..rows / scale()).map(|_| (dice.below(sales()) + 1).to_string()).collect();
+            peer.seconds(&format!("{UPDATE_SALES} IN ({})", keys.join(", ")))
+        };
+        let mut times = |rows, rounds| (0..rounds).map(|_| batch(rows)).collect::<Outcome<Vec<f64>>>();
+        BATCHES.iter().map(|(rows, rounds)| Ok(median(&times(*rows, *rounds)?))).collect()
+    };
+    let (alone, mut anew) = (measure(&mut peer)?, 0.0);
+    for (place, by) in GROUPS.iter().enumerate() {
+        anew += peer.view(&format!("sums_{place}"), &sums_by(by))?;
+    }
+    let viewed = measure(&mut peer)?;
+    (0..GROUPS.len()).try_for_each(|place| peer.check(&format!("sums_{place}"), "SELECT sum(amount) FROM sales"))?;
+    Ok(summed(alone, viewed, anew))
 }
 
 /// Fails unless the views show what their queries do.
