@@ -196,9 +196,7 @@ impl<'a> Writer<'a> {
             let sum = checksum(page);
             let same = match slots[n as usize] {
                 Some(slot) if slot.checksum == sum => self.slot_page(&slot)? == *page,
-                Some(_) => false,
-                // What is not there reads as zeroes.
-                None => page.iter().all(|byte| *byte == 0),
+                _ => false,
             };
             if !same {
                 sums[n as usize] = Some(sum);

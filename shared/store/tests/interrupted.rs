@@ -57,7 +57,7 @@ fn prepare(world: &Arc<World>, key: Option<&GivenKey>) {
         }
     }
     let dev = store.branch("dev").unwrap().id;
-    commit(&store, dev, &[2, 100], 99);
+    commit(&store, dev, &[2, 75], 99);
 }
 
 /// All that must be there: the heads of branches, and what has a tag.
