@@ -124,6 +124,8 @@ impl Store {
     /// Reads the branches, and the older versions that some checkpoints keep, without those checkpoints. One that is damaged in
     /// one page may be the only place of another.
     fn try_without(self: &Arc<Self>, damaged: &[Version]) -> Result<(), StoreError> {
+        // They may have files open that are gone for all others.
+        self.past.lock().clear();
         let (head, all) = (self.head(), catalog::list(&**self.log.disk(), self.path())?);
         let epoch = Arc::new(match all.into_iter().rfind(|version| !damaged.contains(version)) {
             Some(sound) => Epoch::behind(&self.log, &self.manifest(sound)?)?,
@@ -138,6 +140,13 @@ impl Store {
             index.branches().map(|(id, _)| (id, head)).chain(older.filter(|at| pins.contains(at))).collect()
         };
         for (branch, at) in needed {
+            // A snapshot would take that from the newest checkpoint, which may be one of the damaged.
+            let before = epoch.index.read().only_before(branch, at);
+            if let Some((branch, at)) = before
+                && self.oldest_like(&[(branch, Version(u64::MAX))], at)?.is_none()
+            {
+                self.epoch_with(&epoch, at)?;
+            }
             let snapshot = self.snapshot_in(&epoch, branch, at)?;
             for no in snapshot.touched().into_iter().filter(|no| no.0 <= snapshot.page_count()) {
                 snapshot.page(no).map_err(|error| snapshot.broken(&error))?;
