@@ -123,9 +123,7 @@ impl Applier {
                 }
             }
         }
-        for table in before.unlike(&self.tables).filter(|table| self.tables.place(&table.source).is_none()) {
-            self.end_history(table, at)?;
-        }
+        self.end_histories(&before, &mapped, at)?;
         let reshaped = self.tables.unlike(&before).next().is_some() || before.unlike(&self.tables).next().is_some();
         let remade = self.maintained.finish(&mut *self.writer, &self.tables, reshaped)?;
         applied.altered = altered || remade || !copied.is_empty() || !Arc::ptr_eq(&mapped, &self.mapped);

@@ -14,11 +14,12 @@
 use maniac_base::Version;
 
 use super::Applier;
+use super::configured::Mapped;
 use crate::error::{Error, Result};
 use crate::host::columns;
-use crate::schema::{History, Mapping, MirrorTable, quote};
+use crate::schema::{History, Mapping, MirrorTable, Step, Tables, quote};
 use crate::source::{Commit, Value, now_ms};
-use crate::target::{Connection, upsert};
+use crate::target::{Connection, state, upsert};
 
 /// What a history has beside the columns of its table: one with versions, and one for soft deletes.
 const OF_VERSIONS: [(&str, &str); 5] = [
@@ -66,6 +67,7 @@ impl Applier {
         let changed = changed.filter(|_| columns(session, &target.catalog, &target.schema, name).is_some());
         if changed.is_none() {
             self.writer.pin_schema();
+            self.rename_keys(&table, name)?;
             self.shape_history(&table, kept)?;
             self.writer.pin_schema();
         }
@@ -121,12 +123,20 @@ impl Applier {
         self.writer.choose_view_storage(false)
     }
 
-    /// Ends what was valid of a table that is gone.
-    pub(super) fn end_history(&self, table: &MirrorTable, at: Version) -> Result<()> {
-        let has_stopped = self.mapped.stopped.values().any(|stopped| stopped.table.as_ref() == Some(&table.name));
+    /// Ends what was valid of the tables that are gone: of those that there were `before`, and of those that had stopped.
+    pub(super) fn end_histories(&self, before: &Tables, mapped: &Mapped, at: Version) -> Result<()> {
+        let has_stopped =
+            |name: &String| self.mapped.stopped.values().any(|stopped| stopped.table.as_ref() == Some(name));
+        let gone = before.unlike(&self.tables).filter(|table| self.tables.place(&table.source).is_none());
+        let gone = gone.filter(|table| !has_stopped(&table.name)).filter_map(|table| table.history().cloned());
+        let stopped = mapped.stopped.iter().filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
+        let stopped = stopped.filter_map(|(source, _)| mapped.config.tables.get(source)?.history().ok()?);
         // It may have gone on under another name.
-        let goes_on = |history: &History| has_stopped || self.histories().contains(&history.name);
-        let Some(history) = table.history().filter(|history| !goes_on(history)) else { return Ok(()) };
+        let mut ended = gone.chain(stopped).filter(|history| !self.histories().contains(&history.name));
+        ended.try_for_each(|history| self.end_history(&history, at))
+    }
+
+    fn end_history(&self, history: &History, at: Version) -> Result<()> {
         let (name, (ended, version)) = (&history.name, end_of(history));
         let Connection { session, target, .. } = self.writer.connection();
         if columns(session, &target.catalog, &target.schema, name).is_none() {
@@ -145,6 +155,25 @@ impl Applier {
     fn time_of(&self, at: Version) -> Result<String> {
         let (_, time) = self.source.pending(Version(at.0.saturating_sub(1)), 1)?;
         Ok(format!("make_timestamp({})", time.unwrap_or_else(now_ms).saturating_mul(1000)))
+    }
+
+    /// Gives the columns by which a history finds its rows the names that they have in the table now.
+    fn rename_keys(&mut self, table: &MirrorTable, history: &str) -> Result<()> {
+        let Connection { session, target, .. } = self.writer.connection();
+        let Some(found) = columns(session, &target.catalog, &target.schema, history) else { return Ok(()) };
+        let has = |name: &str| found.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
+        let keys = |table: &MirrorTable| table.key.iter().map(|at| table.columns[*at].name.clone()).collect::<Vec<_>>();
+        if keys(table).iter().all(|key| has(key)) {
+            return Ok(());
+        }
+        // What is written down is as it was before the transaction.
+        let stored = state::read_tables(session, target)?;
+        let former = stored.place(&table.source).map_or(Vec::new(), |place| keys(&stored[place]));
+        let renamed = former.into_iter().zip(keys(table)).filter(|(from, to)| has(from) && !has(to));
+        for (from, to) in renamed {
+            self.writer.alter(&Step::RenameColumn { table: history.to_string(), from, to })?;
+        }
+        Ok(())
     }
 
     /// Makes the history's table, or gives the one that is there the columns that the mapped table has.
@@ -187,17 +216,28 @@ impl Applier {
         }
         for (column, data_type) in shown {
             let (column, before) = (quote(column), type_of(column));
-            let change = match before {
-                Some(before) if before == data_type => continue,
-                Some(_) => format!("ALTER COLUMN {column} SET DATA TYPE {data_type}"),
-                None => format!("ADD COLUMN {column} {data_type}"),
-            };
-            session.run(&format!("ALTER TABLE {place} {change}")).map_err(|_| {
+            let refusal = || {
                 let before = before.unwrap_or_default();
                 complain(format!(
                     "{column} of {name} is {before} and can't become {data_type}: choose another name for a new one"
                 ))
-            })?;
+            };
+            let change = match before {
+                Some(before) if before == data_type => continue,
+                Some(before) => {
+                    // Old rows are nowhere else, and must not be rounded.
+                    let back = format!("TRY_CAST(TRY_CAST({column} AS {data_type}) AS {before})");
+                    if session
+                        .value(&format!("SELECT 'one' FROM {place} WHERE {back} IS DISTINCT FROM {column} LIMIT 1"))?
+                        .is_some()
+                    {
+                        return Err(refusal());
+                    }
+                    format!("ALTER COLUMN {column} SET DATA TYPE {data_type}")
+                }
+                None => format!("ADD COLUMN {column} {data_type}"),
+            };
+            session.run(&format!("ALTER TABLE {place} {change}")).map_err(|_| refusal())?;
         }
         Ok(())
     }
