@@ -17,7 +17,7 @@ use crate::host::columns;
 use crate::load::expressions::{form, name_taken};
 use crate::materialized::{OLD, Readiness, SHADOW};
 use crate::schema::{Mapping, Mappings, MirrorTable, Names, Step, keep_widened};
-use crate::source::now_ms;
+use crate::source::{TableChange, now_ms};
 use crate::target::{Connection, state};
 
 /// An evolution fails when so many of its shadows have.
@@ -80,6 +80,25 @@ impl Applier {
     /// By its name in the source. Only overlays can't be altered.
     fn is_overlay(&self, table: &str) -> bool {
         self.tables.place(table).is_some_and(|place| !self.writer.can_alter(&self.tables[place].name))
+    }
+
+    /// An evolution knows its table by a name, which another table may get after this commit.
+    pub(super) fn end_evolutions_of_renamed(&mut self, changes: &[TableChange]) -> Result<()> {
+        for change in changes {
+            let (Some(before), Some(after)) = (&change.before, &change.after) else { continue };
+            let is_renamed = |one: &Evolution| !one.is_view && !before.eq_ignore_ascii_case(&after.name);
+            let Some(evolution) = self.evolution_of(before).filter(is_renamed) else { continue };
+            let stage = match evolution.stage {
+                Stage::Building => Stage::Failed(format!("the source has renamed {before} to {}", after.name)),
+                Stage::Kept => Stage::Done,
+                _ => continue,
+            };
+            self.building.shadow.take_if(|shadow| shadow.table.name == evolution.beside());
+            self.writer.pin_schema();
+            self.drop_beside(before)?;
+            self.write_evolution(&Evolution { stage, ..evolution })?;
+        }
+        Ok(())
     }
 
     /// Drops what stands beside a table or view.

@@ -199,6 +199,7 @@ impl Applier {
         changes: &mut Vec<TableChange>,
         failed: &FailedMappings,
     ) -> Result<HashMap<String, MirrorTable>> {
+        self.end_evolutions_of_renamed(changes)?;
         let mut forms = HashMap::new();
         if self.mappings().is_empty() {
             return Ok(forms);
