@@ -8,6 +8,7 @@ use super::references::{Reference, references, replace};
 use super::tables::PastTables;
 use crate::error::{Error, Result};
 use crate::host::{Answer, Question, Session, Wanted};
+use crate::materialized::MaintainedView;
 use crate::mirror::Mirror;
 use crate::schema::Mapping;
 use crate::sessions::Sessions;
@@ -75,12 +76,18 @@ impl PastQuery {
         // A view reads only those before it, so this ends.
         loop {
             let references = references(session, &sql)?;
-            let query_of = |reference: &Reference| {
-                let name = self.name_of(reference)?;
-                let view = views.iter().find(|view| view.name.eq_ignore_ascii_case(name) && !view.query.is_empty())?;
-                Some((reference.clone(), format!("({})", view.query)))
-            };
-            let queries: Vec<_> = references.iter().filter_map(query_of).collect();
+            let mut queries = Vec::new();
+            for reference in &references {
+                let is_it = |view: &&MaintainedView| {
+                    self.name_of(reference).is_some_and(|name| view.name.eq_ignore_ascii_case(name))
+                };
+                match views.iter().find(is_it) {
+                    Some(MaintainedView { name, reason, query, .. }) if query.is_empty() => {
+                        return Err(Error::input(format!("view {name} has stopped: {reason}")));
+                    }
+                    view => queries.extend(view.map(|view| (reference.clone(), format!("({})", view.query)))),
+                }
+            }
             if queries.is_empty() {
                 return Ok((sql, references));
             }
