@@ -1,4 +1,4 @@
-//! Ctrl-C ends the functions that wait, also in a SQLite that has no call to tell of it.
+//! Ctrl-C ends the functions that wait, also in a SQLite that has no call to tell of it. It leaves no merge half done.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use maniac_sql_tests::bucket::Bucket;
 use maniac_sql_tests::cluster::Node;
+use maniac_sql_tests::tools::{python, workspace_root};
 use maniac_sql_tests::{Expect, Tools};
 
 /// Runs a statement that would never end in a `sqlite3` of its own, interrupts it, and returns when that has ended.
@@ -53,4 +54,13 @@ fn serving_ends() {
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.start(None);
     interrupt(directory.path(), "1.maniac", "SELECT maniac_serve()");
+}
+
+#[test]
+fn merges_and_changesets_are_whole_or_undone() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut python = Command::new(python());
+    python.arg(workspace_root().join("sql-tests/hosts/interrupted_merges.py"));
+    let output = python.arg(Tools::find().dist.join("maniac")).current_dir(&directory).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

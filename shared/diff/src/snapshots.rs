@@ -55,6 +55,16 @@ pub fn whole_table(source: &dyn PageSource, table: &Arc<Table>) -> Result<Vec<u8
     whole(&db, &Schema { rows: Vec::new(), tables: vec![table.clone()] }, &|_| true)
 }
 
+/// What changed in the rows of a table, where it is known from elsewhere which table and columns it was.
+pub fn table_changes(old: &dyn PageSource, new: &dyn PageSource, pair: &TableMatch) -> Result<Vec<u8>, DiffError> {
+    let (old, new) = (Database::open(old).map_err(DiffError::Old)?, Database::open(new).map_err(DiffError::New)?);
+    let mut changeset = Vec::new();
+    if let Some(table) = &pair.new {
+        rows_of_pair(pair, table, Selection::Changeset, (old.as_ref(), new.as_ref()), &mut None, &mut changeset)?;
+    }
+    Ok(changeset)
+}
+
 fn whole(db: &Database<'_>, schema: &Schema, wanted: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
     let mut changeset = Vec::new();
     for pair in match_tables(&Schema::default(), schema) {

@@ -4,9 +4,10 @@ use maniac_changeset::{Item, Reader, Target};
 use rusqlite::{Connection, ffi};
 
 use super::engine::Engine;
+use super::foreign_keys::Violations;
 use super::guard::Guard;
 use super::transaction::Atomic;
-use super::{foreign_keys, virtual_tables};
+use super::virtual_tables;
 use crate::conflict::{Conflict, Policy};
 use crate::errors::{VfsError, VfsResult};
 
@@ -60,7 +61,7 @@ fn apply_guarded(
     let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
     let changeset = &translated.changeset[..];
     let tables = changed_tables(changeset)?;
-    let dangling = || foreign_keys::violations(db, schema, &tables);
+    let dangling = || Violations::find(db, schema, &tables);
     let earlier = if guard.foreign_keys() { dangling()? } else { Default::default() };
     let mut engine = Engine::new(db, schema, policy);
     engine.run(changeset)?;
@@ -75,9 +76,9 @@ fn apply_guarded(
     undone |= !refused.is_empty();
     conflicts.extend(refused);
     if guard.foreign_keys() && !undone {
-        let broken: Vec<_> = dangling()?.into_iter().filter(|violation| !earlier.contains(violation)).collect();
+        let broken = dangling()?.since(&earlier);
         undone = !broken.is_empty();
-        conflicts.extend(broken.into_iter().map(foreign_keys::conflict));
+        conflicts.extend(broken);
     }
     Ok(Applied { rows, conflicts, undone })
 }

@@ -13,7 +13,7 @@ use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader};
 use maniac_history::row;
 use rusqlite::{Connection, ErrorCode, ffi};
 
-use super::table::{Statements, TargetTable, quote};
+use super::table::{Statements, TakenRow, TargetTable, quote};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
@@ -36,6 +36,10 @@ struct Step<'c> {
     table: Rc<TargetTable>,
     header: TableHeader<'c>,
     change: Change<'c>,
+    /// It inserts a row without a key, under any rowid that is free.
+    appends: bool,
+    /// The row that it has taken out to make room, and the place of that conflict in the list.
+    replaced: Option<(TakenRow, usize)>,
 }
 
 /// Whether a row was refused.
@@ -59,6 +63,15 @@ impl<'c> Engine<'c> {
     }
 
     pub fn run(&mut self, changeset: &'c [u8]) -> VfsResult<()> {
+        self.apply(changeset, false)
+    }
+
+    /// Inserts rows of tables without a key under rowids that are free.
+    pub fn append(&mut self, changeset: &'c [u8]) -> VfsResult<()> {
+        self.apply(changeset, true)
+    }
+
+    fn apply(&mut self, changeset: &'c [u8], appends: bool) -> VfsResult<()> {
         let mut at = None;
         for item in Reader::new(changeset) {
             match item.map_err(VfsError::sql)? {
@@ -69,32 +82,15 @@ impl<'c> Engine<'c> {
                 Item::Change(change) => {
                     let Some((table, header)) = at.clone() else { continue };
                     let refused = |error| VfsError::new(ffi::SQLITE_ERROR, format!("table {}: {error}", table.name));
-                    self.step(Step { table: table.clone(), header, change }).map_err(refused)?;
+                    let step = Step { table: table.clone(), header, change, appends, replaced: None };
+                    if appends { self.write_or_wait(step) } else { self.step(step) }.map_err(refused)?;
                 }
             }
         }
         self.settle().map_err(VfsError::sql)
     }
 
-    /// Inserts rows of tables without a key under rowids that are free.
-    pub fn append(&mut self, changeset: &'c [u8]) -> VfsResult<()> {
-        let mut table = None;
-        for item in Reader::new(changeset) {
-            match (item.map_err(VfsError::sql)?, &table) {
-                (Item::Table(header), _) => {
-                    table = Some(TargetTable::find(self.statements.db, self.schema, &header)?);
-                }
-                (Item::Change(Change { new: Some(new), .. }), Some(table)) => {
-                    table.append(&mut self.statements, new).map_err(VfsError::sql)?;
-                    self.rows += 1;
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn step(&mut self, step: Step<'c>) -> rusqlite::Result<()> {
+    fn step(&mut self, mut step: Step<'c>) -> rusqlite::Result<()> {
         let mut current = step.table.current(&mut self.statements, step.change.keyed())?;
         if let (Some(declared), Some(record)) = (&step.table.null_key, &current) {
             // By its rowid this may be a row with a whole key, which is none of these.
@@ -125,7 +121,8 @@ impl<'c> Engine<'c> {
                 return Ok(());
             }
             if kind == Kind::Conflict {
-                step.table.delete(&mut self.statements, step.change.keyed())?;
+                let row = step.table.take_out(&mut self.statements, step.change.keyed())?;
+                step.replaced = row.map(|row| (row, self.conflicts.len() - 1));
             }
         }
         self.write_or_wait(step)
@@ -143,6 +140,7 @@ impl<'c> Engine<'c> {
         let (table, statements) = (&step.table, &mut self.statements);
         match (step.change.old, step.change.new) {
             (Some(old), Some(new)) => table.update(statements, old, new, or_replace)?,
+            (None, Some(new)) if step.appends => table.append(statements, new, or_replace)?,
             (None, Some(new)) => table.insert(statements, new, or_replace)?,
             (old, None) => table.delete(statements, old.unwrap_or(step.change.keyed()))?,
         };
@@ -185,13 +183,16 @@ impl<'c> Engine<'c> {
             return self.settle();
         }
         for step in stuck {
-            let current = step.table.current(&mut self.statements, step.change.keyed())?;
+            let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
             let resolution = match self.policy {
                 Policy::Abort => Resolution::Aborted,
                 Policy::Omit => Resolution::Omitted,
                 Policy::Replace => match self.write(&step, true) {
                     Ok(()) => Resolution::Replaced,
-                    Err(error) if is_constraint(&error) => Resolution::Omitted,
+                    Err(error) if is_constraint(&error) => {
+                        self.keep_replaced(&step)?;
+                        Resolution::Omitted
+                    }
                     Err(error) => return Err(error),
                 },
             };
@@ -200,28 +201,35 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
+    /// Puts back the row that an insert was to replace, unless another row has taken its unique values meanwhile.
+    fn keep_replaced(&mut self, step: &Step<'c>) -> rusqlite::Result<()> {
+        let Some((row, conflict)) = &step.replaced else { return Ok(()) };
+        match step.table.put_back(&mut self.statements, row) {
+            Ok(_) => self.conflicts[*conflict].resolution = Resolution::Omitted,
+            Err(error) if is_constraint(&error) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
     /// Takes out all rows that the steps change, then puts all in as they shall be.
     fn together(&mut self, steps: &[Step<'c>]) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         for step in steps {
-            let Some(new) = step.change.new else { continue };
-            let (table, statements) = (&step.table, &mut self.statements);
-            let taken = match step.change.old {
-                None => (new.bytes().to_vec(), None),
-                Some(old) => {
-                    let current = table.current(statements, old)?.unwrap_or_default();
-                    (step.overlaid(&current, new), table.take_out(statements, old)?)
-                }
-            };
-            rows.push((step, taken));
-        }
-        for (step, (record, rowid)) in &rows {
-            if let Ok(record) = Record::parse(record, step.header.columns()) {
-                step.table.put_back(&mut self.statements, rowid.as_deref(), record)?;
+            let (Some(old), Some(new)) = (step.change.old, step.change.new) else { continue };
+            if let Some(mut row) = step.table.take_out(&mut self.statements, old)? {
+                row.known = step.overlaid(&row.known, new);
+                rows.push((&step.table, row));
             }
         }
-        self.rows += rows.len() as u64;
-        Ok(())
+        for (table, row) in &rows {
+            table.put_back(&mut self.statements, row)?;
+        }
+        let before = self.rows;
+        let mut inserts = steps.iter().filter(|step| step.change.op == Op::Insert);
+        let inserted = inserts.try_for_each(|step| self.write(step, false));
+        self.rows = if inserted.is_ok() { self.rows + rows.len() as u64 } else { before };
+        inserted
     }
 
     fn report(&mut self, step: &Step<'c>, kind: Kind, current: Option<&[u8]>, resolution: Resolution) {

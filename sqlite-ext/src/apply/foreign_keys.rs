@@ -1,6 +1,6 @@
 //! Foreign keys are not enforced change by change, since any order of changes would do; they are looked at in the end.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use rusqlite::Connection;
 
@@ -9,15 +9,27 @@ use crate::conflict::{Conflict, Kind, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
 /// A row that refers to nothing: its table, rowid, and the table that it should be found in.
-pub type Violation = (String, Option<i64>, String, i64);
+type Violation = (String, Option<i64>, String);
 
-/// The rows of tables that refer to one of `touched`, or are one of them, which refer to nothing.
-pub fn violations(db: &Connection, schema: &str, touched: &[String]) -> VfsResult<HashSet<Violation>> {
-    check(db, schema, touched).map_err(VfsError::sql)
+/// How often each is there: rows of a WITHOUT ROWID table can't be told apart.
+#[derive(Default)]
+pub struct Violations(BTreeMap<Violation, usize>);
+
+impl Violations {
+    /// The rows of tables that refer to one of `touched`, or are one of them, which refer to nothing.
+    pub fn find(db: &Connection, schema: &str, touched: &[String]) -> VfsResult<Violations> {
+        check(db, schema, touched).map(Violations).map_err(VfsError::sql)
+    }
+
+    /// Those that are new, as conflicts.
+    pub fn since(self, earlier: &Violations) -> Vec<Conflict> {
+        let is_new = |(violation, count): &(Violation, usize)| earlier.0.get(violation).is_none_or(|old| old < count);
+        self.0.into_iter().filter(is_new).map(|(violation, _)| conflict(violation)).collect()
+    }
 }
 
-fn check(db: &Connection, schema: &str, touched: &[String]) -> rusqlite::Result<HashSet<Violation>> {
-    let mut found = HashSet::new();
+fn check(db: &Connection, schema: &str, touched: &[String]) -> rusqlite::Result<BTreeMap<Violation, usize>> {
+    let mut found = BTreeMap::new();
     let sql = format!(
         "SELECT DISTINCT s.name, f.\"table\" FROM {}.sqlite_schema s, main.pragma_foreign_key_list(s.name, ?1) f \
          WHERE s.type = 'table'",
@@ -31,16 +43,16 @@ fn check(db: &Connection, schema: &str, touched: &[String]) -> rusqlite::Result<
         let (child, parent) = pair?;
         if (is_touched(&child) || is_touched(&parent)) && children.insert(child.clone()) {
             let mut check = db.prepare(&format!("PRAGMA {}.foreign_key_check({})", quote(schema), quote(&child)))?;
-            let rows = check.query_map((), |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?)))?;
+            let rows = check.query_map((), |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
             for row in rows {
-                found.insert(row?);
+                *found.entry(row?).or_default() += 1;
             }
         }
     }
     Ok(found)
 }
 
-pub fn conflict((table, rowid, parent, _): Violation) -> Conflict {
+fn conflict((table, rowid, parent): Violation) -> Conflict {
     let rowid = rowid.map_or_else(|| "null".to_owned(), |rowid| rowid.to_string());
     Conflict {
         table,

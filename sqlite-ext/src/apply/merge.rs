@@ -11,11 +11,12 @@ use rusqlite::{Connection, ffi};
 use super::changeset::{Applied, changed_tables};
 use super::compile_check::reason;
 use super::engine::{Engine, is_constraint};
+use super::foreign_keys::Violations;
 use super::guard::Guard;
 use super::objects::{Objects, broken, is_refusal};
 use super::qualify::qualified;
 use super::transaction::{Atomic, Trial};
-use super::{foreign_keys, settings, virtual_tables};
+use super::{settings, virtual_tables};
 use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult};
@@ -55,8 +56,7 @@ pub fn merge(db: &Connection, source: &str, policy: Policy) -> VfsResult<Merged>
         trial.keep()?;
         let note = Some((theirs.branch(), theirs.version()));
         remember(db, note)?;
-        write_a_page(db)?;
-        let committed = atomic.commit();
+        let committed = write_a_page(db).and_then(|()| atomic.commit());
         remember(db, None)?;
         committed?;
     }
@@ -187,10 +187,12 @@ fn carry_out(
         changes.add(changeset).map_err(VfsError::sql)?;
     }
     let changes = changes.finish();
-    let mut tables = changed_tables(&plan.appended)?;
-    tables.extend(changed_tables(&changes)?);
-    let earlier =
-        if guard.foreign_keys() { foreign_keys::violations(db, "main", &tables)? } else { Default::default() };
+    let replayed = replayed(plan, policy)?;
+    let mut tables: Vec<String> = plan.statements.iter().map(|statement| statement.name.clone()).collect();
+    for changeset in [&changes, &plan.appended] {
+        tables.extend(changed_tables(changeset)?);
+    }
+    let earlier = if guard.foreign_keys() { Violations::find(db, "main", &tables)? } else { Violations::default() };
     let objects = Objects::new(db, plan, preference(policy))?;
     for Statement { sql, kind, name, fills, otherwise } in &plan.statements {
         let mut done = db.execute_batch(&qualified(sql, "main"));
@@ -208,20 +210,17 @@ fn carry_out(
             done => done.map_err(VfsError::sql)?,
         }
     }
-    let replayed = replayed(plan, policy)?;
-    for (changes, policy) in [(&changes, policy), (&replayed, reversed(policy))] {
+    let sides = [(&changes, &plan.appended, policy), (&replayed, &plan.appended_replayed, reversed(policy))];
+    for (changes, appended, policy) in sides {
         let mut engine = Engine::new(db, "main", policy);
         engine.reshaped = plan.reshaped.clone();
         engine.young = &plan.young;
         engine.run(changes)?;
+        engine.append(appended)?;
         applied.rows += engine.rows;
         applied.conflicts.append(&mut engine.conflicts);
         applied.undone |= policy == Policy::Abort && !applied.conflicts.is_empty();
     }
-    let mut engine = Engine::new(db, "main", policy);
-    engine.append(&plan.appended)?;
-    applied.rows += engine.rows;
-    drop(engine);
     if applied.undone {
         return Ok(None);
     }
@@ -237,10 +236,9 @@ fn carry_out(
     virtual_tables::finish(db, "main", &plan.indexes)?;
     settings::finish(db, plan, policy).map_err(VfsError::sql)?;
     if guard.foreign_keys() {
-        let broken = foreign_keys::violations(db, "main", &tables)?;
-        let broken: Vec<_> = broken.into_iter().filter(|violation| !earlier.contains(violation)).collect();
+        let broken = Violations::find(db, "main", &tables)?.since(&earlier);
         applied.undone = !broken.is_empty();
-        applied.conflicts.extend(broken.into_iter().map(foreign_keys::conflict));
+        applied.conflicts.extend(broken);
     }
     Ok(None)
 }

@@ -32,7 +32,7 @@ fn place(sql: &str) -> Option<usize> {
             }
         }
         "ALTER" if words.take("TABLE") => {}
-        "INSERT" if words.take("INTO") => {}
+        "INSERT" if ["OR", "ABORT", "INTO"].into_iter().all(|word| words.take(word)) => {}
         "DELETE" if words.take("FROM") => {}
         _ => return None,
     }
@@ -116,7 +116,7 @@ mod tests {
             ),
             ("DROP INDEX IF EXISTS \"i\"", "DROP INDEX IF EXISTS \"main\".\"i\""),
             ("ALTER TABLE \"t\" RENAME TO \"u\"", "ALTER TABLE \"main\".\"t\" RENAME TO \"u\""),
-            ("INSERT INTO \"t\"(\"a\") SELECT 1", "INSERT INTO \"main\".\"t\"(\"a\") SELECT 1"),
+            ("INSERT OR ABORT INTO \"t\"(\"a\") SELECT 1", "INSERT OR ABORT INTO \"main\".\"t\"(\"a\") SELECT 1"),
             ("DELETE FROM \"t\"", "DELETE FROM \"main\".\"t\""),
         ] {
             assert_eq!(qualified(bare, "main"), expected);

@@ -95,6 +95,27 @@ fn is_virtual(db: &Connection, schema: &str, table: &str) -> VfsResult<bool> {
     found.map(|count| count > 0).map_err(VfsError::sql)
 }
 
+/// The collations of a primary key by its columns' names. They need not be those of the columns.
+fn key_collations(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<HashMap<String, String>> {
+    let mut parts = db.prepare(
+        "SELECT x.name, x.coll FROM main.pragma_index_list(?1, ?2) i, main.pragma_index_xinfo(i.name, ?2) x \
+         WHERE i.origin = 'pk' AND x.key",
+    )?;
+    parts.query_map((table, schema), |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+}
+
+/// `OR ABORT` is said, since a table may have an `ON CONFLICT` clause that would hide a conflict or end the transaction.
+fn resolution(or_replace: bool) -> &'static str {
+    if or_replace { "OR REPLACE" } else { "OR ABORT" }
+}
+
+/// A row that was taken out of its table: the changeset's columns and the rest, as records.
+#[derive(Clone)]
+pub struct TakenRow {
+    pub known: Vec<u8>,
+    rest: Vec<u8>,
+}
+
 pub struct TargetTable {
     pub name: String,
     /// With its schema, quoted.
@@ -102,9 +123,10 @@ pub struct TargetTable {
     /// The changeset's columns as SQL, and as they are called in JSON.
     columns: Vec<String>,
     names: Vec<String>,
-    key: Vec<usize>,
-    /// A name of the rowid that no column has taken; none of a WITHOUT ROWID table.
-    rowid: Option<String>,
+    /// The columns of the key, each with the clause that compares it as the key does.
+    key: Vec<(usize, String)>,
+    /// What a row has beyond the changeset's columns, as SQL: further columns, and its rowid.
+    rest: Vec<String>,
     /// For rows whose declared key holds NULL: the columns of that key.
     pub null_key: Option<Vec<usize>>,
 }
@@ -146,14 +168,18 @@ impl TargetTable {
         if !same_key {
             return refuse("its columns or its key are not those of the changes");
         }
-        columns.truncate(header.columns());
+        let rowid = rowid.filter(|rowid| columns[0].0 != *rowid);
+        let further = columns.split_off(header.columns());
+        let collations = key_collations(db, schema, target.table).map_err(VfsError::sql)?;
+        let collate = |name: &String| collations.get(name).map(|collation| format!(" COLLATE {}", quote(collation)));
+        let key = columns.iter().enumerate().filter(|(_, (_, position))| *position != 0);
         Ok(TargetTable {
             name: target.table.to_owned(),
             quoted,
-            key: (0..columns.len()).filter(|&n| columns[n].1 != 0).collect(),
+            key: key.map(|(n, (name, _))| (n, collate(name).unwrap_or_default())).collect(),
             columns: columns.iter().map(|(name, _)| quote(name)).collect(),
             names: columns.into_iter().map(|(name, _)| name).collect(),
-            rowid,
+            rest: further.iter().map(|(name, _)| quote(name)).chain(rowid).collect(),
             null_key,
         })
     }
@@ -164,13 +190,13 @@ impl TargetTable {
 
     /// ` WHERE` the row has the key; its values are parameters from `first` on.
     fn by_key(&self, first: usize) -> String {
-        let parts =
-            self.key.iter().enumerate().map(|(n, &column)| format!("{} = ?{}", self.columns[column], first + n));
+        let parts = self.key.iter().zip(first..);
+        let parts = parts.map(|((column, collate), n)| format!("{} = ?{n}{collate}", self.columns[*column]));
         format!(" WHERE {}", parts.collect::<Vec<_>>().join(" AND "))
     }
 
     fn key_values<'c>(&self, record: Record<'c>) -> impl Iterator<Item = Value<'c>> {
-        defined(record).filter(|(n, _)| self.key.contains(n)).map(|(_, value)| value)
+        defined(record).filter(|(n, _)| self.key.iter().any(|(column, _)| column == n)).map(|(_, value)| value)
     }
 
     /// The row with this record's key, as it is.
@@ -190,18 +216,29 @@ impl TargetTable {
         new: Record<'_>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        let verb = if or_replace { "INSERT OR REPLACE" } else { "INSERT" };
-        let marks: Vec<String> = (1..=self.columns.len()).map(|n| format!("?{n}")).collect();
-        let sql = format!("{verb} INTO {}({}) VALUES({})", self.quoted, self.columns.join(", "), marks.join(", "));
-        statements.run(&sql, new.values().map(Option::unwrap_or_default))
+        self.insert_into(statements, &self.columns, new.values(), or_replace)
     }
 
     /// Inserts a row whose first column, the rowid, is left to SQLite.
-    pub fn append(&self, statements: &mut Statements<'_>, new: Record<'_>) -> rusqlite::Result<usize> {
-        let marks: Vec<String> = (1..self.columns.len()).map(|n| format!("?{n}")).collect();
-        let columns = self.columns[1..].join(", ");
-        let sql = format!("INSERT INTO {}({columns}) VALUES({})", self.quoted, marks.join(", "));
-        statements.run(&sql, new.values().skip(1).map(Option::unwrap_or_default))
+    pub fn append(
+        &self,
+        statements: &mut Statements<'_>,
+        new: Record<'_>,
+        or_replace: bool,
+    ) -> rusqlite::Result<usize> {
+        self.insert_into(statements, &self.columns[1..], new.values().skip(1), or_replace)
+    }
+
+    fn insert_into<'v>(
+        &self,
+        statements: &mut Statements<'_>,
+        columns: &[String],
+        values: impl Iterator<Item = Option<Value<'v>>>,
+        or_replace: bool,
+    ) -> rusqlite::Result<usize> {
+        let (resolution, marks) = (resolution(or_replace), vec!["?"; columns.len()].join(", "));
+        let sql = format!("INSERT {resolution} INTO {}({}) VALUES({marks})", self.quoted, columns.join(", "));
+        statements.run(&sql, values.map(Option::unwrap_or_default))
     }
 
     pub fn update(
@@ -211,46 +248,33 @@ impl TargetTable {
         new: Record<'_>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
-        let verb = if or_replace { "UPDATE OR REPLACE" } else { "UPDATE" };
         let (mut sets, mut values) = (Vec::new(), Vec::new());
         for (n, value) in defined(new) {
             values.push(value);
             sets.push(format!("{} = ?{}", self.columns[n], values.len()));
         }
-        let sql = format!("{verb} {} SET {}{}", self.quoted, sets.join(", "), self.by_key(values.len() + 1));
+        let row = self.by_key(values.len() + 1);
+        let sql = format!("UPDATE {} {} SET {}{row}", resolution(or_replace), self.quoted, sets.join(", "));
         values.extend(self.key_values(old));
         statements.run(&sql, values)
     }
 
-    /// Takes a row out, to be put back by [`TargetTable::put_back`]; gives its rowid.
-    pub fn take_out(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<Vec<u8>>> {
-        let rowid = match &self.rowid {
-            Some(rowid) => {
-                let sql = format!("SELECT {rowid} FROM {}{}", self.quoted, self.by_key(1));
-                statements.record(&sql, self.key_values(keyed))?
-            }
-            None => None,
-        };
+    /// Takes a row out, if it is there, to be put back by [`TargetTable::put_back`].
+    pub fn take_out(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<TakenRow>> {
+        let Some(known) = self.current(statements, keyed)? else { return Ok(None) };
+        let mut rest = None;
+        if !self.rest.is_empty() {
+            let sql = format!("SELECT {} FROM {}{}", self.rest.join(", "), self.quoted, self.by_key(1));
+            rest = statements.record(&sql, self.key_values(keyed))?;
+        }
         self.delete(statements, keyed)?;
-        Ok(rowid)
+        Ok(Some(TakenRow { known, rest: rest.unwrap_or_default() }))
     }
 
-    pub fn put_back(
-        &self,
-        statements: &mut Statements<'_>,
-        rowid: Option<&[u8]>,
-        new: Record<'_>,
-    ) -> rusqlite::Result<usize> {
-        let rowid = rowid.and_then(|bytes| Record::parse(bytes, 1).ok()).and_then(|record| record.values().next()?);
-        let (Some(name), Some(rowid), None) =
-            (&self.rowid, rowid, self.names.iter().find(|n| Some(*n) == self.rowid.as_ref()))
-        else {
-            return self.insert(statements, new, false);
-        };
-        let marks: Vec<String> = (1..=self.columns.len() + 1).map(|n| format!("?{n}")).collect();
-        let columns = self.columns.join(", ");
-        let sql = format!("INSERT INTO {}({columns}, {name}) VALUES({})", self.quoted, marks.join(", "));
-        statements.run(&sql, new.values().map(Option::unwrap_or_default).chain([rowid]))
+    pub fn put_back(&self, statements: &mut Statements<'_>, row: &TakenRow) -> rusqlite::Result<usize> {
+        let (columns, bytes) = ([&self.columns[..], &self.rest].concat(), [&row.known[..], &row.rest].concat());
+        let record = Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
+        self.insert_into(statements, &columns, record.values(), false)
     }
 
     /// Gives the row at a rowid another one: it has a key of its own, so nothing refers to it by rowid.

@@ -49,8 +49,12 @@ impl Drop for Atomic<'_> {
             return;
         }
         let undo = if self.savepoint { "ROLLBACK TO maniac_apply; RELEASE maniac_apply" } else { "ROLLBACK" };
-        // What is left when this fails is a transaction that cannot be committed.
-        let _ = self.db.execute_batch(undo);
+        if self.db.execute_batch(undo).is_err() {
+            // After an interrupt no statement runs until the one that called us has ended. But SQLite rolls back the
+            // transaction of a statement that is interrupted and would write. This one is still parsed: it has no white
+            // space, where the parser looks for interrupts. Without an interrupt it is refused in a transaction.
+            let _ = self.db.execute_batch("VACUUM;");
+        }
     }
 }
 

@@ -151,12 +151,15 @@ impl<'c> RawIndexes<'c> {
     pub fn settle(&self, torn: &BTreeSet<&str>, undone: bool) -> VfsResult<Vec<Conflict>> {
         let mut refused = Vec::new();
         for RawIndex { raw, complete, checked } in &self.indexes {
-            let is_torn = torn.contains(raw.table.as_str());
+            let is_torn = torn.contains(raw.table.as_str()) || raw.is_renumbered;
             if !is_torn && (undone || !checked || is_sound(self.db, self.schema, raw)) {
                 continue;
             }
             if !complete {
-                let reason = "its content was changed here too, and can't be merged with that of a changeset";
+                let reason = match raw.is_renumbered {
+                    true => "it indexes some of the rows of a table whose rowids are not in a changeset",
+                    false => "its content was changed here too, and can't be merged with that of a changeset",
+                };
                 refused.push(conflict(&raw.table, reason.to_owned()));
             } else if !undone {
                 rebuild(self.db, self.schema, &raw.table).map_err(VfsError::sql)?;

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_diff::match_tables;
+use maniac_diff::TableMatch;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
 /// The schemas of the ancestor and of both sides.
@@ -81,10 +81,10 @@ fn is_merged(table: &Table) -> bool {
     table.kind != TableKind::Internal
 }
 
-fn side(base: &Schema, side: &Schema) -> Side {
+fn side(base: &Schema, pairs: Vec<TableMatch>) -> Side {
     let place = |table: &Arc<Table>| base.tables.iter().position(|known| Arc::ptr_eq(known, table));
     let (mut known, mut new) = (HashMap::new(), Vec::new());
-    for pair in match_tables(base, side) {
+    for pair in pairs {
         match (pair.old.as_ref().and_then(place), pair.new) {
             (Some(at), Some(table)) => drop(known.insert(at, Present { table, columns: Some(pair.columns) })),
             (None, Some(table)) => new.push(table),
@@ -102,11 +102,10 @@ fn side(base: &Schema, side: &Schema) -> Side {
 }
 
 /// All tables but SQLite's own: the ancestor's, then those that are new.
-pub fn lines(schemas: &Schemas) -> Vec<Line> {
-    let mut ours = side(&schemas.base, &schemas.ours);
-    let mut theirs = side(&schemas.base, &schemas.theirs);
+pub fn lines(base: &Schema, ours: Vec<TableMatch>, theirs: Vec<TableMatch>) -> Vec<Line> {
+    let (mut ours, mut theirs) = (side(base, ours), side(base, theirs));
     let mut lines = Vec::new();
-    for (at, base) in schemas.base.tables.iter().enumerate().filter(|(_, table)| is_merged(table)) {
+    for (at, base) in base.tables.iter().enumerate().filter(|(_, table)| is_merged(table)) {
         let (ours, theirs) = (ours.known.remove(&at), theirs.known.remove(&at));
         lines.push(Line { base: Some(base.clone()), ours, theirs });
     }

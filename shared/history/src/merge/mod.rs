@@ -7,13 +7,14 @@
 //! ```
 //!
 //! - `plan` is what comes of it: what is to be done, and what stands in the way.
-//! - `lines` says which table of one branch is which of the other.
+//! - `descent` says which table of a branch is which of the ancestor, and `lines` which of the other branch.
 //! - `tables` decides what becomes of each; `columns` merges two shapes of one.
 //! - `schema` does the same for indexes, views and triggers, and writes the statements.
 //! - `moves` finds rows without a key that have other rowids than in the ancestor.
 //! - `rows` brings T's rows into the merged shapes, which are those of `shape`. Where a row is in O too and not changed to the same, it is contested.
 
 mod columns;
+mod descent;
 mod key;
 mod lines;
 mod moves;
@@ -31,6 +32,7 @@ use maniac_diff::whole_tables;
 use maniac_sqlite_format::{Database, Encoding, Table};
 use maniac_store::Snapshot;
 
+use self::descent::descent;
 use self::lines::Schemas;
 pub use self::plan::{
     Contested, Index, IndexStep, MergePlan, Prefer, Refusal, SchemaConflict, SchemaObject, Statement,
@@ -49,20 +51,22 @@ pub fn merge_plan(
     prefer: Prefer,
     theirs_first: &HashSet<String>,
 ) -> Result<MergePlan, HistoryError> {
-    let their_changes = difference(base, theirs)?;
+    let mut their_changes = difference(base, theirs)?;
     let mut plan = MergePlan::default();
     let settings = settings::Sides::read(base, ours, theirs)?;
     if their_changes.changeset.is_empty() && their_changes.schema.is_empty() && !settings.changed_there() {
         return Ok(plan);
     }
     plan.source_changed = true;
-    let our_changes = difference(base, ours)?;
+    let mut our_changes = difference(base, ours)?;
     let mut schemas = Schemas { base: schema_of(base)?, ours: schema_of(ours)?, theirs: schema_of(theirs)? };
+    let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), &mut our_changes.changeset)?;
+    let their_tables = descent((base, &schemas.base), (theirs, &schemas.theirs), &mut their_changes.changeset)?;
     let edited = Edited {
         here: edited(&our_changes.changeset, &schemas.ours, ours)?,
         there: edited(&their_changes.changeset, &schemas.theirs, theirs)?,
     };
-    let mut lines = lines::lines(&schemas);
+    let mut lines = lines::lines(&schemas.base, our_tables, their_tables);
     let mut decisions =
         tables::decide(&lines, &edited, prefer, theirs_first, encoding(ours)?, &mut plan.schema_conflicts);
     if !edited.there.is_empty() {

@@ -41,6 +41,8 @@ pub struct MergePlan {
     pub contested_replayed: Vec<u8>,
     /// Inserts into tables without a key, whose rowid is taken here by another new row: any other one will do.
     pub appended: Vec<u8>,
+    /// The same of our rows, in the tables that are filled with the other branch's.
+    pub appended_replayed: Vec<u8>,
     /// The contested rows in words.
     pub conflicts: Vec<Contested>,
     /// Numbers of the header, by the pragma that sets each.

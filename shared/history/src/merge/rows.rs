@@ -203,7 +203,7 @@ impl<'m> Rows<'m> {
         plan.replayed = placed(replayed.changes, Of::Theirs, false)?;
         plan.contested_replayed = placed(replayed.contested, Of::Theirs, true)?;
         plan.appended = made.appended.writer.take();
-        plan.appended.append(&mut replayed.appended.writer.take());
+        plan.appended_replayed = replayed.appended.writer.take();
         plan.conflicts = made.conflicts;
         Ok(())
     }

@@ -236,17 +236,21 @@ fn copy(line: &Line, merged: &Merged, aside: &str, plan: &mut MergePlan) {
     let old = &ours.table;
     let (mut to, mut from) = (Vec::new(), Vec::new());
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
-        if let (Generated::No, Some(before)) = (column.generated, before) {
-            to.push(quote(&column.name));
-            from.push(quote(&old.columns[*before].name));
-        }
+        let value = match (column.generated, before) {
+            (Generated::No, Some(before)) => quote(&old.columns[*before].name),
+            // Differences take a default that is computed, such as CURRENT_TIMESTAMP, for NULL.
+            (Generated::No, None) if column.default.is_none() && !column.not_null => "NULL".to_owned(),
+            _ => continue,
+        };
+        to.push(quote(&column.name));
+        from.push(value);
     }
     let rowid = rowid_name([&**old, new]).filter(|_| !new.without_rowid && new.rowid_alias.is_none());
     to.extend(rowid.map(str::to_owned));
     from.extend(rowid.map(str::to_owned));
     debug_assert!(matches!(new.kind, TableKind::Ordinary | TableKind::Shadow { .. }));
     let (name, to, from) = (quote(&new.name), to.join(", "), from.join(", "));
-    let sql = format!("INSERT INTO {name}({to}) SELECT {from} FROM main.{aside}");
+    let sql = format!("INSERT OR ABORT INTO {name}({to}) SELECT {from} FROM main.{aside}");
     let name = new.name.clone();
     plan.statements.push(Statement { sql, kind: "table", name: name.clone(), fills: true, otherwise: Vec::new() });
     plan.push("table", &new.name, format!("DROP TABLE main.{aside}"));

@@ -20,6 +20,16 @@ pub enum Origin {
 /// The branches that a snapshot looks through, each with the newest version that counts there.
 pub type Lineage = SmallVec<[(BranchId, Version); 2]>;
 
+/// The newest version of a branch that counts in a lineage.
+fn limit(lineage: &Lineage, id: BranchId) -> Option<Version> {
+    lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at)
+}
+
+/// Whether a version of a branch lies on a lineage.
+fn has(lineage: &Lineage, (branch, version): (BranchId, Version)) -> bool {
+    limit(lineage, branch).is_some_and(|limit| version <= limit)
+}
+
 impl Index {
     pub fn lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let mut lineage = Lineage::from_slice(&[(branch, at)]);
@@ -32,20 +42,42 @@ impl Index {
         lineage
     }
 
-    /// The newest version whose changes both lineages have: where they parted, or what one merged of the other since.
+    /// The newest version whose changes both lineages have: where they parted, what one merged of the other since, or what both
+    /// merged of a third branch that has all that.
     pub fn common(&self, a: &Lineage, b: &Lineage) -> (BranchId, Version) {
-        let limit = |lineage: &Lineage, id| lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at);
         let parted = a.iter().find_map(|&(branch, at)| Some((branch, at.min(limit(b, branch)?))));
-        let merges = [(a, b), (b, a)].into_iter().flat_map(|(into, from)| {
-            let seen = into.iter().flat_map(|&(branch, at)| {
-                let merges = &self.branches[branch.0 as usize].merges;
-                merges.iter().filter(move |(version, ..)| *version <= at)
-            });
-            let seen = seen.map(|&(_, branch, version)| (branch, version));
-            seen.filter(move |(branch, version)| limit(from, *branch).is_some_and(|limit| *version <= limit))
+        let parted = parted.unwrap_or((BranchId::MAIN, Version(0)));
+        let merged = |into| self.merges(into, parted.1).map(|(_, branch, version)| (branch, version));
+        let direct = [(a, b), (b, a)].into_iter().flat_map(|(into, from)| merged(into).filter(|at| has(from, *at)));
+        let direct = std::iter::once(parted).chain(direct).max_by_key(|(_, version)| *version).unwrap_or(parted);
+        let third = merged(a).flat_map(|(branch, one)| {
+            let others = merged(b).filter(move |(other, _)| *other == branch);
+            others.map(move |(_, other)| (branch, one.min(other)))
         });
-        let newest = parted.into_iter().chain(merges).max_by_key(|(_, version)| *version);
-        newest.unwrap_or((BranchId::MAIN, Version(0)))
+        let is_better = |&(branch, at): &(BranchId, Version)| {
+            let is_kept = || self.branch(branch).is_some() && self.only_before(branch, at).is_none();
+            at > direct.1 && is_kept() && has(&self.lineage(branch, at), direct)
+        };
+        third.filter(is_better).max_by_key(|(_, version)| *version).unwrap_or(direct)
+    }
+
+    /// The first version of a lineage that merged a version of another branch, or a later one of it.
+    pub fn merge_of(&self, lineage: &Lineage, (branch, at): (BranchId, Version)) -> Option<Version> {
+        let merges = self.merges(lineage, at).filter(|(_, from, of)| *from == branch && *of >= at);
+        merges.map(|(version, ..)| version).min().filter(|_| !has(lineage, (branch, at)))
+    }
+
+    /// The merges of a lineage after a version: the version of each, and what it merged.
+    fn merges<'i>(
+        &'i self,
+        lineage: &'i Lineage,
+        after: Version,
+    ) -> impl Iterator<Item = (Version, BranchId, Version)> + 'i {
+        lineage.iter().flat_map(move |&(branch, at)| {
+            let merges = &self.branches[branch.0 as usize].merges;
+            let first = merges.partition_point(|(version, ..)| *version <= after);
+            merges[first..].iter().copied().take_while(move |(version, ..)| *version <= at)
+        })
     }
 
     /// Which branches of a lineage have to be looked through, the first ones, and what lies behind them.
@@ -73,9 +105,7 @@ impl Index {
     ///
     /// What they have from in front of the index is not looked at.
     pub fn differing(&self, a: &Lineage, b: &Lineage) -> Vec<PageNo> {
-        let limit = |lineage: &Lineage, id: BranchId| {
-            lineage.iter().find(|(branch, _)| *branch == id).map_or(Version(0), |(_, at)| *at)
-        };
+        let limit = |lineage, id| limit(lineage, id).unwrap_or(Version(0));
         let mut pages: Vec<PageNo> = Vec::new();
         for &(branch, _) in a.iter().chain(b) {
             let (one, other) = (limit(a, branch), limit(b, branch));

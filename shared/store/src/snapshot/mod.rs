@@ -313,6 +313,11 @@ impl Snapshot {
         })
     }
 
+    /// The version of this snapshot's line that brought an ancestor into it, if the ancestor is not on that line itself.
+    pub fn merge_of(&self, ancestor: &Snapshot) -> Option<Version> {
+        self.store.now().index.read().merge_of(&self.lineage, (ancestor.branch(), ancestor.version))
+    }
+
     /// The newest version up to which the lines of the two are one: where their branches parted, whatever was merged since.
     pub fn parted(&self, other: &Snapshot) -> Version {
         let limit = |id| other.lineage.iter().find(|(branch, _)| *branch == id).map(|(_, at)| *at);

@@ -27,6 +27,8 @@ pub struct Raw {
     pub storage: Vec<String>,
     /// The table that it is an index of, and the name of the id there.
     pub content: Option<(String, String)>,
+    /// The changeset has rows of that table, which get other ids here than its shadow rows say.
+    pub is_renumbered: bool,
 }
 
 /// Translates a changeset for a database with this schema.
@@ -49,7 +51,9 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, Change
                 }
                 _ => None,
             };
-            raw.push(Raw { table: name.clone(), module, storage: storage().collect(), content });
+            let has_rows = content.as_ref().is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
+            let is_renumbered = has_rows && table.has_loose_rowids(schema);
+            raw.push(Raw { table: name.clone(), module, storage: storage().collect(), content, is_renumbered });
             continue;
         }
         fates.extend(storage().map(|name| (name, Fate::Dropped)));

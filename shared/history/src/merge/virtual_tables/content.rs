@@ -135,6 +135,15 @@ pub fn shadow<'t>(table: &Table, storage: &'t [Arc<Table>], suffix: &str) -> Opt
 }
 
 impl VirtualTable {
+    /// Whether it names the rows of another table by rowids that are no column there and not its key. Changes don't carry those.
+    pub fn has_loose_rowids(&self, schema: &Schema) -> bool {
+        let Content::Elsewhere { table, rowid } = &self.content else { return false };
+        schema.table(table).is_some_and(|table| {
+            let is_column = |name: &String| table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+            !table.key.is_empty() && table.rowid_alias.is_none() && !rowid.as_ref().is_some_and(is_column)
+        })
+    }
+
     pub fn shadow(&self, suffix: &str) -> Option<&Arc<Table>> {
         shadow(&self.table, &self.storage, suffix)
     }

@@ -31,6 +31,8 @@ use super::plan::{Index, IndexStep, MergePlan, Refusal, quote};
 use super::tables::{Decision, RowsFrom, identity, tables_of};
 use crate::{HistoryError, difference};
 
+const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and don't stay";
+
 /// The three states, and what has been decided about their tables. Lines and decisions of virtual tables whose rows are
 /// merged get the columns that these rows have.
 pub struct Merge<'m> {
@@ -137,6 +139,10 @@ impl Merge<'_> {
             }
             Content::Elsewhere { table, .. } if self.changed_here.contains(&table.to_ascii_lowercase()) => {
                 self.refuse(theirs, "it indexes some of the rows of a table that changed here");
+                return Ok(());
+            }
+            Content::Elsewhere { .. } if self.is_renumbered(theirs) => {
+                self.refuse(theirs, RENUMBERED);
                 return Ok(());
             }
             Content::Elsewhere { .. } | Content::Opaque => {
@@ -269,7 +275,7 @@ impl Merge<'_> {
             }
             Content::Elsewhere { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
-                if !here && !content_changed && !self.is_view(table) {
+                if !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
                     self.take_rows(ours, theirs, replaced);
                 } else {
                     self.index_of_other_table(ours, Some(theirs), true)?;
@@ -315,10 +321,18 @@ impl Merge<'_> {
             && theirs.map(|theirs| self.is_complete(theirs, self.theirs)).transpose()?.unwrap_or(true);
         if complete {
             self.then(ours, IndexStep::Rebuild);
+        } else if there && theirs.is_some_and(|theirs| self.is_renumbered(theirs)) {
+            self.refuse(ours, RENUMBERED);
         } else if there {
             self.refuse(ours, "both branches changed it, and it indexes some of another table's rows");
         }
         Ok(())
+    }
+
+    /// Whether an index of the source's names rows by rowids that they don't keep when they come over.
+    fn is_renumbered(&self, index: &VirtualTable) -> bool {
+        let Content::Elsewhere { table, .. } = &index.content else { return false };
+        self.changed_there.contains(&table.to_ascii_lowercase()) && index.has_loose_rowids(&self.schemas.theirs)
     }
 
     /// A view changes with any table.

@@ -1,0 +1,52 @@
+"""Interrupts maniac_merge and maniac_apply at each of their statements. Argument: the SQLite extension."""
+
+import itertools
+import sqlite3
+import sys
+
+loader = sqlite3.connect(":memory:")
+loader.enable_load_extension(True)
+loader.load_extension(sys.argv[1])
+
+
+def connect(store, branch="main"):
+    return sqlite3.connect(f"file:{store}?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
+
+
+def state(db):
+    queries = ["SELECT * FROM t", "SELECT sql FROM sqlite_master", "SELECT sql FROM sqlite_temp_master"]
+    return [db.execute(query).fetchall() for query in queries + ["PRAGMA reverse_unordered_selects"]]
+
+
+def run(store, call, begin):
+    db = connect(store)
+    db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, v); SELECT maniac_branch_create('b')")
+    other = connect(store, "b")
+    other.execute("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)")
+    changeset = other.execute("SELECT maniac_changeset(1, maniac_head())").fetchone()[0]
+    other.execute("ALTER TABLE t ADD w")
+    db.executescript("CREATE TEMP TRIGGER r AFTER DELETE ON main.t BEGIN SELECT 1; END")
+    db.execute("PRAGMA reverse_unordered_selects = ON")
+    before = state(db)
+    for last in itertools.count(2):
+        db.execute(begin)
+        statements = itertools.count(1)
+        db.set_trace_callback(lambda _: next(statements) == last and db.interrupt())
+        try:
+            db.execute(call, {"changeset": changeset}).fetchall()
+        except sqlite3.OperationalError:
+            pass
+        db.set_trace_callback(None)
+        db.commit()
+        after = state(db)
+        if after != before:
+            assert len(after[0]) == 3 and after[2:] == before[2:], f"{call}, statement {last}: {after}"
+            assert last > 10, f"{call} was not interrupted"
+            return
+        # The next commit must not count as the merge.
+        db.execute("PRAGMA application_id = 7")
+
+
+run("merged", "SELECT maniac_merge('b')", "")
+run("applied", "SELECT maniac_apply(:changeset)", "")
+run("inside", "SELECT maniac_apply(:changeset)", "BEGIN")
