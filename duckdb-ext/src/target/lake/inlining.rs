@@ -2,7 +2,9 @@
 
 use maniac_base::Version;
 
-use super::ducklake_1_5::{Faults, is_rounded, rounded_columns};
+use super::ducklake_1_5::{
+    Faults, has_placeholder, is_rounded, placeholder_conditions, rounded_columns, rounded_conditions,
+};
 use crate::error::Result;
 use crate::host::Session;
 use crate::schema::MirrorTable;
@@ -47,24 +49,35 @@ impl Inlining {
 /// Whether the changes' rows had better be in files, however few they are.
 pub fn is_for_files(faults: Faults, table: &MirrorTable, changes: &NetTable) -> bool {
     let doubles = rounded_columns(faults, table);
-    let has_rounded = |net: &Net| match net {
-        Net::Insert(row) | Net::Replace(row) => doubles.iter().any(|place| row.get(*place).is_some_and(is_rounded)),
+    let is_spoiled = |net: &Net| match net {
+        Net::Insert(row) | Net::Replace(row) => {
+            doubles.iter().any(|place| row.get(*place).is_some_and(is_rounded))
+                || row.iter().any(|value| has_placeholder(faults, value))
+        }
         // They are looked at when they are completed.
         Net::Patch(_) | Net::Delete => false,
     };
-    changes.bytes() > INLINED_BYTES || !doubles.is_empty() && changes.changes.iter().any(|(_, net)| has_rounded(net))
+    changes.bytes() > INLINED_BYTES || changes.changes.iter().any(|(_, net)| is_spoiled(net))
+}
+
+/// The same for rows in a table with the columns `c0`, `c1` and so on.
+pub fn are_for_files(faults: Faults, session: &Session, table: &MirrorTable, rows: &str) -> Result<bool> {
+    let condition = [rounded_conditions(faults, table), placeholder_conditions(faults, table)].concat().join(" OR ");
+    Ok(!condition.is_empty()
+        && session.value(&format!("SELECT 'a row' FROM {rows} WHERE {condition} LIMIT 1"))?.is_some())
 }
 
 /// Whether a lake would take a whole table's rows into its catalog though they had better be in a file.
 pub fn is_for_file(faults: Faults, source: &dyn Source, at: Version, table: &MirrorTable) -> Result<bool> {
     let (places, doubles): (Vec<usize>, _) = ((0..table.columns.len()).collect(), rounded_columns(faults, table));
     let mut reader = source.scan(at, &table.source)?.reader(&places);
-    let (mut rows, mut bytes, mut rounded) = (0, 0, false);
+    let (mut rows, mut bytes, mut is_spoiled) = (0, 0, false);
     while rows <= INLINED_ROWS && bytes <= INLINED_BYTES {
         let read = reader.read(INLINED_ROWS + 1 - rows, &mut |_, rows| {
             for row in 0..rows.len() {
                 bytes += places.iter().map(|place| rows.value(row, *place).bytes()).sum::<usize>();
-                rounded |= doubles.iter().any(|place| is_rounded(&rows.value(row, *place)));
+                is_spoiled |= doubles.iter().any(|place| is_rounded(&rows.value(row, *place)));
+                is_spoiled |= places.iter().any(|place| has_placeholder(faults, &rows.value(row, *place)));
             }
             Ok(())
         })?;
@@ -73,5 +86,5 @@ pub fn is_for_file(faults: Faults, source: &dyn Source, at: Version, table: &Mir
         }
         rows += read;
     }
-    Ok(bytes > INLINED_BYTES || rounded && rows <= INLINED_ROWS)
+    Ok(bytes > INLINED_BYTES || is_spoiled && rows <= INLINED_ROWS)
 }

@@ -8,9 +8,9 @@ use maniac_base::Version;
 use super::applied_version::{self, AppliedVersion};
 use super::catalog_writer::{CatalogWriter, Insertions, insertions};
 use super::connection::LakeConnection;
-use super::ducklake_1_5::{Faults, FlushCheck, SchemaPin, put_tables_back, refresh_schema, rounded_rows, was_stale};
+use super::ducklake_1_5::{Faults, FlushCheck, SchemaPin, put_tables_back, refresh_schema, was_stale};
 use super::fold::{FILE_BYTES, is_folded};
-use super::inlining::{Inlining, is_for_file, is_for_files};
+use super::inlining::{Inlining, are_for_files, is_for_file, is_for_files};
 use super::maintenance::{self, Upkeep};
 use crate::error::{Error, Result};
 use crate::host::Session;
@@ -77,7 +77,7 @@ impl LakeWriter {
         let Connection { session, target, .. } = &self.lake.connection;
         let (inlining, faults) = (&mut self.inlining, self.lake.faults);
         upsert::apply(session, target, table, false, changes, &mut |completed, statement| {
-            if inlining.is_on() && rounded_rows(faults, session, table, completed)? {
+            if inlining.is_on() && are_for_files(faults, session, table, completed)? {
                 inlining.set(session, false)?;
             }
             session.run(statement).map(drop)

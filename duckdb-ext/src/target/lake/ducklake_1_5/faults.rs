@@ -16,6 +16,8 @@ pub struct Faults {
     pub loses_bounds: bool,
     /// Long fractions are rounded on their way into the catalog.
     pub rounds_fractions: bool,
+    /// Placeholders of its statements are replaced in values too.
+    pub replaces_placeholders: bool,
     /// A transaction that renames a table forgets how it has altered it before.
     pub forgets_alterations: bool,
 }
@@ -32,6 +34,7 @@ impl Faults {
             spoils_compactions: true,
             loses_bounds: true,
             rounds_fractions: !mended,
+            replaces_placeholders: true,
             forgets_alterations: !mended,
         }
     }

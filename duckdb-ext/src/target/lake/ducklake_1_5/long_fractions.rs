@@ -4,8 +4,6 @@
 //! a DECIMAL, and rounds it twice on its way to a DOUBLE.
 
 use super::Faults;
-use crate::error::Result;
-use crate::host::Session;
 use crate::schema::{ColumnType, MirrorTable, SHOWN, has_short_text};
 use crate::source::BorrowedValue;
 
@@ -24,23 +22,21 @@ pub fn is_rounded(value: &BorrowedValue<'_>) -> bool {
     matches!(value, BorrowedValue::Real(number) if number.abs() < LEAST_EXACT && !has_short_text(*number))
 }
 
-/// Whether rows, with the columns `c0`, `c1` and so on, have such values, or may have some within others.
-pub fn rounded_rows(faults: Faults, session: &Session, table: &MirrorTable, rows: &str) -> Result<bool> {
+/// The conditions that a row, with the columns `c0`, `c1` and so on, has such values, or may have some within others.
+pub fn rounded_conditions(faults: Faults, table: &MirrorTable) -> Vec<String> {
     let columns = table.shown().into_iter().enumerate().filter(|_| faults.rounds_fractions);
     let doubles: Vec<(usize, String)> = columns
         .map(|(place, (_, data_type))| (place, data_type))
         .filter(|(_, data_type)| data_type.contains("DOUBLE") || data_type.contains("FLOAT"))
         .collect();
     if doubles.iter().any(|(_, data_type)| data_type != "DOUBLE") {
-        return Ok(true);
+        return vec!["true".into()];
     }
     let long = doubles.into_iter().map(|(place, _)| {
         let (column, most) = (format!("c{place}"), SHOWN - 1);
         format!("abs({column}) < {LEAST_EXACT} AND printf('%.{most}e', {column})::DOUBLE <> {column}")
     });
-    let condition = long.collect::<Vec<_>>().join(" OR ");
-    Ok(!condition.is_empty()
-        && session.value(&format!("SELECT 'a row' FROM {rows} WHERE {condition} LIMIT 1"))?.is_some())
+    long.collect()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! | `compaction` | a compaction can't be started over, and spoils `AT` | no issue known; design notes 026 and 034 | `slt/lake/past_tables` passes without it |
 //! | `lost_bounds` | after a rewrite, an insert narrows a column's statistics | no issue known; pull request 1397 mends its like | `slt/lake/null_files` passes without it |
 //! | `long_fractions` | a DOUBLE in a statement is rounded twice | duckdb issue 22837; `slt/lake/doubles` | DuckDB 1.5 is no longer supported |
+//! | `placeholders` | `{SNAPSHOT_ID}` in a value is replaced | no issue known | `slt/mirror/lake_placeholders` passes without it |
 //! | `Faults::forgets_alterations` | a rename forgets what its transaction has altered | issue 1332, mended by pull request 1339 | DuckDB 1.5 is no longer supported |
 //!
 //! Two rules elsewhere serve more than this version, and stay when the folder goes: `Lease::look_around` keeps an instance's
@@ -23,14 +24,16 @@ mod flush_check;
 mod long_fractions;
 mod lost_bounds;
 mod misplaced_tables;
+mod placeholders;
 mod schema_pin;
 mod schema_refresh;
 
 pub use compaction::{read_versions, start_over};
 pub use faults::Faults;
 pub use flush_check::FlushCheck;
-pub use long_fractions::{is_rounded, rounded_columns, rounded_rows};
+pub use long_fractions::{is_rounded, rounded_columns, rounded_conditions};
 pub use lost_bounds::prepare_rewrite;
 pub use misplaced_tables::put_tables_back;
+pub use placeholders::{has_placeholder, placeholder_conditions};
 pub use schema_pin::SchemaPin;
 pub use schema_refresh::{alter_nothing, altered, flush_drops, refresh_schema, was_stale};
