@@ -34,7 +34,13 @@ pub fn move_file(lake: &mut LakeConnection, table: &str, file: &File, directory:
         std::fs::create_dir_all(directory).map_err(|error| Error::input(format!("{directory}: {error}")))?;
     }
     let copy = quote_text(&new);
-    session.run(&format!("COPY (SELECT content FROM read_blob({old})) TO {copy} (FORMAT blob)"))?;
+    let mut content = format!("SELECT content FROM read_blob({old})");
+    if old.to_ascii_lowercase().contains("/content=") {
+        // `read_blob` would give the partition of that name in place of the bytes, unless one of its files has none.
+        session.run(&format!("COPY (SELECT ''::BLOB) TO {copy} (FORMAT blob)"))?;
+        content = format!("SELECT content FROM read_blob([{old}, {copy}]) WHERE filename = {old}");
+    }
+    session.run(&format!("COPY ({content}) TO {copy} (FORMAT blob)"))?;
     let bytes = session.value(&format!("SELECT size::VARCHAR FROM read_blob({copy})"))?;
     if bytes != Some(file.bytes.to_string()) {
         return Err(Error::input(format!("{new} does not have the {} bytes that were written there", file.bytes)));
