@@ -326,8 +326,7 @@ impl Applier {
     pub fn detach(mut self) -> Result<()> {
         self.make_sure()?;
         self.transaction(|applier| {
-            let Connection { session, target, owner, .. } = applier.writer.connection();
-            state::release(session, target, owner, applier.version)?;
+            state::release(applier.writer.connection(), applier.version)?;
             applier.writer.mark("detached", Some(applier.version))
         })
     }

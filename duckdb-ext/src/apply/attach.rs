@@ -49,6 +49,25 @@ pub struct Choices {
     pub over: Option<ForkTables>,
     /// To the other half, if this is one of a tiered mirror. The lake is attached first.
     pub link: Option<Arc<Link>>,
+    /// Of the lake of a tiered mirror: the hot half, whose choices count if only that is there.
+    pub hot: Option<Target>,
+}
+
+impl Choices {
+    /// Takes what is left open from the hot half, and gives its mappings unless others are chosen. A new lake must not get
+    /// what the mirror leaves out.
+    fn inherit(&mut self, session: &Session, hot: &Target) -> Result<Option<Mapped>> {
+        let (_, Some(state)) = state::find(session, hot)? else { return Ok(None) };
+        if self.selection.is_all() {
+            self.selection = state.selection;
+        }
+        self.on_mismatch = self.on_mismatch.or(Some(state.on_mismatch));
+        let mapped = Mapped::find(session, hot)?.filter(|_| self.config.is_none());
+        Ok(mapped.map(|Mapped { config, stopped, .. }| {
+            let config = Config { tables: config.tables.without_histories(), ..Config::default() };
+            Mapped { config, stopped, evolutions: Vec::new() }
+        }))
+    }
 }
 
 /// Forks the tables of another mirror that are selected.
@@ -62,11 +81,15 @@ impl Applier {
         source: Arc<dyn Source>,
         target: Target,
         owner: Owner,
-        choices: Choices,
+        mut choices: Choices,
         turn: Option<&Mutex<()>>,
         progress: Progress,
     ) -> Result<(Applier, Vec<Attached>)> {
         let (schema_exists, state) = session.look_around(|session| state::find(session, &target))?;
+        let as_in_hot = match choices.hot.take().filter(|_| state.is_none()) {
+            Some(hot) => session.look_around(|session| choices.inherit(session, &hot))?,
+            None => None,
+        };
         let on_mismatch = choices.on_mismatch.or(state.as_ref().map(|state| state.on_mismatch)).unwrap_or_default();
         let upkeep = choices.upkeep;
         let stored = match (&state, &choices.config) {
@@ -79,7 +102,7 @@ impl Applier {
         let direct_writes = choices.direct_writes.or(stored).unwrap_or(true);
         let placement = choices.link.clone().filter(|link| link.lake == target).map(Placement::new);
         let flushed = choices.link.as_ref().and_then(|link| link.survey());
-        let connection = Connection { session, target, owner, branch: source.identity() };
+        let connection = Connection { session, target, owner, branch: source.identity(), source: source.clone() };
         let mut applier = Applier {
             source,
             writer: target::open(connection, direct_writes, choices.low_lag, choices.link)?,
@@ -117,7 +140,7 @@ impl Applier {
             None => {
                 let as_in_lake = || Some(Config { tables: flushed.as_ref()?.mappings.clone(), ..Config::default() });
                 let config = choices.config.or_else(as_in_lake).unwrap_or_default();
-                applier.mapped = Arc::new(Mapped { config, ..Mapped::default() });
+                applier.mapped = Arc::new(as_in_hot.unwrap_or(Mapped { config, ..Mapped::default() }));
                 let forked = choices.over.map(|fork| fork(&applier.terms.selection)).transpose()?;
                 let over = match forked {
                     Some(forked) => applier.begin_over(forked, choices.on_mismatch)?,
@@ -186,13 +209,13 @@ impl Applier {
             self.refuse_empty_choice(at)?;
         }
         self.writer.pin_schema();
-        let Connection { session, target, owner, branch } = self.writer.connection();
+        let Connection { session, target, .. } = self.writer.connection();
         if schema_exists {
             session.look_around(|session| refuse_clashes(session, target, &tables))?;
         } else {
             session.run(&format!("CREATE SCHEMA {}", target.schema_name()))?;
         }
-        state::create(session, target, branch, at, owner, &self.terms)?;
+        state::create(self.writer.connection(), at, &self.terms)?;
         Rejects::create(session, target)?;
         self.maintained.remember(&mut *self.writer)?;
         if *self.config() != Config::default() {

@@ -308,8 +308,7 @@ impl Applier {
             applier.writer.pin_schema();
             work(applier)?;
             applier.write_evolution(evolution)?;
-            let Connection { session, target, owner, .. } = applier.writer.connection();
-            state::settle(session, target, owner, applier.version, false)?;
+            state::settle(applier.writer.connection(), applier.version, false)?;
             applier.write_config()?;
             applier.writer.mark(&format!("{} evolves", evolution.table), Some(applier.version))
         })?;

@@ -137,8 +137,8 @@ impl Applier {
             let copied = self.copy_at(place, self.version, &|tally| progress(&name, tally))?;
             attached.push(Attached { table: name, copied });
         }
-        let Connection { session, target, owner, .. } = self.writer.connection();
-        state::settle(session, target, owner, self.version, false)?;
+        state::settle(self.writer.connection(), self.version, false)?;
+        let Connection { session, target, .. } = self.writer.connection();
         state::write_tables(session, target, &stored, &self.tables)?;
         self.write_config()?;
         self.maintained.finish(&mut *self.writer, &self.tables, true)?;

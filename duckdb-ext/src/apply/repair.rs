@@ -50,8 +50,8 @@ impl Applier {
         let mut repaired = self.renew_own_tables(damage.memory, damage.rejects)?;
         let stored = if damage.memory { Tables::default() } else { self.tables.clone() };
         repaired += self.copy_damaged(&damage.tables, &|_, _| {})?;
-        let Connection { session, target, owner, .. } = self.writer.connection();
-        state::settle(session, target, owner, self.version, false)?;
+        state::settle(self.writer.connection(), self.version, false)?;
+        let Connection { session, target, .. } = self.writer.connection();
         state::write_tables(session, target, &stored, &self.tables)?;
         self.writer.mark(&format!("repaired after a flush at version {}", self.version), Some(self.version))?;
         Ok(repaired)
@@ -69,8 +69,7 @@ impl Applier {
         for (source, reason) in failed {
             self.stop(source, source, reason);
         }
-        let Connection { session, target, owner, .. } = self.writer.connection();
-        state::settle(session, target, owner, self.version, false)?;
+        state::settle(self.writer.connection(), self.version, false)?;
         self.copy_damaged(damaged, progress)?;
         let Connection { session, target, .. } = self.writer.connection();
         state::write_tables(session, target, stored, &self.tables)?;
@@ -95,13 +94,13 @@ impl Applier {
 
     /// Makes those of the mirror's own tables anew that are damaged; the columns are still to be written.
     pub(super) fn renew_own_tables(&mut self, memory: bool, rejects: bool) -> Result<u64> {
-        let Connection { session, target, owner, branch } = self.writer.connection();
+        let Connection { session, target, .. } = self.writer.connection();
         let drop_table = |name: &str| session.run(&format!("DROP TABLE {}", target.table(name)));
         let mut renewed = 0;
         if memory {
             drop_table(STATE_TABLE)?;
             drop_table(COLUMNS_TABLE)?;
-            state::create(session, target, branch, self.version, owner, &self.terms)?;
+            state::create(self.writer.connection(), self.version, &self.terms)?;
             renewed += 2;
         }
         if rejects {

@@ -13,7 +13,9 @@ use crate::materialized::Functions;
 use crate::schema::renew;
 use crate::source::Identity;
 use crate::target::state::{self, State};
-use crate::target::{Connection, MaintenanceChange, Owner, Target, is_alive, may_live, shown_version, upsert};
+use crate::target::{
+    Connection, MaintenanceChange, Owner, Target, is_alive, may_live, shown_time, shown_version, upsert,
+};
 
 /// Seconds after which an applier of another machine that said that it was compacting is believed to be dead.
 const COMPACTING_LIMIT: i64 = 10 * 60;
@@ -25,7 +27,7 @@ impl Applier {
         upkeep: MaintenanceChange,
         progress: Progress,
     ) -> Result<Vec<Attached>> {
-        let Connection { session, target, owner, branch } = self.writer.connection();
+        let Connection { session, target, owner, branch, .. } = self.writer.connection();
         let shown = target.shown();
         check_source(target, state, branch)?;
         self.version = shown_version(session, target, branch, state)?.unwrap_or(state.version);
@@ -34,6 +36,13 @@ impl Applier {
             return Err(Error::input(format!(
                 "{shown} shows version {} and {} is at {head}: the store is older than its mirror. Drop the schema \
                  {shown} to copy it anew",
+                self.version, branch.location
+            )));
+        }
+        if shown_time(session, target, branch, state)?.is_some_and(|time| self.source.lacks_commit(time)) {
+            return Err(Error::input(format!(
+                "{shown} shows a version {} that {} does not have: the store went back to a backup, and has another history \
+                 since. Drop the schema {shown} to copy it anew",
                 self.version, branch.location
             )));
         }
@@ -111,7 +120,7 @@ impl Applier {
             return Ok(());
         }
         self.writer.forget();
-        let Connection { session, target, owner, branch } = self.writer.connection();
+        let Connection { session, target, owner, branch, .. } = self.writer.connection();
         let state = state::read(session, target)?;
         if state.owner != owner.token() {
             return Err(state::overtaken(target));
@@ -148,8 +157,7 @@ impl Applier {
         let Connection { session, target, .. } = self.writer.connection();
         self.views.clear(session, target)?;
         self.maintained.clear(&mut *self.writer)?;
-        let Connection { session, target, owner, .. } = self.writer.connection();
-        state::settle(session, target, owner, at, false)?;
+        state::settle(self.writer.connection(), at, false)?;
         let tables = self.fresh_tables(at, failed)?;
         for table in tables.iter() {
             self.drop_stopped(&table.source)?;

@@ -99,7 +99,7 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let direct_writes = args.boolean("direct_writes");
     let low_lag = settings.batch_timeout < Duration::from_millis(DEFAULT_BATCH_TIMEOUT_MS as u64);
     let mut choices =
-        Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone() };
+        Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone(), hot: None };
     if let Some(mirror) = attached::find(instance, &schema) {
         let asked = attached::Asked { identity: &identity, target: &target, settings, choices: &choices };
         let rows = attached::agreeing(&session, &mirror, args, &asked)?;
@@ -119,7 +119,8 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let progress = |table: &str, tally: Arc<Tally>| mirror.copying(table, tally);
     let shown = Progress::of(&mirror);
     let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeHalf::new(lake)));
-    let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut choices, &progress));
+    let attached =
+        lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &target, &mut choices, &progress));
     let turn = mirror.turn.as_deref();
     let attached =
         attached.and_then(|()| Applier::attach(session, source, target, new_owner(), choices, turn, &progress));

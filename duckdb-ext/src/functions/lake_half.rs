@@ -11,8 +11,8 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::load::copy::Tally;
 use crate::mirror::{self, Mirror, Settings};
-use crate::target::new_owner;
 use crate::target::tiering::Link;
+use crate::target::{Target, new_owner};
 
 /// A flush takes whatever there is, as far as memory goes.
 pub const SETTINGS: Settings = Settings { batch_size: 1_000_000, batch_timeout: Duration::ZERO, direct_writes: false };
@@ -34,6 +34,7 @@ impl LakeHalf {
         &mut self,
         instance: &Instance,
         link: &Link,
+        hot: &Target,
         choices: &mut Choices,
         progress: &dyn Fn(&str, Arc<Tally>),
     ) -> Result<()> {
@@ -41,13 +42,16 @@ impl LakeHalf {
         let (selection, config, session) =
             (choices.selection.clone(), choices.config.clone(), instance.sessions.lease()?);
         let config = config.map(|config| Config { tables: config.tables.without_histories(), ..config });
-        let own = Choices { selection, config, over: None, link: choices.link.clone(), ..*choices };
+        let own =
+            Choices { selection, config, over: None, link: choices.link.clone(), hot: Some(hot.clone()), ..*choices };
         let (applier, attached) =
             Applier::attach(session, source.clone(), target.clone(), new_owner(), own, turn.as_deref(), progress)?;
         let applier = self.applier.insert(applier);
+        // The rules may have names that the lake gets with its next flush. If they are wrong, that flush tells.
+        let is_outdated = source.tables(applier.version()).ok() != Some(source.tables(source.head()?)?);
         let named = link.rules.age_by.0.iter().map(|(table, _)| ("age_by", table));
         for (parameter, table) in named.chain(link.rules.warm_up.0.iter().map(|(table, _)| ("warm_up", table))) {
-            if !attached.iter().any(|known| known.table.eq_ignore_ascii_case(table)) {
+            if !is_outdated && !attached.iter().any(|known| known.table.eq_ignore_ascii_case(table)) {
                 let known: Vec<&str> = attached.iter().map(|known| known.table.as_str()).collect();
                 return Err(Error::input(format!(
                     "{parameter}: the mirror has no table {table}, only {}",
@@ -60,7 +64,8 @@ impl LakeHalf {
         let _turn = turn.as_deref().map(Mutex::lock);
         // A mirror that was no tiered one may have left its version to its snapshots.
         applier.settle()?;
-        applier.survey(Occasion::Call)
+        let surveyed = applier.survey(Occasion::Call);
+        if is_outdated && link.survey().is_some() { Ok(()) } else { surveyed }
     }
 
     pub fn start(mut self, instance: &Instance) -> Result<()> {

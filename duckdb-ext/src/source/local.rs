@@ -188,6 +188,11 @@ impl Source for LocalSource {
         self.store().resolve(self.branch, moment).map_err(|error| Error::input(error.to_string()))
     }
 
+    fn lacks_commit(&self, time_ms: i64) -> bool {
+        let then = self.store().resolve(self.branch, Moment::Time(time_ms)).ok();
+        then.and_then(|version| self.time_of(version)).is_some_and(|time| time < time_ms)
+    }
+
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {
         self.stream().pending(after, limit).map_err(|error| self.of_history(error))
     }

@@ -298,6 +298,14 @@ pub trait Source: Send + Sync {
     /// The version that a moment means: a version, or a time in ISO 8601.
     fn resolve(&self, moment: &str) -> Result<Version>;
 
+    /// When a version of the branch was committed, in ms since 1970, if the store still has that commit.
+    fn time_of(&self, version: Version) -> Option<i64> {
+        self.pending(Version(version.0.checked_sub(1)?), 1).ok()?.1
+    }
+
+    /// Whether the branch has no commit of that millisecond, for certain.
+    fn lacks_commit(&self, time_ms: i64) -> bool;
+
     /// How many commits follow `after`, counted up to `limit`, and when the first of them was made.
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)>;
 }

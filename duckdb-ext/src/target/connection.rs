@@ -1,9 +1,11 @@
 //! A mirror's own connection to its target, and on whose behalf it writes there.
 
+use std::sync::Arc;
+
 use super::{Owner, Target};
 use crate::error::Result;
 use crate::sessions::Lease;
-use crate::source::Identity;
+use crate::source::{Identity, Source};
 
 pub struct Connection {
     pub session: Lease,
@@ -12,6 +14,7 @@ pub struct Connection {
     pub owner: Owner,
     /// The branch that the mirror shows.
     pub branch: Identity,
+    pub source: Arc<dyn Source>,
 }
 
 impl Connection {

@@ -43,7 +43,7 @@ pub use costs::{Costs, LAKE, NATIVE};
 pub use fork::Fork;
 pub use hot::PROBE;
 pub use key_filter::KEY_FILTER;
-pub use lake::{Catalogued, history, marked_by, shown_version, snapshot_showing};
+pub use lake::{Catalogued, history, marked_by, shown_time, shown_version, snapshot_showing};
 pub use maintenance::{Done, MaintenanceChange, MaintenanceSettings, MaintenanceStep, Order};
 pub use open::open;
 pub use owner::{Owner, is_alive, may_live, new_owner};

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use maniac_base::Version;
 
-use super::{MaintenanceSettings, Owner, Target};
+use super::{Connection, MaintenanceSettings, Owner, Target};
 use crate::error::{Error, Result};
 use crate::host::{Session, TableWriter, columns};
 use crate::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,
     Tables, quote_text,
 };
-use crate::source::Identity;
 
 /// The state row.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,6 +25,8 @@ pub struct State {
     pub branch: String,
     pub location: String,
     pub version: Version,
+    /// When that was committed, in ms since 1970. It tells the version from another one of its number.
+    pub committed_ms: Option<i64>,
     /// In a lake: snapshots after this one tell of newer versions.
     pub open_since: Option<i64>,
     /// Seconds since the owner began to compact; `None` if it does not.
@@ -123,7 +124,8 @@ pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<Stri
 /// The state of a mirror that is there.
 pub fn read(session: &Session, target: &Target) -> Result<State> {
     let rows = session.query(&format!(
-        "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, open_since::VARCHAR, \
+        "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
+         open_since::VARCHAR, \
          (epoch(now())::BIGINT - compacting)::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
          owner, selection, on_mismatch FROM {}",
         target.table(STATE_TABLE)
@@ -143,6 +145,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         Some(branch),
         Some(location),
         Some(version),
+        committed,
         open_since,
         compacting,
         every,
@@ -161,6 +164,7 @@ pub fn read(session: &Session, target: &Target) -> Result<State> {
         branch: branch.clone(),
         location: location.clone(),
         version: Version(version.parse().map_err(|_| damaged())?),
+        committed_ms: committed.as_ref().and_then(|time| time.parse().ok()),
         open_since: open_since.as_ref().map(|since| since.parse()).transpose().map_err(|_| damaged())?,
         compacting: compacting.as_ref().and_then(|seconds| seconds.parse().ok()),
         upkeep: MaintenanceSettings {
@@ -193,14 +197,8 @@ pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
 }
 
 /// Makes the two tables, with the state of a copy at `version`.
-pub fn create(
-    session: &Session,
-    target: &Target,
-    of: &Identity,
-    version: Version,
-    owner: &Owner,
-    terms: &Terms,
-) -> Result<()> {
+pub fn create(connection: &Connection, version: Version, terms: &Terms) -> Result<()> {
+    let Connection { session, target, owner, branch: of, .. } = connection;
     session.run(&format!(
         "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
          open_since BIGINT, compacting BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
@@ -213,7 +211,7 @@ pub fn create(
         target.table(COLUMNS_TABLE)
     ))?;
     session.run(&format!(
-        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, NULL, {}, {}, NULL, {}, {}, '{}')",
+        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, NULL, {}, {}, {}, {}, {}, '{}')",
         target.table(STATE_TABLE),
         quote_text(&of.location),
         quote_text(&of.store),
@@ -221,11 +219,17 @@ pub fn create(
         of.branch_id,
         terms.upkeep.every.as_secs(),
         terms.upkeep.keep.as_secs(),
+        committed(connection, version),
         quote_text(&owner.token()),
         quote_text(&terms.selection.to_text()),
         terms.on_mismatch,
     ))?;
     Ok(())
+}
+
+/// The value of the column `committed` for a version.
+fn committed(connection: &Connection, version: Version) -> String {
+    connection.source.time_of(version).map_or("NULL".into(), |time| format!("epoch_ms({time})"))
 }
 
 /// Moves the state from one version to the next. Fails with `Overtaken` if it is not where it was left.
@@ -245,9 +249,10 @@ pub fn close(session: &Session, target: &Target, owner: &Owner, moved: Moved) ->
 }
 
 /// Writes the version of a mirror in a lake, so that no snapshot is needed to know it.
-pub fn settle(session: &Session, target: &Target, owner: &Owner, version: Version, compacting: bool) -> Result<()> {
+pub fn settle(connection: &Connection, version: Version, compacting: bool) -> Result<()> {
+    let (Connection { session, target, owner, .. }, committed) = (connection, committed(connection, version));
     let compacting = if compacting { "epoch(now())::BIGINT" } else { "NULL" };
-    let set = format!("version = {version}, open_since = NULL, compacting = {compacting}");
+    let set = format!("version = {version}, committed = {committed}, open_since = NULL, compacting = {compacting}");
     move_row(session, target, owner, &set, "version <=", version)
 }
 
@@ -305,9 +310,10 @@ pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, te
 }
 
 /// Leaves in order: the next applier need not ask whether this one lives.
-pub fn release(session: &Session, target: &Target, owner: &Owner, version: Version) -> Result<()> {
+pub fn release(connection: &Connection, version: Version) -> Result<()> {
+    let (Connection { session, target, owner, .. }, committed) = (connection, committed(connection, version));
     session.run(&format!(
-        "UPDATE {} SET owner = '', version = {version}, open_since = NULL WHERE owner = {}",
+        "UPDATE {} SET owner = '', version = {version}, committed = {committed}, open_since = NULL WHERE owner = {}",
         target.table(STATE_TABLE),
         quote_text(&owner.token())
     ))?;

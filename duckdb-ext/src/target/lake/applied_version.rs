@@ -170,9 +170,24 @@ pub fn version(session: &Session, target: &Target, of: &Identity, state: &State)
     Ok(Some(newest.max(state.version)))
 }
 
+/// When the version that the mirror shows was committed in the store, in ms since 1970, if that was noted.
+pub fn time(session: &Session, target: &Target, of: &Identity, state: &State) -> Result<Option<i64>> {
+    let Some(since) = state.open_since else { return Ok(state.committed_ms) };
+    let info = "TRY_CAST(commit_extra_info AS JSON)";
+    let newest = session.value(&format!(
+        "SELECT max(TRY_CAST(({info}->>'time_ms') AS BIGINT))::VARCHAR FROM {} WHERE snapshot_id > {since} AND {}",
+        history(session, target),
+        marked_by(target, of, info),
+    ))?;
+    Ok(newest.and_then(|time| time.parse().ok()).max(state.committed_ms))
+}
+
 /// A snapshot at which a mirror whose row is settled shows the version that its applier knows. If there is one, it is the mirror's
 /// own newest: other mirrors of the lake expire theirs.
-pub fn snapshot_showing(Connection { session, target, owner, branch }: &Connection, version: Version) -> Result<i64> {
+pub fn snapshot_showing(
+    Connection { session, target, owner, branch, .. }: &Connection,
+    version: Version,
+) -> Result<i64> {
     let marked = marked_by(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
     let own =
         session.value(&format!("SELECT max(snapshot_id)::VARCHAR FROM {} WHERE {marked}", history(session, target)))?;

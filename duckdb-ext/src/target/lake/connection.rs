@@ -44,11 +44,13 @@ impl LakeConnection {
 
     /// The message of a snapshot and its extra information.
     pub fn labels(&self, what: &str, version: Option<Version>) -> (String, String) {
-        let Connection { target, branch, .. } = &self.connection;
+        let Connection { target, branch, source, .. } = &self.connection;
         let message = format!("{} {}: {what}", branch.location, branch.branch);
+        let time = version.and_then(|version| source.time_of(version));
+        let time = time.map_or(String::new(), |time| format!(", \"time_ms\": {time}"));
         let version = version.map_or(String::new(), |version| format!(", \"version\": {version}"));
         let extra = format!(
-            "{{\"store\": \"{}\", \"branch_id\": {}, \"schema\": {}{version}}}",
+            "{{\"store\": \"{}\", \"branch_id\": {}, \"schema\": {}{version}{time}}}",
             branch.store,
             branch.branch_id,
             serde_json::Value::from(target.schema.as_str())
@@ -60,8 +62,7 @@ impl LakeConnection {
     pub fn settle(&mut self, version: Version, compacting: bool) -> Result<()> {
         self.transaction(|lake| {
             lake.check_owner()?;
-            let Connection { session, target, owner, .. } = &lake.connection;
-            state::settle(session, target, owner, version, compacting)?;
+            state::settle(&lake.connection, version, compacting)?;
             lake.mark(&format!("settled at version {version}"), Some(version))
         })?;
         self.applied.settled();

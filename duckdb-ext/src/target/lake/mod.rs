@@ -23,6 +23,6 @@ mod inlining;
 mod maintenance;
 mod writer;
 
-pub use applied_version::{history, marked_by, snapshot_showing, version as shown_version};
+pub use applied_version::{history, marked_by, snapshot_showing, time as shown_time, version as shown_version};
 pub use files::Catalogued;
 pub use writer::LakeWriter;
