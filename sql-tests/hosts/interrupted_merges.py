@@ -1,4 +1,4 @@
-"""Interrupts maniac_merge and maniac_apply at each of their statements. Argument: the SQLite extension."""
+"""Interrupts maniac_merge and maniac_apply at each of their statements. Arguments: the SQLite extension, and a case."""
 
 import itertools
 import sqlite3
@@ -9,8 +9,8 @@ loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
 
 
-def connect(store, branch="main"):
-    return sqlite3.connect(f"file:{store}?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
+def connect(branch="main"):
+    return sqlite3.connect(f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
 
 
 def state(db):
@@ -18,10 +18,10 @@ def state(db):
     return [db.execute(query).fetchall() for query in queries + ["PRAGMA reverse_unordered_selects"]]
 
 
-def run(store, call, begin):
-    db = connect(store)
+def run(call, begin):
+    db = connect()
     db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, v); SELECT maniac_branch_create('b')")
-    other = connect(store, "b")
+    other = connect("b")
     other.execute("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)")
     changeset = other.execute("SELECT maniac_changeset(1, maniac_head())").fetchone()[0]
     other.execute("ALTER TABLE t ADD w")
@@ -47,6 +47,9 @@ def run(store, call, begin):
         db.execute("PRAGMA application_id = 7")
 
 
-run("merged", "SELECT maniac_merge('b')", "")
-run("applied", "SELECT maniac_apply(:changeset)", "")
-run("inside", "SELECT maniac_apply(:changeset)", "BEGIN")
+CASES = {
+    "merged": ("SELECT maniac_merge('b')", ""),
+    "applied": ("SELECT maniac_apply(:changeset)", ""),
+    "applied_in_a_transaction": ("SELECT maniac_apply(:changeset)", "BEGIN"),
+}
+run(*CASES[sys.argv[2]])

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-use crate::tools::workspace_root;
+use crate::tools::{python, workspace_root};
 use crate::{Kind, Session, Tools};
 
 /// Every version that the tests run in, as `tools/setup.sh` pins them. The packages of DuckLake end at the first.
@@ -101,4 +101,17 @@ pub fn prints(output: &Output, expected: &str) {
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}: {stdout}{stderr}", output.status);
     assert_eq!((stdout.trim(), stderr.trim()), (expected, ""));
+}
+
+/// Runs a program of `hosts/` for each case, in a directory of its own, with the SQLite extension and the case as its arguments.
+pub fn run_cases(program: &str, cases: &[&str]) {
+    let failure = |case: &&str| {
+        let directory = tempfile::tempdir().unwrap();
+        let mut python = Command::new(python());
+        python.arg(workspace_root().join("sql-tests/hosts").join(program));
+        let output = python.arg(Tools::find().dist.join("maniac")).arg(case).current_dir(&directory).output().unwrap();
+        (!output.status.success()).then(|| format!("{case}: {}", String::from_utf8_lossy(&output.stderr)))
+    };
+    let failures: String = cases.iter().filter_map(failure).collect();
+    assert!(failures.is_empty(), "{failures}");
 }

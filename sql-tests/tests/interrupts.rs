@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use maniac_sql_tests::bucket::Bucket;
 use maniac_sql_tests::cluster::Node;
-use maniac_sql_tests::tools::{python, workspace_root};
+use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::{Expect, Tools};
 
 /// Runs a statement that would never end in a `sqlite3` of its own, interrupts it, and returns when that has ended.
@@ -58,9 +58,5 @@ fn serving_ends() {
 
 #[test]
 fn merges_and_changesets_are_whole_or_undone() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut python = Command::new(python());
-    python.arg(workspace_root().join("sql-tests/hosts/interrupted_merges.py"));
-    let output = python.arg(Tools::find().dist.join("maniac")).current_dir(&directory).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    run_cases("interrupted_merges.py", &["merged", "applied", "applied_in_a_transaction"]);
 }

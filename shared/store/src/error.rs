@@ -18,8 +18,8 @@ pub enum StoreError {
     BadKey { path: PathBuf, reason: String },
     /// A host adds how it reads such a file.
     #[error(
-        "{path} is not a Maniac store: it is an ordinary SQLite file; to turn it into one, open a new store in SQLite and \
-         SELECT maniac_import('{path}')"
+        "{path} is not a Maniac store: it seems to be an ordinary SQLite file; to turn it into one, open a new store in \
+         SQLite and SELECT maniac_import('{path}')"
     )]
     PlainFile { path: PathBuf },
     #[error("no branch \"{name}\" in {path}; its branches are: {known}")]

@@ -9,8 +9,8 @@ use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use lru::LruCache;
 use maniac_base::{StoreId, Version};
 use maniac_chunk::Compression;
+use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_disk::{Disk, Open};
 use maniac_log::{Log, LogError};
 use maniac_seal::{GivenKey, KeyChoice};
 use parking_lot::{Mutex, RwLock};
@@ -21,6 +21,9 @@ use crate::copies::install::{finish_left_over, show_checkpoint};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::store::{Limits, Store, Tending};
+
+/// The length of a plain SQLite file is a multiple of this.
+const LEAST_PAGE: u64 = 512;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpenOptions {
@@ -112,7 +115,10 @@ impl Store {
         };
         match stat {
             Ok(stat) if stat.is_directory => Ok(stat.identity),
-            Ok(_) if is_plain(&**disk, path) => Err(StoreError::PlainFile { path: path.to_owned() }),
+            // It is not read: to close a file ends the locks that SQLite has on it in this process.
+            Ok(stat) if stat.length > 0 && stat.length.is_multiple_of(LEAST_PAGE) => {
+                Err(StoreError::PlainFile { path: path.to_owned() })
+            }
             Ok(_) => Err(not_a_store(path, "it is a file, and a store is a directory")),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 Err(StoreError::NotFound { path: path.to_owned() })
@@ -149,10 +155,4 @@ impl Store {
 
 fn not_a_store(path: &Path, reason: impl Into<String>) -> StoreError {
     LogError::NotAStore { path: path.to_owned(), reason: reason.into() }.into()
-}
-
-fn is_plain(disk: &dyn Disk, path: &Path) -> bool {
-    let mut magic = [0; 16];
-    let read = disk.open(path, Open::Read).and_then(|file| file.read_exact_at(&mut magic, 0));
-    read.is_ok() && &magic == b"SQLite format 3\0"
 }

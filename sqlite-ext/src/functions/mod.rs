@@ -26,10 +26,11 @@ use crate::errors::sql;
 use crate::last_error::{Known, Newest};
 use crate::vfs;
 
-/// Functions that change a store may only be called from the top level: not from a trigger or view that somebody else
-/// put into a database.
 const READS: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_INNOCUOUS);
-const CHANGES: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_DIRECTONLY);
+/// Functions that change a store may only be called from the top level: not from a trigger or view that somebody else
+/// put into a database. SQLite 3.40 keeps them out of CHECK constraints only if they claim to be deterministic.
+const CHANGES: FunctionFlags =
+    FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_DIRECTONLY).union(FunctionFlags::SQLITE_DETERMINISTIC);
 
 /// Registers functions whose failures are kept for `maniac_last_error()`.
 struct Functions<'c> {
@@ -94,12 +95,14 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
         if !unsafe { context.get_connection() }?.is_autocommit() {
             return Err(rusqlite::Error::UserFunctionError("maniac_import cannot run inside a transaction".into()));
         }
-        on_store(context, |database| transfer::import(database, &path))
+        let go_on = go_on(context)?;
+        on_store(context, |database| transfer::import(database, &path, &go_on))
     })?;
     functions.add(c"maniac_export", 1, CHANGES, |context| {
         let path: String = context.get(0)?;
         check_writable(context, "maniac_export")?;
-        on_store(context, |database| transfer::export(database, &path))
+        let go_on = go_on(context)?;
+        on_store(context, |database| transfer::export(database, &path, &go_on))
     })?;
     functions.add(c"maniac_backup", 1, CHANGES, |context| {
         let path: String = context.get(0)?;

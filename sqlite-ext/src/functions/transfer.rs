@@ -20,15 +20,21 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const BETWEEN: Duration = Duration::from_millis(200);
 
 /// Replaces the branch's database by the one in a plain file, as one version, which is returned.
-pub fn import(database: &mut Database, path: &str) -> VfsResult<i64> {
+pub fn import(database: &mut Database, path: &str, go_on: &dyn Fn() -> bool) -> VfsResult<i64> {
     check_is_path(path)?;
+    if database.has_write_transaction() {
+        let message = "maniac_import cannot run inside a statement that writes; call it with SELECT";
+        return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+    }
     if Path::new(path).is_dir() {
         let message =
             format!("{path} is a directory, and no SQLite file: open it as a store, and maniac_export it to one");
         return Err(VfsError::new(ffi::SQLITE_ERROR, message));
     }
     let from = open_file(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0))
+    // In one transaction: otherwise the copy begins anew whenever somebody writes to the file.
+    from.execute_batch("BEGIN")
+        .and_then(|()| from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0)))
         .map_err(|error| failed(path, "cannot be read as a SQLite database", &error))?;
     let mut to = open_with(&database.branch_uri()?, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     let have = i64::from(database.store().page_size());
@@ -41,13 +47,13 @@ pub fn import(database: &mut Database, path: &str) -> VfsResult<i64> {
         );
         return Err(VfsError::new(ffi::SQLITE_ERROR, message));
     }
-    copy(&from, &mut to, "imported").map_err(|error| failed(path, "cannot be imported", &error))?;
+    copy(&from, &mut to, "imported", go_on).map_err(|error| failed(path, "cannot be imported", &error))?;
     drop(to);
     Ok(database.store().branch_head(database.branch())?.0 as i64)
 }
 
 /// Writes this connection's snapshot to a new plain file, and gives its size in bytes.
-pub fn export(database: &mut Database, path: &str) -> VfsResult<i64> {
+pub fn export(database: &mut Database, path: &str, go_on: &dyn Fn() -> bool) -> VfsResult<i64> {
     check_is_path(path)?;
     let folder = Path::new(".").join(path).parent().and_then(|folder| folder.canonicalize().ok());
     if folder.is_some_and(|folder| folder.starts_with(database.store().path())) {
@@ -64,8 +70,9 @@ pub fn export(database: &mut Database, path: &str) -> VfsResult<i64> {
     // A connection of its own, since the caller's is in the middle of a statement.
     let from = open_with(&database.snapshot_uri()?, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-    let exported = open_file(path, create)
-        .and_then(|mut to| copy(&from, &mut to, "exported").map_err(|error| failed(path, "cannot be written", &error)));
+    let exported = open_file(path, create).and_then(|mut to| {
+        copy(&from, &mut to, "exported", go_on).map_err(|error| failed(path, "cannot be written", &error))
+    });
     // Half a file is worse than none.
     exported.inspect_err(|_| drop(std::fs::remove_file(path)))?;
     let size = std::fs::metadata(path).map_err(|error| VfsError::new(ffi::SQLITE_IOERR, format!("{path}: {error}")))?;
@@ -136,17 +143,18 @@ fn open_file(path: &str, flags: OpenFlags) -> VfsResult<Connection> {
 
 /// A connection to what a URI of the store names.
 fn open_with(uri: &str, mode: OpenFlags) -> VfsResult<Connection> {
-    let flags = mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let flags =
+        mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let name: &CStr = vfs::NAME;
     Connection::open_with_flags_and_vfs(uri, flags, name).map_err(|error| failed(uri, "cannot be opened", &error))
 }
 
-fn copy(from: &Connection, to: &mut Connection, done: &'static str) -> rusqlite::Result<()> {
+fn copy(from: &Connection, to: &mut Connection, done: &'static str, go_on: &dyn Fn() -> bool) -> rusqlite::Result<()> {
     let backup = Backup::new(from, to)?;
     let mut told = Progress::new(done);
-    loop {
+    while go_on() {
         match backup.step(STEP)? {
-            StepResult::Done => break,
+            StepResult::Done => return Ok(()),
             StepResult::More => {}
             // Somebody else writes to it; they will be done.
             _ => std::thread::sleep(Duration::from_millis(20)),
@@ -155,7 +163,7 @@ fn copy(from: &Connection, to: &mut Connection, done: &'static str) -> rusqlite:
         let pages = |count: i32| count.max(0) as u64;
         told.tell(pages(progress.pagecount - progress.remaining), pages(progress.pagecount));
     }
-    Ok(())
+    Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), Some("interrupted".into())))
 }
 
 fn failed(what: &str, how: &str, error: &rusqlite::Error) -> VfsError {

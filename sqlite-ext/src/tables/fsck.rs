@@ -15,6 +15,7 @@ pub struct Fsck;
 impl TableFunction for Fsck {
     const RELATION: Relation = relations::FSCK;
     const ARGUMENTS: &'static [(&'static str, &'static str)] = &[("path", "TEXT")];
+    const IS_INNOCUOUS: bool = false;
 
     fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
         Ok(relations::fsck(database.store().fsck()?))

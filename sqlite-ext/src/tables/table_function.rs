@@ -29,6 +29,9 @@ pub trait TableFunction: 'static {
     /// again, so that only what can't hold needs to be left out.
     const FILTERS: &'static [(usize, IndexConstraintOp)] = &[];
 
+    /// Whether views may use it, whoever wrote them: it reads nothing but the connection's store.
+    const IS_INNOCUOUS: bool = true;
+
     /// `arguments` has a value for each of ARGUMENTS, `None` where the caller gave none, and then one for each of FILTERS.
     fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows>;
 
@@ -86,8 +89,7 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
         _: &[u8],
         _: &[&[u8]],
     ) -> Result<(Cow<'static, CStr>, Self)> {
-        // It only reads the store, so that views may use it, whoever wrote them.
-        db.config(VTabConfig::Innocuous)?;
+        db.config(if T::IS_INNOCUOUS { VTabConfig::Innocuous } else { VTabConfig::DirectOnly })?;
         // SAFETY: the handle is kept for as long as the table, which the connection outlives.
         let db = unsafe { db.handle() };
         let newest = newest.cloned().unwrap_or_default();

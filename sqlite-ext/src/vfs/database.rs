@@ -36,6 +36,8 @@ pub struct Database {
     bucket: Option<Request>,
     /// When it has last looked whether another process has asked for copies.
     looked: Instant,
+    /// SQLite has given it to a second connection, which may have asked for another branch.
+    pub is_shared: bool,
 }
 
 impl Database {
@@ -67,9 +69,11 @@ impl Database {
             None => store.branch(request.branch.as_deref().unwrap_or("main"))?.id,
         };
         let at = request.at.clone().map(|at| store.resolve(branch, at)).transpose()?;
+        let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
         let target = Target { branch, at, read_only: request.read_only };
         let connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
-        Ok(Database { connection, conflicts: Vec::new(), bucket: url.map(|_| request.clone()), looked: Instant::now() })
+        let bucket = url.map(|_| request.clone());
+        Ok(Database { connection, conflicts: Vec::new(), bucket, looked: Instant::now(), is_shared: false })
     }
 
     /// Goes on with the store that has taken the place of an empty one.
@@ -130,11 +134,11 @@ impl Database {
         name.map_or(Ok(self.branch()), |name| Ok(self.store().branch(name)?.id))
     }
 
-    /// A URI that opens this connection's branch.
+    /// A URI that opens this connection's branch. The store is open, and needs no key: the process's may be another one's.
     pub fn branch_uri(&self) -> VfsResult<String> {
         let path = uri::percent(&self.store().path().to_string_lossy());
         let branch = uri::percent(&self.store().branch_by_id(self.branch())?.name);
-        Ok(format!("file:{path}?branch={branch}"))
+        Ok(format!("file:{path}?branch={branch}&keyfile="))
     }
 
     /// A URI that opens the version that this connection sees.
@@ -168,6 +172,11 @@ impl Database {
             ffi::SQLITE_LOCK_PENDING => Level::Pending,
             _ => Level::Exclusive,
         };
+        if self.is_shared {
+            let message = "SQLite's shared cache is not supported: branches of one store would share their pages; open the \
+                           store with cache=private";
+            return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
+        }
         if let Some(request) = &self.bucket
             && self.connection.level() == Level::Unlocked
             && !self.store().is_in_place()

@@ -228,8 +228,14 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
     // SAFETY: SQLite's handle; each operation's argument has the type that SQLite documents for it.
     unsafe {
         if op == ffi::SQLITE_FCNTL_PDB {
-            (*file.cast::<FileHandle>()).connection = argument.cast();
-            return ffi::SQLITE_OK;
+            // SQLite tells this whenever a connection opens the file. A second one is all that a VFS sees of a shared cache.
+            let before = std::mem::replace(&mut (*file.cast::<FileHandle>()).connection, argument.cast());
+            return on_file(file, |file| {
+                if let OpenFile::Database(database) = file {
+                    database.is_shared = !before.is_null();
+                }
+                Ok(ffi::SQLITE_OK)
+            });
         }
         let connection = (*file.cast::<FileHandle>()).connection;
         on_file(file, |file| match (file, op) {

@@ -17,6 +17,8 @@ pub struct Request {
     pub branch: Option<String>,
     /// Only this moment of the branch, read only.
     pub at: Option<Moment>,
+    /// Nothing tells where its transactions begin, so that it stays at the version that is the newest now.
+    pub has_no_locks: bool,
     pub read_only: bool,
     pub create: bool,
     pub key: KeyChoice,
@@ -60,6 +62,8 @@ impl Request {
             return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
         }
         let at = parameter("at").map(|text| Moment::parse(&text)).transpose()?;
+        let is_on = |value: String| !["0", "no", "off", "false"].contains(&value.to_ascii_lowercase().as_str());
+        let has_no_locks = ["nolock", "immutable"].into_iter().filter_map(&parameter).any(is_on);
         // SQLite has put the mode of a URI into the flags; that of a plain name comes here only.
         let (only_reads, must_exist) = match parameter("mode").as_deref() {
             None | Some("rwc") => (false, false),
@@ -70,7 +74,7 @@ impl Request {
                 return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
             }
         };
-        let read_only = at.is_some() || only_reads || flags & ffi::SQLITE_OPEN_READONLY != 0;
+        let read_only = at.is_some() || has_no_locks || only_reads || flags & ffi::SQLITE_OPEN_READONLY != 0;
         let branch = parameter("branch");
         // Only `main` comes with a new store, and only its present: asking for anything else must not leave one behind.
         let create = flags & ffi::SQLITE_OPEN_CREATE != 0
@@ -90,7 +94,7 @@ impl Request {
                 Some(compression.map_err(|reason| VfsError::new(ffi::SQLITE_CANTOPEN, reason))?)
             }
         };
-        Ok(Request { path, branch, at, read_only, create, key, compression })
+        Ok(Request { path, branch, at, has_no_locks, read_only, create, key, compression })
     }
 }
 

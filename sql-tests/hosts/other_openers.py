@@ -1,0 +1,86 @@
+"""Ways to open stores and files that must not do harm. Arguments: the SQLite extension, and the name of a case."""
+
+import ctypes
+import sqlite3
+import subprocess
+import sys
+import threading
+
+loader = sqlite3.connect(":memory:")
+loader.enable_load_extension(True)
+loader.load_extension(sys.argv[1])
+
+
+def connect(parameters=""):
+    return sqlite3.connect(f"file:shop.maniac?vfs=maniac{parameters}", uri=True, isolation_level=None)
+
+
+def plain():
+    db = sqlite3.connect("plain.db", isolation_level=None)
+    db.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t(x); INSERT INTO t VALUES (1)")
+    return db
+
+
+def refused(db, sql, words):
+    try:
+        db.execute(sql).fetchall()
+    except sqlite3.Error as error:
+        said = f"{error} {db.execute('SELECT maniac_last_error()').fetchone()}" if words else ""
+        assert words in said, said
+    else:
+        raise AssertionError(f"{sql} was not refused")
+
+
+def shared_cache():
+    connect().executescript("CREATE TABLE t(x); INSERT INTO t VALUES (1); SELECT maniac_branch_create('dev')")
+    sqlite = ctypes.CDLL(sys.modules["_sqlite3"].__file__)
+    sqlite.sqlite3_enable_shared_cache(1)
+    main, dev = connect(), connect("&branch=dev")
+    refused(dev, "DELETE FROM t", "cache=private")
+    connect("&branch=dev&cache=private").execute("DELETE FROM t")
+    assert connect("&cache=private").execute("SELECT x FROM t").fetchall() == [(1,)]
+    main.close()
+
+
+def no_locks():
+    writer = connect()
+    writer.executescript("CREATE TABLE a(x); CREATE TABLE b(x); INSERT INTO a VALUES (0); INSERT INTO b VALUES (0)")
+    for parameter in ["nolock", "immutable"]:
+        reader = connect(f"&{parameter}=1")
+        reader.execute("BEGIN")
+        a = reader.execute("SELECT x FROM a").fetchall()
+        writer.executescript("BEGIN; UPDATE a SET x = x + 1; UPDATE b SET x = x + 1; COMMIT")
+        assert reader.execute("SELECT x FROM b").fetchall() == a, parameter
+
+
+def locks_of_a_plain_file():
+    def count():
+        program = "import sqlite3; print(sqlite3.connect('plain.db').execute('SELECT count(*) FROM t').fetchone()[0])"
+        return int(subprocess.check_output([sys.executable, "-c", program]))
+
+    db = plain()
+    refused(connect(), "ATTACH 'plain.db' AS other", "maniac_import")
+    # Without our locks, that process would take itself for the last one, and delete the file with the next commit.
+    assert count() == 1
+    db.execute("INSERT INTO t VALUES (2)")
+    assert count() == 2
+
+
+def import_that_waits():
+    plain().close()
+    db, other = connect(), connect()
+    db.execute("CREATE TABLE log(x)")
+    refused(db, "INSERT INTO log VALUES (maniac_import('plain.db'))", "inside a statement that writes")
+    other.execute("BEGIN IMMEDIATE")
+    done = threading.Event()
+
+    def interrupt():
+        while not done.wait(0.1):
+            db.interrupt()
+
+    threading.Thread(target=interrupt, daemon=True).start()
+    refused(db, "SELECT maniac_import('plain.db')", "")
+    done.set()
+
+
+globals()[sys.argv[2]]()
