@@ -28,11 +28,21 @@ impl<'f> Calls<'f> {
         let class = text(tree, "class");
         if !class.is_empty() {
             let plain = bare(tree);
+            // In a struct its alias is the name of a field.
+            let named = |name: String| {
+                let mut named = column(&[&name]);
+                named["alias"] = Json::from(text(tree, "alias"));
+                named
+            };
             if let Some(at) = self.keys.iter().position(|key| *key == plain) {
-                return Ok(column(&[&format!("k{at}")]));
+                return Ok(named(format!("k{at}")));
             }
             if class == "FUNCTION" && self.functions.is_aggregate(text(tree, "function_name")) {
-                return Ok(column(&[&format!("a{}", self.call(tree, plain)?)]));
+                return Ok(named(format!("a{}", self.call(tree, plain)?)));
+            }
+            let is_unnamed = |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
+            if text(tree, "function_name").starts_with("struct_") && arguments(tree).iter().any(is_unnamed) {
+                return Err("a field of a struct has the name of a column".to_string());
             }
             if matches!(class, "COLUMN_REF" | "LAMBDA") {
                 return Err("a column is made of more than its keys and aggregates".to_string());

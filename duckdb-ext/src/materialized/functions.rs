@@ -26,7 +26,7 @@ const OF_ITS_ARGUMENTS: [&str; 3] = ["json_each", "json_tree", "unnest"];
 const OF_THE_SESSION: [&str; 6] =
     ["getvariable", "current_setting", "version", "current_localtime", "current_localtimestamp", "getenv"];
 /// What SQL calls by its name alone, for which DuckDB's list has other names.
-const BY_NAME_ALONE: [&str; 3] = ["current_time", "localtime", "localtimestamp"];
+const BY_NAME_ALONE: [&str; 4] = ["current_time", "current_timestamp", "localtime", "localtimestamp"];
 
 /// The functions of a database by their names in lower case.
 #[derive(Debug, Default)]
@@ -61,8 +61,8 @@ impl Functions {
     /// A call with so many arguments; `None` for what DuckDB does not list.
     pub fn kind(&self, name: &str, arguments: usize) -> Option<FunctionKind> {
         let name = name.to_lowercase();
-        // The time since then.
-        if name == "age" && arguments == 1 {
+        // The time since then. In `born.age()` the value is no argument.
+        if name == "age" && arguments < 2 {
             return Some(FunctionKind::Volatile);
         }
         self.0.get(&name).copied()

@@ -70,10 +70,10 @@ impl MaintainedViews {
         self.write(writer)
     }
 
-    /// Keeps the source's tables from taking the views' names.
+    /// Keeps the source's tables from taking the names of views, and of what is kept for them.
     pub fn claim(&self, tables: &mut Tables) {
         for view in &self.list {
-            tables.names().keep(&view.name);
+            [&view.name, &view.kept_in].into_iter().for_each(|name| tables.names().keep(name));
         }
     }
 

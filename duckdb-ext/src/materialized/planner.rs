@@ -119,7 +119,8 @@ impl Planner<'_> {
         for ((_, inner), kinds) in links.flat_map(|link| &mut link.keys).zip(kinds.chunks(2)) {
             if let [outer, own] = kinds
                 && outer.kind != own.kind
-                && (own.kind == "VARCHAR" || outer.kind == "DOUBLE")
+                && (["VARCHAR", "JSON"].contains(&own.kind.as_str())
+                    || ["DOUBLE", "FLOAT"].contains(&outer.kind.as_str()) && own.kind != "DOUBLE")
             {
                 *inner = format!("CAST({inner} AS {})", outer.kind);
             }

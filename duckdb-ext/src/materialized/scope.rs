@@ -13,8 +13,8 @@ pub struct Scope<'f> {
     pub sources: Vec<Source>,
     /// What they are, with their columns. Plans are without these, so that a new column changes nothing.
     pub tables: Vec<Relation>,
-    /// Columns by which a USING has joined, in lower case, with the source on its right.
-    pub merged: Vec<(usize, String)>,
+    /// Columns by which a USING has joined, in lower case, with the sources on its left and right.
+    pub merged: Vec<(String, usize, usize)>,
     /// What the SELECT gives names to.
     aliases: HashMap<String, Json>,
 }
@@ -47,6 +47,12 @@ impl<'f> Scope<'f> {
         self.sources.iter().position(|source| source.alias.eq_ignore_ascii_case(alias))
     }
 
+    /// The sources that a USING has joined by a column.
+    fn merges(&self, name: &str) -> impl Iterator<Item = (usize, usize)> {
+        let name = name.to_lowercase();
+        self.merged.iter().filter(move |(merged, ..)| *merged == name).map(|(_, left, right)| (*left, *right))
+    }
+
     /// A part of the SELECT list, with columns in the place of a star.
     pub fn expand(&self, tree: &Json) -> Outcome<Vec<Json>> {
         if text(tree, "class") != "STAR" {
@@ -61,13 +67,19 @@ impl<'f> Scope<'f> {
         let chosen = sources.filter(|(_, source)| of.is_empty() || source.alias.eq_ignore_ascii_case(of));
         let columns =
             chosen.flat_map(|(at, source)| self.tables[at].columns.iter().map(move |name| (at, source, name)));
-        let shown =
-            columns.filter(|(at, _, name)| !of.is_empty() || !self.merged.contains(&(*at, name.to_lowercase())));
+        let is_merged = |at: usize, name: &str| self.merges(name).any(|(_, right)| right == at);
+        let shown = columns.filter(|(at, _, name)| !of.is_empty() || !is_merged(*at, name));
         Ok(shown.map(|(_, source, name)| column(&[&source.alias, name])).collect())
     }
 
     /// Refuses what can't be followed in an expression, and gives its columns the names of their sources.
     pub fn check(&self, tree: &mut Json) -> Outcome<()> {
+        self.check_part(tree, false)
+    }
+
+    /// A lambda has names of its own. JSON's `->` is parsed as one, too.
+    fn check_part(&self, tree: &mut Json, in_lambda: bool) -> Outcome<()> {
+        let in_lambda = in_lambda || text(tree, "class") == "LAMBDA";
         match text(tree, "class") {
             "WINDOW" => return Err(Refusal::new("a window function looks at rows of all groups", tree)),
             "SUBQUERY" => {
@@ -76,14 +88,12 @@ impl<'f> Scope<'f> {
             "STAR" => return Err(Refusal::new("name the columns: a star is followed by itself only", tree)),
             "POSITIONAL_REFERENCE" => return Err(Refusal::new("name the column: its number is not followed", tree)),
             "PARAMETER" => return Err(Refusal::last("a view has no parameters", tree)),
-            "COLUMN_REF" => return self.resolve(tree),
-            // Its names are its own.
-            "LAMBDA" => return Ok(()),
+            "COLUMN_REF" if !in_lambda => return self.resolve(tree),
             _ => {}
         }
         match tree {
-            Json::Array(items) => items.iter_mut().try_for_each(|item| self.check(item)),
-            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.check(field)),
+            Json::Array(items) => items.iter_mut().try_for_each(|item| self.check_part(item, in_lambda)),
+            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.check_part(field, in_lambda)),
             _ => Ok(()),
         }
     }
@@ -96,7 +106,8 @@ impl<'f> Scope<'f> {
         if names.get(1).is_some_and(|name| self.named(first).is_some_and(|at| self.tables[at].has(name))) {
             return Ok(());
         }
-        match self.tables.iter().position(|table| table.has(first)) {
+        let merged = self.merges(first).next().map(|(left, _)| left);
+        match merged.or_else(|| self.tables.iter().position(|table| table.has(first))) {
             Some(at) => {
                 let names = std::iter::once(&self.sources[at].alias).chain(&names).cloned();
                 tree["column_names"] = names.collect::<Vec<_>>().into();

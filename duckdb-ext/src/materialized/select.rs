@@ -149,7 +149,7 @@ impl Reader<'_> {
                     if let (Some(left), Some(right)) = (find(first, before), find(before, self.scope.tables.len())) {
                         let side = |at: usize| column(&[&self.scope.sources[at].alias, name]);
                         keys.push((left, side(left), side(right)));
-                        self.scope.merged.push((right, name.to_lowercase()));
+                        self.scope.merged.push((name.to_lowercase(), left, right));
                     }
                 }
                 if let Some(condition) = node.get_mut("condition").filter(|tree| !tree.is_null()) {
@@ -214,7 +214,8 @@ impl Reader<'_> {
     fn grouping(&self, node: &Json, listed: &[Item], having: bool, distinct: bool) -> Outcome<Grouping> {
         let expressions = items(node, "group_expressions");
         let all = text(node, "aggregate_handling") == "FORCE_AGGREGATES";
-        let is_grouped = all || having || !expressions.is_empty() || listed.iter().any(|item| item.is_aggregate);
+        let has_aggregate = listed.iter().any(|item| item.is_aggregate);
+        let is_grouped = all || having || !items(node, "group_sets").is_empty() || has_aggregate;
         if distinct && is_grouped {
             return Err(Refusal::new(
                 "DISTINCT beside groups is not followed: leave it out, or group by every column",
@@ -232,7 +233,11 @@ impl Reader<'_> {
             };
             // By constants alone there is one group, also without any rows.
             let is_key = |at: &usize| !listed[*at].is_aggregate && reads_columns(&listed[*at].tree);
-            return Ok(Grouping::By((0..listed.len()).filter(is_key).collect()));
+            let keys: Vec<usize> = (0..listed.len()).filter(is_key).collect();
+            if keys.is_empty() && !has_aggregate {
+                return Err(Refusal::new("GROUP BY ALL of constants alone is not followed: write DISTINCT", node));
+            }
+            return Ok(Grouping::By(keys));
         }
         if !is_grouped {
             return Ok(Grouping::None);

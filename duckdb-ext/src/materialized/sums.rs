@@ -171,14 +171,21 @@ impl Sums {
 
     /// Keys and aggregates by the names that `shown` has for them, of what is kept.
     pub fn values(&self) -> String {
+        // A lake keeps a HUGEINT as a DECIMAL, with which `//` and others would do something else.
+        let typed =
+            |name: String, kind: &str| if kind == "HUGEINT" { format!("CAST({name} AS HUGEINT)") } else { name };
         let aggregates = self.parts.iter().enumerate().map(|(at, part)| match part.what {
             What::Rows if part.filter.is_none() => format!("n AS a{at}"),
             What::Rows | What::Count => format!("c{at} AS a{at}"),
-            What::Sum => format!("CASE WHEN c{at} > 0 THEN s{at} END AS a{at}"),
+            What::Sum => {
+                let sum = typed(format!("s{at}"), &sum_of(&part.kind).unwrap_or_default());
+                format!("CASE WHEN c{at} > 0 THEN {sum} END AS a{at}")
+            }
             What::Average => format!("q{at} AS a{at}"),
-            What::Least | What::Greatest => format!("m{at} AS a{at}"),
+            What::Least | What::Greatest => format!("{} AS a{at}", typed(format!("m{at}"), &part.kind)),
         });
-        let values = self.key_names().into_iter().chain(aggregates).collect::<Vec<_>>();
+        let keys = self.keys.iter().enumerate().map(|(at, kind)| format!("{} AS k{at}", typed(format!("k{at}"), kind)));
+        let values = keys.chain(aggregates).collect::<Vec<_>>();
         // A view may have no columns but constants.
         if values.is_empty() { "n".to_string() } else { values.join(", ") }
     }

@@ -169,12 +169,31 @@ impl<'s> Parser<'s> {
             return Err(Refusal { why: text(&tree, "error_message").to_string(), at, is_final: true });
         }
         match tree.get_mut("statements").and_then(Json::as_array_mut).map(std::mem::take).unwrap_or_default() {
-            statements if statements.len() == 1 => Ok(statements.into_iter().next().unwrap_or_default()),
+            statements if statements.len() == 1 => {
+                let mut statement = statements.into_iter().next().unwrap_or_default();
+                self.cast_doubles(&mut statement).map(|()| statement)
+            }
             statements => Err(Refusal {
                 why: format!("one query makes a view, not {}", statements.len()),
                 at: None,
                 is_final: true,
             }),
+        }
+    }
+
+    /// DuckDB would print 1e-1 as 0.1, which is a DECIMAL.
+    fn cast_doubles(&self, tree: &mut Json) -> Outcome<()> {
+        if text(tree, "class") == "CONSTANT" && tree["value"]["type"]["id"] == "DOUBLE" {
+            let cast = self.read(&format!("SELECT CAST('{}' AS DOUBLE)", tree["value"]["value"]))?;
+            let alias = tree["alias"].take();
+            *tree = cast["node"]["select_list"][0].clone();
+            tree["alias"] = alias;
+            return Ok(());
+        }
+        match tree {
+            Json::Array(items) => items.iter_mut().try_for_each(|item| self.cast_doubles(item)),
+            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.cast_doubles(field)),
+            _ => Ok(()),
         }
     }
 
