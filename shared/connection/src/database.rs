@@ -111,7 +111,10 @@ impl Database {
         self.state.settle(Duration::MAX)?;
         match self.state.snapshot() {
             Some(snapshot) => Ok(snapshot.version()),
-            None => Ok(self.view.newest()?.version()),
+            None => {
+                self.view.catch_up()?;
+                Ok(self.view.newest()?.version())
+            }
         }
     }
 

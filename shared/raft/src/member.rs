@@ -95,9 +95,23 @@ fn ask_cluster(config: &Config, address: &str) -> Result<(Vec<MemberState>, Iden
     let (join, doubt, within) = (address.to_owned(), doubt(tls.as_ref()), config.timeout());
     let found = wait(threads.handle(), async move {
         let found = identify(&join, tls.as_ref()).await?;
-        Ok::<_, Status>((found.peer.nodes(within).await?, found))
+        let until = Instant::now() + within;
+        loop {
+            let nodes = found.peer.nodes(within).await?;
+            // One that has just founded a cluster is about to know it.
+            if nodes.iter().any(|node| node.is_here) || Instant::now() > until {
+                return Ok::<_, Status>((nodes, found));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
     });
-    found?.map_err(|status| refused(format!("{address} does not answer, {doubt}: {}", status.message())))
+    let (nodes, found) =
+        found?.map_err(|status| refused(format!("{address} does not answer, {doubt}: {}", status.message())))?;
+    // It doesn't know which ids are taken.
+    if !nodes.iter().any(|node| node.is_here) {
+        return Err(misconfigured(format!("the node at {address} is no member of a cluster: join one that is")));
+    }
+    Ok((nodes, found))
 }
 
 /// Looks again and again, and says whether it has come to that in time.
@@ -155,11 +169,19 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     if founds && !store.log().is_replica() && store.refresh()? > Version(0) && store.page_size() == 0 {
         return Err(misconfigured("this store has branches or settings, but no table: create one first".to_owned()));
     }
+    if founds && !store.log().is_replica() {
+        // Nodes send each other packs as they are, and each forgets old keys by itself.
+        store.reseal()?;
+    }
     // First, so that a store stays as it is where the address is taken.
     let listen = config.listen;
     let incoming = wait(runtime.handle(), async move { TcpIncoming::bind(listen) })?;
     let incoming = incoming.map_err(|error| refused(format!("{listen}: {error}")))?.with_nodelay(Some(true));
     let node = Node::open(store.clone(), Arc::new(WorkerThread::new().map_err(refused)?)).map_err(refused)?;
+    // It would speak for that node, without its vote and its entries.
+    if let Some(own) = Settings::id(store).filter(|own| *own != id && !node.is_new()) {
+        return Err(misconfigured(format!("this store is node {own}, not {id}: start it with \"id\": {own}")));
+    }
     match &config.join {
         None => node.found(id, address.clone()).map_err(refused)?,
         Some(join) if node.is_new() => node.join(ask_cluster(config, join)?.1.cluster).map_err(refused)?,
@@ -310,6 +332,36 @@ impl Member {
         self.raft.metrics().borrow_watched().current_leader
     }
 
+    fn check_leads(&self) -> Result<(), StoreError> {
+        // A node that has just started is about to be elected.
+        comes_to(Instant::now() + self.timeout, || self.leader().is_some());
+        match self.leader() {
+            Some(leader) if leader == self.id => Ok(()),
+            Some(leader) => Err(refused(format!("node {leader} leads the cluster: ask there"))),
+            None => Err(refused(NOBODY_LEADS)),
+        }
+    }
+
+    /// Refuses voters of whom no majority answers now. They would count from the moment of the change, which nothing could
+    /// take back.
+    fn check_majority(&self, voters: &BTreeSet<u64>) -> Result<(), StoreError> {
+        self.check_leads()?;
+        let asked = Instant::now();
+        let silent = || {
+            let is_heard =
+                |node: &MemberState| node.silent_ms.is_some_and(|ms| u128::from(ms) < asked.elapsed().as_millis());
+            let nodes = self.nodes().into_iter().filter(|node| voters.contains(&node.id) && !node.is_here);
+            nodes.filter(|node| !is_heard(node)).map(|node| node.id.to_string()).collect::<Vec<_>>()
+        };
+        if voters.is_empty() || comes_to(asked + self.timeout.max(SILENCE), || silent().len() * 2 < voters.len()) {
+            return Ok(());
+        }
+        let silent = silent().join(", ");
+        Err(refused(format!(
+            "no majority would be left, since node {silent} does not answer: start or remove that first"
+        )))
+    }
+
     /// Changes what the leader decides on; only the leader's process can.
     fn change<T, E>(
         &self,
@@ -319,13 +371,7 @@ impl Member {
     where
         E: std::fmt::Display,
     {
-        // A node that has just started is about to be elected.
-        comes_to(Instant::now() + self.timeout, || self.leader().is_some());
-        match self.leader() {
-            Some(leader) if leader == self.id => (),
-            Some(leader) => return Err(refused(format!("node {leader} leads the cluster: ask there"))),
-            None => return Err(refused(NOBODY_LEADS)),
-        }
+        self.check_leads()?;
         let (sender, outcome) = mpsc::channel();
         drop(self.handle.spawn(async move { sender.send(change.await.map(drop).map_err(refused)).is_ok() }));
         let until = Instant::now() + CHANGE;
@@ -358,7 +404,7 @@ impl Member {
             raft.add_learner(id, address, false).await.map_err(|error| error.to_string())
         })?;
         let has_all = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
-        comes_to(Instant::now() + CHANGE, || has_all() || !go_on());
+        comes_to(Instant::now() + CHANGE, || has_all() || !go_on() || !self.leads());
         if !has_all() {
             return Err(refused(format!("node {id} has not got everything yet; promote it when it has")));
         }
@@ -367,17 +413,20 @@ impl Member {
 
     /// Has a learner vote from now on.
     pub fn promote(&self, id: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
+        if self.nodes().iter().any(|node| node.id == id) {
+            self.check_majority(&self.raft.voter_ids().chain([id]).collect())?;
+        }
         let raft = self.raft.clone();
         self.change(go_on, async move { raft.change_membership(ChangeMembers::AddVoterIds([id].into()), true).await })
     }
 
     pub fn remove(&self, id: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
-        let (raft, voters) = (self.raft.clone(), self.raft.voter_ids().collect::<BTreeSet<u64>>());
+        let (raft, mut voters) = (self.raft.clone(), self.raft.voter_ids().collect::<BTreeSet<u64>>());
         if !self.nodes().iter().any(|node| node.id == id) {
             return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
         }
-        let change = match voters.contains(&id) {
-            true => ChangeMembers::RemoveVoters([id].into()),
+        let change = match voters.remove(&id) {
+            true => self.check_majority(&voters).map(|()| ChangeMembers::RemoveVoters([id].into()))?,
             false => ChangeMembers::RemoveNodes([id].into()),
         };
         self.change(go_on, async move { raft.change_membership(change, false).await })

@@ -41,11 +41,19 @@ impl Settings {
         Ok(Settings { config, socket, stopped: false, directory: directory(store)?, boot })
     }
 
-    /// What was written last in this directory, if it can be read.
+    /// What was written last, if it can be read: here, or where the directory was copied from.
+    fn written(store: &Store) -> Option<Settings> {
+        serde_json::from_slice(&read_whole(&**store.log().disk(), &path_of(store), MOST).ok()?).ok()
+    }
+
+    /// The same if it was written in this directory.
     fn read(store: &Store) -> Option<Settings> {
-        let bytes = read_whole(&**store.log().disk(), &path_of(store), MOST).ok()?;
-        let settings: Settings = serde_json::from_slice(&bytes).ok()?;
-        (settings.directory.1 == directory(store).ok()?.1).then_some(settings)
+        Settings::written(store).filter(|settings| directory(store).is_ok_and(|own| own.1 == settings.directory.1))
+    }
+
+    /// The node that the store was run as.
+    pub fn id(store: &Store) -> Option<u64> {
+        Settings::written(store).map(|settings| settings.config.id)
     }
 
     /// How the node is run now, or by whoever comes first.
@@ -70,7 +78,7 @@ impl Settings {
     pub fn write(&self, store: &Store) -> Result<(), StoreError> {
         let (disk, path) = (store.log().disk(), path_of(store));
         let bytes = serde_json::to_vec(self).map_err(refused)?;
-        let written = replace_whole(&**disk, &path, |file| file.write_all_at(&bytes, 0));
+        let written = replace_whole(&**disk, &path, |file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()));
         Ok(written.map_err(LogError::io(&path, "write"))?)
     }
 

@@ -26,7 +26,9 @@ use crate::commit::write_queue::is_awaited;
 use crate::error::StoreError;
 use crate::lock::{Task, TaskLock};
 use crate::manifests::catalog;
+use crate::moment::Moment;
 use crate::open::OpenOptions;
+use crate::retention::Retention;
 use crate::store::{Cluster, Store};
 
 /// What has become of the base of a transaction that only one leader could take.
@@ -339,6 +341,18 @@ impl Store {
                 return Ok(None);
             }
             from = index.last();
+        }
+    }
+
+    /// Whether the retention has a branch at a version, so that no node has removed it.
+    pub fn retains(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<bool, StoreError> {
+        let since_ms = match self.retention()? {
+            Retention::Versions(versions) => return Ok(at.0 >= self.head().0.saturating_sub(versions)),
+            Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),
+        };
+        match self.resolve(branch, Moment::Time(since_ms)) {
+            Err(StoreError::BeforeHistory { .. } | StoreError::Forgotten { .. }) => Ok(true),
+            oldest => Ok(oldest? <= at),
         }
     }
 

@@ -71,6 +71,7 @@ impl Store {
         self.refresh()?;
         let epoch = self.now();
         let index = epoch.index.read();
+        self.known_branch(&index, branch)?;
         let tag = index.tag(name).cloned().ok_or_else(|| self.no_such_tag(&index, name))?;
         // Another node of a cluster may have been first.
         if (tag.branch, tag.version) == (branch, version) {

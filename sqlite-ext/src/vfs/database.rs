@@ -80,7 +80,9 @@ impl Database {
     pub fn go_on_with(&mut self, store: Arc<Store>) {
         maniac_raft::attach(&store);
         let target = Target { branch: BranchId::MAIN, at: None, read_only: false };
+        let oldest = *self.connection.oldest_read();
         self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
+        *self.connection.oldest_read() = oldest;
     }
 
     /// Looks whether another process has asked for copies since the store was opened: once a second at most.

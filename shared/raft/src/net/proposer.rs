@@ -206,6 +206,8 @@ impl Proposer {
         let purged = metrics.purged.next_index();
         // Only this leader can have sent it, and it has sent no checkpoint since.
         let is_new = self.0.store.term_of(at).is_ok_and(|term| term == Some(Term(metrics.current_term)));
+        // Otherwise it may have let go of it by itself.
+        let is_retained = self.0.store.retains(branch, at).unwrap_or(false);
         for MemberState { id, address, is_here, version, .. } in self.nodes() {
             let is_behind = version.is_some_and(|version| version <= at.0);
             let has = match () {
@@ -218,7 +220,7 @@ impl Proposer {
             };
             let reason = match has {
                 Err(status) if status.code() == Code::NotFound => format!("node {id} does not have version {at}"),
-                Err(_) if !is_new => {
+                Err(_) if !is_new || !is_retained => {
                     format!("node {id} does not say whether it has version {at}")
                 }
                 _ => continue,

@@ -301,8 +301,10 @@ impl Index {
                 }
                 let TagNote { version, name } = note;
                 let tag = Tag { name: name.clone(), branch: header.branch, version, created_ms: header.time_ms };
-                // Of two that come at the same time, the first counts.
-                self.tags.entry(name).or_insert(tag);
+                // Of two that come at the same time, the first counts. Another node may have dropped the branch.
+                if self.branch(header.branch).is_some() {
+                    self.tags.entry(name).or_insert(tag);
+                }
             }
             _ => {
                 let name = String::from_utf8(note(entry)?.into_owned()).map_err(|_| "a tag's name is not UTF-8")?;

@@ -1,0 +1,86 @@
+//! What an operator may get wrong is refused before it costs a commit, or the cluster.
+
+use maniac_sql_tests::cluster::{Node, STEADY, cluster_of};
+use maniac_sql_tests::{Expect, Tools};
+
+const IMPATIENT: &str = r#", "election_ms": 20000, "timeout_ms": 2000"#;
+
+#[test]
+fn a_store_keeps_its_id() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(2, directory.path(), "SELECT 1", STEADY);
+    nodes[1].text("SELECT maniac_cluster_stop()");
+    nodes[1].id = 1;
+    let error = nodes[1].try_start(None, "").unwrap_err();
+    assert!(error.contains("this store is node 2, not 1"), "{error}");
+    nodes[1].id = 2;
+    nodes[1].try_start(None, STEADY).unwrap();
+    nodes[1].insert(1);
+}
+
+#[test]
+fn only_a_member_is_joined() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = cluster_of(1, directory.path(), "SELECT 1", "");
+    let [mut waiting, mut new] = [2, 3].map(|id| Node::new(&Tools::find(), directory.path(), id));
+    waiting.start(Some(&nodes[0].address));
+    let error = new.try_start(Some(&waiting.address), IMPATIENT).unwrap_err();
+    assert!(error.contains("is no member of a cluster"), "{error}");
+}
+
+#[test]
+fn a_majority_stays() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
+    nodes[2].session.kill().unwrap();
+    nodes[0].comes_to("SELECT silent_ms > 300 FROM maniac_cluster WHERE node = 3");
+    nodes[0].refuses("SELECT maniac_cluster_remove(2)", "no majority would be left, since node 3 does not answer");
+    nodes[0].text("SELECT maniac_cluster_remove(3), maniac_cluster_remove(2)");
+    let mut learner = Node::new(&Tools::find(), directory.path(), 4);
+    learner.try_start(Some(&nodes[0].address), STEADY).unwrap();
+    nodes[0].text(&format!("SELECT maniac_cluster_add(4, '{}', 'learner')", learner.address));
+    learner.session.kill().unwrap();
+    nodes[0].comes_to("SELECT silent_ms > 300 FROM maniac_cluster WHERE node = 4");
+    nodes[0].refuses("SELECT maniac_cluster_promote(4)", "node 4 does not answer");
+    nodes[0].insert(1);
+}
+
+#[test]
+fn no_branch_is_made_of_what_a_silent_node_may_have_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_retain(2)", STEADY);
+    nodes[0].insert(0);
+    let old = nodes[0].text("SELECT maniac_head()");
+    (1..5).for_each(|key| nodes[0].insert(key));
+    nodes[0].comes_to("SELECT versions_behind = 0 FROM maniac_cluster WHERE node = 3");
+    nodes[2].session.kill().unwrap();
+    nodes[0].refuses(&format!("SELECT maniac_branch_create('old', 'main', {old})"), "does not say whether it has");
+    nodes[0].text("SELECT maniac_branch_create('recent', 'main', maniac_head() - 1)");
+}
+
+#[test]
+fn functions_are_as_fresh_as_reads() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(1, directory.path(), "SELECT 1", "");
+    let mut learner = Node::new(&Tools::find(), directory.path(), 2);
+    learner.text("PRAGMA maniac_read = 'linearizable'");
+    learner.try_start(Some(&nodes[0].address), IMPATIENT).unwrap();
+    assert_eq!(learner.text("PRAGMA maniac_read"), "linearizable");
+    nodes[0].text(&format!("SELECT maniac_cluster_add(2, '{}', 'learner')", learner.address));
+    nodes[0].session.kill().unwrap();
+    assert!(learner.session.run("SELECT maniac_head()").is_err());
+}
+
+#[test]
+fn a_change_of_the_key_is_finished_first() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&Tools::find(), directory.path(), 1);
+    let (old, new) = ("ab".repeat(32), "cd".repeat(32));
+    std::fs::write(directory.path().join("old.key"), old).unwrap();
+    node.session.open("file:sealed.maniac?vfs=maniac&keyfile=old.key").unwrap();
+    let fill = "INSERT INTO t VALUES (randomblob(2000000)); SELECT maniac_checkpoint();".repeat(5);
+    node.text(&format!("CREATE TABLE t(x); {fill}"));
+    let start = format!(r#"maniac_cluster_start('{{"id": 1, "listen": "{}"}}')"#, node.address);
+    node.text(&format!("SELECT maniac_rekey('{new}'), {start}"));
+    assert_eq!(node.text("SELECT older_key_bytes FROM maniac_store"), "0");
+}
