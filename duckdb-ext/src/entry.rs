@@ -25,11 +25,22 @@ pub unsafe extern "C" fn maniac_init_c_api(
     unsafe { host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
 }
 
+/// DuckDB's defaults, and UTC.
+const FIXED_SETTINGS: [&str; 5] = [
+    "TimeZone = 'UTC'",
+    "Calendar = 'gregorian'",
+    "default_collation = ''",
+    "integer_division = false",
+    "ieee_floating_point_ops = true",
+];
+
 fn start(mut sessions: Vec<Session>, loans: Arc<Loans>) -> Result<()> {
     for session in &sessions {
         // What mappings and views make of a row must not depend on where and when that is done. Without DuckDB's ICU there are no
-        // other time zones.
-        let _ = session.run("SET SESSION TimeZone = 'UTC'");
+        // other time zones and calendars.
+        for setting in FIXED_SETTINGS {
+            let _ = session.run(&format!("SET SESSION {setting}"));
+        }
         // DuckDB 1.5 prints the lambdas of a view's query in a form that it warns of.
         let _ = session.run("SET SESSION lambda_syntax = 'ENABLE_SINGLE_ARROW'");
     }

@@ -27,6 +27,7 @@ mod load;
 mod materialized;
 mod mirror;
 mod past;
+mod references;
 mod schema;
 mod sessions;
 mod source;

@@ -78,7 +78,7 @@ impl Applier {
             selection,
             on_mismatch: self.terms.on_mismatch,
             mappings: self.mappings().clone(),
-            views: self.maintained.as_queries(),
+            views: self.maintained.as_queries(&self.writer.connection().target),
             tables,
             _begun: begun,
         })

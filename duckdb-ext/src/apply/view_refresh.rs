@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use maniac_changeset::ROWID_COLUMN;
 use maniac_sqlite_format::ViewText;
 use serde_json::Value as Json;
 
 use super::Applier;
 use super::views::{MARK, OfferedView, Reads, Views};
 use crate::error::{Error, Result};
+use crate::references::{references, replace};
 use crate::schema::{quote, quote_text};
 use crate::source::SourceView;
 use crate::target::Connection;
@@ -67,10 +69,11 @@ impl Applier {
         }
         let names: Vec<String> = text.columns.iter().map(|name| quote(name)).collect();
         let columns = if names.is_empty() { String::new() } else { format!("({})", names.join(", ")) };
+        let query = self.without_rowids(&text.query).map_err(|error| error.to_string())?;
         let statements = [
             // Only its own: a view that a user has made is in the way.
             if made { Views::drop_statement(target, &view.name) } else { "SELECT 1".to_string() },
-            format!("CREATE VIEW {shown}{columns} AS {}", text.query),
+            format!("CREATE VIEW {shown}{columns} AS {query}"),
             format!("COMMENT ON VIEW {shown} IS {}", quote_text(&format!("{MARK}{}", view.sql))),
         ];
         self.change_view(&format!("view {}", view.name), &statements).map_err(|error| match error {
@@ -79,6 +82,16 @@ impl Applier {
         })?;
         self.views.made.insert(key, (view.name.clone(), view.sql.clone()));
         Ok(())
+    }
+
+    /// A query that sees tables without a key as SQLite does: `*` and NATURAL JOIN would find their `_rowid_`.
+    fn without_rowids(&self, query: &str) -> Result<String> {
+        let sources = references(&self.writer.connection().session, query)?.into_iter().filter_map(|reference| {
+            let table = self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(&reference.table))?;
+            let rowid = table.columns.first().filter(|column| table.key_is_rowid && column.source == ROWID_COLUMN)?;
+            Some((reference, format!("(SELECT * EXCLUDE ({}) FROM {})", quote(&rowid.name), quote(&table.name))))
+        });
+        replace(query, sources.collect())
     }
 
     /// Fails with a reason if DuckDB may take the text for something else than SQLite does.

@@ -17,6 +17,9 @@ use crate::target::Target;
 /// What the comment of a mirror's view begins with.
 pub const MARK: &str = "view of the source: ";
 
+/// The table functions that SQLite has too, and whose rows come of their arguments.
+const TABLE_FUNCTIONS: [&str; 3] = ["generate_series", "json_each", "json_tree"];
+
 /// The comment of a view that shows a mirror's table in another schema, as a literal.
 pub fn alias_mark(target: &Target) -> String {
     quote_text(&format!("table of the mirror {}", target.schema))
@@ -101,6 +104,8 @@ pub struct Reads {
     local: HashSet<String>,
     /// `max` or `min` of several arguments: the greatest of them in SQLite, and an aggregate of many rows in DuckDB.
     extreme: Option<String>,
+    /// A table function that may read anything.
+    foreign: Option<String>,
 }
 
 impl Reads {
@@ -119,6 +124,10 @@ impl Reads {
                 if text("type") == "BASE_TABLE" {
                     let place = [text("catalog_name"), text("schema_name")].join(".");
                     self.tables.push((place.trim_matches('.').to_string(), text("table_name").to_string()));
+                }
+                if text("type") == "TABLE_FUNCTION" {
+                    let name = tree["function"]["function_name"].as_str().unwrap_or_default().to_lowercase();
+                    self.foreign = self.foreign.take().or((!TABLE_FUNCTIONS.contains(&name.as_str())).then_some(name));
                 }
                 // DuckDB 1.5 and 2.0.
                 let arguments = fields.get("children").or_else(|| fields.get("arguments"));
@@ -142,6 +151,9 @@ impl Reads {
             return Some(format!(
                 "it calls {function} with several arguments, which in DuckDB is an aggregate: write CASE WHEN instead"
             ));
+        }
+        if let Some(function) = &self.foreign {
+            return Some(format!("it reads {function}(), which is no table of the mirror"));
         }
         self.tables.iter().find_map(|(place, name)| {
             if !place.is_empty() {

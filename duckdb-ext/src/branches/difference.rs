@@ -52,8 +52,8 @@ impl BranchDifference {
         let differing = to.source.differing((&from.source.identity(), before), after, u64::MAX)?;
         let Some(differing) = differing.filter(|commit| !commit.unfollowed().any(|name| *name == new.source)) else {
             return Err(Error::input(format!(
-                "which rows of {table} differ can't be told: the store does not keep version {before} any more, or keys hold \
-                 NULL. Compare them all: FROM {} EXCEPT ALL FROM {}",
+                "which rows of {table} differ can't be told: the store does not keep version {before} any more, keys hold \
+                 NULL, or the table has another key. Compare them all: FROM {} EXCEPT ALL FROM {}",
                 from.target.table(&old.name),
                 to.target.table(&new.name)
             )));

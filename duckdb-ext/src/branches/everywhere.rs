@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::{Error, Result};
 use crate::host::{Answer, Question, Session, Wanted};
 use crate::mirror::Mirror;
-use crate::past::{references, replace};
+use crate::references::{references, replace};
 use crate::schema::{Names, quote, quote_text};
 use crate::sessions::Sessions;
 

@@ -16,9 +16,9 @@ use super::store;
 use super::tree::{Outcome, Refusal, said};
 use super::view::ViewTable;
 use crate::error::{Error, Result};
-use crate::schema::{MirrorTable, Tables, VIEWS_TABLE};
+use crate::schema::{MirrorTable, Tables, VIEWS_TABLE, quote};
 use crate::target::netting::{Net, NetTable};
-use crate::target::{Connection, Writer};
+use crate::target::{Connection, Target, Writer};
 
 /// Errors that have nothing to do with a view's query: the batch is tried again.
 const PASSING: [&str; 4] = ["IO Error", "HTTP Error", "INTERRUPT Error", "TransactionContext Error"];
@@ -51,10 +51,13 @@ impl MaintainedViews {
     }
 
     /// The same views for another mirror, where they keep no rows, and are still to be made.
-    pub fn as_queries(&self) -> MaintainedViews {
+    pub fn as_queries(&self, target: &Target) -> MaintainedViews {
         let list = self.list.iter().filter(|view| !view.is_beside_another()).map(|view| {
             let mut query = View::new(&view.name);
-            (query.sql, query.refresh) = (view.sql.clone(), Some(ALWAYS));
+            // A query may name this mirror's schema, and means the other one's there.
+            let plan = view.plan.as_ref().filter(|_| view.sql.to_lowercase().contains(&target.schema.to_lowercase()));
+            let sql = plan.map_or_else(|| view.sql.clone(), |plan| fill(&plan.query, &|at| quote(&plan.reads[at])));
+            (query.sql, query.refresh) = (sql, Some(ALWAYS));
             query
         });
         MaintainedViews { list: list.collect(), functions: self.functions.clone(), running: None }

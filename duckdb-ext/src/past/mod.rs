@@ -5,9 +5,7 @@
 //! ```
 
 mod query;
-mod references;
 mod tables;
 
 pub use query::PastQuery;
-pub use references::{references, replace};
 pub use tables::PastTable;

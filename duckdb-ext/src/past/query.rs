@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 
-use super::references::{Reference, references, replace};
 use super::tables::PastTables;
 use crate::error::{Error, Result};
 use crate::host::{Answer, Question, Session, Wanted};
 use crate::materialized::MaintainedView;
 use crate::mirror::Mirror;
+use crate::references::{Reference, references, replace};
 use crate::schema::Mapping;
 use crate::sessions::Sessions;
 

@@ -3,7 +3,22 @@
 use serde::de::IgnoredAny;
 
 pub fn is_json(text: &str) -> bool {
-    serde_json::from_str::<IgnoredAny>(text).is_ok()
+    serde_json::from_str::<IgnoredAny>(text).is_ok() && !has_lone_surrogate(text)
+}
+
+/// Whether valid JSON has half of a pair of escapes, as in a text that was cut inside an emoji. DuckDB refuses that.
+fn has_lone_surrogate(json: &str) -> bool {
+    let unit = |escape: &str| u16::from_str_radix(escape.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let mut rest = json;
+    while let Some(at) = rest.find('\\') {
+        let length = match unit(&rest[at..]) {
+            Some(0xd800..0xdc00) if matches!(unit(&rest[at + 6..]), Some(0xdc00..0xe000)) => 12,
+            Some(0xd800..0xe000) => return true,
+            _ => 2,
+        };
+        rest = &rest[at + length..];
+    }
+    false
 }
 
 #[cfg(test)]
@@ -17,6 +32,10 @@ mod tests {
         }
         for bad in ["", "{", "[1,]", "01", "\"a", "nul", "{a: 1}", "1 2", "\"\\x\"", "-", "1.", "'a'"] {
             assert!(!is_json(bad), "{bad}");
+        }
+        assert!(is_json(r#""\ud83d\ude00 \\ud83d""#));
+        for half in [r#""\ud83d""#, r#""\ude00""#, r#""\ud83d\u0041""#, r#"["\ud83d", "\ude00"]"#] {
+            assert!(!is_json(half), "{half}");
         }
         assert!(!is_json(&"[".repeat(100_000)));
     }

@@ -7,7 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageSource, Version};
-use maniac_diff::{Readable, Trees};
+use maniac_diff::{Readable, Trees, match_tables};
+use maniac_history::sound_schema_of;
 use maniac_sqlite_format::{Database, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
 use maniac_store::{Moment, StoreError};
 
@@ -66,10 +67,16 @@ impl Source for LocalSource {
         };
         let after = self.snapshot(to)?;
         let pages = before.differing_pages(&after).map_err(of_store)?;
-        match (pages.len() * after.page_size()) as u64 > most_bytes {
-            true => Ok(None),
-            false => difference(self, &before, &after).map(Some),
+        if (pages.len() * after.page_size()) as u64 > most_bytes {
+            return Ok(None);
         }
+        let mut commit = difference(self, &before, &after)?;
+        // Of a table that has taken the place of one with another key, nothing tells which rows have gone.
+        let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
+        let made = match_tables(&old, &*self.schema(to)?).into_iter().filter(|pair| pair.old.is_none());
+        let remade = made.filter_map(|pair| pair.new).filter(|table| old.table(&table.name).is_some());
+        commit.left_out.extend(remade.map(|table| table.name.clone()));
+        Ok(Some(commit))
     }
 
     fn ahead(&self, after: Version) -> Result<Option<Box<dyn Ahead>>> {
