@@ -63,13 +63,16 @@ impl Applier {
         let Connection { session, target, .. } = self.writer.connection();
         let shown = target.table(&view.name);
         let text = ViewText::read(&view.sql).ok_or("its statement can't be read")?;
-        self.check_view(&view.name, &text)?;
+        let reads = self.check_view(&view.name, &text)?;
         if made && session.bind(&format!("SELECT * FROM {shown} LIMIT 0")).is_ok() {
             return Ok(());
         }
         let names: Vec<String> = text.columns.iter().map(|name| quote(name)).collect();
         let columns = if names.is_empty() { String::new() } else { format!("({})", names.join(", ")) };
-        let query = self.without_rowids(&text.query).map_err(|error| error.to_string())?;
+        let query = match reads.takes_any_column {
+            true => self.without_rowids(&text.query).map_err(|error| error.to_string())?,
+            false => text.query,
+        };
         let statements = [
             // Only its own: a view that a user has made is in the way.
             if made { Views::drop_statement(target, &view.name) } else { "SELECT 1".to_string() },
@@ -95,7 +98,7 @@ impl Applier {
     }
 
     /// Fails with a reason if DuckDB may take the text for something else than SQLite does.
-    fn check_view(&self, name: &str, text: &ViewText) -> std::result::Result<(), String> {
+    fn check_view(&self, name: &str, text: &ViewText) -> std::result::Result<Reads, String> {
         if !self.terms.selection.has(name) {
             return Err("the choice of tables leaves it out".to_string());
         }
@@ -112,7 +115,8 @@ impl Applier {
             return Err(message.to_string());
         }
         let made = |name: &str| self.views.made.contains_key(name);
-        Reads::of(&tree).refusal(&self.tables, &made).map_or(Ok(()), Err)
+        let reads = Reads::of(&tree);
+        reads.refusal(&self.tables, &made).map_or(Ok(reads), Err)
     }
 
     fn drop_view(&mut self, key: &str) {

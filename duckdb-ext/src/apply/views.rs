@@ -106,6 +106,8 @@ pub struct Reads {
     extreme: Option<String>,
     /// A table function that may read anything.
     foreign: Option<String>,
+    /// It has a star or a NATURAL JOIN, which take whatever columns there are.
+    pub takes_any_column: bool,
 }
 
 impl Reads {
@@ -125,6 +127,7 @@ impl Reads {
                     let place = [text("catalog_name"), text("schema_name")].join(".");
                     self.tables.push((place.trim_matches('.').to_string(), text("table_name").to_string()));
                 }
+                self.takes_any_column |= text("class") == "STAR" || text("ref_type") == "NATURAL";
                 if text("type") == "TABLE_FUNCTION" {
                     let name = tree["function"]["function_name"].as_str().unwrap_or_default().to_lowercase();
                     self.foreign = self.foreign.take().or((!TABLE_FUNCTIONS.contains(&name.as_str())).then_some(name));

@@ -21,6 +21,16 @@ impl Violations {
         check(db, schema, touched).map(Violations).map_err(VfsError::sql)
     }
 
+    /// The same after tables have got other names.
+    pub fn renamed(self, names: &[(String, String)]) -> Violations {
+        let name = |name: String| {
+            let renamed = names.iter().find(|(old, _)| old.eq_ignore_ascii_case(&name));
+            renamed.map_or(name, |(_, new)| new.clone())
+        };
+        let violations = self.0.into_iter();
+        Violations(violations.map(|((table, rowid, parent), n)| ((name(table), rowid, name(parent)), n)).collect())
+    }
+
     /// Those that are new, as conflicts.
     pub fn since(self, earlier: &Violations) -> Vec<Conflict> {
         let is_new = |(violation, count): &(Violation, usize)| earlier.0.get(violation).is_none_or(|old| old < count);
@@ -42,7 +52,12 @@ fn check(db: &Connection, schema: &str, touched: &[String]) -> rusqlite::Result<
     for pair in pairs {
         let (child, parent) = pair?;
         if (is_touched(&child) || is_touched(&parent)) && children.insert(child.clone()) {
-            let mut check = db.prepare(&format!("PRAGMA {}.foreign_key_check({})", quote(schema), quote(&child)))?;
+            let mut check = match db.prepare(&format!("PRAGMA {}.foreign_key_check({})", quote(schema), quote(&child)))
+            {
+                // It refers to what is no key, and nothing can be told of its rows.
+                Err(error) if error.to_string().contains("foreign key mismatch") => continue,
+                check => check?,
+            };
             let rows = check.query_map((), |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
             for row in rows {
                 *found.entry(row?).or_default() += 1;

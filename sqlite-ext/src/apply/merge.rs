@@ -236,7 +236,7 @@ fn carry_out(
     virtual_tables::finish(db, "main", &plan.indexes)?;
     settings::finish(db, plan, policy).map_err(VfsError::sql)?;
     if guard.foreign_keys() {
-        let broken = Violations::find(db, "main", &tables)?.since(&earlier);
+        let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
         applied.undone = !broken.is_empty();
         applied.conflicts.extend(broken);
     }

@@ -67,7 +67,11 @@ pub fn only_names_and_columns(base: &Table, other: &Present) -> bool {
     }
     let same_column = |at: usize| match columns[at] {
         Some(known) => same_statement(before.columns[known].definition, after.columns[at].definition),
-        None => !other.table.columns[at].not_null || other.table.columns[at].default.is_some(),
+        // A copy would compute a default such as CURRENT_TIMESTAMP anew.
+        None => {
+            let column = &other.table.columns[at];
+            column.default.is_some() || !column.not_null && column.default_sql.is_none()
+        }
     };
     let alike =
         |one: &[&str], other: &[&str]| one.iter().all(|one| other.iter().any(|other| same_statement(one, other)));

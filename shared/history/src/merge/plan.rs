@@ -18,6 +18,8 @@ pub struct MergePlan {
     pub source_changed: bool,
     /// Drops, changes and creates tables; drops the rest.
     pub statements: Vec<Statement>,
+    /// Tables that get another name here: the old one, and the new one.
+    pub renamed: Vec<(String, String)>,
     /// Indexes, views and triggers that shall be there in the end.
     pub objects: Vec<SchemaObject>,
     /// Unique indexes that this side alone has: rows that they refuse contradict the index, as they do where it is the other

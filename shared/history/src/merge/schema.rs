@@ -182,6 +182,9 @@ fn tables(lines: &[Line], decisions: &[Decision], schemas: &Schemas, plan: &mut 
     let mut moves = Vec::new();
     for (line, decision) in both() {
         let Some(ours) = &line.ours else { continue };
+        if let Some(merged) = decision.merged.as_ref().filter(|merged| merged.table.name != ours.table.name) {
+            plan.renamed.push((ours.table.name.clone(), merged.table.name.clone()));
+        }
         if decision.drop && !line.is_shadow() {
             // A virtual table takes its shadow tables with it.
             plan.push("table", &ours.table.name, format!("DROP TABLE {}", quote(&ours.table.name)));
@@ -236,14 +239,10 @@ fn copy(line: &Line, merged: &Merged, aside: &str, plan: &mut MergePlan) {
     let old = &ours.table;
     let (mut to, mut from) = (Vec::new(), Vec::new());
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
-        let value = match (column.generated, before) {
-            (Generated::No, Some(before)) => quote(&old.columns[*before].name),
-            // Differences take a default that is computed, such as CURRENT_TIMESTAMP, for NULL.
-            (Generated::No, None) if column.default.is_none() && !column.not_null => "NULL".to_owned(),
-            _ => continue,
-        };
-        to.push(quote(&column.name));
-        from.push(value);
+        if let (Generated::No, Some(before)) = (column.generated, before) {
+            to.push(quote(&column.name));
+            from.push(quote(&old.columns[*before].name));
+        }
     }
     let rowid = rowid_name([&**old, new]).filter(|_| !new.without_rowid && new.rowid_alias.is_none());
     to.extend(rowid.map(str::to_owned));

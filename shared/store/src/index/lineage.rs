@@ -42,14 +42,25 @@ impl Index {
         lineage
     }
 
-    /// The newest version whose changes both lineages have: where they parted, what one merged of the other since, or what both
-    /// merged of a third branch that has all that.
-    pub fn common(&self, a: &Lineage, b: &Lineage) -> (BranchId, Version) {
+    /// Where two lineages parted.
+    fn parted(a: &Lineage, b: &Lineage) -> (BranchId, Version) {
         let parted = a.iter().find_map(|&(branch, at)| Some((branch, at.min(limit(b, branch)?))));
-        let parted = parted.unwrap_or((BranchId::MAIN, Version(0)));
+        parted.unwrap_or((BranchId::MAIN, Version(0)))
+    }
+
+    /// Where two lineages parted, or what one merged of the other since.
+    fn direct(&self, a: &Lineage, b: &Lineage) -> (BranchId, Version) {
+        let parted = Index::parted(a, b);
         let merged = |into| self.merges(into, parted.1).map(|(_, branch, version)| (branch, version));
         let direct = [(a, b), (b, a)].into_iter().flat_map(|(into, from)| merged(into).filter(|at| has(from, *at)));
-        let direct = std::iter::once(parted).chain(direct).max_by_key(|(_, version)| *version).unwrap_or(parted);
+        std::iter::once(parted).chain(direct).max_by_key(|(_, version)| *version).unwrap_or(parted)
+    }
+
+    /// The newest version whose changes both lineages have: their `direct` ancestor, or what both merged of a third branch that
+    /// has all that.
+    pub fn common(&self, a: &Lineage, b: &Lineage) -> (BranchId, Version) {
+        let (parted, direct) = (Index::parted(a, b), self.direct(a, b));
+        let merged = |into| self.merges(into, parted.1).map(|(_, branch, version)| (branch, version));
         let third = merged(a).flat_map(|(branch, one)| {
             let others = merged(b).filter(move |(other, _)| *other == branch);
             others.map(move |(_, other)| (branch, one.min(other)))
@@ -146,7 +157,9 @@ impl Index {
         let mut ancestors: Vec<(BranchId, Version)> = lines.iter().flat_map(|line| line[1..].iter().copied()).collect();
         if self.branches.iter().any(|branch| !branch.merges.is_empty()) {
             for (n, one) in lines.iter().enumerate() {
-                ancestors.extend(lines[..n].iter().map(|other| self.common(one, other)));
+                // A third branch may be dropped.
+                ancestors
+                    .extend(lines[..n].iter().flat_map(|other| [self.direct(one, other), self.common(one, other)]));
             }
         }
         // Heads are there in any case.
