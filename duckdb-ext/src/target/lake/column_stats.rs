@@ -38,6 +38,8 @@ impl ColumnStats {
         }
         let text = text_of(cell, self.column_type)?;
         match (&self.least, &self.greatest) {
+            // Texts may have values, and no bounds.
+            (None, None) if self.column_type == ColumnType::Varchar => return None,
             (None, None) => {
                 self.least = Some(text.clone());
                 self.greatest = Some(text);

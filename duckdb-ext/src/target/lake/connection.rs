@@ -4,7 +4,7 @@ use maniac_base::Version;
 
 use super::applied_version::{AUTHOR, AppliedVersion};
 use super::catalog_writer::CatalogWriter;
-use super::ducklake_1_5::Faults;
+use super::ducklake_1_5::{Faults, UnknownBounds};
 use crate::error::Result;
 use crate::schema::quote_text;
 use crate::target::{Connection, state};
@@ -14,6 +14,7 @@ pub struct LakeConnection {
     pub applied: AppliedVersion,
     pub direct: CatalogWriter,
     pub faults: Faults,
+    pub unknown_bounds: UnknownBounds,
 }
 
 impl LakeConnection {
@@ -22,6 +23,14 @@ impl LakeConnection {
         let outcome = work(self);
         let ended = self.connection.end(outcome.is_ok());
         outcome.and_then(|value| ended.map(|()| value))
+    }
+
+    /// To be called before a transaction in which DuckLake may insert rows.
+    pub fn prepare_inserts(&mut self) -> Result<()> {
+        if self.faults.loses_bounds && self.unknown_bounds.remove(&self.connection)? {
+            self.direct.forget();
+        }
+        Ok(())
     }
 
     /// To be called first in a transaction: makes sure that the mirror is still this applier's.

@@ -153,6 +153,7 @@ impl Fold {
         };
         let order = if is_folded(table) { format!(" ORDER BY {key}") } else { String::new() };
         lake.applied.lost_count();
+        lake.prepare_inserts()?;
         lake.transaction(|lake| {
             lake.check_owner()?;
             let Connection { session, target, .. } = &lake.connection;

@@ -57,7 +57,13 @@ impl LakeWriter {
         let mut shared = SharedTables::default();
         shared.read(&connection)?;
         Ok(LakeWriter {
-            lake: LakeConnection { connection, applied: AppliedVersion::default(), direct, faults },
+            lake: LakeConnection {
+                connection,
+                applied: AppliedVersion::default(),
+                direct,
+                faults,
+                unknown_bounds: Default::default(),
+            },
             direct_writes,
             inlining,
             upkeep: Upkeep::new(link),
@@ -196,6 +202,7 @@ impl Writer for LakeWriter {
 
     fn begin(&mut self) -> Result<()> {
         self.shared_before = self.shared.clone();
+        self.lake.prepare_inserts()?;
         self.lake.connection.begin()
     }
 

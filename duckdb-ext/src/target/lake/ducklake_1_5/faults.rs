@@ -12,7 +12,7 @@ pub struct Faults {
     pub drops_read_tables: bool,
     /// A compaction, a flush among them, does harm when DuckLake starts its commit over, and reads versions wrong.
     pub spoils_compactions: bool,
-    /// A rewrite loses the least and greatest values of a column that has only NULL in one file.
+    /// The least and greatest values of a column are lost with a file that has none, and then taken from the next insert.
     pub loses_bounds: bool,
     /// Long fractions are rounded on their way into the catalog.
     pub rounds_fractions: bool,

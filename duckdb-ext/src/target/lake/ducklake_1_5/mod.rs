@@ -10,6 +10,7 @@
 //! | `flush_check` | a flush that is started over brings deleted rows back | issue 1364, open | `tests/lake_flushes` finds no damage without it |
 //! | `compaction` | a compaction can't be started over, and spoils `AT` | no issue known; design notes 026 and 034 | `slt/lake/past_tables` passes without it |
 //! | `lost_bounds` | after a rewrite, an insert narrows a column's statistics | no issue known; pull request 1397 mends its like | `slt/lake/null_files` passes without it |
+//! | `long_texts` | the same after a text that has no bounds | no issue known | `slt/lake/long_texts` passes without it |
 //! | `long_fractions` | a DOUBLE in a statement is rounded twice | duckdb issue 22837; `slt/lake/doubles` | DuckDB 1.5 is no longer supported |
 //! | `placeholders` | `{SNAPSHOT_ID}` in a value is replaced | no issue known | `slt/mirror/lake_placeholders` passes without it |
 //! | `Faults::forgets_alterations` | a rename forgets what its transaction has altered | issue 1332, mended by pull request 1339 | DuckDB 1.5 is no longer supported |
@@ -22,6 +23,7 @@ mod compaction;
 mod faults;
 mod flush_check;
 mod long_fractions;
+mod long_texts;
 mod lost_bounds;
 mod misplaced_tables;
 mod placeholders;
@@ -32,6 +34,7 @@ pub use compaction::{read_versions, start_over};
 pub use faults::Faults;
 pub use flush_check::FlushCheck;
 pub use long_fractions::{is_rounded, rounded_columns, rounded_conditions};
+pub use long_texts::UnknownBounds;
 pub use lost_bounds::prepare_rewrite;
 pub use misplaced_tables::put_tables_back;
 pub use placeholders::{has_placeholder, placeholder_conditions};
