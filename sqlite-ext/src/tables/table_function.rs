@@ -3,7 +3,10 @@
 #![allow(unsafe_code)]
 
 use std::borrow::Cow;
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_int};
+use std::hash::BuildHasher;
 use std::marker::PhantomData;
 
 use maniac_base::Version;
@@ -145,7 +148,7 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
             arguments: Vec::new(),
             rows: None,
             row: None,
-            number: 0,
+            rowids: RefCell::default(),
             function: PhantomData,
         })
     }
@@ -160,7 +163,8 @@ struct Cursor<T> {
     arguments: Vec<Option<Value>>,
     rows: Option<Rows>,
     row: Option<Row>,
-    number: i64,
+    /// By the hashes of the rows that SQLite has asked for theirs.
+    rowids: RefCell<HashMap<u64, i64>>,
     function: PhantomData<T>,
 }
 
@@ -178,14 +182,12 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
             None => unsafe { with_database(self.db, |database| T::rows(database, &self.arguments)) },
         };
         self.rows = Some(rows.map_err(|error| self.failed(error))?);
-        self.number = 0;
         self.next()
     }
 
     fn next(&mut self) -> Result<()> {
         let row = self.rows.as_mut().and_then(Iterator::next).transpose();
         self.row = row.map_err(|error| self.failed(error.into()))?;
-        self.number += 1;
         Ok(())
     }
 
@@ -201,8 +203,13 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
         }
     }
 
+    /// A row has the same one whatever filter has found it: SQLite runs one for each side of an OR, and drops rows whose rowid
+    /// it has seen.
     fn rowid(&self) -> Result<i64> {
-        Ok(self.number)
+        let mut rowids = self.rowids.borrow_mut();
+        let arguments = format!("{:?}", &self.arguments[..T::ARGUMENTS.len()]);
+        let (hash, next) = (rowids.hasher().hash_one((&self.row, arguments)), rowids.len() as i64 + 1);
+        Ok(*rowids.entry(hash).or_insert(next))
     }
 }
 

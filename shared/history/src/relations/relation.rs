@@ -12,7 +12,7 @@ pub enum Type {
 }
 
 /// A value of a row. NULL fits every column.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Field {
     Null,
     Integer(i64),
