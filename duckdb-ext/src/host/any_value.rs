@@ -62,9 +62,14 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UTINYINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_USMALLINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UINTEGER => Value::Integer(ffi::duckdb_get_int64(value)),
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT
-            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE
-            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => Value::Real(ffi::duckdb_get_double(value)),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT | ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE => {
+                Value::Real(ffi::duckdb_get_double(value))
+            }
+            // A whole one may have more digits than a double.
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => match text(ffi::duckdb_get_varchar(value)).parse() {
+                Ok(whole) => Value::Integer(whole),
+                Err(_) => Value::Real(ffi::duckdb_get_double(value)),
+            },
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => {
                 let blob = ffi::duckdb_get_blob(value);
                 let bytes = match blob.data.is_null() {
