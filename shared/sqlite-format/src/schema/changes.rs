@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::read::{Modules, row_at, table};
+use super::read::{Module, Modules, row_at, table};
 use super::{Schema, SchemaRow, Table, TableKind};
 use crate::{Database, FormatError};
 
@@ -26,8 +26,7 @@ pub struct SchemaChanges {
 impl SchemaChanges {
     /// The names and modules of the virtual tables that there were, or are.
     fn virtual_tables(&self, side: fn(&Changed<SchemaRow>) -> Option<&Arc<SchemaRow>>) -> Modules {
-        let row = |changed| Some((side(changed)?.name.to_ascii_lowercase(), side(changed)?.module()?));
-        self.rows.iter().filter_map(row).collect()
+        self.rows.iter().filter_map(|changed| Module::of(side(changed)?)).collect()
     }
 }
 
@@ -91,7 +90,9 @@ impl Schema {
 
     fn modules(&self) -> Modules {
         let module = |table: &Arc<Table>| match &table.kind {
-            TableKind::Virtual { module } => Some((table.name.to_ascii_lowercase(), module.clone())),
+            TableKind::Virtual { module } => {
+                Some((table.name.to_ascii_lowercase(), Module::new(module.clone(), &table.sql)))
+            }
             _ => None,
         };
         self.tables.iter().filter_map(module).collect()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use maniac_base::{PageNo, PageSource, Value};
 
+use super::module::ModuleCall;
 use super::row::{SchemaRow, UnsoundRow};
 use super::table::{Table, TableKind};
 use crate::{
@@ -15,10 +16,34 @@ use crate::{
 const ROOT: PageNo = PageNo(1);
 
 /// The modules of virtual tables by the tables' names in lower case.
-pub(super) type Modules = HashMap<String, String>;
+pub(super) type Modules = HashMap<String, Module>;
+
+pub(super) struct Module {
+    name: String,
+    /// With the option `content`, a table `_content` beside an index of FTS4 or FTS5 is the application's.
+    has_no_content: bool,
+}
+
+impl Module {
+    /// `sql` makes the virtual table.
+    pub fn new(name: String, sql: &str) -> Module {
+        let has_option = ModuleCall::parse(sql).is_some_and(|call| call.option("content").is_some());
+        Module { has_no_content: has_option && !name.eq_ignore_ascii_case("fts3"), name }
+    }
+
+    /// That of a virtual table's row, with the table's name in lower case.
+    pub fn of(row: &SchemaRow) -> Option<(String, Module)> {
+        let module = Module::new(row.module()?, row.sql.as_deref()?);
+        Some((row.name.to_ascii_lowercase(), module))
+    }
+
+    fn has_shadow(&self, suffix: &str) -> bool {
+        shadow_names(&self.name).contains(&suffix) && !(self.has_no_content && suffix == "content")
+    }
+}
 
 fn modules_of(rows: &[Arc<SchemaRow>]) -> Modules {
-    rows.iter().filter_map(|row| Some((row.name.to_ascii_lowercase(), row.module()?))).collect()
+    rows.iter().filter_map(|row| Module::of(row)).collect()
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -174,7 +199,7 @@ pub(super) fn table(row: &SchemaRow, modules: &Modules, encoding: Encoding) -> R
 fn table_kind(name: &str, modules: &Modules) -> TableKind {
     let lower = name.to_ascii_lowercase();
     if let Some(module) = modules.get(&lower) {
-        return TableKind::Virtual { module: module.clone() };
+        return TableKind::Virtual { module: module.name.clone() };
     }
     if lower.starts_with("sqlite_") {
         return TableKind::Internal;
@@ -182,7 +207,7 @@ fn table_kind(name: &str, modules: &Modules) -> TableKind {
     // The owner's name may hold underscores itself.
     let owner = lower.match_indices('_').find_map(|(i, _)| {
         let module = modules.get(&lower[..i])?;
-        shadow_names(module).contains(&&lower[i + 1..]).then(|| name[..i].to_string())
+        module.has_shadow(&lower[i + 1..]).then(|| name[..i].to_string())
     });
     owner.map_or(TableKind::Ordinary, |of| TableKind::Shadow { of })
 }
