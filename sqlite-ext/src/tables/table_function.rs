@@ -3,10 +3,8 @@
 #![allow(unsafe_code)]
 
 use std::borrow::Cow;
-use std::cell::RefCell;
-use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_int};
-use std::hash::BuildHasher;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::marker::PhantomData;
 
 use maniac_base::Version;
@@ -148,7 +146,6 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
             arguments: Vec::new(),
             rows: None,
             row: None,
-            rowids: RefCell::default(),
             function: PhantomData,
         })
     }
@@ -163,8 +160,6 @@ struct Cursor<T> {
     arguments: Vec<Option<Value>>,
     rows: Option<Rows>,
     row: Option<Row>,
-    /// By the hashes of the rows that SQLite has asked for theirs.
-    rowids: RefCell<HashMap<u64, i64>>,
     function: PhantomData<T>,
 }
 
@@ -203,13 +198,11 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
         }
     }
 
-    /// A row has the same one whatever filter has found it: SQLite runs one for each side of an OR, and drops rows whose rowid
-    /// it has seen.
+    /// A hash of the row: SQLite opens a cursor for each side of an OR, and drops rows whose rowid it has seen.
     fn rowid(&self) -> Result<i64> {
-        let mut rowids = self.rowids.borrow_mut();
-        let arguments = format!("{:?}", &self.arguments[..T::ARGUMENTS.len()]);
-        let (hash, next) = (rowids.hasher().hash_one((&self.row, arguments)), rowids.len() as i64 + 1);
-        Ok(*rowids.entry(hash).or_insert(next))
+        let mut hasher = DefaultHasher::new();
+        (&self.row, format!("{:?}", &self.arguments[..T::ARGUMENTS.len()])).hash(&mut hasher);
+        Ok(hasher.finish() as i64)
     }
 }
 
