@@ -191,6 +191,9 @@ impl Run<'_> {
     /// Flushes tables in one transaction. If that fails, as beside a client that commits to the lake all the time, each has one of
     /// its own.
     fn flush_tables(&mut self, tables: &[String]) -> Result<()> {
+        if !self.order.dry_run {
+            self.lake.prepare_inserts()?;
+        }
         read_versions(self.lake, tables)?;
         let renews = !self.order.dry_run && flush_drops(self.lake, tables)?;
         // A statement for each: where several tables are flushed at once by several threads, DuckLake 1.5.5 has corrupted the
