@@ -27,7 +27,9 @@ pub(super) struct Module {
 impl Module {
     /// `sql` makes the virtual table.
     pub fn new(name: String, sql: &str) -> Module {
-        let has_option = ModuleCall::parse(sql).is_some_and(|call| call.option("content").is_some());
+        // An index without content may keep its UNINDEXED columns there.
+        let has_option = ModuleCall::parse(sql)
+            .is_some_and(|call| call.option("content").is_some() && call.option("contentless_unindexed") != Some("1"));
         Module { has_no_content: has_option && !name.eq_ignore_ascii_case("fts3"), name }
     }
 
