@@ -27,20 +27,24 @@ const MERGES: usize = 64;
 /// Pairs the tables of a side with the ancestor's. Where the log knows better than the schemas, the `changeset` between the two
 /// is corrected as well.
 pub fn descent(base: State<'_>, side: State<'_>, changeset: &mut Vec<u8>) -> Result<Vec<TableMatch>, HistoryError> {
-    let mut pairs = match_tables(base.1, side.1);
-    let Some(traced) = pairs.iter().any(is_guessed).then(|| trace(base, side.0, MERGES)).flatten() else {
-        return Ok(pairs);
-    };
-    let version = side.0.version();
-    for pair in pairs.iter_mut().filter(|pair| is_guessed(pair)) {
-        let Some(known) = corrected(pair, &traced) else { continue };
-        let name = known.new.as_ref().map_or("", |table| &table.name);
+    let (pairs, version) = (pairs(base, side, &mut { MERGES }), side.0.version());
+    for (pair, _) in pairs.iter().filter(|(_, is_corrected)| *is_corrected) {
+        let name = pair.new.as_ref().map_or("", |table| &table.name);
         *changeset = without(changeset, name).map_err(|source| HistoryError::Changeset { version, source })?;
-        let changes = table_changes(base.0, side.0, &known);
-        changeset.extend(changes.map_err(|source| HistoryError::Diff { version, source })?);
-        *pair = known;
+        changeset.extend(table_changes(base.0, side.0, pair).map_err(|source| HistoryError::Diff { version, source })?);
     }
-    Ok(pairs)
+    Ok(pairs.into_iter().map(|(pair, _)| pair).collect())
+}
+
+/// The pairs, each with whether the log has corrected it. `merges`: how many may still be looked behind.
+fn pairs(base: State<'_>, side: State<'_>, merges: &mut usize) -> Vec<(TableMatch, bool)> {
+    let pairs = match_tables(base.1, side.1);
+    let traced = pairs.iter().any(is_guessed).then(|| trace(base, side.0, merges)).flatten();
+    let correct = |pair: TableMatch| {
+        let known = traced.as_ref().filter(|_| is_guessed(&pair)).and_then(|traced| corrected(&pair, traced));
+        known.map_or((pair, false), |known| (known, true))
+    };
+    pairs.into_iter().map(correct).collect()
 }
 
 /// Whether more has happened to a table than that columns were added behind the others.
@@ -51,7 +55,7 @@ fn is_guessed(pair: &TableMatch) -> bool {
 }
 
 /// Follows the ancestor's tables through each change of the schema. Nothing if the store doesn't keep all of them.
-fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: usize) -> Option<Traced> {
+fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) -> Option<Traced> {
     let itself =
         |table: &Arc<Table>| (table.name.clone(), (table.clone(), (0..table.columns.len()).map(Some).collect()));
     let (mut traced, mut schema): (Traced, _) = (base_schema.tables.iter().map(itself).collect(), base_schema.clone());
@@ -94,42 +98,52 @@ fn step(traced: &Traced, before: &Schema, after: &Schema) -> Traced {
 
 /// From what a version has merged to its own schema. All has kept its name, but for what this side had renamed before.
 fn through_merge(
-    (source, source_schema): State<'_>,
+    source: State<'_>,
     (side, version): (&Snapshot, Version),
     merged: &Schema,
-    merges: usize,
+    merges: &mut usize,
 ) -> Option<Traced> {
+    *merges = merges.checked_sub(1)?;
     let before = snapshot_at(side, Version(version.0 - 1))?;
-    let (ancestor, own) = (before.common_ancestor(source).ok()?, schema_of(&before).ok()?);
-    let earlier = trace((&ancestor, &schema_of(&ancestor).ok()?), &before, merges.checked_sub(1)?)?;
-    let old_name = |name: &str| Some(&*earlier.get(name)?.0.name);
-    let tables = namesakes(&merged.tables, &source_schema.tables, |table| &table.name, old_name);
+    let ancestor = before.common_ancestor(source.0).ok()?;
+    let (ancestor, own) = ((&ancestor, &schema_of(&ancestor).ok()?), (&before, &schema_of(&before).ok()?));
+    let [own, theirs] = [own, source].map(|side| pairs(ancestor, side, merges));
+    // The tables that both sides had from their ancestor.
+    let both = theirs.iter().filter_map(|(theirs, _)| {
+        let old = theirs.old.as_ref()?;
+        let (own, _) = own.iter().find(|(own, _)| own.old.as_ref().is_some_and(|its| Arc::ptr_eq(its, old)))?;
+        Some((old, (own.new.as_ref()?, &own.columns), (theirs.new.as_ref()?, &theirs.columns)))
+    });
+    let both: Vec<_> = both.collect();
+    let renamed = both.iter().filter(|(old, own, _)| own.0.name != old.name);
+    let renamed = renamed.map(|(_, own, theirs)| (&own.0.name, &theirs.0.name)).collect();
+    let tables = namesakes(&merged.tables, &source.1.tables, |table| &table.name, &renamed);
     let follow = |(table, from): (&Arc<Table>, Option<usize>)| {
-        let from = &source_schema.tables[from?];
-        // The source may have renamed the table.
-        let own = own.table(&table.name).or(own.table(&from.name));
-        let old_name = |name: &str| {
-            let (own, (origin, columns)) = (own?, earlier.get(&own?.name)?);
-            Some(&*origin.columns[columns[own.columns.iter().position(|column| column.name == name)?]?].name)
-        };
-        let columns = namesakes(&table.columns, &from.columns, |column| &column.name, old_name);
+        let (from, mut renamed) = (&source.1.tables[from?], HashMap::new());
+        if let Some((old, own, theirs)) = both.iter().find(|(.., theirs)| Arc::ptr_eq(theirs.0, from)) {
+            for (column, origin) in own.0.columns.iter().zip(own.1) {
+                let origin = origin.filter(|origin| old.columns[*origin].name != column.name);
+                let there = origin.and_then(|origin| theirs.1.iter().position(|its| *its == Some(origin)));
+                renamed.extend(there.map(|there| (&column.name, &from.columns[there].name)));
+            }
+        }
+        let columns = namesakes(&table.columns, &from.columns, |column| &column.name, &renamed);
         Some((table.name.clone(), (from.clone(), columns)))
     };
     Some(merged.tables.iter().zip(tables).filter_map(follow).collect())
 }
 
-/// For each of `new`, the one of `old` that has the name which it had before, or else its own name.
-fn namesakes<'n, T>(
+/// For each of `new`, the one of `old` that has the name which `renamed` gives for it, or else its own name.
+fn namesakes<T>(
     new: &[T],
     old: &[T],
     name: fn(&T) -> &String,
-    old_name: impl Fn(&str) -> Option<&'n str>,
+    renamed: &HashMap<&String, &String>,
 ) -> Vec<Option<usize>> {
-    let place = |sought: &str| old.iter().position(|one| name(one) == sought);
-    let renamed = new.iter().map(|one| old_name(name(one)).filter(|before| before != name(one)).and_then(place));
-    let renamed: Vec<Option<usize>> = renamed.collect();
-    let by_name = |one: &T| place(name(one)).filter(|at| !renamed.contains(&Some(*at)));
-    new.iter().zip(&renamed).map(|(one, renamed)| renamed.or_else(|| by_name(one))).collect()
+    let place = |sought: &String| old.iter().position(|one| name(one) == sought);
+    let known: Vec<Option<usize>> = new.iter().map(|one| place(renamed.get(name(one))?)).collect();
+    let by_name = |one: &T| place(name(one)).filter(|at| !known.contains(&Some(*at)));
+    new.iter().zip(&known).map(|(one, known)| known.or_else(|| by_name(one))).collect()
 }
 
 /// The pair as the log tells it, if that differs. What was made anew under its old name, as migrations do, stays the same table
