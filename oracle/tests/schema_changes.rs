@@ -130,23 +130,24 @@ fn indexes_views_and_triggers_are_rows_of_the_schema() {
     case.advance(captured);
 }
 
-/// A virtual table takes a table that is there already for its shadow, whose own row of the schema stays as it is.
+/// A virtual table takes a table that is there already for its shadow, whose own row of the schema stays as it is. The table that
+/// it is an index of is none, whatever it is called.
 #[test]
 fn a_table_may_become_a_shadow() {
-    let setup =
-        "CREATE TABLE docs_content(docid INTEGER PRIMARY KEY, c0body); INSERT INTO docs_content VALUES(1, 'one')";
-    let mut case = Case::new(setup);
+    let mut case = Case::new(
+        "CREATE TABLE docs_content(id INTEGER PRIMARY KEY, body); CREATE TABLE docs_docsize(id INTEGER PRIMARY KEY, sz)",
+    );
     for (sql, shadow) in [
         (
-            "CREATE VIRTUAL TABLE docs USING fts4(content='docs_content', c0body); INSERT INTO docs_content VALUES(2, 'two')",
+            "CREATE VIRTUAL TABLE docs USING fts5(body, content='docs_content', columnsize=0); INSERT INTO docs_docsize VALUES(2, 2)",
             true,
         ),
-        ("DROP TABLE docs; UPDATE docs_content SET c0body = 'ten' WHERE docid = 2", false),
+        ("DROP TABLE docs; UPDATE docs_docsize SET sz = 10 WHERE id = 2", false),
     ] {
         let captured = case.run(sql);
         case.advance(captured);
-        let table = case.tracker.schema().table("docs_content").unwrap();
-        assert_eq!(matches!(table.kind, TableKind::Shadow { .. }), shadow, "{sql}");
+        let is_shadow = |name| matches!(case.tracker.schema().table(name).unwrap().kind, TableKind::Shadow { .. });
+        assert_eq!((is_shadow("docs_docsize"), is_shadow("docs_content")), (shadow, false), "{sql}");
     }
 }
 
