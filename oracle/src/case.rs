@@ -49,10 +49,7 @@ impl Case {
         let copy = Connection::open(self.directory.path().join("copy.db")).unwrap();
         copy.execute_batch(ddl).unwrap();
         assert_eq!(apply(&copy, &captured.changeset), []);
-        let content = |db: &Connection| -> Vec<_> {
-            dump::database(db).into_iter().map(|(name, table)| (name, table.content())).collect()
-        };
-        assert!(content(&copy) == content(&self.db), "the copy differs");
+        assert!(dump::same_content(&dump::database(&copy), &dump::database(&self.db)), "the copy differs");
         captured
     }
 

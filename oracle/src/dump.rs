@@ -27,6 +27,9 @@ pub struct TableDump {
     pub rows: Vec<(Option<i64>, Vec<Vec<u8>>)>,
 }
 
+/// By the names of the tables.
+pub type Dumps = BTreeMap<String, TableDump>;
+
 pub fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -87,8 +90,14 @@ pub fn table(db: &Connection, table: &str) -> TableDump {
     TableDump { columns, without_rowid, rows }
 }
 
-pub fn database(db: &Connection) -> BTreeMap<String, TableDump> {
+pub fn database(db: &Connection) -> Dumps {
     table_names(db).into_iter().map(|name| (name.clone(), table(db, &name))).collect()
+}
+
+/// Whether two databases have the same tables, columns and rows.
+pub fn same_content(one: &Dumps, other: &Dumps) -> bool {
+    let same = |(a, b): (&TableDump, &TableDump)| a.columns == b.columns && a.sorted() == b.sorted();
+    one.keys().eq(other.keys()) && one.values().zip(other.values()).all(same)
 }
 
 impl TableDump {
@@ -98,9 +107,12 @@ impl TableDump {
 
     /// The rows in an order of their own. Where a declared key names rows, the rowid is not part of what they hold.
     pub fn content(&self) -> Vec<(Option<i64>, Vec<Vec<u8>>)> {
+        self.sorted().into_iter().map(|(rowid, values)| (rowid, values.to_vec())).collect()
+    }
+
+    fn sorted(&self) -> Vec<(Option<i64>, &[Vec<u8>])> {
         let keyed = self.is_keyed();
-        let mut rows: Vec<_> =
-            self.rows.iter().map(|(rowid, values)| (rowid.filter(|_| !keyed), values.clone())).collect();
+        let mut rows = Vec::from_iter(self.rows.iter().map(|(rowid, values)| (rowid.filter(|_| !keyed), &values[..])));
         rows.sort();
         rows
     }

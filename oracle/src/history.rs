@@ -10,7 +10,7 @@ use maniac_sqlite_format::{Database, Generated, Rows, Schema, Selection};
 use rusqlite::Connection;
 
 use crate::apply::apply;
-use crate::dump::{self, TableDump};
+use crate::dump::{self, Dumps, TableDump, same_content};
 use crate::normal::{Entry, difference, entries, session_entries, show};
 use crate::pages::FilePages;
 use crate::rng::Rng;
@@ -42,8 +42,6 @@ pub struct History {
 /// changes grows, after which it doesn't find a row of a table without a primary key again and records it twice. So such
 /// tables are compared with it in transactions that don't grow the table.
 const SESSION_ROWID_LIMIT: u64 = 100;
-
-type Dumps = BTreeMap<String, TableDump>;
 
 impl History {
     pub fn new(seed: u64, directory: &Path) -> History {
@@ -87,9 +85,6 @@ impl History {
     pub fn step(&mut self) {
         self.log.truncate(1);
         let before = std::mem::take(&mut self.rows);
-        let copy = self.path.with_extension("copy");
-        let _ = std::fs::remove_file(&copy);
-        std::fs::copy(&self.path, &copy).unwrap();
         let kind = self.rng.below(20);
         let schema = self.model.tables.is_empty() || kind < 4;
         let with_session = !schema && kind < 15;
@@ -113,7 +108,7 @@ impl History {
             }
         }
         if !self.is_ambiguous(&pages, ddl.as_deref()) {
-            self.check_copy(&copy, ddl.as_deref(), &captured, &before, &after);
+            self.check_copy(ddl.as_deref(), &captured, &before, &after);
         }
         self.check_whole(&pages, &captured);
         self.check_joined(&captured, ddl.is_some());
@@ -234,9 +229,9 @@ impl History {
             if dump.without_rowid {
                 read.sort();
             }
-            let mut expected = dump.rows.clone();
+            let mut expected = Vec::from_iter(&dump.rows);
             expected.sort();
-            assert!(read == expected, "rows of {name} differ\n{}\n{}", table.sql, self.context());
+            assert!(read.iter().eq(expected), "rows of {name} differ\n{}\n{}", table.sql, self.context());
         }
     }
 
@@ -260,9 +255,9 @@ impl History {
     }
 
     /// Applied to a copy of the older snapshot, the changes give the newer one, and inverted they take it back.
-    fn check_copy(&self, copy: &Path, ddl: Option<&[String]>, captured: &Captured, before: &Dumps, after: &Dumps) {
-        let db = Connection::open(copy).unwrap();
-        db.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = MEMORY; BEGIN").unwrap();
+    fn check_copy(&self, ddl: Option<&[String]>, captured: &Captured, before: &Dumps, after: &Dumps) {
+        let db = self.pages.copy();
+        db.execute_batch("BEGIN").unwrap();
         for sql in ddl.into_iter().flatten() {
             match db.execute_batch(sql) {
                 Ok(()) => (),
@@ -274,16 +269,12 @@ impl History {
         }
         let conflicts = apply(&db, &captured.changeset);
         assert_eq!(conflicts, [], "{}\n{}", show(&entries(&captured.changeset)), self.context());
-        let content = |dumps: &Dumps| -> Vec<_> {
-            dumps.iter().map(|(name, table)| (name.clone(), table.columns.clone(), table.content())).collect()
-        };
-        let got = dump::database(&db);
-        assert!(content(&got) == content(after), "the copy differs\n{}", self.context());
+        assert!(same_content(&dump::database(&db), after), "the copy differs\n{}", self.context());
         if ddl.is_none() {
             let undo = invert(&captured.changeset).unwrap();
             assert_eq!(entries(&undo), entries(&session::invert(&captured.changeset)));
             assert_eq!(apply(&db, &undo), [], "{}", self.context());
-            assert!(content(&dump::database(&db)) == content(before), "undone, the copy differs");
+            assert!(same_content(&dump::database(&db), before), "undone, the copy differs");
         }
     }
 
@@ -340,7 +331,7 @@ fn unparenthesised(sql: &str) -> String {
 fn expected_entries(before: &Dumps, after: &Dumps) -> Vec<Entry> {
     let mut writer = Writer::new();
     for (name, new) in after {
-        let Some(old) = before.get(name) else { continue };
+        let Some(old) = before.get(name).filter(|old| *old != new) else { continue };
         let key: Vec<u8> = new.columns.iter().filter(|column| column.hidden == 0).map(|column| column.key).collect();
         let mut by_rowid = vec![1];
         by_rowid.resize(key.len() + 1, 0);

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use maniac_base::{PageError, PageNo, PageSource};
+use rusqlite::{Connection, MAIN_DB};
 
 #[derive(Clone)]
 pub struct FilePages {
@@ -20,6 +21,15 @@ impl FilePages {
             None => 4096,
         };
         FilePages { bytes, page_size }
+    }
+
+    /// A database in memory that starts with these pages.
+    pub fn copy(&self) -> Connection {
+        let mut db = Connection::open_in_memory().unwrap();
+        if !self.bytes.is_empty() {
+            db.deserialize_read_exact(MAIN_DB, &self.bytes[..], self.bytes.len(), false).unwrap();
+        }
+        db
     }
 
     /// The pages whose bytes differ: the least that a writer could report.
