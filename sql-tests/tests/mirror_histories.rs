@@ -51,6 +51,8 @@ struct Case {
     terms: [Terms; 3],
     /// Where the tiered mirror's old files go.
     cold: std::path::PathBuf,
+    /// DuckDB's threads. Most cases have one: with more, each of a lake's many small queries is handed from one to another.
+    threads: u64,
     lake_loaded: bool,
     sources: BTreeMap<i64, Rc<Source>>,
     /// Values compared.
@@ -102,6 +104,7 @@ impl Case {
             mirrors: [Mirror::default(); 3],
             policies,
             terms: policies.map(|policy| Terms { all_fit, rounds: policy == "round", rejects: policy == "null" }),
+            threads: if seed.is_multiple_of(5) { 2 } else { 1 },
             lake_loaded: false,
             sources: BTreeMap::new(),
             compared: 0,
@@ -224,7 +227,8 @@ impl Case {
     fn attach(&mut self, place: usize) {
         if !self.lake_loaded {
             self.duck(&format!(
-                "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')",
+                "SET threads = {}; LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')",
+                self.threads,
                 self.tools.ducklake.display()
             ));
             self.lake_loaded = true;
