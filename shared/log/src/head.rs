@@ -96,6 +96,12 @@ impl Head {
         Some((words.collect(), stat.identity.1))
     }
 
+    /// Whether there is a `HEAD` that was made in this place since the machine started.
+    pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
+        Head::read(disk, dir)
+            .is_some_and(|(words, inode)| words.len() >= 7 && words[4..6] == disk.boot() && words[6] == inode)
+    }
+
     /// Whether a build with another form of `HEAD` has made the one of this boot.
     pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
         Head::read(disk, dir).is_some_and(|(words, inode)| {

@@ -22,14 +22,28 @@ impl Log {
     /// Opens the log of the store at `path`, which has one. An encrypted one takes its key, and no other one takes any:
     /// else nothing is touched.
     pub fn open(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>) -> Result<Log, LogError> {
+        Log::open_as(disk, path, key, Open::Write)
+    }
+
+    /// Opens it as a process does that may not write: no file is made or changed.
+    pub fn open_to_read(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>) -> Result<Log, LogError> {
+        Log::open_as(disk, path, key, Open::Read)
+    }
+
+    /// Whether `open` will recover the log at `path`: it may cut off a torn tail, and makes a `HEAD`.
+    pub fn needs_recovery(disk: &dyn Disk, path: &Path) -> bool {
+        !Head::is_of_this_boot(disk, path)
+    }
+
+    fn open_as(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>, how: Open) -> Result<Log, LogError> {
         let is_encrypted = key::open(&*disk, &path, key)?.is_some();
         let empty = || LogError::NotAStore { path: path.clone(), reason: "its log is empty".into() };
         if segment::list(&*disk, &path)?.is_empty() {
             return Err(empty());
         }
         // A file system or directory that this process may not write to can still be read.
-        let lock = match LockFile::open(&*disk, &path) {
-            Ok(lock) => Some(lock),
+        let lock = match matches!(how, Open::Write).then(|| LockFile::open(&*disk, &path)).transpose() {
+            Ok(lock) => lock,
             Err(LogError::Io { source, .. }) if is_read_only(&source) => None,
             Err(error) => return Err(error),
         };

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 use lru::LruCache;
-use maniac_base::{StoreId, Version};
+use maniac_base::{Kind, StoreId, Version};
 use maniac_chunk::Compression;
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
@@ -83,8 +83,23 @@ impl Store {
         let path = disk.resolve(path).map_err(StoreError::io(path, "resolve"))?;
         if !Log::is_at(&*disk, &path) {
             Store::create(&disk, &path, options, key)?;
+        } else if Log::needs_recovery(&*disk, &path) {
+            Store::refuse_newer(&disk, &path, key)?;
         }
-        let log = Arc::new(Log::open(disk, path, key)?);
+        Store::of_log(Arc::new(Log::open(disk, path, key)?), options)
+    }
+
+    /// Reads a store without touching it: what a newer build has written is not this one's to recover. Any other failure is
+    /// for recovery to mend or to tell.
+    fn refuse_newer(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), StoreError> {
+        let log = Log::open_to_read(disk.clone(), path.to_owned(), key).map_err(StoreError::from);
+        match log.and_then(|log| Store::of_log(Arc::new(log), OpenOptions::default())) {
+            Err(error) if error.kind() == Kind::NewerFormat => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn of_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
         finish_left_over(&log)?;
         show_checkpoint(&log)?;
         let store = Arc::new(Store {

@@ -4,6 +4,7 @@
 
 mod common;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use common::{at, commit, copy, last_segment, open_at};
@@ -46,11 +47,20 @@ fn changed(from: &Path, start: usize, byte: usize, value: u8, with_head: bool) -
     path
 }
 
+/// All files of a store, with their bytes.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let read = |path: PathBuf| match path.is_dir() {
+        true => files(&path),
+        false => BTreeMap::from([(path.clone(), std::fs::read(path).unwrap())]),
+    };
+    std::fs::read_dir(dir).unwrap().flat_map(|entry| read(entry.unwrap().path())).collect()
+}
+
 fn refused(path: &Path, reason: &str) {
-    let before = std::fs::read(last_segment(path)).unwrap();
+    let before = files(path);
     let error = open_at(path).err().unwrap_or_else(|| panic!("{} opens", path.display())).to_string();
     assert!(error.contains("needs a newer Maniac") && error.contains(reason), "{error}");
-    assert!(std::fs::read(last_segment(path)).unwrap() == before, "{} was touched", path.display());
+    assert!(files(path) == before, "{} was touched", path.display());
 }
 
 #[test]
@@ -77,6 +87,26 @@ fn entries_of_an_unknown_kind_are_passed_over_or_refused() {
         refused(&changed(&path, start, FLAGS, 4 | 16, with_head), "an entry with flags 16");
         refused(&changed(&path, start, FRAME_FORM, 7, with_head), "a page of form 7");
         refused(&changed(&path, start, CHANGESET_FORM, 2, with_head), "a part of an entry of form 2");
+    }
+}
+
+/// Recovery reads the last segment alone.
+#[test]
+fn a_torn_tail_stays_behind_a_segment_with_an_unknown_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, start) = store(dir.path());
+    let newer = [false, true].map(|with_head| changed(&path, start, KIND, 200, with_head));
+    let store = open_at(&path).unwrap();
+    store.log().end_segment(0).unwrap();
+    let last = last_segment(&path);
+    let torn = [std::fs::read(&last).unwrap(), vec![7; 50]].concat();
+    for path in newer {
+        let first = std::fs::File::options().write(true).open(last_segment(&path)).unwrap();
+        first
+            .set_len(std::fs::metadata(last.with_file_name(last_segment(&path).file_name().unwrap())).unwrap().len())
+            .unwrap();
+        std::fs::write(path.join("log").join(last.file_name().unwrap()), &torn).unwrap();
+        refused(&path, "an entry of kind 200");
     }
 }
 
