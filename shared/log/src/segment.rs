@@ -239,9 +239,10 @@ impl Segment {
         Ok(map.slice(offset as usize, length as usize))
     }
 
-    /// The header's bytes.
-    pub fn header(&self) -> Result<&[u8], LogError> {
-        self.bytes(0, HEADER)
+    /// The header's bytes. They are not mapped: an empty segment of an older format gets new ones.
+    pub fn header(&self) -> Result<Vec<u8>, LogError> {
+        let mut header = vec![0; HEADER as usize];
+        self.read(0, &mut header).map(|()| header)
     }
 
     /// Takes what has been read of the file out of the process's resident memory.

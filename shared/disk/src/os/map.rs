@@ -24,13 +24,17 @@ impl Map for FileMap {
     fn slice(&self, offset: usize, length: usize) -> &[u8] {
         assert!(offset.checked_add(length).is_some_and(|end| end <= self.0.len()), "a range beyond the mapping");
         // SAFETY: inside the mapping by the check above. That the range lies within the file and keeps its bytes is the
-        // caller's word (see `Map::slice`): the log gives out entries in front of its end, which are only ever written
-        // again with the same bytes, and reads what may still change through `File::read_exact_at`. Two cases are left, in
-        // which the log puts zeroes over entries: those that a failing disk has lost, on which another writer had built, and
-        // in a cluster those that no majority has, which the node may be sending to another one. Bytes of any value are
-        // valid, all are checked against a checksum, and whatever was made of them is dropped: the writer looks at the count
-        // of losses, and a majority has voted against the node. Another program that cuts the file off takes this process
-        // with it, as with any mapped database.
+        // caller's word (see `Map::slice`). Packs are written once. The log gives out entries in front of its end, which are
+        // only ever written again with the same bytes, and reads what may still change through `File::read_exact_at`.
+        //
+        // In three cases bytes do turn to zeroes under a slice. Bytes of any value are valid, and none is used unchecked:
+        // - Entries that a failing disk has lost, on which another writer had built. That one looks at the count of losses,
+        //   and drops what it made of them.
+        // - Entries that no majority of a cluster has, which the node may be sending. A majority has voted against it.
+        // - Parts of a pack that a store in a bucket evicts, and may fetch again. Readers copy them first, and check the copy
+        //   (`Map::keeps`).
+        //
+        // Another program that cuts the file off takes this process with it, as with any mapped database.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(offset), length) }
     }
 

@@ -199,7 +199,7 @@ impl Store {
     fn begin_copy<'a>(&self, target: &Path, from: &'a Segment) -> Result<SegmentCopy<'a>, StoreError> {
         let path = segment_path(target, from.first);
         let file = self.log.disk().open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
-        Ok(SegmentCopy { from, path, file, buffer: from.header()?.to_vec(), written: 0 })
+        Ok(SegmentCopy { from, path, file, buffer: from.header()?, written: 0 })
     }
 
     /// About how many bytes the log has up to a version.
