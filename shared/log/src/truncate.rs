@@ -3,7 +3,7 @@
 use maniac_base::Version;
 use maniac_disk::{File, Open};
 
-use crate::append::zero;
+use crate::append::{end_of, zero};
 use crate::error::LogError;
 use crate::head::LogEnd;
 use crate::log::Log;
@@ -115,39 +115,4 @@ impl Log {
             }
         })
     }
-
-    /// An fsync has failed: cuts off what nobody was told of, unless somebody has done so.
-    pub(crate) fn drop_what_is_lost(&self) {
-        // When this fails, the next writer tries again.
-        let _ = self.with_append_lock(|| if self.head.sync_has_failed() { self.cut_tail() } else { Ok(()) });
-    }
-
-    /// Ends the log where what is visible or durable ends. The caller holds the append lock; an fsync has failed.
-    pub(crate) fn cut_tail(&self) -> Result<(), LogError> {
-        // Nobody may take what is cut off here, or what comes in its place, for durable.
-        let _alone = self.stop_syncs()?;
-        let (end, keep) = (self.head.end(), self.head.visible().max(self.head.durable()));
-        if end.version == keep {
-            return Ok(());
-        }
-        // All that is in front of the active segment is durable.
-        let segment = self.active_segment()?;
-        let position = end_of(&segment, keep)?;
-        self.head.begin_append();
-        self.head.cut(LogEnd { version: keep, segment: end.segment, position });
-        // A transaction that was built on these bytes may still be looking at them: the file keeps its length.
-        zero(&segment, position, end.position)?;
-        self.head.end_append(self.head.end());
-        Ok(())
-    }
-}
-
-/// Where a version ends in the segment that has it, or its successor.
-fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
-    let (mut last, mut position) = (Version(segment.first.0 - 1), HEADER);
-    while last < version {
-        let entry = segment.entry(position)?;
-        (last, position) = (entry.header.version, position + entry.header.length);
-    }
-    Ok(position)
 }
