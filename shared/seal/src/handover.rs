@@ -30,6 +30,7 @@ pub struct Recipient {
 }
 
 impl Recipient {
+    #[expect(clippy::disallowed_methods, reason = "ring makes a private key from no other source")]
     pub fn new() -> Result<Recipient, String> {
         let none = |_| "the system gives no random numbers".to_owned();
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(none)?;

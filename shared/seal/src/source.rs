@@ -85,6 +85,7 @@ fn ambient() -> Result<Option<GivenKey>, String> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a key file is the host's, on whatever disk the store lies")]
 fn read(path: &Path, from: String, choice: &KeyChoice) -> Result<GivenKey, String> {
     let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| format!("{from} cannot be read: {error}"))?);
     let key = MasterKey::parse(&bytes).map_err(|error| format!("{from} has no key in it: {error}"))?;
@@ -96,6 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
     fn a_key_is_read_from_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
