@@ -1,8 +1,10 @@
-//! Checkpoints, garbage collection, rebuilding and a change of keys, interrupted at each call of the machine: the process
-//! is killed, or the machine stops. Then everything that was there is there, nothing is damaged, and the next one succeeds.
+//! Commits, recovery, checkpoints, garbage collection, rebuilding and a change of keys, interrupted at each call of the machine:
+//! the process is killed, or the machine stops. Then everything that was there is there, nothing is damaged, and the next one
+//! succeeds.
 //!
 //! `MANIAC_STRIDE=1` takes each call; by default it is one in nine.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,6 +79,10 @@ fn shown(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
     heads.chain(tags).map(read).collect()
 }
 
+fn stride() -> usize {
+    std::env::var("MANIAC_STRIDE").map_or(9, |stride| stride.parse().expect("MANIAC_STRIDE is a number"))
+}
+
 /// Interrupts `what` at each of its calls. `before` may change anything but what is shown.
 fn interrupt(
     keys: Option<&GivenKey>,
@@ -84,10 +90,9 @@ fn interrupt(
     what: impl Fn(&Arc<Store>) -> Result<(), StoreError> + Sync,
     open_again: impl Fn(&Arc<World>) -> Arc<Store>,
 ) {
-    let stride = std::env::var("MANIAC_STRIDE").map_or(9, |stride| stride.parse().expect("MANIAC_STRIDE is a number"));
     let mut expected = None;
     for last in [Last::OfProcess, Last::OfMachine] {
-        for call in (1..).step_by(stride) {
+        for call in (1..).step_by(stride()) {
             let world = World::new(7);
             prepare(&world, keys);
             let expected = expected.get_or_insert_with(|| shown(&open(&world, keys).unwrap()));
@@ -106,6 +111,44 @@ fn interrupt(
             }
         }
     }
+}
+
+/// A commit that was interrupted is there whole or not at all, also if the recovery behind it is interrupted too.
+#[test]
+fn a_commit_and_the_recovery_behind_it() {
+    let run = |world: &Arc<World>, last_call, what: &(dyn Fn() + Sync)| {
+        let chances = Chances { last_call: Some(last_call), ..Chances::default() };
+        world.run(chances, vec![Box::new(|_| what())]).killed[0]
+    };
+    let main = |world: &Arc<World>| {
+        let store = open(world, None).unwrap();
+        assert_eq!(store.fsck().unwrap(), []);
+        shown(&store).into_iter().find(|(name, _)| name == "main").unwrap().1
+    };
+    let mut outcomes = BTreeSet::new();
+    for last in [Last::OfProcess, Last::OfMachine] {
+        'commits: for call in 1.. {
+            for next_call in (1..).step_by(stride()) {
+                let world = World::new(call + next_call);
+                commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2], 1);
+                let write = || _ = commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2, 3], 2);
+                let is_acknowledged = !run(&world, (call, last), &write);
+                let has_recovered = !run(&world, (next_call, Last::OfMachine), &|| drop(open(&world, None).unwrap()));
+                let pages = main(&world);
+                assert!(
+                    pages == [2, 2, 2] || pages == [1, 1] && !is_acknowledged,
+                    "{last:?}, calls {call}, {next_call}"
+                );
+                outcomes.insert((pages, is_acknowledged));
+                match (has_recovered, is_acknowledged) {
+                    (true, true) => break 'commits,
+                    (true, false) => break,
+                    (false, _) => (),
+                }
+            }
+        }
+    }
+    assert_eq!(outcomes.len(), 3, "{outcomes:?}");
 }
 
 #[test]
