@@ -21,7 +21,14 @@ use crate::errors::{VfsError, log};
 
 /// A place for the newest failure. Clones share it.
 #[derive(Clone, Default)]
-pub struct Newest(Arc<Mutex<Option<Failure>>>);
+pub struct Newest(Arc<Mutex<Failures>>);
+
+#[derive(Default)]
+struct Failures {
+    certain: Option<Failure>,
+    /// `SQLITE_BUSY`, which is no failure if SQLite waits and then gets the lock.
+    busy: Option<Failure>,
+}
 
 #[derive(Clone)]
 struct Failure {
@@ -62,23 +69,30 @@ impl Newest {
     }
 
     pub fn note(&self, message: String) {
-        *self.0.lock() = Some(Failure { at: Instant::now(), message });
+        *self.0.lock() = Failures { certain: Some(Failure { at: Instant::now(), message }), busy: None };
+    }
+
+    /// The connection has the lock that it was refused before.
+    pub fn forget_busy(&self) {
+        self.0.lock().busy = None;
     }
 
     fn get(&self) -> Option<Failure> {
-        self.0.lock().clone()
+        let failures = self.0.lock();
+        failures.busy.as_ref().or(failures.certain.as_ref()).cloned()
     }
 }
 
-/// Keeps the words of a failure, hands them to the host's log, and gives the code. A writer that has to wait is no
-/// failure worth telling.
+/// Keeps the words of a failure, hands them to the host's log, and gives the code. A writer that has to wait is not
+/// logged.
 pub fn report(error: VfsError, newest: &Newest) -> c_int {
-    if !error.is_busy() {
-        let code = error.code;
+    let code = error.code;
+    if error.is_busy() {
+        newest.0.lock().busy = Some(Failure { at: Instant::now(), message: error.shown() });
+    } else {
         log(code, &newest.keep(error));
-        return code;
     }
-    error.code
+    code
 }
 
 /// A connection whose failures are kept, as long as this lives.

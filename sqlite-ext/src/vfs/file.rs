@@ -23,6 +23,8 @@ pub struct FileHandle {
     pub file: *mut OpenFile,
     /// Where SQLite keeps the connection that uses the file, or the database of the journal; null before it tells.
     pub connection: *mut *mut ffi::sqlite3,
+    /// A lock was refused as busy, and no lock to write was given since.
+    pub was_busy: bool,
 }
 
 /// The open database behind a file handle of SQLite's, if this VFS opened it.
@@ -188,7 +190,7 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
     // SAFETY: SQLite's handle; the place of the connection is valid as long as the file is open.
     unsafe {
         let connection = connection_of(file);
-        on_file(file, |file| {
+        let code = on_file(file, |file| {
             if let OpenFile::Database(database) = file {
                 let locked = database.lock(level, (!connection.is_null()).then(|| connection.addr()));
                 if locked.as_ref().is_err_and(VfsError::is_busy) && waiting::is_interrupted(connection) {
@@ -198,7 +200,14 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
                 locked?;
             }
             Ok(ffi::SQLITE_OK)
-        })
+        });
+        let handle = &mut *file.cast::<FileHandle>();
+        handle.was_busy |= code & 0xff == ffi::SQLITE_BUSY;
+        if handle.was_busy && code == ffi::SQLITE_OK && level >= ffi::SQLITE_LOCK_RESERVED {
+            handle.was_busy = false;
+            Newest::of(handle.connection).forget_busy();
+        }
+        code
     }
 }
 

@@ -112,6 +112,7 @@ pub unsafe extern "C" fn open(
             }
             (*file.cast::<FileHandle>()).file = Box::into_raw(Box::new(opened));
             (*file.cast::<FileHandle>()).connection = connection;
+            (*file.cast::<FileHandle>()).was_busy = false;
             Ok(ffi::SQLITE_OK)
         });
         if code == ffi::SQLITE_OK {
