@@ -18,11 +18,11 @@ use maniac_history::changeset;
 use maniac_raft::Member;
 use maniac_store::{Compression, Moment, Retention, StoreError};
 use rusqlite::functions::{Context, FunctionFlags, SqlFnOutput};
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Result};
+use rusqlite::types::{Type, ValueRef};
+use rusqlite::{Connection, Result, ffi};
 
 use self::caller::{check_may_change, check_writable, go_on, moment, on_store};
-use crate::errors::sql;
+use crate::errors::{VfsError, sql};
 use crate::last_error::{Known, Newest};
 use crate::vfs;
 
@@ -44,8 +44,11 @@ impl Functions<'_> {
         F: Fn(&Context<'_>) -> Result<T> + Send + 'static,
         T: SqlFnOutput,
     {
-        let newest = self.newest.clone();
-        let call = move |context: &Context<'_>| function(context).inspect_err(|error| newest.note(error.to_string()));
+        let (newest, named) = (self.newest.clone(), name.to_string_lossy().into_owned());
+        let call = move |context: &Context<'_>| {
+            let outcome = function(context).map_err(|error| in_words(&named, error));
+            outcome.inspect_err(|error| newest.note(error.to_string()))
+        };
         self.connection.create_scalar_function(name, arguments, flags, call)
     }
 
@@ -59,6 +62,19 @@ impl Functions<'_> {
     ) -> Result<()> {
         arguments.try_for_each(|arguments| self.add(name, arguments, flags, function))
     }
+}
+
+/// Names the function and the argument, if the error is that of an argument's type.
+fn in_words(function: &str, error: rusqlite::Error) -> rusqlite::Error {
+    let rusqlite::Error::InvalidFunctionParameterType(place, found) = error else { return error };
+    let found = match found {
+        Type::Null => "NULL",
+        Type::Integer => "an integer",
+        Type::Real => "a real number",
+        Type::Text => "a text",
+        Type::Blob => "a blob",
+    };
+    sql(VfsError::new(ffi::SQLITE_ERROR, format!("argument {} of {function} cannot be {found}", place + 1)))
 }
 
 pub fn register(connection: &Connection, known: Known) -> Result<()> {
