@@ -71,9 +71,7 @@ impl Applier {
             self.shape_history(&table, kept)?;
             self.writer.pin_schema();
         }
-        let has_fractions =
-            table.shown().iter().any(|(_, data_type)| ["DOUBLE", "FLOAT"].iter().any(|name| data_type.contains(name)));
-        self.writer.choose_view_storage(has_fractions)?;
+        self.writer.choose_view_storage(table.has_fractions())?;
         let Connection { session, target, .. } = self.writer.connection();
         let (now, history) = (target.table(&table.name), target.table(name));
         let names = |columns: &mut dyn Iterator<Item = &str>| columns.map(quote).collect::<Vec<_>>().join(", ");

@@ -95,6 +95,11 @@ impl MirrorTable {
         }
     }
 
+    /// Whether a column that is shown has floating-point numbers, also within other values.
+    pub fn has_fractions(&self) -> bool {
+        self.shown().iter().any(|(_, data_type)| data_type.contains("DOUBLE") || data_type.contains("FLOAT"))
+    }
+
     /// The place of the key's first column among those that are shown.
     pub fn shown_key(&self) -> usize {
         let key = self.key.first().map(|place| self.columns[*place].name.as_str());

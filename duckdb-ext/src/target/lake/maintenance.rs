@@ -23,8 +23,8 @@ use super::applied_version;
 use super::cold::move_file;
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{
-    SchemaPin, alter_nothing, altered, flush_drops, prepare_rewrite, read_versions, refresh_schema, start_over,
-    was_stale,
+    SchemaPin, alter_nothing, altered, flush_drops, flush_statements, prepare_rewrite, read_versions, refresh_schema,
+    start_over, was_stale,
 };
 use super::files::Catalogued;
 use super::fold::{self, Fold, is_folded};
@@ -196,8 +196,6 @@ impl Run<'_> {
         }
         read_versions(self.lake, tables)?;
         let renews = !self.order.dry_run && flush_drops(self.lake, tables)?;
-        // A statement for each: where several tables are flushed at once by several threads, DuckLake 1.5.5 has corrupted the
-        // heap (design note 034).
         let statement = |table: &String| {
             format!(
                 "SELECT table_name::VARCHAR, rows_flushed::VARCHAR FROM \
@@ -207,7 +205,7 @@ impl Run<'_> {
                 quote_text(table)
             )
         };
-        let statements: Vec<String> = tables.iter().map(statement).collect();
+        let statements = flush_statements(self.lake.faults, tables.iter().map(statement).collect());
         match self.compact(MaintenanceStep::Flush, &statements, "rows", renews) {
             Err(error) if tables.len() > 1 && !was_stale(self.lake, &error) => {
                 return tables.chunks(1).try_for_each(|table| self.flush_tables(table));

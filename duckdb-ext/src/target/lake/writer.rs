@@ -8,7 +8,7 @@ use maniac_base::Version;
 use super::applied_version::{self, AppliedVersion};
 use super::catalog_writer::{CatalogWriter, Insertions, insertions};
 use super::connection::LakeConnection;
-use super::ducklake_1_5::{Faults, FlushCheck, SchemaPin, put_tables_back, refresh_schema, was_stale};
+use super::ducklake_1_5::{Faults, FlushCheck, SchemaPin, may_round, put_tables_back, refresh_schema, was_stale};
 use super::fold::{FILE_BYTES, is_folded};
 use super::inlining::{Inlining, are_for_files, is_for_file, is_for_files};
 use super::maintenance::{self, Upkeep};
@@ -332,17 +332,15 @@ impl Writer for LakeWriter {
 
     /// The rows of a view come by a statement too.
     fn choose_view_storage(&mut self, has_fractions: bool) -> Result<()> {
-        let in_files = has_fractions && self.lake.faults.rounds_fractions;
-        self.inlining.set(&self.lake.connection.session, !in_files)
+        self.inlining.set(&self.lake.connection.session, !may_round(self.lake.faults, has_fractions))
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         let session = &self.lake.connection.session;
         let (inlining, faults) = (&mut self.inlining, self.lake.faults);
         if self.shared.has(&table.name) {
-            let (inlines, shown) = (inlining.is_on(), table.shown());
-            let has_fractions = shown.iter().any(|(_, kind)| kind.contains("DOUBLE") || kind.contains("FLOAT"));
-            inlining.set(session, inlines && !(has_fractions && faults.rounds_fractions))?;
+            let inlines = inlining.is_on();
+            inlining.set(session, inlines && !may_round(faults, table.has_fractions()))?;
             if let Some(outcome) = self.shared.write(&self.lake.connection, table, changes)? {
                 return Ok(outcome);
             }

@@ -7,7 +7,10 @@
 //! And it keeps what it has read of a schema version, but asks in a compaction for a version as of a later snapshot, or an earlier
 //! one. If it has nothing of the version yet, it keeps what it then reads, and `AT` shows tables of that version wrong in this
 //! process from then on (design note 026). So it is made to read them beforehand.
+//!
+//! Where several threads flush tables at once, it has corrupted the heap (design note 034). So each has a statement of its own.
 
+use super::Faults;
 use crate::error::Result;
 use crate::schema::{STATE_TABLE, quote_text, quote_texts};
 use crate::target::lake::applied_version;
@@ -38,6 +41,11 @@ pub fn start_over<T>(
     };
     session.run(&format!("SET SESSION ducklake_max_retry_count = {}", retries.unwrap_or_default()))?;
     outcome
+}
+
+/// The statements that run the flushes of several tables.
+pub fn flush_statements(faults: Faults, flushes: Vec<String>) -> Vec<String> {
+    if faults.spoils_compactions { flushes } else { vec![flushes.join(" UNION ALL ")] }
 }
 
 /// Has DuckLake read the schema versions that a compaction of the tables will ask it for: those in which these themselves

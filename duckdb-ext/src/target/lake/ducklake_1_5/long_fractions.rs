@@ -17,6 +17,11 @@ pub fn rounded_columns(faults: Faults, table: &MirrorTable) -> Vec<usize> {
     columns.filter(|(_, column)| column.column_type == ColumnType::Double).map(|(place, _)| place).collect()
 }
 
+/// Whether rows that nobody has looked at may be rounded, if they have floating-point numbers.
+pub fn may_round(faults: Faults, has_fractions: bool) -> bool {
+    has_fractions && faults.rounds_fractions
+}
+
 /// Whether a DOUBLE may not come through a statement's text as it is.
 pub fn is_rounded(value: &BorrowedValue<'_>) -> bool {
     matches!(value, BorrowedValue::Real(number) if number.abs() < LEAST_EXACT && !has_short_text(*number))
