@@ -44,8 +44,8 @@ pub enum Error {
     Misfit { table: String, column: String, key: String, value: String, wanted: String },
     /// An expression of a mapping that fails on a row, in a mirror that stops there.
     #[error(
-        "{column} of table {table} can't be had for the row {key}: {reason}. Repair the row in the source and try again (with \
-         CALL maniac_resume where the mirror is attached), change the mapping, or attach with on_mismatch := 'null'"
+        "{column} of table {table} can't be computed for the row {key}: {reason}. Repair the row in the source and try again \
+         (with CALL maniac_resume where the mirror is attached), change the mapping, or attach with on_mismatch := 'null'"
     )]
     Transform { table: String, column: String, key: String, reason: String },
     /// A table can't be shown as its mapping says.

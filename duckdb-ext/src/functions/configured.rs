@@ -39,7 +39,7 @@ impl Configured {
         }
     }
 
-    /// Fails if the source has not the tables that are mapped, or an expression can't be had.
+    /// Fails if the source has not the tables that are mapped, or an expression can't be computed.
     pub fn check(&self, session: &Lease, source: &dyn Source) -> Result<()> {
         if self.config.tables.is_empty() {
             return Ok(());

@@ -230,7 +230,7 @@ impl Uses {
         match text("class") {
             "SUBQUERY" | "WINDOW" => return Err("it asks for other rows, and a mapping has one at a time".to_string()),
             "STAR" => return Err("name the columns one by one".to_string()),
-            "PARAMETER" => return Err("it has a parameter that nobody gives".to_string()),
+            "PARAMETER" => return Err("it has a parameter: write the value in its place".to_string()),
             "COLUMN_REF" => {
                 let names = fields.get("column_names").and_then(Json::as_array).into_iter().flatten();
                 self.names.extend(names.filter_map(Json::as_str).map(str::to_lowercase));

@@ -114,7 +114,7 @@ impl MaintainedViews {
         let planner = Planner { session, target, functions: &self.functions, relations: &relations };
         let plan = planner.plan(asked.sql, asked.refresh.is_some())?;
         if asked.refresh == Some(ALWAYS) {
-            let reason = "it keeps no rows: whoever reads it runs its query".to_string();
+            let reason = "it keeps no rows: its query runs each time it is read".to_string();
             return Ok(Plan { class: Class::Query, reason, joined: Vec::new(), shape: Shape::Whole, ..plan });
         }
         if let Some(why) = plan.misfit(target) {
