@@ -13,6 +13,7 @@ use crate::checkpoint::uses::{Uses, compressed_otherwise};
 use crate::error::StoreError;
 use crate::lock::CHECKPOINT;
 use crate::manifests::manifest::Manifest;
+use crate::retention::Retention;
 use crate::store::Store;
 
 /// Files that went, or that would go.
@@ -54,7 +55,7 @@ impl Store {
     }
 
     fn checkpoint_thoroughly(self: &Arc<Self>) -> Result<(), StoreError> {
-        if self.checkpoint_alone(true)?.is_none() && self.newest_sparse()?.is_some() {
+        if self.checkpoint_alone(true)?.is_none() && (self.newest_sparse()?.is_some() || self.holds_needless_log()?) {
             // A checkpoint is never changed, and there is one for each version: it takes another one.
             self.add_version()?;
             self.checkpoint_alone(true)?;
@@ -68,7 +69,10 @@ impl Store {
         self.alone(|| {
             let (head, mut checkpoints) = (self.refresh()?, self.checkpoints()?);
             let sparse = self.newest_sparse()?.unwrap_or_default();
-            if checkpoints.last().is_none_or(|newest| newest.version < head) || !sparse.is_empty() {
+            if checkpoints.last().is_none_or(|newest| newest.version < head)
+                || !sparse.is_empty()
+                || self.holds_needless_log()?
+            {
                 let next = self.next_checkpoint(head, checkpoints.last(), &sparse);
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
@@ -104,6 +108,12 @@ impl Store {
             live_bytes: 0,
             last_pack: 0,
         }
+    }
+
+    /// Whether the newest checkpoint lies inside a segment, which stays for its sake though no past is to be kept.
+    fn holds_needless_log(&self) -> Result<bool, StoreError> {
+        let keeps_nothing = matches!(self.retention()?, Retention::Versions(0) | Retention::Time(0));
+        Ok(keeps_nothing && self.checkpoints()?.last().is_some_and(|newest| newest.segment <= newest.version))
     }
 
     /// The packs that the newest checkpoint needs little of; nothing if there are none.
