@@ -26,7 +26,8 @@ impl Cursor {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Version(0),
             Err(error) => return Err(error),
         };
-        Ok(Cursor { path: path.to_owned(), version })
+        // A daemon changes its working directory after it has opened its files.
+        Ok(Cursor { path: std::path::absolute(path)?, version })
     }
 
     pub fn version(&self) -> Version {
@@ -65,6 +66,12 @@ mod tests {
         cursor.advance(Version(5)).unwrap();
         assert_eq!(Cursor::open(&path).unwrap().version(), Version(7));
         assert_eq!(fs::read_to_string(&path).unwrap(), "7\n");
+    }
+
+    #[test]
+    fn does_not_follow_the_working_directory() {
+        let cursor = Cursor::open(Path::new("no such cursor")).unwrap();
+        assert_eq!(cursor.path, std::env::current_dir().unwrap().join("no such cursor"));
     }
 
     #[test]
