@@ -84,3 +84,17 @@ fn a_change_of_the_key_is_finished_first() {
     node.text(&format!("SELECT maniac_rekey('{new}'), {start}"));
     assert_eq!(node.text("SELECT older_key_bytes FROM maniac_store"), "0");
 }
+
+#[test]
+fn a_merge_or_import_whose_fate_is_open_says_so() {
+    let tables = "SELECT maniac_branch_create('dev'); \
+                  SELECT maniac_export('empty.db'); ATTACH 'file:1.maniac?vfs=maniac&branch=dev' AS dev; \
+                  INSERT INTO dev.t VALUES (1, 1); DETACH dev; INSERT INTO t VALUES (2, 2)";
+    for call in ["SELECT maniac_merge('dev')", "SELECT maniac_import('empty.db')"] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut nodes = cluster_of(2, directory.path(), tables, IMPATIENT);
+        nodes[1].session.kill().unwrap();
+        let error = nodes[0].session.run(call).unwrap_err().to_string();
+        assert!(error.contains("maniac_committed("), "{call}: {error}");
+    }
+}

@@ -14,6 +14,7 @@ use std::ffi::c_int;
 use std::sync::Arc;
 use std::time::Instant;
 
+use maniac_connection::ConnectionId;
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
@@ -113,6 +114,28 @@ impl Known {
         let failures = self.newest.get().into_iter().chain(Newest::of_thread().get());
         failures.max_by_key(|failure| failure.at).map(|failure| failure.message)
     }
+}
+
+pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
+    // SAFETY: only the handle's address is used.
+    ConnectionId(unsafe { connection.handle() }.addr())
+}
+
+/// Runs SQL of our own on a connection. If the VFS fails it, tells the VFS's reason and not SQLite's "disk I/O error": in a cluster
+/// that says whether the transaction may count, and how to ask.
+pub fn with_reason<T>(connection: ConnectionId, run: impl FnOnce() -> rusqlite::Result<T>) -> rusqlite::Result<T> {
+    let began = Instant::now();
+    run().map_err(|error| {
+        let newest = CONNECTIONS.lock().get(&connection.0).cloned().unwrap_or_else(Newest::of_thread);
+        match (error, newest.get().filter(|failure| failure.at >= began)) {
+            (rusqlite::Error::SqliteFailure(code, _), Some(Failure { message, .. }))
+                if code.code == ffi::ErrorCode::SystemIoFailure =>
+            {
+                rusqlite::Error::SqliteFailure(code, Some(message.trim_start_matches("maniac: ").into()))
+            }
+            (error, _) => error,
+        }
+    })
 }
 
 /// Calls with a connection that stays open meanwhile. `None` if it isn't open any more, or not known.

@@ -4,6 +4,7 @@ use rusqlite::Connection;
 
 use super::temp_triggers::TempTriggers;
 use crate::errors::{VfsError, VfsResult};
+use crate::last_error::{id_of, with_reason};
 
 /// A transaction of its own, or a savepoint in the user's. Undone unless it is committed.
 pub struct Atomic<'c> {
@@ -36,7 +37,8 @@ impl<'c> Atomic<'c> {
         if let Some(triggers) = self.temp_triggers.take() {
             triggers.restore(self.db)?;
         }
-        self.db.execute_batch(if self.savepoint { "RELEASE maniac_apply" } else { "COMMIT" }).map_err(VfsError::sql)?;
+        let end = if self.savepoint { "RELEASE maniac_apply" } else { "COMMIT" };
+        with_reason(id_of(self.db), || self.db.execute_batch(end)).map_err(VfsError::sql)?;
         self.done = true;
         Ok(())
     }

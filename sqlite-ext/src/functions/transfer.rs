@@ -10,6 +10,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use crate::errors::{VfsError, VfsResult};
+use crate::last_error::{id_of, with_reason};
 use crate::vfs::{self, Database};
 
 /// Pages that are copied between two looks at the clock.
@@ -47,7 +48,8 @@ pub fn import(database: &mut Database, path: &str, go_on: &dyn Fn() -> bool) -> 
         );
         return Err(VfsError::new(ffi::SQLITE_ERROR, message));
     }
-    copy(&from, &mut to, "imported", go_on).map_err(|error| failed(path, "cannot be imported", &error))?;
+    with_reason(id_of(&to), || copy(&from, &mut to, "imported", go_on))
+        .map_err(|error| failed("the import of", path, &error))?;
     drop(to);
     Ok(database.store().branch_head(database.branch())?.0 as i64)
 }
