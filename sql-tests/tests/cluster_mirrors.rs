@@ -217,3 +217,96 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
         refused(&location(&start(id, name), "by-ca", "ca"), reason);
     }
 }
+
+const TABLES: &str = "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(n INTEGER)";
+
+fn location_of(node: &Node) -> String {
+    format!("maniac://{}/main?cache=copies", node.address)
+}
+
+/// A cluster of one node, with rows.
+fn alone(tools: &Tools, directory: &std::path::Path) -> Node {
+    let mut node = Node::new(tools, directory, 1);
+    node.text(TABLES);
+    node.start(None);
+    (0..5).for_each(|key| node.insert(key));
+    node
+}
+
+#[test]
+fn a_cluster_from_a_backup_is_not_taken_for_its_original() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut original = alone(&tools, directory);
+    original.text("SELECT maniac_backup('backup.maniac')");
+    let mut twin = Node::new(&tools, directory, 2);
+    twin.session.open("file:backup.maniac?vfs=maniac").unwrap();
+    twin.start(None);
+    (10..20).for_each(|key| original.insert(key));
+    twin.insert(100);
+    let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&original));
+    duckdb.run(&format!("CALL maniac_attach('{}', schema := 'twin')", location_of(&twin))).unwrap();
+    assert_eq!(compare::all(&mut twin.session, &mut duckdb, "twin").unwrap(), 2);
+    equal(&mut original, &mut duckdb);
+}
+
+#[test]
+fn a_copy_gets_a_branch_of_a_version_from_before_its_beginning() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut node = alone(&tools, directory);
+    let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&node));
+    node.text("SELECT maniac_branch_create('old', 'main', maniac_head() - 2)");
+    let old = location_of(&node).replace("/main", "/old");
+    assert_eq!(number(&mut duckdb, &format!("SELECT count(*) FROM maniac_scan('{old}', 't')")).unwrap(), 3);
+    node.insert(5);
+    equal(&mut node, &mut duckdb);
+}
+
+#[test]
+fn a_mirror_begins_before_the_first_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut node = Node::new(&tools, directory, 1);
+    node.start(None);
+    node.text("SELECT maniac_branch_create('dev')");
+    let mut duckdb = mirror(&tools, directory, "one.db", &location_of(&node));
+    node.text(TABLES);
+    node.insert(1);
+    equal(&mut node, &mut duckdb);
+    let branches = format!("SELECT count(*) FROM maniac_branches('{}')", location_of(&node));
+    assert_eq!(number(&mut duckdb, &branches).unwrap(), 2);
+}
+
+#[test]
+fn a_wait_ends_while_the_writer_of_the_copy_stands_still() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut node = alone(&tools, directory);
+    let first = mirror(&tools, directory, "one.db", &location_of(&node));
+    let mut second = mirror(&tools, directory, "two.db", &location_of(&node));
+    let process = Pid::from_raw(first.process_id().unwrap() as i32).unwrap();
+    kill_process(process, Signal::STOP).unwrap();
+    sleep(PAUSE * 10);
+    node.insert(5);
+    let waited = second.run("CALL maniac_wait('shop')");
+    kill_process(process, Signal::CONT).unwrap();
+    let error = waited.unwrap_err().to_string();
+    assert!(error.contains("another process writes to it, and brings nothing"), "{error}");
+    equal(&mut node, &mut second);
+}
+
+#[test]
+fn a_copy_goes_on_with_the_addresses_of_later_calls() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let (mut nodes, _) = nodes(&tools, directory);
+    let mut first = mirror(&tools, directory, "one.db", &location_of(&nodes[2]));
+    let mut second = mirror(&tools, directory, "two.db", &location_of(&nodes[1]));
+    nodes[2].session.kill().unwrap();
+    nodes[0].insert(1);
+    equal(&mut nodes[0], &mut second);
+    let count = format!("SELECT count(*) FROM maniac_scan('{}', 't')", location_of(&nodes[0]));
+    assert_eq!(number(&mut first, &count).unwrap(), 1);
+    equal(&mut nodes[0], &mut first);
+}

@@ -7,9 +7,10 @@
 //! Only what is committed comes, so that nothing is ever taken back: when its node is lost, the copy goes on at another one
 //! from the version that it has.
 
+use std::any::Any;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Version};
@@ -23,6 +24,7 @@ use tonic::{Code, Status};
 
 use crate::config::refused;
 use crate::location::Location;
+use crate::machine::referred_by;
 use crate::net::{Identified, News, Peer, Since, doubt, identify};
 use crate::threads::{Threads, wait};
 
@@ -34,36 +36,47 @@ const ANSWER: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(1);
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
-/// From one note of what the copy has to the next: its log may be shortened up to there.
+/// Most versions from one note of what the copy has to the next: its log may be shortened up to there.
 const NOTED: u64 = 1024;
+/// An entry refers to a version from before the copy's first checkpoint. Only a newer checkpoint brings that.
+const LACKS: Code = Code::OutOfRange;
 
 /// Opens the copy of a cluster's store, which follows the cluster as long as this process has it open, and has everything that
 /// was committed before the call.
 pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
     let threads = Threads::begin(2).map_err(refused)?;
+    let tls = location.tls()?;
+    let ways: Vec<Way> = location.addresses.iter().map(|address| (address.clone(), tls.clone())).collect();
     let nodes = Arc::new(Nodes {
-        addresses: location.addresses.clone(),
-        tls: location.tls()?,
+        ways: Mutex::new(ways.clone()),
+        cluster: OnceLock::new(),
         open: Mutex::default(),
         next: AtomicUsize::new(0),
         heard: Mutex::new((Instant::now(), None)),
     });
     let asked = nodes.clone();
     let node = wait(threads.handle(), async move { asked.any().await })?.map_err(|status| {
-        let (addresses, doubt) = (location.addresses.join(", "), doubt(nodes.tls.as_ref()));
+        let (addresses, doubt) = (location.addresses.join(", "), doubt(tls.as_ref()));
         refused(format!("no node of the cluster answers at {addresses}, {doubt}: {}", status.message()))
     })?;
-    let id = node.store;
-    let path = location.cache()?.join(format!("{:032x}.maniac", id.0));
+    // A cluster that was started from a backup of another one has the same store, and another history.
+    let (id, cluster) = node.of;
+    let path = location.cache()?.join(format!("{:032x}-{cluster:08x}.maniac", id.0));
     let options = OpenOptions { create: true, id: Some(id), ..OpenOptions::default() };
     let store = Store::open_with(&path, options, &KeyChoice::None)?;
     if !store.log().is_replica() {
         store.log().save_replica_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;
     }
-    store.commit_through(|| {
+    let follower: &dyn Any = store.commit_through(|| {
         drop(threads.handle().spawn(keep(Arc::downgrade(&store), nodes.clone())));
         Box::new(Copy { threads, nodes })
     });
+    if let Some(Copy { nodes, .. }) = follower.downcast_ref() {
+        // Those of an earlier call may be gone.
+        let mut known = nodes.ways.lock();
+        known.retain(|(address, _)| !location.addresses.contains(address));
+        known.extend(ways);
+    }
     store.read_within(Duration::ZERO)?;
     Ok(store)
 }
@@ -124,9 +137,13 @@ impl Cluster for Copy {
     }
 }
 
+/// A node's address, and how it is spoken to.
+type Way = (String, Option<ClientTlsConfig>);
+
 struct Nodes {
-    addresses: Vec<String>,
-    tls: Option<ClientTlsConfig>,
+    ways: Mutex<Vec<Way>>,
+    /// What the first node that answered is of.
+    cluster: OnceLock<(StoreId, u32)>,
     /// The one that answers.
     open: Mutex<Option<Node>>,
     /// The address that comes next.
@@ -138,7 +155,8 @@ struct Nodes {
 #[derive(Clone)]
 struct Node {
     address: String,
-    store: StoreId,
+    /// Its store, and its cluster's number.
+    of: (StoreId, u32),
     peer: Peer,
 }
 
@@ -149,11 +167,17 @@ impl Nodes {
             return Ok(node);
         }
         let mut failure = Status::unavailable("no addresses");
-        for _ in &self.addresses {
-            let address = &self.addresses[self.next.fetch_add(1, Relaxed) % self.addresses.len()];
-            match identify(address, self.tls.as_ref()).await {
-                Ok(Identified { store, peer, .. }) => {
-                    let node = Node { address: address.clone(), store, peer };
+        let ways = self.ways.lock().clone();
+        for _ in &ways {
+            let (address, tls) = &ways[self.next.fetch_add(1, Relaxed) % ways.len()];
+            match identify(address, tls.as_ref()).await {
+                Ok(Identified { store, cluster, .. })
+                    if *self.cluster.get_or_init(|| (store, cluster)) != (store, cluster) =>
+                {
+                    failure = Status::unavailable(format!("{address} is a node of another cluster"));
+                }
+                Ok(Identified { store, cluster, peer, .. }) => {
+                    let node = Node { address: address.clone(), of: (store, cluster), peer };
                     *self.open.lock() = Some(node.clone());
                     return Ok(node);
                 }
@@ -191,36 +215,38 @@ impl Nodes {
 
 /// Brings what is committed into the copy, unless another process does, until it is closed here.
 async fn keep(store: Weak<Store>, nodes: Arc<Nodes>) {
-    let mut lock = None;
+    let mut seen = None;
     loop {
-        let (open, held) = (store.clone(), lock.take());
-        let begin = spawn_blocking(move || Some(Writer::begin(&open.upgrade()?, held))).await;
-        let followed = match begin {
-            Ok(Some(Ok(Some((writer, held))))) => {
-                lock = Some(held);
-                follow(&store, &nodes, writer).await
+        let open = store.clone();
+        let begin = move || open.upgrade().map(|store| (Writer::begin(&store), (store.head(), store.incoming_bytes())));
+        let Ok(Some((writer, progress))) = spawn_blocking(begin).await else { return };
+        let failure = match writer {
+            // The lock goes with each failure: another process may know a node that answers.
+            Ok(Some((writer, _lock))) => follow(&store, &nodes, writer).await.err(),
+            Ok(None) => {
+                if seen.replace(progress) != Some(progress) {
+                    *nodes.heard.lock() = (Instant::now(), None);
+                }
+                let silent = "another process writes to it, and brings nothing: end that one, or give another cache=";
+                nodes.heard.lock().1.get_or_insert_with(|| Status::unavailable(silent));
+                None
             }
-            Ok(Some(Ok(None))) => {
-                // Another process is at it.
-                *nodes.heard.lock() = (Instant::now(), None);
-                Ok(())
-            }
-            Ok(Some(Err(error))) => Err(Status::unavailable(error.to_string())),
-            Ok(None) | Err(_) => return,
+            Err(error) => Some(unavailable(error)),
         };
-        if let Err(status) = followed {
-            nodes.heard.lock().1 = Some(status);
+        if failure.is_some() {
+            nodes.heard.lock().1 = failure;
         }
         sleep(PAUSE).await;
     }
 }
 
 async fn follow(store: &Weak<Store>, nodes: &Nodes, writer: Writer) -> Result<(), Status> {
-    let node = nodes.any().await?;
-    let followed = match node.store == writer.id {
-        true => follow_one(store, nodes, &node.peer, writer).await,
-        false => Err(Status::failed_precondition(format!("{} has another store", node.address))),
-    };
+    let (node, noted) = (nodes.any().await?, writer.noted);
+    let mut followed = follow_one(store, nodes, &node.peer, writer).await;
+    if followed.as_ref().is_err_and(|status| status.code() == LACKS) {
+        let anew = Writer { since: Since { version: 0, time_ms: 0 }, incoming: None, noted };
+        followed = follow_one(store, nodes, &node.peer, anew).await;
+    }
     nodes.leave(&node);
     followed
 }
@@ -254,9 +280,8 @@ async fn follow_one(store: &Weak<Store>, nodes: &Nodes, peer: &Peer, mut writer:
     }
 }
 
-/// Writes to the copy. It has the lock, or follows who has.
+/// Writes to the copy, while the lock is held.
 struct Writer {
-    id: StoreId,
     /// Where to begin.
     since: Since,
     incoming: Option<Incoming>,
@@ -270,8 +295,8 @@ fn unavailable(error: impl Into<StoreError>) -> Status {
 
 impl Writer {
     /// Nothing if another process writes to the copy.
-    fn begin(store: &Arc<Store>, held: Option<TaskLock>) -> Result<Option<(Writer, TaskLock)>, StoreError> {
-        let Some(lock) = held.map_or_else(|| store.lock_node(), |held| Ok(Some(held)))? else { return Ok(None) };
+    fn begin(store: &Arc<Store>) -> Result<Option<(Writer, TaskLock)>, StoreError> {
+        let Some(lock) = store.lock_node()? else { return Ok(None) };
         let log = store.log();
         // What a killed process had not shown yet is committed, too.
         log.while_nobody_appends(|| Ok::<_, StoreError>(()))?;
@@ -279,7 +304,8 @@ impl Writer {
         let version = store.refresh()?;
         let time_ms = if version > Version(0) { store.last_time_ms() } else { 0 };
         let since = Since { version: version.0, time_ms };
-        Ok(Some((Writer { id: store.id(), since, incoming: None, noted: version }, lock)))
+        let noted = log.replica_state()?.and_then(|state| state.purged).map_or(Version(0), |purged| purged.version);
+        Ok(Some((Writer { since, incoming: None, noted }, lock)))
     }
 
     fn take(&mut self, store: &Arc<Store>, mut news: News) -> Result<(), Status> {
@@ -291,6 +317,9 @@ impl Writer {
             incoming.write(piece.pack, &piece.bytes).map_err(unavailable)?;
         }
         if let Some(last) = news.checkpoint()? {
+            if last.version < store.head() {
+                return Err(Status::unavailable("the node is behind the copy"));
+            }
             match self.incoming.take() {
                 Some(incoming) => incoming.finish().and_then(|image| store.adopt(&image)).map_err(unavailable)?,
                 None => store.log().begin_behind(last.version).map_err(unavailable)?,
@@ -299,10 +328,15 @@ impl Writer {
         }
         let (before, entries) = news.open_entries()?;
         if let Some((term, _)) = entries.last() {
+            for (branch, at) in entries.iter().filter_map(|(_, entry)| referred_by(entry)) {
+                if at <= before && !store.has_version(branch, at).map_err(unavailable)? {
+                    return Err(Status::new(LACKS, format!("the copy does not have version {at}")));
+                }
+            }
             let written = store.log().append_copies(before, &entries, 0).map_err(unavailable)?;
             store.log().publish_committed(written.end.version);
             store.keep_up().map_err(unavailable)?;
-            if written.end.version.0 >= self.noted.0 + NOTED {
+            if written.end.version.0 >= self.noted.0 + NOTED || written.end.segment > self.noted.next() {
                 self.note(store, LogPoint { term: *term, version: written.end.version })?;
             }
         }

@@ -92,9 +92,10 @@ impl Store {
         Ok(TaskLock::take(&**self.log.disk(), self.path(), Task::Node)?)
     }
 
-    /// Has what this process commits go to the store's cluster, if it is or becomes the node of one.
-    pub fn commit_through(&self, cluster: impl FnOnce() -> Box<dyn Cluster>) {
-        self.cluster.get_or_init(cluster);
+    /// Has what this process commits go to the store's cluster, if it is or becomes the node of one. Gives what was set
+    /// first.
+    pub fn commit_through(&self, cluster: impl FnOnce() -> Box<dyn Cluster>) -> &dyn Cluster {
+        &**self.cluster.get_or_init(cluster)
     }
 
     /// Whether this process runs the node that leads the store's cluster.

@@ -1,5 +1,6 @@
 //! An open store: one per directory and process, shared by all its connections.
 
+use std::any::Any;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -66,7 +67,7 @@ pub(crate) struct Tending {
 pub type Lease = Box<dyn Send>;
 
 /// What brings entries into the log of a cluster.
-pub trait Cluster: Send + Sync {
+pub trait Cluster: Any + Send + Sync {
     /// Returns the entry's version when it is committed, and this store shows it. If it was proposed more than once, that of
     /// any of them.
     ///

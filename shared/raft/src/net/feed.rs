@@ -65,7 +65,8 @@ impl Feed {
         }
         loop {
             self.wait_behind(last)?;
-            if last == Version(0) || last < log.start()? {
+            // A store without pages has no checkpoint, and may have branches.
+            if last == Version(0) && store.page_size() > 0 || last < log.start()? {
                 last = self.send_checkpoint()?;
                 continue;
             }

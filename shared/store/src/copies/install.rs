@@ -147,6 +147,13 @@ impl Store {
         Ok(Incoming { store: self.clone(), directory, pack: None, manifest: Vec::new() })
     }
 
+    /// Bytes of packs that have come of a checkpoint which any process is taking in.
+    pub fn incoming_bytes(&self) -> u64 {
+        let (disk, packs) = (self.log.disk(), self.path().join(INCOMING).join("chunks"));
+        let names = disk.list(&packs).unwrap_or_default();
+        names.iter().filter_map(|name| disk.stat(&packs.join(name)).ok()).map(|stat| stat.length).sum()
+    }
+
     fn receive(&self, image: &Image) -> Result<(), StoreError> {
         let (disk, arriving) = (self.log.disk(), self.path().join(ARRIVING));
         if disk.stat(&arriving).is_ok() {
