@@ -1,6 +1,6 @@
 //! Random statements, run one by one.
 
-use super::definitions::{create_table, default};
+use super::definitions::{create_table, default, is_read_by_version};
 use super::shape::{Column, Shape, definition, shapes};
 use super::values::{Misfits, clashing_key, fitting, key, mirror_type};
 use super::{names, quote};
@@ -157,7 +157,10 @@ impl Historian {
             3..=5 => {
                 let name = quote(&self.fresh_column(&shape));
                 let declared = if shape.strict { "TEXT" } else { self.misfits.declared(&mut self.dice) };
-                let default = default(&mut self.dice, mirror_type(declared), self.misfits);
+                let mut default = default(&mut self.dice, mirror_type(declared), self.misfits);
+                if is_read_by_version(declared, &default) {
+                    default.clear();
+                }
                 let not_null = if self.dice.chance(20) { " NOT NULL" } else { "" };
                 all(self, &[format!("ALTER TABLE {table} ADD COLUMN {name} {declared}{not_null}{default}")]);
             }
