@@ -18,6 +18,9 @@ use maniac_sql_tests::{Kind, Session, Tools, Value};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
+/// A flush behind a backlog of schema changes takes half a minute of a processor, and its thread gives way to others.
+const PATIENCE: Duration = Duration::from_secs(600);
+
 /// How often in a row a reader may meet what passes with its transaction.
 const MOST_RETRIES: usize = 3;
 
@@ -118,6 +121,7 @@ impl Case {
         }
         case.writer.run("SELECT maniac_branch_create('side')").unwrap();
         case.brancher.open(&format!("{STORE}&branch=side")).unwrap();
+        case.duckdb.set_patience(PATIENCE);
         case.duckdb.open("olap.db").unwrap();
         case
     }
