@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use maniac_base::{PageNo, PageSource};
+use maniac_store::Payload;
 
 use crate::capture::Captured;
 use crate::database::Database;
@@ -63,7 +64,10 @@ impl Database {
         let snapshot = transaction.base().clone();
         let (capture, committer, durability) = (self.capture.clone(), self.committer.clone(), self.durability);
         let member = Member { transaction, lock, changed, captured, capture, durability, committer, version: None };
-        match self.join(member, &hold, group) {
+        // In exclusive locking mode that may be a rollback, which nobody will declare over: it must not wait for others.
+        let may_be_rollback = hold.committed && group.is_none() && changes_nothing(&member);
+        let joining = if may_be_rollback { Joining::Alone(member) } else { self.join(member, &hold, group) };
+        match joining {
             Joining::Alone(mut member) => match commit_together(&mut [&mut member]) {
                 Ok(()) => finish(member, hold, &mut self.view),
                 Err(error) => {
@@ -115,4 +119,14 @@ impl Database {
         captured.payload.merged = self.merged;
         Ok(Some((changed, captured)))
     }
+}
+
+/// Whether rows, schema and settings stay as they are, though pages differ.
+fn changes_nothing(Member { transaction, captured, .. }: &Member) -> bool {
+    let Payload { schema, changeset, derived, merged } = &captured.payload;
+    schema.is_empty()
+        && changeset.is_empty()
+        && !derived
+        && merged.is_none()
+        && page_one::settings(transaction) == page_one::settings(transaction.base())
 }

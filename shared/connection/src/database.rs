@@ -240,9 +240,6 @@ impl Database {
         if self.read_only {
             return Err(ConnectionError::ReadOnly);
         }
-        if self.state.is_left_committed() {
-            self.commit_is_over()?;
-        }
         if !matches!(self.state, State::Writing(_)) {
             self.state = mem::replace(&mut self.state, State::Broken).begin();
         }

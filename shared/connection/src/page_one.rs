@@ -6,6 +6,7 @@
 //! | 24 | 4 | change counter |
 //! | 28 | 4 | pages in the database |
 //! | 40 | 4 | schema cookie |
+//! | 44 | 28 | settings, such as the encoding, the user version and the application id |
 //! | 92 | 4 | change counter when the number of pages was written, which counts while both are equal |
 
 use std::ops::Range;
@@ -29,6 +30,12 @@ fn u32_at(page: &[u8], at: usize) -> u32 {
 pub fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
     let mut cookie = [0; 4];
     (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok()).then_some(cookie)
+}
+
+/// The schema cookie and what follows it, up to the application id. Nothing without a page 1 that can be read.
+pub fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
+    let mut settings = [0; 32];
+    (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut settings).is_ok()).then_some(settings)
 }
 
 /// Refuses a page 1 that tells another size than it has. So VACUUM and the backup API change the size: they write the new

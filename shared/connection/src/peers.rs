@@ -91,12 +91,12 @@ impl Announced {
     }
 
     pub fn commit(&self, members: &[SharedMember]) -> Result<(), ConnectionError> {
-        let committed = commit_all(members);
-        // However it went, no later commit may take up what was synced for this one.
-        if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
-            writers.iter_mut().for_each(|writer| writer.member = None);
-        }
-        committed
+        commit_all(members).inspect_err(|_| {
+            // No later commit may take up what was synced for this one.
+            if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
+                writers.iter_mut().for_each(|writer| writer.member = None);
+            }
+        })
     }
 
     /// The database leaves a commit of several.

@@ -118,13 +118,6 @@ impl State {
         }
     }
 
-    /// Whether a commit of several has come about that the host may never declare over. In SQLite's exclusive locking mode a
-    /// rollback can pass for a commit, and then no unlock follows.
-    pub fn is_left_committed(&self) -> bool {
-        let State::Joined(Joined { member, hold, .. }) = self else { return false };
-        hold.committed && member.lock().as_ref().is_some_and(|member| member.version.is_some())
-    }
-
     /// What is read; none where nothing is pinned.
     pub fn pages(&self) -> Result<Option<&dyn PageSource>, ConnectionError> {
         Ok(match self {
