@@ -110,9 +110,11 @@ impl Store {
         }
     }
 
-    /// Whether the newest checkpoint lies inside a segment, which stays for its sake though no past is to be kept.
+    /// Whether the newest checkpoint lies inside a segment, which stays for its sake though no past is to be kept. Not of a
+    /// cluster's node, which would need a majority for another version.
     fn holds_needless_log(&self) -> Result<bool, StoreError> {
-        let keeps_nothing = matches!(self.retention()?, Retention::Versions(0) | Retention::Time(0));
+        let keeps_nothing =
+            !self.log.is_replica() && matches!(self.retention()?, Retention::Versions(0) | Retention::Time(0));
         Ok(keeps_nothing && self.checkpoints()?.last().is_some_and(|newest| newest.segment <= newest.version))
     }
 
