@@ -174,7 +174,9 @@ impl Nodes {
                 Ok(Identified { store, cluster, .. })
                     if *self.cluster.get_or_init(|| (store, cluster)) != (store, cluster) =>
                 {
-                    failure = Status::unavailable(format!("{address} is a node of another cluster"));
+                    failure = Status::unavailable(format!(
+                        "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
+                    ));
                 }
                 Ok(Identified { store, cluster, peer, .. }) => {
                     let node = Node { address: address.clone(), of: (store, cluster), peer };
