@@ -45,9 +45,11 @@ dist/libmaniac_client.so: compile
 	@mkdir -p dist
 	@cp $(TARGET)/release/libmaniac_client.so dist/.client.so && mv dist/.client.so $@
 
+# For the whole workspace, so that crates get the features that they have in the tests, and are compiled once for both.
 dist/maniac.h: compile
 	@mkdir -p dist
-	cargo run --quiet --locked -p maniac-client --example header -- dist/.maniac.h
+	cargo build --quiet --locked --workspace --example header
+	$(TARGET)/debug/examples/header dist/.maniac.h
 	@mv dist/.maniac.h $@
 
 test: build ## unit tests, property tests, and the .slt files against the real sqlite3 and duckdb
