@@ -67,6 +67,8 @@ impl Case<'_> {
             assert_eq!(shown, expected, "{branch} at version {version} of {name}");
         }
         restored.run("INSERT INTO t(x) VALUES ('goes on')").unwrap();
+        // It may be making a checkpoint.
+        restored.exit().unwrap();
         std::fs::remove_dir_all(self.directory.join(name)).unwrap();
         version
     }
