@@ -245,7 +245,10 @@ impl Applier {
         let former = self.tables.place(&source.name).map(|place| &*self.tables[place]);
         Ok(form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {
             let mut plain = MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
-            former.into_iter().for_each(|former| keep_widened(former, &mut plain));
+            // Columns that a mapping had no use for had no types of their own.
+            if let Some(former) = former.filter(|former| former.projection.is_none()) {
+                keep_widened(former, &mut plain);
+            }
             plain
         }))
     }
