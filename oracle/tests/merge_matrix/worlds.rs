@@ -50,9 +50,11 @@ pub fn nocase_table() -> World {
     let mut world = of_table("nocase_table", &table);
     world.changes.push(replacing("spell key anew", "UPDATE t SET id = 'K1' WHERE id = 'k1'"));
     world.changes.push(replacing("spell all keys anew", "UPDATE t SET id = upper(id)"));
-    // Values that move to another row don't say of which they are. So the swap marks the row that another change meets.
-    world.base.push_str("INSERT INTO t(id, a, b, c) VALUES ('k8', 'eight', 8, 8), ('k9', 'nine', 9, 9);");
-    let swap = "UPDATE t SET a = 'x' WHERE id = 'k8'; UPDATE t SET a = 'eight' WHERE id = 'k9'; \
+    // Values that move to another row don't say of which they are. So the swap marks both rows in another column.
+    world.base.push_str(
+        "INSERT INTO t(id, a, b, c) VALUES ('k8', 'eight', 'b:r8:base', 'c:r8:base'), ('k9', 'nine', 'b:r9:base', 'c:r9:base');",
+    );
+    let swap = "UPDATE t SET a = 'x' WHERE id = 'k8'; UPDATE t SET a = 'eight', b = 'b:r9:swap' WHERE id = 'k9'; \
                 UPDATE t SET a = 'nine', b = 'b:r8:swap' WHERE id = 'k8'";
     world.changes.push(change("swap unique values", swap));
     world.changes.push(change("update one of them", "UPDATE t SET a = 'a:r8:{s}' WHERE id = 'k8'"));
