@@ -4,7 +4,7 @@
 //! `apply` runs the statements of merges and changesets, which need the host's SQL.
 
 mod apply;
-mod conflict;
+mod conflict_report;
 mod connection;
 mod entry_point;
 mod errors;

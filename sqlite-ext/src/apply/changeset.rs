@@ -8,7 +8,7 @@ use super::foreign_keys::Violations;
 use super::guard::Guard;
 use super::transaction::Atomic;
 use super::virtual_tables;
-use crate::conflict::{Conflict, Policy};
+use crate::conflict_report::{Conflict, Policy};
 use crate::errors::{VfsError, VfsResult};
 
 /// What came of it.

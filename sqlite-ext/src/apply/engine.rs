@@ -14,7 +14,7 @@ use maniac_history::row;
 use rusqlite::{Connection, ErrorCode, ffi};
 
 use super::table::{Statements, TakenRow, TargetTable, quote};
-use crate::conflict::{Conflict, Kind, Policy, Resolution};
+use crate::conflict_report::{Conflict, Kind, Policy, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
 pub struct Engine<'c> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use rusqlite::Connection;
 
 use super::table::quote;
-use crate::conflict::{Conflict, Kind, Resolution};
+use crate::conflict_report::{Conflict, Kind, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
 /// A row that refers to nothing: its table, rowid, and the table that it should be found in.

@@ -17,7 +17,7 @@ use super::objects::{Objects, broken, is_refusal};
 use super::qualify::qualified;
 use super::transaction::{Atomic, Trial};
 use super::{settings, virtual_tables};
-use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
+use crate::conflict_report::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult};
 

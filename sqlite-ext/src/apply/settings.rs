@@ -3,7 +3,7 @@
 use maniac_history::MergePlan;
 use rusqlite::Connection;
 
-use crate::conflict::Policy;
+use crate::conflict_report::Policy;
 
 /// When all rows are in place.
 pub fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusqlite::Result<()> {

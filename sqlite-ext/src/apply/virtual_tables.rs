@@ -6,7 +6,7 @@ use maniac_history::{Encoding, Index, IndexStep, MergePlan, Raw, Schema, SchemaR
 use rusqlite::Connection;
 
 use super::table::quote;
-use crate::conflict::{Conflict, Kind, Resolution, object_key};
+use crate::conflict_report::{Conflict, Kind, Resolution, object_key};
 use crate::errors::{VfsError, VfsResult};
 
 /// The virtual tables that the plan can't merge, and those that it could if this connection had their modules.

@@ -4,7 +4,7 @@ use rusqlite::functions::Context;
 use rusqlite::{Result, ffi};
 
 use crate::apply::{self, Applied};
-use crate::conflict::Policy;
+use crate::conflict_report::Policy;
 use crate::connection::{schema_of, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 

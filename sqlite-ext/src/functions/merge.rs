@@ -6,7 +6,7 @@ use rusqlite::functions::Context;
 use rusqlite::{Connection, Result, ffi};
 
 use crate::apply::{Merged, merge};
-use crate::conflict::{Conflict, Kind, Policy};
+use crate::conflict_report::{Conflict, Kind, Policy};
 use crate::connection::{schema_of, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 

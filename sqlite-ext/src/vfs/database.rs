@@ -9,7 +9,7 @@ use maniac_store::{Durability, Moment, OpenOptions, Store, Turn};
 use rusqlite::ffi;
 
 use super::uri::{self, Request};
-use crate::conflict::Conflict;
+use crate::conflict_report::Conflict;
 use crate::errors::{VfsError, VfsResult, warn};
 
 /// What all databases of this process share.
