@@ -12,7 +12,8 @@ loader.load_extension(sys.argv[1])
 
 
 def connect(parameters=""):
-    return sqlite3.connect(f"file:shop.maniac?vfs=maniac{parameters}", uri=True, isolation_level=None)
+    uri = f"file:shop.maniac?vfs=maniac{parameters}"
+    return sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
 
 
 def plain():
@@ -72,15 +73,25 @@ def import_that_waits():
     db.execute("CREATE TABLE log(x)")
     refused(db, "INSERT INTO log VALUES (maniac_import('plain.db'))", "inside a statement that writes")
     other.execute("BEGIN IMMEDIATE")
+    for timeout in [0, 50]:
+        db.execute(f"PRAGMA busy_timeout = {timeout}")
+        refused(db, "SELECT maniac_import('plain.db')", "database is locked")
+    # Longer than any test may take: only the interrupt ends this one.
+    db.execute("PRAGMA busy_timeout = 1000000000")
     done = threading.Event()
 
     def interrupt():
         while not done.wait(0.1):
             db.interrupt()
 
-    threading.Thread(target=interrupt, daemon=True).start()
+    interrupting = threading.Thread(target=interrupt, daemon=True)
+    interrupting.start()
     refused(db, "SELECT maniac_import('plain.db')", "")
     done.set()
+    interrupting.join()
+    threading.Timer(1.5, other.execute, ["ROLLBACK"]).start()
+    db.execute("SELECT maniac_import('plain.db')").fetchall()
+    assert db.execute("SELECT x FROM t").fetchall() == [(1,)]
 
 
 globals()[sys.argv[2]]()

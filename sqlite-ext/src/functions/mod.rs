@@ -12,6 +12,7 @@ mod transfer;
 
 use std::ffi::{CStr, c_int};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_history::changeset;
@@ -108,11 +109,14 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
         let path: String = context.get(0)?;
         check_writable(context, "maniac_import")?;
         // SAFETY: the connection is the one that is calling the function.
-        if !unsafe { context.get_connection() }?.is_autocommit() {
+        let connection = unsafe { context.get_connection() }?;
+        if !connection.is_autocommit() {
             return Err(rusqlite::Error::UserFunctionError("maniac_import cannot run inside a transaction".into()));
         }
+        let timeout: u32 = connection.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
+        let timeout = Duration::from_millis(timeout.into());
         let go_on = go_on(context)?;
-        on_store(context, |database| transfer::import(database, &path, &go_on))
+        on_store(context, |database| transfer::import(database, &path, timeout, &go_on))
     })?;
     functions.add(c"maniac_export", 1, CHANGES, |context| {
         let path: String = context.get(0)?;

@@ -19,9 +19,12 @@ const STEP: i32 = 4096;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// and says it again when so much time has passed.
 const BETWEEN: Duration = Duration::from_millis(200);
+/// Longest wait for another writer between two looks for an interrupt.
+const WAIT: Duration = Duration::from_secs(1);
 
-/// Replaces the branch's database by the one in a plain file, as one version, which is returned.
-pub fn import(database: &mut Database, path: &str, go_on: &dyn Fn() -> bool) -> VfsResult<i64> {
+/// Replaces the branch's database by the one in a plain file, as one version, which is returned. Waits for other writers as long
+/// as `timeout`.
+pub fn import(database: &mut Database, path: &str, timeout: Duration, go_on: &dyn Fn() -> bool) -> VfsResult<i64> {
     check_is_path(path)?;
     if database.has_write_transaction() {
         let message = "maniac_import cannot run inside a statement that writes; call it with SELECT";
@@ -48,7 +51,8 @@ pub fn import(database: &mut Database, path: &str, go_on: &dyn Fn() -> bool) -> 
         );
         return Err(VfsError::new(ffi::SQLITE_ERROR, message));
     }
-    with_reason(id_of(&to), || copy(&from, &mut to, "imported", go_on))
+    to.busy_timeout(timeout.min(WAIT))
+        .and_then(|()| with_reason(id_of(&to), || copy(&from, &mut to, "imported", timeout, go_on)))
         .map_err(|error| failed("the import of", path, &error))?;
     drop(to);
     Ok(database.store().branch_head(database.branch())?.0 as i64)
@@ -73,7 +77,8 @@ pub fn export(database: &mut Database, path: &str, go_on: &dyn Fn() -> bool) -> 
     let from = open_with(&database.snapshot_uri()?, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let exported = open_file(path, create).and_then(|mut to| {
-        copy(&from, &mut to, "exported", go_on).map_err(|error| failed(path, "cannot be written", &error))
+        copy(&from, &mut to, "exported", Duration::ZERO, go_on)
+            .map_err(|error| failed(path, "cannot be written", &error))
     });
     // Half a file is worse than none.
     exported.inspect_err(|_| drop(std::fs::remove_file(path)))?;
@@ -151,15 +156,24 @@ fn open_with(uri: &str, mode: OpenFlags) -> VfsResult<Connection> {
     Connection::open_with_flags_and_vfs(uri, flags, name).map_err(|error| failed(uri, "cannot be opened", &error))
 }
 
-fn copy(from: &Connection, to: &mut Connection, done: &'static str, go_on: &dyn Fn() -> bool) -> rusqlite::Result<()> {
-    let backup = Backup::new(from, to)?;
+fn copy(
+    from: &Connection,
+    to: &mut Connection,
+    done: &'static str,
+    timeout: Duration,
+    go_on: &dyn Fn() -> bool,
+) -> rusqlite::Result<()> {
+    let (backup, began) = (Backup::new(from, to)?, Instant::now());
     let mut told = Progress::new(done);
     while go_on() {
         match backup.step(STEP)? {
             StepResult::Done => return Ok(()),
             StepResult::More => {}
-            // Somebody else writes to it; they will be done.
-            _ => std::thread::sleep(Duration::from_millis(20)),
+            _ if began.elapsed() < timeout => std::thread::sleep(Duration::from_millis(20)),
+            _ => {
+                let message = "database is locked: try again later, or wait with PRAGMA busy_timeout";
+                return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), Some(message.into())));
+            }
         }
         let progress = backup.progress();
         let pages = |count: i32| count.max(0) as u64;
