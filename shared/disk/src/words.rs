@@ -19,7 +19,7 @@ pub struct HeadWords {
     pub position: AtomicU64,
     /// Newest version that is known to be on disk.
     pub durable: AtomicU64,
-    /// 1 while somebody who holds the append lock changes the log.
+    /// The sum of 1 while somebody who holds the append lock changes the log, and 2 while the log's key changes.
     pub appending: AtomicU32,
     /// Changes whenever a waiter should look again.
     pub bell: AtomicU32,

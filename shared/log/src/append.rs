@@ -136,7 +136,7 @@ impl Log {
         outcome.map(Some)
     }
 
-    /// Clears up behind an append or an fsync that came to nothing. The caller holds the append lock.
+    /// Clears up behind an append or an fsync that came to nothing, and learns of a new key. The caller holds the append lock.
     pub(crate) fn mend(&self) -> Result<(), LogError> {
         if self.head.append_was_cut_short() {
             self.repair_tail()?;
@@ -144,6 +144,13 @@ impl Log {
         if self.head.sync_has_failed() {
             self.cut_tail()?;
             self.write_again()?;
+        }
+        // Whoever changed the key may have died before a segment told of the new one.
+        if let Some(keys) = self.keys.as_ref().filter(|_| self.head.is_rekeying()) {
+            keys.look_again()?;
+            if self.active_segment()?.key() == Some(keys.newest_number()) {
+                self.head.end_rekey();
+            }
         }
         Ok(())
     }
@@ -215,13 +222,14 @@ impl Log {
             segment.write_header(self.id, segment.first, segment.created_ms)?;
             self.sync_segment(&segment)?;
         }
-        let old_key = segment.key() < self.keys.as_ref().map(|keys| keys.newest_number());
+        let newest_key = self.keys.as_ref().map(|keys| keys.newest_number());
+        let old_key = segment.key() < newest_key;
         let full = !empty && (older || old_key || start.position + bytes > TARGET_BYTES);
         // Several small entries take one write.
         let gathered = (!alone && bytes <= SMALL).then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
         for (header, draft, prepared) in entries {
             // Somebody may have changed the key since it was begun.
-            let prepared = prepared.filter(|prepared| alone && !empty && prepared.segment.key() >= segment.key());
+            let prepared = prepared.filter(|prepared| alone && !empty && prepared.segment.key() >= newest_key);
             if end == start && (full || prepared.is_some()) {
                 self.complete(&segment, start)?;
                 end = LogEnd { version: start.version, segment: header.version, position: segment::HEADER };

@@ -22,6 +22,9 @@ const FORMAT: u64 = 5;
 const REPLICA_FORMAT: u64 = 6;
 /// Bytes of a `HEAD` of format 1, whose words come first in format 2.
 const FORMAT_1_BYTES: usize = 112;
+/// Bits of the word `appending`.
+const APPENDING: u32 = 1;
+const REKEYING: u32 = 2;
 
 /// Where the log ends: everything in front of it is whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,11 +212,26 @@ impl Head {
 
     /// Whether the last holder of the append lock died while it changed the log.
     pub fn append_was_cut_short(&self) -> bool {
-        self.words().appending.load(Acquire) != 0
+        self.words().appending.load(Acquire) & APPENDING != 0
     }
 
     pub fn begin_append(&self) {
-        self.writable_words().appending.store(1, SeqCst);
+        self.writable_words().appending.fetch_or(APPENDING, SeqCst);
+    }
+
+    /// Whether `KEY` may have a newer data key than the segment that entries go to.
+    pub(crate) fn is_rekeying(&self) -> bool {
+        self.words().appending.load(Acquire) & REKEYING != 0
+    }
+
+    /// The caller holds the append lock.
+    pub(crate) fn begin_rekey(&self) {
+        self.writable_words().appending.fetch_or(REKEYING, SeqCst);
+    }
+
+    /// The caller holds the append lock.
+    pub(crate) fn end_rekey(&self) {
+        self.writable_words().appending.fetch_and(!REKEYING, SeqCst);
     }
 
     /// The entry's bytes are in the file up to `end`.
@@ -222,7 +240,7 @@ impl Head {
         words.segment.store(end.segment.0, Relaxed);
         words.position.store(end.position, Relaxed);
         words.written.store(end.version.0, Release);
-        words.appending.store(0, SeqCst);
+        words.appending.fetch_and(!APPENDING, SeqCst);
     }
 
     /// Everything up to `version` is on disk.

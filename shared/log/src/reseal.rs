@@ -17,11 +17,21 @@ const PIECE: usize = 256 << 10;
 
 impl Log {
     /// From here on, the store opens with another master key, and no more with the one before. Those who have it open go on.
-    /// What it holds stays as it is for now; see `reseal`.
-    pub fn rekey(&self, master: &MasterKey) -> Result<(), LogError> {
-        self.check_process()?;
-        let none = || LogError::NoKeyToChange { path: self.path.clone() };
-        self.keys.as_ref().ok_or_else(none)?.change(master)
+    /// The next entry begins a segment of the new key, whoever appends it. What the log holds stays as it is for now; see
+    /// `reseal`.
+    ///
+    /// False, and nothing is changed, while the newest segment is empty: none can follow it.
+    pub fn rekey(&self, master: &MasterKey) -> Result<bool, LogError> {
+        let keys = self.keys.as_ref().ok_or_else(|| LogError::NoKeyToChange { path: self.path.clone() })?;
+        self.while_nobody_appends(|| {
+            if self.head.end().position == HEADER {
+                return Ok(false);
+            }
+            // Nor may it be empty after the machine has stopped.
+            self.durable_to(self.head.written(), self.head.losses())?;
+            self.head.begin_rekey();
+            keys.change(master).map(|()| true)
+        })
     }
 
     /// The segments that are sealed with an older data key than the newest.

@@ -42,8 +42,10 @@ impl Store {
             let reason = "the nodes of a cluster share their keys: give the new key to a backup, and start a new cluster from that";
             return Err(StoreError::BadNode { reason: reason.into() });
         }
-        self.log.rekey(master)?;
-        // The key is changed. If this fails, it is done by whoever seals the rest.
+        while !self.log.rekey(master)? {
+            self.add_version()?;
+        }
+        // The key is changed. If this fails, it is done by whoever appends next.
         let _ = self.leave_old_segment();
         self.reseal_in_background();
         Ok(())
@@ -65,6 +67,8 @@ impl Store {
     /// Bytes of files that are sealed with an older data key; nothing if the store is not encrypted.
     pub(crate) fn bytes_with_older_keys(&self) -> Result<Option<u64>, StoreError> {
         let Some(keys) = self.log.keys() else { return Ok(None) };
+        self.check_process()?;
+        keys.look_again()?;
         if !keys.are_changing() {
             return Ok(Some(0));
         }

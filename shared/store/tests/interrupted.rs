@@ -255,6 +255,34 @@ fn a_change_of_keys() {
     );
 }
 
+/// Once the old key opens the store no more, nobody seals with its data key.
+#[test]
+fn a_change_of_keys_beside_a_writer() {
+    let (old, new) = (key(1), key(2));
+    for ends_segment in [false, true] {
+        for call in 1.. {
+            let world = World::new(call);
+            let writer = open(&world, Some(&old)).unwrap();
+            commit(&writer, BranchId::MAIN, &[1], 1);
+            if ends_segment {
+                writer.log().end_segment(0).unwrap();
+            }
+            let chances = Chances { last_call: Some((call, Last::OfProcess)), ..Chances::default() };
+            let rekey = |_| open(&world, Some(&old)).unwrap().rekey(&new.key).unwrap();
+            let is_killed = world.run(chances, vec![Box::new(rekey)]).killed[0];
+            let version = commit(&writer, BranchId::MAIN, &[1], 2);
+            let log = writer.log();
+            log.keys().unwrap().look_again().unwrap();
+            let segment = log.list().unwrap().into_iter().rfind(|first| *first <= version).unwrap();
+            assert!(!log.with_older_keys().unwrap().contains(&segment), "{ends_segment}, call {call}");
+            if !is_killed {
+                assert!(call > 20, "{call} calls");
+                break;
+            }
+        }
+    }
+}
+
 #[test]
 fn the_end_of_an_old_data_key() {
     let key = key(1);
