@@ -215,7 +215,15 @@ fn nodes_of_an_encrypted_store_join_with_its_key() {
         .unwrap();
     assert_eq!((grep.status.code(), String::from_utf8_lossy(&grep.stdout).as_ref()), (Some(1), ""));
 
-    for (mut node, words) in [(with_key(3, 8), "gave key"), (Node::new(&Tools::find(), directory, 4), "is plain")] {
+    let mut withdrawn = Node::new(&Tools::find(), directory, 5);
+    withdrawn.text("SELECT maniac_key(readfile('1.key'))");
+    withdrawn.session.open("file:safe5.maniac?vfs=maniac").unwrap();
+    withdrawn.text("SELECT maniac_key(NULL)");
+    for (mut node, words) in [
+        (with_key(3, 8), "the cluster's store has key"),
+        (Node::new(&Tools::find(), directory, 4), "is plain"),
+        (withdrawn, "its key has been withdrawn"),
+    ] {
         let error = node.try_start(Some(&nodes[0].address), "").unwrap_err();
         assert!(error.contains(words), "{error}");
         node.session.run("CREATE TABLE untouched(x)").unwrap();

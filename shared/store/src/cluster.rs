@@ -155,9 +155,20 @@ impl Store {
         let choice = self.log.keys().map_or(KeyChoice::None, |keys| keys.choice().clone());
         let given = choice.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
         let refused = |reason: &str| StoreError::BadNode { reason: format!("{} {reason}", path.display()) };
+        if self.is_encrypted() && given.is_none() {
+            return Err(refused("is encrypted, and its key has been withdrawn: give it again before you join"));
+        }
         let keys = match (key_file, &given) {
             (None, None) => None,
-            (Some(file), Some(given)) => Some((file, open_key_file(path, file, Some(given))?)),
+            (Some(file), Some(given)) => match open_key_file(path, file, Some(given)) {
+                Err(LogError::WrongKey { from, given, wanted, .. }) => {
+                    return Err(refused(&format!(
+                        "can't join: the cluster's store has key {wanted}, and {from} gave key {given}. Join with a new store \
+                         that has the cluster's key"
+                    )));
+                }
+                keys => Some((file, keys?)),
+            },
             (Some(_), None) => {
                 return Err(refused(
                     "is plain, and the cluster's store is encrypted: join with a new one that has its key",
