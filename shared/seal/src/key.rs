@@ -136,8 +136,9 @@ impl fmt::Display for NoKey {
         match self {
             NoKey::Unknown(number) => write!(
                 f,
-                "it is sealed with data key {number}, which the store does not have: it is from before the store's key \
-                 was changed, or does not belong here"
+                "it is sealed with data key {number}, which the store does not have: this file and KEY are \
+                 from different sides of a change of the store's key, as in a copy that was made meanwhile, or it does not \
+                 belong here"
             ),
             NoKey::Changed(reason) => f.write_str(reason),
         }
