@@ -116,6 +116,12 @@ pub fn tags(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 
 /// `maniac_fsck` of a store, which may be too damaged to be opened.
 pub fn fsck(location: &str, keyfile: Option<&str>) -> Result<Rows> {
+    if is_elsewhere(location)? {
+        return Err(Error::input(
+            "maniac_fsck checks the directory of a store on this machine, and neither a cluster nor a bucket: run it on a \
+             node's machine, or on what maniac_restore has made",
+        ));
+    }
     maniac_remote::bring_here(|| false);
     let flaws = maniac_store::fsck(Path::new(location), &KeyChoice::of_parameter(keyfile));
     let flaws = flaws.map_err(not_opened)?;
@@ -142,8 +148,13 @@ fn open_store(location: &str, keyfile: Option<&str>) -> Result<Arc<Store>> {
     opened.map_err(not_opened)
 }
 
+/// Whether a location is that of a bucket or a cluster.
+fn is_elsewhere(location: &str) -> Result<bool> {
+    Ok(maniac_remote::is_url(location) || Location::parse(location).map_err(not_opened)?.is_some())
+}
+
 fn directory_of(location: &str) -> Result<Option<(u64, u64)>> {
-    if maniac_remote::is_url(location) || Location::parse(location).map_err(not_opened)?.is_some() {
+    if is_elsewhere(location)? {
         return Ok(None);
     }
     let directory = fs::metadata(location).map_err(Error::source)?;
