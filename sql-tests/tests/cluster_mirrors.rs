@@ -160,6 +160,8 @@ fn what_a_copy_cannot_be_is_said() {
     refused(&location.replace("main", "dev"), schema, "no branch");
     let mut reader = mirror(&tools, directory, "one.db", &location);
     assert_eq!(number(&mut reader, "SELECT count(*) FROM shop.t").unwrap(), 1);
+    let error = reader.run(&format!("FROM maniac_fsck('{location}')")).unwrap_err().to_string();
+    assert!(error.contains("run it on a node's machine"), "{error}");
     // Nobody writes to a copy.
     let copy = std::fs::read_dir(directory.join("copies")).unwrap().next().unwrap().unwrap().path();
     let mut sqlite = Session::new(Kind::Sqlite, &tools, directory);
@@ -309,4 +311,31 @@ fn a_copy_goes_on_with_the_addresses_of_later_calls() {
     let count = format!("SELECT count(*) FROM maniac_scan('{}', 't')", location_of(&nodes[0]));
     assert_eq!(number(&mut first, &count).unwrap(), 1);
     equal(&mut nodes[0], &mut first);
+}
+
+#[test]
+fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut node = alone(&tools, directory);
+    let mut quiet = Node::new(&tools, directory, 2);
+    quiet.text(TABLES);
+    quiet.start(None);
+    let mut content = mirror(&tools, directory, "quiet.db", &location_of(&quiet));
+    // One writes to the copy, and the other one only reads it.
+    let mut mirrors = ["one.db", "two.db"].map(|file| mirror(&tools, directory, file, &location_of(&node)));
+    let process = Pid::from_raw(node.session.process_id().unwrap() as i32).unwrap();
+    kill_process(process, Signal::STOP).unwrap();
+    for duckdb in &mut mirrors {
+        duckdb.comes_to(
+            "SELECT (state = 'Error' AND last_error LIKE '%no node knows what is committed%')::INTEGER FROM maniac_status()",
+        );
+        assert_eq!(number(duckdb, "SELECT count(*) FROM shop.t").unwrap(), 5);
+    }
+    let streams = "SELECT (state = 'Streaming' AND last_error IS NULL)::INTEGER FROM maniac_status()";
+    assert_eq!(number(&mut content, streams).unwrap(), 1);
+    kill_process(process, Signal::CONT).unwrap();
+    mirrors.iter_mut().for_each(|duckdb| duckdb.comes_to(streams));
+    node.insert(5);
+    mirrors.iter_mut().for_each(|duckdb| equal(&mut node, duckdb));
 }

@@ -68,8 +68,10 @@ fn row(mirror: &Mirror) -> Vec<Field> {
     }
     // A store that cannot be read now shows as an error of the mirror, not of the status.
     let committed = mirror.source.head();
-    if let (Err(error), State::Streaming | State::CatchingUp) = (&committed, state) {
-        // Its thread is about to see that.
+    let contact = mirror.source.check_contact();
+    let failure = committed.as_ref().err().or(contact.as_ref().err());
+    if let (Some(error), State::Streaming | State::CatchingUp) = (failure, state) {
+        // Its thread is about to see that, or the source is trying already.
         state = State::Error;
         last_error = Some(error.to_string());
         retry_ms = Some(crate::source::now_ms() + LONGEST_SLEEP.as_millis() as i64);

@@ -45,6 +45,10 @@ impl Source for LocalSource {
         self.store().read_within(Duration::ZERO).map_err(of_store)
     }
 
+    fn check_contact(&self) -> Result<()> {
+        self.store().check_contact().map_err(of_store)
+    }
+
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
         self.check_place()?;
         self.store().wait_until(Some(timeout), || self.store().head() > after || done()).map_err(of_store)?;

@@ -251,6 +251,9 @@ pub trait Source: Send + Sync {
     /// Returns when the source has everything that was committed before the call, on whatever machine.
     fn catch_up(&self) -> Result<()>;
 
+    /// Fails if commits on other machines have not been reaching the source. What it has can still be read.
+    fn check_contact(&self) -> Result<()>;
+
     /// Blocks until something newer than `after` is committed in the store, on any branch, or `done` holds (asked again at
     /// each `interrupt`), or the timeout passes. Returns the newest version of the store.
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version>;

@@ -8,6 +8,7 @@
 //! from the version that it has.
 
 use std::any::Any;
+use std::cmp::Ordering;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
@@ -41,6 +42,9 @@ const NOTED: u64 = 1024;
 /// An entry refers to a version from before the copy's first checkpoint. Only a newer checkpoint brings that.
 const LACKS: Code = Code::OutOfRange;
 
+const AHEAD: &str = "it is ahead of the cluster, as after a restore: remove the copy";
+const SILENT: &str = "the nodes are silent";
+
 /// Opens the copy of a cluster's store, which follows the cluster as long as this process has it open, and has everything that
 /// was committed before the call.
 pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
@@ -53,6 +57,7 @@ pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
         open: Mutex::default(),
         next: AtomicUsize::new(0),
         heard: Mutex::new((Instant::now(), None)),
+        stalled: Mutex::default(),
     });
     let asked = nodes.clone();
     let node = wait(threads.handle(), async move { asked.any().await })?.map_err(|status| {
@@ -69,6 +74,7 @@ pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
     }
     let follower: &dyn Any = store.commit_through(|| {
         drop(threads.handle().spawn(keep(Arc::downgrade(&store), nodes.clone())));
+        drop(threads.handle().spawn(watch(Arc::downgrade(&store), nodes.clone())));
         Box::new(Copy { threads, nodes })
     });
     if let Some(Copy { nodes, .. }) = follower.downcast_ref() {
@@ -113,28 +119,39 @@ impl Cluster for Copy {
         let nodes = self.nodes.clone();
         let (began, had) = (Instant::now(), store.head());
         let head = wait(self.threads.handle(), async move { nodes.leader_head(began + PATIENCE).await })?;
-        let head = head.map_err(|status| refused(format!("no node knows what is committed: {}", status.message())))?;
+        let head = head.map_err(|status| refused(unknown(&status)))?;
         if had > head {
-            let path = store.path().display();
-            return Err(refused(format!(
-                "the copy {path} is ahead of the cluster, as after a restore: remove the copy"
-            )));
+            return Err(stays(store, AHEAD));
         }
         while !store.wait_until(Some(PAUSE), || store.head() >= head)? {
             let (heard, failure) = self.nodes.heard.lock().clone();
             let is_final = failure.as_ref().is_some_and(|status| status.code() == Code::FailedPrecondition);
             if is_final || heard.max(began).elapsed() > PATIENCE {
-                let reason = failure.as_ref().map_or("the nodes are silent", Status::message);
-                let (path, head) = (store.path().display(), store.head());
-                return Err(refused(format!("the copy {path} stays at version {head}: {reason}")));
+                return Err(stays(store, failure.as_ref().map_or(SILENT, Status::message)));
             }
         }
+        *self.nodes.stalled.lock() = None;
         Ok(())
+    }
+
+    fn check_contact(&self, store: &Store) -> Result<(), StoreError> {
+        match &*self.nodes.stalled.lock() {
+            Some((since, reason)) if since.elapsed() > PATIENCE => Err(stays(store, reason)),
+            _ => Ok(()),
+        }
     }
 
     fn stand_by(&self, _: &Arc<Store>) -> Result<(), StoreError> {
         Err(refused("this store is a copy, and no node of its cluster"))
     }
+}
+
+fn stays(store: &Store, reason: &str) -> StoreError {
+    refused(format!("the copy {} stays at version {}: {reason}", store.path().display(), store.head()))
+}
+
+fn unknown(failure: &Status) -> String {
+    format!("no node knows what is committed: {}", failure.message())
 }
 
 /// A node's address, and how it is spoken to.
@@ -150,6 +167,8 @@ struct Nodes {
     next: AtomicUsize,
     /// When something came, and what has failed since.
     heard: Mutex<(Instant, Option<Status>)>,
+    /// Since when the copy has stood still without being known to have everything, and why.
+    stalled: Mutex<Option<(Instant, String)>>,
 }
 
 #[derive(Clone)]
@@ -215,12 +234,41 @@ impl Nodes {
     }
 }
 
+/// Tells a copy that stands still because nothing is committed from one that is cut off, whichever process writes to it.
+async fn watch(store: Weak<Store>, nodes: Arc<Nodes>) {
+    let mut seen = None;
+    loop {
+        sleep(QUIET).await;
+        let open = store.clone();
+        let Ok(Some(progress)) = spawn_blocking(move || open.upgrade().map(|store| progress(&store))).await else {
+            return;
+        };
+        let asked = Instant::now();
+        let reason = match seen.replace(progress) == Some(progress) {
+            false => None,
+            true => match nodes.leader_head(asked).await.map(|head| progress.0.cmp(&head)) {
+                Ok(Ordering::Equal) => None,
+                Ok(Ordering::Less) => Some(nodes.heard.lock().1.as_ref().map_or(SILENT, Status::message).to_owned()),
+                Ok(Ordering::Greater) => Some(AHEAD.to_owned()),
+                Err(status) => Some(unknown(&status)),
+            },
+        };
+        let mut stalled = nodes.stalled.lock();
+        *stalled = reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
+    }
+}
+
+/// The copy's version, and the bytes that have come of a checkpoint.
+fn progress(store: &Store) -> (Version, u64) {
+    (store.head(), store.incoming_bytes())
+}
+
 /// Brings what is committed into the copy, unless another process does, until it is closed here.
 async fn keep(store: Weak<Store>, nodes: Arc<Nodes>) {
     let mut seen = None;
     loop {
         let open = store.clone();
-        let begin = move || open.upgrade().map(|store| (Writer::begin(&store), (store.head(), store.incoming_bytes())));
+        let begin = move || open.upgrade().map(|store| (Writer::begin(&store), progress(&store)));
         let Ok(Some((writer, progress))) = spawn_blocking(begin).await else { return };
         let failure = match writer {
             // The lock goes with each failure: another process may know a node that answers.

@@ -117,6 +117,11 @@ impl Store {
         }
     }
 
+    /// Fails if this is a copy of a cluster's store that has not heard for a while what is committed.
+    pub fn check_contact(&self) -> Result<(), StoreError> {
+        self.cluster.get().map_or(Ok(()), |cluster| cluster.check_contact(self))
+    }
+
     /// Takes in what others have committed, and has a checkpoint made if one is due.
     pub fn keep_up(self: &Arc<Self>) -> Result<(), StoreError> {
         self.refresh()?;

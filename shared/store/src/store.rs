@@ -99,6 +99,11 @@ pub trait Cluster: Any + Send + Sync {
     /// Returns when this store shows everything that was committed up to `age` ago, on whatever node.
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError>;
 
+    /// Fails if this store is a copy that has been cut off from the cluster for a while. Waits for nothing.
+    fn check_contact(&self, _: &Store) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Has this process run the store's node when the one that does so ends.
     fn stand_by(&self, store: &Arc<Store>) -> Result<(), StoreError>;
 }

@@ -149,9 +149,13 @@ impl Store {
 
     /// Bytes of packs that have come of a checkpoint which any process is taking in.
     pub fn incoming_bytes(&self) -> u64 {
-        let (disk, packs) = (self.log.disk(), self.path().join(INCOMING).join("chunks"));
-        let names = disk.list(&packs).unwrap_or_default();
-        names.iter().filter_map(|name| disk.stat(&packs.join(name)).ok()).map(|stat| stat.length).sum()
+        let disk = self.log.disk();
+        let bytes_in = |directory| -> u64 {
+            let packs = self.path().join(directory).join("chunks");
+            let names = disk.list(&packs).unwrap_or_default();
+            names.iter().filter_map(|name| disk.stat(&packs.join(name)).ok()).map(|stat| stat.length).sum()
+        };
+        bytes_in(INCOMING) + bytes_in(ARRIVING)
     }
 
     fn receive(&self, image: &Image) -> Result<(), StoreError> {
