@@ -180,9 +180,9 @@ impl History {
         let schema = Schema::read(pages).unwrap();
         match_tables(self.tracker.schema(), &schema).iter().any(|pair| {
             let Some(new) = &pair.new else { return false };
-            let renamed = format!("RENAME TO {}", new.name);
-            let was_renamed = ddl.into_iter().flatten().any(|sql| sql.ends_with(&renamed));
-            pair.old.as_ref().map_or(was_renamed, |old| (old.name != new.name) != was_renamed)
+            // The generator uses no name twice.
+            let first_name = first_name(&new.name, ddl.unwrap_or_default());
+            first_name != pair.old.as_ref().unwrap_or(new).name
         })
     }
 
@@ -319,6 +319,12 @@ impl History {
             self.joined.clear();
         }
     }
+}
+
+/// What a table was called before these statements, or when they created it.
+fn first_name<'a>(name: &'a str, ddl: &'a [String]) -> &'a str {
+    let renames = ddl.iter().filter_map(|sql| sql.strip_prefix("ALTER TABLE ")?.split_once(" RENAME TO "));
+    renames.rfold(name, |name, (from, to)| if to == name { from.trim_matches('"') } else { name })
 }
 
 /// `PRAGMA table_xinfo` gives a default without its outer parentheses.
