@@ -16,10 +16,11 @@ use maniac_disk::{CUTS, Disk, HEAD_BYTES, HeadWords, Open, SLOTS, Slot, Words};
 use crate::error::LogError;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
-/// 2 had entries of format 1 behind it. With 3 and 4, appenders took a lock in `LOCK`.
-const FORMAT: u64 = 5;
+/// 2 had entries of format 1 behind it. With 3 and 4, appenders took a lock in `LOCK`. With 5 and 6, nothing told them of a
+/// change of key.
+const FORMAT: u64 = 7;
 /// The same words, where the log is a cluster's. Builds that know of no clusters must not write to it.
-const REPLICA_FORMAT: u64 = 6;
+const REPLICA_FORMAT: u64 = 8;
 /// Bytes of a `HEAD` of format 1, whose words come first in format 2.
 const FORMAT_1_BYTES: usize = 112;
 /// Bits of the word `appending`.
