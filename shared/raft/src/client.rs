@@ -86,7 +86,8 @@ impl Cluster for Client {
             let (size, most) = (entry.bytes().len() >> 20, MOST_ENTRY >> 20);
             return Err(refused(format!("a transaction of {size} MB: in a cluster it has at most {most} MB")));
         }
-        let until = Instant::now() + timeout(store);
+        let timeout = timeout(store);
+        let until = Instant::now() + timeout;
         let left = || until.saturating_duration_since(Instant::now());
         let (mut entry, mut is_open) = (entry.clone(), false);
         let version = loop {
@@ -99,7 +100,8 @@ impl Cluster for Client {
                 Err(undecided) => {
                     // Whoever got it first may have passed it on before it ended.
                     is_open |= undecided.is_open;
-                    if left() < PAUSE {
+                    // An attempt that has no time for its answer would turn a refusal into a doubt.
+                    if left() < PAUSE.max(timeout / 10) {
                         return Err(Undecided { is_open, ..undecided }.into());
                     }
                 }
