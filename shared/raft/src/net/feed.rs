@@ -6,7 +6,7 @@
 //! ```
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use maniac_base::{Term, Version};
 use maniac_log::{LogError, LogPoint};
@@ -22,6 +22,10 @@ use crate::reader::{Reader, point_at};
 
 /// How often it is noticed that nobody listens any more, while nothing is committed.
 const LOOK: Duration = Duration::from_secs(1);
+
+/// Entries gather for so long behind a message that has followed another one at once. Each message wakes threads on both
+/// sides, and a mirror needs longer than this for a batch anyway.
+const GATHER: Duration = Duration::from_millis(4);
 
 pub struct Feed {
     pub node: Arc<Node>,
@@ -64,7 +68,9 @@ impl Feed {
             return Err(End::Failed(Status::failed_precondition(reason)));
         }
         loop {
+            let began = Instant::now();
             self.wait_behind(last)?;
+            let is_busy = began.elapsed() < GATHER / 2;
             // A store without pages has no checkpoint, and may have branches.
             if last == Version(0) && store.page_size() > 0 || last < log.start()? {
                 last = self.send_checkpoint()?;
@@ -76,7 +82,11 @@ impl Feed {
                 entries => entries?,
             };
             last = Version(last.0 + entries.len() as u64);
+            let has_caught_up = last >= log.visible();
             self.send(News::entries(&entries))?;
+            if is_busy && has_caught_up {
+                std::thread::sleep(GATHER);
+            }
         }
     }
 
