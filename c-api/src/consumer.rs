@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{Kind, Version};
@@ -36,6 +37,7 @@ impl ConsumerError {
 }
 
 pub struct Consumer {
+    store: Arc<Store>,
     follower: Follower,
     cursor: Option<(PathBuf, Cursor)>,
     /// The transaction at hand, and those of its rows that are left.
@@ -56,11 +58,12 @@ impl Consumer {
         let after = cursor.as_ref().map_or(from, |(_, cursor)| cursor.version().max(from));
         // Refuses a version of the future: that of another store.
         store.resolve(branch, Moment::Version(after))?;
-        Ok(Consumer { follower: Stream::new(&store, branch).catch_up(after)?, cursor, rows: None })
+        Ok(Consumer { follower: Stream::new(&store, branch).catch_up(after)?, store, cursor, rows: None })
     }
 
     /// The branch's head.
     pub fn head(&self) -> Result<Version, ConsumerError> {
+        self.store.wait_for_held()?;
         Ok(self.follower.stream().head()?)
     }
 

@@ -87,6 +87,12 @@ impl Node {
         }
     }
 
+    /// Sends the process a signal, such as `STOP`.
+    pub fn signal(&self, name: &str) {
+        let process = self.session.process_id().unwrap().to_string();
+        assert!(Command::new("kill").args(["-s", name, &process]).status().unwrap().success());
+    }
+
     pub fn leads(&mut self) -> bool {
         number(&mut self.session, "SELECT count(*) FROM maniac_cluster WHERE is_here AND role = 'leader'").unwrap() == 1
     }

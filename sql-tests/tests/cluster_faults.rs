@@ -45,7 +45,7 @@ fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Comm
 
 /// Sends any message, and gives what is answered within so many seconds.
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &str) -> Vec<u8> {
-    let mut curl = request(address, path, 3, headers);
+    let mut curl = request(address, path, 4, headers);
     let mut curl = curl.args(["--max-time", seconds, "--data-binary", "@-"]).spawn().expect("curl");
     // A node may have closed the connection before it has everything.
     let _ = curl.stdin.take().expect("a pipe").write_all(message);
@@ -87,6 +87,11 @@ fn strangers_do_no_harm() {
         // It says that it has 4 GB.
         ask(&node.address, path, &headers, &[&[0, 255, 255, 255, 255], &random(200)[..]].concat(), "1");
         ask(&node.address, path, &headers[1..], &framed(&random(200)), "1");
+    }
+    // A leader of the last term that there is: behind it nobody could be elected.
+    let last_term = [&[10, 15, 8][..], &[255; 9], &[1, 16, 2, 24, 1]].concat();
+    for path in ["Append", "Vote"] {
+        ask(&node.address, path, &headers, &framed(&last_term), "1");
     }
     let add = format!("SELECT maniac_cluster_add(2, '{}')", other.address);
     let error = node.session.run(&add).unwrap_err().to_string();

@@ -1,7 +1,6 @@
 //! What is written on a leader and never committed leaves no trace: not in the connections that have built on it either.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, unite};
@@ -10,11 +9,6 @@ use maniac_sql_tests::{Expect, Tools};
 /// Gives another process the time to come to where it waits. Nothing is asserted that depends on it.
 fn let_it_wait() {
     std::thread::sleep(Duration::from_millis(300));
-}
-
-fn signal(node: &Node, name: &str) {
-    let process = node.session.process_id().unwrap().to_string();
-    assert!(Command::new("kill").args([name, &process]).status().unwrap().success());
 }
 
 /// Three nodes, of which the first is stopped with a change that only it has, and a process beside that one, which has been next in
@@ -31,7 +25,7 @@ fn after_losing(directory: &Path, change: &str, read: &str) -> (Vec<Node>, Node)
     writer.session.send("COMMIT").unwrap();
     // It may have been refused its turn.
     drop((next.session.receive(), next.session.run("ROLLBACK")));
-    signal(&nodes[0], "-STOP");
+    nodes[0].signal("STOP");
     writer.session.kill().unwrap();
     nodes[1..].iter_mut().for_each(|node| node.start(None));
     nodes[1].text("PRAGMA busy_timeout = 60000");
@@ -43,7 +37,7 @@ fn a_lost_schema_is_not_taken_for_the_next_one() {
     let directory = tempfile::tempdir().unwrap();
     let (mut nodes, mut next) = after_losing(directory.path(), "CREATE TABLE ghost(x)", "SELECT count(*) FROM ghost");
     nodes[1].text("BEGIN IMMEDIATE; CREATE TABLE orders(x); INSERT INTO orders VALUES (1); COMMIT");
-    signal(&nodes[0], "-CONT");
+    nodes[0].signal("CONT");
     nodes[0].comes_to("SELECT count(*) FROM sqlite_schema WHERE name = 'orders'");
     let error = next.session.run("DELETE FROM ghost").unwrap_err().to_string();
     assert!(error.contains("no such table"), "{error}");
@@ -57,7 +51,7 @@ fn lost_pages_are_not_taken_for_those_that_come_while_a_reader_waits() {
     nodes[1].text("UPDATE t SET x = 'new' WHERE k = 2");
     next.session.send("PRAGMA maniac_read = linearizable; SELECT group_concat(x) FROM t").unwrap();
     let_it_wait();
-    signal(&nodes[0], "-CONT");
+    nodes[0].signal("CONT");
     assert_eq!(next.session.receive().unwrap().pop().unwrap()[0].to_string(), "old,new,older");
 }
 
@@ -73,10 +67,10 @@ fn of_two_first_commits_with_different_page_sizes_one_counts() {
     for (writer, size) in writers.iter_mut().zip([4096, 8192]) {
         writer.text(&format!("PRAGMA page_size = {size}; BEGIN IMMEDIATE; CREATE TABLE t(x)"));
     }
-    signal(&nodes[0], "-STOP");
+    nodes[0].signal("STOP");
     writers.iter_mut().for_each(|writer| writer.session.send("COMMIT").unwrap());
     let_it_wait();
-    signal(&nodes[0], "-CONT");
+    nodes[0].signal("CONT");
     let refused = writers.iter_mut().filter_map(|writer| writer.session.receive().err().map(|_| writer.last_error()));
     assert!(matches!(&refused.collect::<Vec<_>>()[..], [why] if why.contains("pages of this store have")));
     nodes.iter_mut().for_each(|node| assert_eq!(node.text("SELECT count(*) FROM maniac_fsck"), "0"));

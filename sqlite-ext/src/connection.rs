@@ -23,7 +23,9 @@ pub unsafe fn with_database<T>(
     unsafe {
         let schema = schema_of(db)?;
         let database = CString::new(schema).ok().and_then(|name| database_named(db, &name));
-        call(database.ok_or_else(no_store)?)
+        let database = database.ok_or_else(no_store)?;
+        database.store().wait_for_held()?;
+        call(database)
     }
 }
 

@@ -122,7 +122,10 @@ impl History {
         while !self.ends.load(Ordering::Relaxed) {
             sleep(Duration::from_millis(dice.below(20)));
             // They are lost with a process.
-            if session.run("PRAGMA busy_timeout = 1000; PRAGMA maniac_read = 'linearizable'").is_err() {
+            let settings = "PRAGMA busy_timeout = 1000; PRAGMA maniac_read = 'linearizable'";
+            // No machine loses what it has written here, so that NORMAL is as good as FULL.
+            let level = if dice.chance(50) { "NORMAL" } else { "FULL" };
+            if session.run(&format!("{settings}; PRAGMA synchronous = {level}")).is_err() {
                 continue;
             }
             let call = self.now();

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use maniac_base::{PageNo, PageSource};
-use maniac_store::Payload;
+use maniac_store::{Durability, Payload};
 
 use crate::capture::Captured;
 use crate::database::Database;
 use crate::error::ConnectionError;
 use crate::group::{Member, commit_together};
-use crate::page_one;
+use crate::page_one::{self, schema_cookie};
 use crate::peers::Joining;
 use crate::state::{Hold, Joined, State, Step, Writing, finish};
 
@@ -37,7 +37,7 @@ impl Database {
             State::Broken => (State::Broken, Err(ConnectionError::Broken)),
             // It has changed nothing. What it has read must be true all the same.
             other => {
-                let settled = other.settle(Duration::MAX);
+                let settled = other.settle_reads(Duration::MAX);
                 (other, settled)
             }
         });
@@ -62,8 +62,21 @@ impl Database {
         };
         let Writing { transaction, lock, hold } = writing;
         let snapshot = transaction.base().clone();
-        let (capture, committer, durability) = (self.capture.clone(), self.committer.clone(), self.durability);
-        let member = Member { transaction, lock, changed, captured, capture, durability, committer, version: None };
+        let (capture, committer) = (self.capture.clone(), self.committer.clone());
+        // A cluster may lose what it has not committed, and SQLite would not forget such a schema.
+        let is_at_risk = self.store().log().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
+        let durability = if is_at_risk { Durability::Full } else { self.durability };
+        let member = Member {
+            transaction,
+            lock,
+            changed,
+            captured,
+            capture,
+            durability,
+            committer,
+            version: None,
+            at_risk: None,
+        };
         // In exclusive locking mode that may be a rollback, which nobody will declare over: it must not wait for others.
         let may_be_rollback = hold.committed && group.is_none() && changes_nothing(&member);
         let joining = if may_be_rollback { Joining::Alone(member) } else { self.join(member, &hold, group) };

@@ -14,7 +14,7 @@ pub trait Committer: Send + Sync {
     /// become versions, or none.
     ///
     /// Returns their versions, in order, once they are as durable as asked for, and readers of the
-    /// store see them.
+    /// store who begin then see them.
     ///
     /// `written` is called at most once, as soon as they have versions, which is before they count if
     /// it can be. From then on the next writer may build on them, and the branches' locks may be

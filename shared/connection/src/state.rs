@@ -147,6 +147,11 @@ impl State {
         }
     }
 
+    /// The same at the end of a transaction, which may have seen its connection's last commit as early as that returned.
+    pub fn settle_reads(&self, patience: Duration) -> Result<(), ConnectionError> {
+        if self.snapshot().is_some_and(Snapshot::is_acknowledged) { Ok(()) } else { self.settle(patience) }
+    }
+
     /// From no lock to SHARED.
     pub fn pin(self, view: &mut View) -> Step {
         let mut lock = match self {
@@ -206,7 +211,7 @@ impl State {
         }
         let state = State::Reading(Reading { snapshot, lock, refused });
         // If it is lost, nothing that built on it was committed.
-        let _ = state.settle(GIVEN_UP);
+        let _ = state.settle_reads(GIVEN_UP);
         state
     }
 
@@ -344,12 +349,15 @@ impl Joined {
 
 /// Goes on from the version that a transaction has become, if it has.
 pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
-    let Member { transaction, lock, version, .. } = member;
+    let Member { transaction, lock, version, at_risk, .. } = member;
     let committed = version.map(|version| {
         hold.committed = true;
         let base = transaction.base();
         hold.shortened = (transaction.page_count() < base.page_count()).then(|| base.clone());
-        view.committed(version, &lock)
+        match at_risk {
+            Some(losses) => view.held(version, losses, &lock),
+            None => view.committed(version, &lock),
+        }
     });
     let (snapshot, outcome) = match committed {
         Some(Ok(snapshot)) => (snapshot, Ok(())),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Losses, Snapshot, Store, WriteLock};
+use maniac_store::{Losses, Snapshot, Store, StoreError, WriteLock};
 
 use crate::error::ConnectionError;
 
@@ -17,6 +17,8 @@ pub(crate) struct View {
     fixed: Option<Version>,
     /// The newest snapshot made, and the store's head then: while that stands, it will do again.
     recent: Option<(Version, Snapshot)>,
+    /// The connection's last commit, if it has returned before its cluster committed it.
+    held: Option<Snapshot>,
     /// Something could not be read: a rebuild may put it right meanwhile.
     failed: bool,
     /// What had been lost when the database was last read.
@@ -27,7 +29,7 @@ pub(crate) struct View {
 
 impl View {
     pub fn new(store: Arc<Store>, branch: BranchId, fixed: Option<Version>) -> View {
-        View { losses: store.losses(), store, branch, fixed, recent: None, failed: false, oldest: None }
+        View { losses: store.losses(), store, branch, fixed, recent: None, held: None, failed: false, oldest: None }
     }
 
     pub fn store(&self) -> &Arc<Store> {
@@ -70,6 +72,14 @@ impl View {
     pub fn pin(&mut self) -> Result<Snapshot, ConnectionError> {
         if self.fixed.is_none() {
             self.store.publish_left_over(self.branch)?;
+            if let Some(newest) = self.store.held_on(self.branch)? {
+                let is_it = |own: &&Snapshot| own.losses() == Some(self.store.losses()) && own.version() == newest;
+                if let Some(own) = self.held.as_ref().filter(is_it) {
+                    return Ok(own.clone());
+                }
+                self.store.wait_for_held()?;
+            }
+            self.held = None;
         }
         self.newest()
     }
@@ -89,6 +99,21 @@ impl View {
         };
         self.recent = Some((version, snapshot.clone()));
         Ok(snapshot)
+    }
+
+    /// The same where a cluster may not have committed it yet. It was written when `losses` had been lost.
+    pub fn held(&mut self, version: Version, losses: Losses, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
+        let own = match self.store.head() >= version {
+            true => self.committed(version, lock),
+            false => lock.take_handed_on().map_or_else(|| Ok(self.store.snapshot_to_write(self.branch)?), Ok),
+        };
+        // Last, since another entry may take its number at any time.
+        let is_there = |own: &Snapshot| own.version() == version && !self.store.is_lost(version, losses);
+        let Some(own) = own.ok().filter(is_there) else {
+            return Err(StoreError::Undecided { reason: "another node leads the cluster now".into() }.into());
+        };
+        own.acknowledge();
+        Ok(self.held.insert(own).clone())
     }
 
     /// Whether written entries were lost since this was last asked: what a host keeps of a version

@@ -20,7 +20,7 @@ const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
 /// change of key.
 const FORMAT: u64 = 7;
 /// The same words, where the log is a cluster's. Builds that know of no clusters must not write to it.
-const REPLICA_FORMAT: u64 = 8;
+const REPLICA_FORMAT: u64 = 9;
 /// Bytes of a `HEAD` of format 1, whose words come first in format 2.
 const FORMAT_1_BYTES: usize = 112;
 /// Bits of the word `appending`.
@@ -285,6 +285,16 @@ impl Head {
 
     pub fn set_full(&self, version: Version) {
         self.writable_words().full.store(version.0, SeqCst);
+    }
+
+    /// In a cluster's log, which has no use for `full`: the newest version that was acknowledged on this machine before it
+    /// was committed.
+    pub fn held(&self) -> Version {
+        self.full()
+    }
+
+    pub fn set_held(&self, version: Version) {
+        self.writable_words().full.fetch_max(version.0, SeqCst);
     }
 
     pub fn slots(&self) -> &[Slot; SLOTS] {

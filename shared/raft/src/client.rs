@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Term, Version};
-use maniac_log::{EntryCopy, Losses};
-use maniac_store::{Base, Cluster, Lease, Store, StoreError};
+use maniac_log::{Durability, EntryCopy, Losses};
+use maniac_store::{Acknowledged, Base, Cluster, Lease, OnWritten, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -22,8 +22,8 @@ use tonic::Status;
 
 use crate::config::refused;
 use crate::member::{running, take_over};
-use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Undecided};
-use crate::progress::{ProgressSender, follow};
+use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Stage, Undecided};
+use crate::progress::{Progress, ProgressSender};
 use crate::settings::Settings;
 use crate::threads::{Threads, wait};
 
@@ -80,28 +80,28 @@ impl Cluster for Client {
         store: &Arc<Store>,
         entry: &EntryCopy,
         losses: Losses,
-        written: &mut dyn FnMut(Version),
-    ) -> Result<Version, StoreError> {
+        durability: Durability,
+        written: OnWritten<'_>,
+    ) -> Result<Acknowledged, StoreError> {
         if entry.bytes().len() > MOST_ENTRY {
             let (size, most) = (entry.bytes().len() >> 20, MOST_ENTRY >> 20);
             return Err(refused(format!("a transaction of {size} MB: in a cluster it has at most {most} MB")));
         }
-        let timeout = timeout(store);
-        let until = Instant::now() + timeout;
+        let until = Instant::now() + timeout(store);
         let left = || until.saturating_duration_since(Instant::now());
         let (mut entry, mut is_open) = (entry.clone(), false);
         let version = loop {
             let committed = match running(store) {
-                Some(member) => member.commit(&entry, left(), written),
-                None => self.commit_elsewhere(store, &entry, left(), written),
+                Some(member) => member.commit(&entry, durability, left(), written),
+                None => self.commit_elsewhere(store, &entry, durability, left(), written),
             };
             match committed {
-                Ok(version) => break version,
+                Ok(Acknowledged::Committed(version)) => break version,
+                Ok(held) => return Ok(held),
                 Err(undecided) => {
                     // Whoever got it first may have passed it on before it ended.
                     is_open |= undecided.is_open;
-                    // An attempt that has no time for its answer would turn a refusal into a doubt.
-                    if left() < PAUSE.max(timeout / 10) {
+                    if undecided.is_final || left() < 2 * PAUSE {
                         return Err(Undecided { is_open, ..undecided }.into());
                     }
                 }
@@ -127,7 +127,7 @@ impl Cluster for Client {
             let reason = format!("the cluster has decided by version {version}, which this node has not got yet");
             return Err(StoreError::Undecided { reason });
         }
-        Ok(version)
+        Ok(Acknowledged::Committed(version))
     }
 
     fn timeout(&self, store: &Store) -> Duration {
@@ -147,7 +147,7 @@ impl Cluster for Client {
             }
             // Without a turn, the writers of several nodes would all begin with the same version after an election.
             if began.elapsed() + PAUSE > timeout(store) {
-                return Err(Undecided { is_open: false, reason: error.to_string() }.into());
+                return Err(Undecided::not_taken(error).into());
             }
             std::thread::sleep(PAUSE);
         };
@@ -207,28 +207,29 @@ impl Client {
         &self,
         store: &Arc<Store>,
         entry: &EntryCopy,
+        durability: Durability,
         within: Duration,
-        written: &mut dyn FnMut(Version),
-    ) -> Result<Version, Undecided> {
-        let not_sent = |reason: String| Undecided { is_open: false, reason };
-        let (threads, mut found) = self.standby(store).map_err(|error| not_sent(error.to_string()))?;
+        written: OnWritten<'_>,
+    ) -> Result<Acknowledged, Undecided> {
+        let (threads, mut found) = self.standby(store).map_err(Undecided::not_taken)?;
         let entry = entry.clone();
         let commit = |teller: ProgressSender| async move {
             let until = Instant::now() + within;
             let has_ended =
                 tokio::time::timeout(within, found.wait_for(Result::is_ok)).await.is_ok_and(|found| found.is_err());
             if has_ended {
-                return Err(not_sent("this process has just begun to run the node".into()));
+                return Err(Undecided::not_taken("this process has just begun to run the node"));
             }
-            let peer = found.borrow().clone().map_err(not_sent)?;
+            let peer = found.borrow().clone().map_err(Undecided::not_taken)?;
             let within = until.saturating_duration_since(Instant::now());
-            peer.commit(&entry, within, |version| teller.written(version)).await
+            let tell =
+                |stage, version| if stage == Stage::Held { teller.held(version) } else { teller.written(version) };
+            peer.commit(&entry, durability, within, tell).await
         };
-        let begin = |teller: ProgressSender| {
-            let decided = commit(teller.clone());
-            drop(threads.spawn(async move { teller.decided(decided.await) }));
-        };
-        follow(begin, written)
+        let (teller, progress) = Progress::new();
+        let decided = commit(teller.clone());
+        drop(threads.spawn(async move { teller.decided(decided.await) }));
+        progress.follow(Duration::MAX, written)
     }
 
     /// Has another process ask for it.

@@ -15,8 +15,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Version};
-use maniac_log::{EntryCopy, LogPoint, Losses, ReplicaState, StoreId};
-use maniac_store::{Cluster, Incoming, KeyChoice, Lease, OpenOptions, Store, StoreError, TaskLock};
+use maniac_log::{Durability, EntryCopy, LogPoint, Losses, ReplicaState, StoreId};
+use maniac_store::{
+    Acknowledged, Cluster, Incoming, KeyChoice, Lease, OnWritten, OpenOptions, Store, StoreError, TaskLock,
+};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -98,8 +100,9 @@ impl Cluster for Copy {
         store: &Arc<Store>,
         _: &EntryCopy,
         _: Losses,
-        _: &mut dyn FnMut(Version),
-    ) -> Result<Version, StoreError> {
+        _: Durability,
+        _: OnWritten<'_>,
+    ) -> Result<Acknowledged, StoreError> {
         Err(refused(format!("{} is a copy of a cluster's store: write on one of its nodes", store.path().display())))
     }
 

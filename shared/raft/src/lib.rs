@@ -2,7 +2,8 @@
 //! see. See docs/design/050-raft.md.
 //!
 //! ```text
-//!   openraft ──append, vote──> LogStore ──> Log: entries, RAFT      one write, and one fsync for all who wait
+//!   a leader's writers ─────────────────> Intake ──> Log: entries     one write, before Raft has heard of it
+//!   openraft ──append, vote──> LogStore ──> Intake, Log: RAFT       one fsync for all who wait
 //!            ──committed────-> Machine  ──> HEAD: visible           nothing is copied: the pages are there already
 //! ```
 //!
@@ -13,6 +14,7 @@
 mod client;
 mod config;
 mod copy;
+mod intake;
 mod location;
 mod log_store;
 mod machine;
@@ -35,6 +37,7 @@ mod written;
 pub use client::{attach, nodes};
 pub use config::Config;
 pub use copy::open_copy;
+pub use intake::Intake;
 pub use location::Location;
 pub use log_store::LogStore;
 pub use machine::{Builder, Checkpointed, Machine};
@@ -42,6 +45,6 @@ pub use member::{GoOn, Member, ready_to_join, running, start, stop};
 pub use members::Address;
 pub use net::{MemberState, read_messages};
 pub use node::{Node, safe_settings};
-pub use propose::propose;
+pub use propose::Proposals;
 pub use types::{Payload, Types};
 pub use worker::{Job, Worker, WorkerThread};

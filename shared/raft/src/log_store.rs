@@ -11,7 +11,7 @@
 use std::io;
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Term, Version};
+use maniac_base::{Term, Version};
 use maniac_log::{Ballot, LogPoint, Losses};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::entry::RaftEntry;
@@ -21,23 +21,17 @@ use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::{LogState, OptionalSend};
 use parking_lot::Mutex;
 
-use crate::node::{LINGER, Node};
+use crate::intake::LONG;
+use crate::node::Node;
 use crate::point::{LogId, log_id, point};
 use crate::reader::{Reader, point_at};
 use crate::types::Types;
 use crate::worker::run;
 
-/// How often it is looked within `LINGER` whether more entries are about to come.
-const LOOKS: u32 = 5;
-
-/// While more bytes are written, another thread takes the place of the node's.
-const LONG: usize = 1 << 20;
-
 pub struct LogStore<R: AsyncRuntime> {
     node: Arc<Node>,
-    /// The newest entry, if there is one, and its time.
+    /// The newest entry that Raft knows of, if there is one.
     last: Option<LogPoint>,
-    last_time_ms: i64,
     waiting: Arc<Mutex<Waiting<R>>>,
 }
 
@@ -52,7 +46,7 @@ impl<R: AsyncRuntime> LogStore<R> {
     pub fn new(node: Arc<Node>) -> io::Result<LogStore<R>> {
         let waiting = Waiting { callbacks: Vec::new(), version: Version(0), losses: Losses::default() };
         let waiting = Arc::new(Mutex::new(waiting));
-        let mut store = LogStore { node, last: None, last_time_ms: 0, waiting };
+        let mut store = LogStore { node, last: None, waiting };
         store.look_at_end()?;
         Ok(store)
     }
@@ -60,7 +54,7 @@ impl<R: AsyncRuntime> LogStore<R> {
     /// Finds out what the log ends with.
     fn look_at_end(&mut self) -> io::Result<()> {
         let (start, end) = (self.node.log().start().map_err(io::Error::other)?, self.node.log().head().written());
-        (self.last, self.last_time_ms) = match end > start {
+        let (last, time_ms) = match end > start {
             true => Reader::new(self.node.clone())
                 .point(end)
                 .map(|(point, time_ms)| (Some(point), time_ms))
@@ -70,11 +64,13 @@ impl<R: AsyncRuntime> LogStore<R> {
                 (point_at(&self.node, end).map_err(io::Error::other)?, self.node.store.last_time_ms())
             }
         };
+        self.last = last;
+        self.node.intake.ends_with(end, time_ms);
         Ok(())
     }
 
-    /// Has everything up to the newest entry, which is of `branch`, brought to the disk, unless that is going to happen.
-    fn sync(&self, callback: IOFlushed<Types<R>>, branch: BranchId, version: Version, losses: Losses) {
+    /// Has everything up to the newest entry brought to the disk, unless that is going to happen.
+    fn sync(&self, callback: IOFlushed<Types<R>>, version: Version, losses: Losses) {
         let is_first = {
             let mut waiting = self.waiting.lock();
             (waiting.version, waiting.losses) = (version, losses);
@@ -84,9 +80,6 @@ impl<R: AsyncRuntime> LogStore<R> {
         if is_first {
             let (node, waiting) = (self.node.clone(), self.waiting.clone());
             self.node.worker.begin(Box::new(move || {
-                for _ in (0..LOOKS).take_while(|_| node.store.has_queue(branch)) {
-                    node.log().disk().sleep(LINGER / LOOKS);
-                }
                 let (callbacks, version, losses) = {
                     let mut waiting = waiting.lock();
                     (std::mem::take(&mut waiting.callbacks), waiting.version, waiting.losses)
@@ -97,6 +90,12 @@ impl<R: AsyncRuntime> LogStore<R> {
                 }
             }));
         }
+    }
+}
+
+impl<R: AsyncRuntime> Drop for LogStore<R> {
+    fn drop(&mut self) {
+        self.node.intake.give_up();
     }
 }
 
@@ -116,7 +115,15 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
     async fn save_vote(&mut self, vote: &VoteOf<Types<R>>) -> io::Result<()> {
         let LeaderId { term, voted_for: node } = vote.leader_id;
         let vote = Ballot { term: Term(term), node, elected: vote.committed };
+        if self.node.intake.enter(vote.term)? {
+            self.look_at_end()?;
+        }
         self.node.change(move |state| state.vote = Some(vote)).await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId<R>>) -> io::Result<()> {
+        committed.into_iter().for_each(|committed| self.node.intake.show(point::<R>(&committed).version));
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types<R>>) -> io::Result<()>
@@ -129,23 +136,21 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        let branch = last.payload.0.header().branch;
         let (first, last) = (point::<R>(&first.log_id()), point::<R>(&last.log_id()));
         let before = Version(first.version.0 - 1);
         if self.last.is_none() && before > Version(0) {
             // A log that has never held anything begins wherever it is told to.
             self.node.log().begin_behind(before).map_err(io::Error::other)?;
+            self.node.intake.ends_with(before, 0);
         }
         let copy = |entry: EntryOf<Types<R>>| (point::<R>(&entry.log_id()).term, entry.payload.0);
         let copies: Vec<_> = entries.into_iter().map(copy).collect();
-        let append = || self.node.log().append_copies(before, &copies, self.last_time_ms);
+        let order = || self.node.intake.order(before, &copies);
+        // Another thread takes the place of the node's meanwhile.
         let is_long = copies.iter().map(|(_, copy)| copy.bytes().len()).sum::<usize>() > LONG;
-        let written = if is_long { tokio::task::block_in_place(append) } else { append() }.map_err(io::Error::other)?;
-        let times = copies.iter().map(|(_, copy)| copy.header().time_ms);
-        self.last_time_ms = times.fold(self.last_time_ms, i64::max);
+        let losses = if is_long { tokio::task::block_in_place(order) } else { order() }?;
         self.last = Some(last);
-        self.node.written.tell(copies.iter().map(|(_, copy)| copy), last.version);
-        self.sync(callback, branch, written.end.version, written.losses);
+        self.sync(callback, last.version, losses);
         Ok(())
     }
 

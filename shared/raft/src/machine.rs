@@ -90,6 +90,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
         if referred.into_iter().any(|(branch, at)| self.node.store.branch_head(branch).ok() != Some(at)) {
             *self.node.looked_back.lock() = newest;
         }
+        self.node.intake.committed(newest);
         for (version, responder) in responders {
             responder.send(version);
         }
@@ -105,6 +106,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for Machine<R> {
         let membership = meta.last_membership.log_id().as_ref().map(point::<R>);
         let membership = membership.map(|at| (at, members::encode(meta.last_membership.membership())));
         let node = self.node.clone();
+        node.intake.give_up();
         let install = move || {
             let _alone = node.checkpoint.lock();
             node.change_now(|state| state.adopted = Some(Adopted { last, membership }))?;

@@ -8,8 +8,8 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Version};
-use maniac_log::EntryCopy;
-use maniac_store::{Store, StoreError, TaskLock};
+use maniac_log::{Durability, EntryCopy};
+use maniac_store::{Acknowledged, OnWritten, Store, StoreError, TaskLock};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -19,15 +19,17 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 use crate::config::{Config, misconfigured, refused};
+use crate::intake::Fate;
 use crate::log_store::LogStore;
-use crate::machine::Machine;
+use crate::machine::{Machine, referred_by};
 use crate::members::Address;
 use crate::net::{
     Granted, Identified, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service,
     Undecided, doubt, identify,
 };
 use crate::node::{Node, safe_settings};
-use crate::progress::{ProgressSender, follow};
+use crate::progress::Progress;
+use crate::propose::UNKNOWN;
 use crate::purge::tend;
 use crate::settings::Settings;
 use crate::socket;
@@ -199,15 +201,15 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         ..safe_settings()
     };
     let settings = Arc::new(settings.validate().map_err(refused)?);
-    let (written, tended) = (node.written.clone(), node.clone());
-    let pace = Arc::new(Pace::new(store.clone()));
+    let (written, tended) = (node.intake.written.clone(), node.clone());
+    let pace = Arc::new(Pace::default());
     let (network, directory) =
         (Network { node: node.clone(), peers: peers.clone(), pace: pace.clone() }, store.path().to_owned());
     let begin = async move {
         let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
         let (listener, socket) = socket::listen(&directory)?;
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
-        let proposer = Proposer::new(id, node.store.clone(), raft.clone(), peers);
+        let proposer = Proposer::new(id, node.clone(), raft.clone(), peers);
         let service = Service::new(id, node, raft.clone(), proposer.clone(), pace);
         let mut server = Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(SILENCE));
         if let Some(tls) = tls {
@@ -285,24 +287,33 @@ impl Member {
         self.timeout
     }
 
-    /// Has an entry committed by the cluster. It may be proposed more than once. `written` is called with the version that it
-    /// has in this node's log, each time it gets one.
+    /// Has an entry committed by the cluster. It may be proposed more than once. See `Cluster::commit`.
     pub fn commit(
         &self,
         entry: &EntryCopy,
+        durability: Durability,
         within: Duration,
-        written: &mut dyn FnMut(Version),
-    ) -> Result<Version, Undecided> {
-        let begin = |teller: ProgressSender| {
-            let told = teller.clone();
-            let awaited = self.written.expect(entry, move |version| told.written(version));
-            let (proposer, entry) = (self.proposer.clone(), entry.clone());
-            drop(self.handle.spawn(async move {
-                let _awaited = awaited;
-                teller.decided(proposer.commit(entry, within).await);
-            }));
-        };
-        follow(begin, written)
+        written: OnWritten<'_>,
+    ) -> Result<Acknowledged, Undecided> {
+        let (teller, progress) = Progress::new();
+        let (told, listener) = (teller.clone(), teller.clone());
+        let awaited = self.written.expect(entry, move |version| told.written(version));
+        let tell = Box::new(move |fate| match fate {
+            Fate::Held(version) => listener.held(version),
+            Fate::Committed(version) => listener.decided(Ok(version)),
+            Fate::Withdrawn => listener.decided(Err(Undecided::not_taken("another node leads the cluster now"))),
+            Fate::Unknown => listener.decided(Err(Undecided::open(UNKNOWN))),
+        });
+        // What a new branch or tag refers to is checked first.
+        if referred_by(entry).is_none() && self.proposer.proposals().write(entry, durability, tell) {
+            return progress.follow(within, written);
+        }
+        let (proposer, entry) = (self.proposer.clone(), entry.clone());
+        drop(self.handle.spawn(async move {
+            let _awaited = awaited;
+            teller.decided(proposer.commit(entry, durability, within, |version| teller.held(version)).await);
+        }));
+        progress.follow(Duration::MAX, written)
     }
 
     /// Whether this node leads, as far as it knows.
@@ -373,7 +384,12 @@ impl Member {
     {
         self.check_leads()?;
         let (sender, outcome) = mpsc::channel();
-        drop(self.handle.spawn(async move { sender.send(change.await.map(drop).map_err(refused)).is_ok() }));
+        let proposer = self.proposer.clone();
+        let change = async move {
+            let _paused = proposer.proposals().pause().await.ok_or_else(|| refused(NOBODY_LEADS))?;
+            change.await.map(drop).map_err(refused)
+        };
+        drop(self.handle.spawn(async move { sender.send(change.await).is_ok() }));
         let until = Instant::now() + CHANGE;
         loop {
             match outcome.recv_timeout(PAUSE) {
@@ -398,11 +414,11 @@ impl Member {
             let there = &known.address;
             return Err(misconfigured(format!("node {id} is at {there}: to move it, remove it and add it again")));
         }
-        self.change(go_on, async move {
-            let greeted = proposer.greet(id, &address.0).await;
-            greeted.map_err(|status| format!("node {id} can't be reached at {address}: {}", status.message()))?;
-            raft.add_learner(id, address, false).await.map_err(|error| error.to_string())
-        })?;
+        self.check_leads()?;
+        let at = address.0.clone();
+        let greeted = wait(&self.handle, async move { proposer.greet(id, &at).await })?;
+        greeted.map_err(|status| refused(format!("node {id} can't be reached at {address}: {}", status.message())))?;
+        self.change(go_on, async move { raft.add_learner(id, address, false).await })?;
         let has_all = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
         comes_to(Instant::now() + CHANGE, || has_all() || !go_on() || !self.leads());
         if !has_all() {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use maniac_base::{Term, Version};
 use maniac_log::{Log, LogError, LogPoint, MembershipAt, ReplicaState};
@@ -11,18 +10,14 @@ use maniac_store::Store;
 use openraft::Membership;
 use parking_lot::Mutex;
 
+use crate::intake::Intake;
 use crate::members::{self, Address};
 use crate::worker::{Worker, run};
-use crate::written::Written;
-
-/// How long an entry waits at most for those of the writers who queue behind it, before it goes to the disk and to other nodes.
-/// A round costs as much as five commits do.
-pub const LINGER: Duration = Duration::from_millis(2);
 
 pub struct Node {
     pub(crate) store: Arc<Store>,
     pub(crate) worker: Arc<dyn Worker>,
-    pub(crate) written: Arc<Written>,
+    pub intake: Intake,
     state: Mutex<ReplicaState>,
     /// Held while a checkpoint is made, or comes from another node.
     pub(crate) checkpoint: Mutex<()>,
@@ -54,8 +49,8 @@ impl Node {
         }
         let node = Node {
             store: store.clone(),
+            intake: Intake::new(store.clone(), state.vote.map_or(Term(0), |vote| vote.term)),
             worker,
-            written: Arc::default(),
             state: Mutex::new(state),
             checkpoint: Mutex::default(),
             looked_back: Mutex::default(),
@@ -148,7 +143,8 @@ impl Node {
 pub fn safe_settings() -> openraft::Config {
     // Others get entries before they are on the leader's disk. Where the machine stops, that one may come back without them,
     // and must not go on in the same term.
-    openraft::Config { enable_leader_restore: Some(false), enable_pre_vote: Some(true), ..openraft::Config::default() }
+    let safe = openraft::Config { enable_leader_restore: Some(false), ..openraft::Config::default() };
+    openraft::Config { enable_pre_vote: Some(true), broadcast_submitted_on_append: Some(true), ..safe }
 }
 
 /// A checkpoint has come: the membership that came with it counts, unless there is a newer one.

@@ -1,13 +1,16 @@
-//! What a thread hears of an entry that it has proposed, while threads of the node see to it.
+//! What a thread hears of an entry that it has proposed, while others see to it.
 
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
 
 use maniac_base::Version;
+use maniac_store::{Acknowledged, OnWritten};
 
-use crate::net::Undecided;
+use crate::net::{NO_MAJORITY, Undecided};
 
 enum News {
     Written(Version),
+    Held(Version),
     Decided(Result<Version, Undecided>),
 }
 
@@ -22,20 +25,39 @@ impl ProgressSender {
         let _ = self.0.send(News::Written(version));
     }
 
+    /// As that version, it is as durable as was asked for.
+    pub fn held(&self, version: Version) {
+        let _ = self.0.send(News::Held(version));
+    }
+
     pub fn decided(&self, outcome: Result<Version, Undecided>) {
         let _ = self.0.send(News::Decided(outcome));
     }
 }
 
-/// Has something begun, and waits for the decision. `written` hears of all versions that the entry has had until then.
-pub fn follow(begin: impl FnOnce(ProgressSender), written: &mut dyn FnMut(Version)) -> Result<Version, Undecided> {
-    let (sender, news): (_, Receiver<News>) = channel();
-    begin(ProgressSender(sender));
-    for news in news {
-        match news {
-            News::Written(version) => written(version),
-            News::Decided(outcome) => return outcome,
+pub struct Progress(Receiver<News>);
+
+impl Progress {
+    pub fn new() -> (ProgressSender, Progress) {
+        let (sender, news) = channel();
+        (ProgressSender(sender), Progress(news))
+    }
+
+    /// Waits until the entry is decided, or is held and going to count. `written` hears of all
+    /// versions that it has had until then.
+    pub fn follow(self, within: Duration, written: OnWritten<'_>) -> Result<Acknowledged, Undecided> {
+        let (began, mut counts, mut held) = (Instant::now(), None, None);
+        loop {
+            match self.0.recv_timeout(within.saturating_sub(began.elapsed())) {
+                Ok(News::Written(version)) => counts = written(version).then_some(version),
+                Ok(News::Held(version)) => held = Some(version),
+                Ok(News::Decided(outcome)) => return outcome.map(Acknowledged::Committed),
+                Err(RecvTimeoutError::Timeout) => return Err(Undecided::open(NO_MAJORITY)),
+                Err(RecvTimeoutError::Disconnected) => return Err(Undecided::open("the node has stopped")),
+            }
+            if let Some(version) = held.filter(|_| held == counts) {
+                return Ok(Acknowledged::Held(version));
+            }
         }
     }
-    Err(Undecided { is_open: true, reason: "the node has stopped".into() })
 }

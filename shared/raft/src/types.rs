@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::LazyLock;
 
 use maniac_base::Version;
 use maniac_log::{EntryCopy, EntryKind};
@@ -31,7 +32,9 @@ impl RaftPayload for Payload {
     type Node = Address;
 
     fn blank() -> Payload {
-        Payload(members::entry(EntryKind::Blank, &[]))
+        // openraft makes every payload of a blank one.
+        static BLANK: LazyLock<EntryCopy> = LazyLock::new(|| members::entry(EntryKind::Blank, &[]));
+        Payload(BLANK.clone())
     }
 
     fn with_normal(self, data: EntryCopy) -> Payload {

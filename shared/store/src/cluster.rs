@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, Term, Version};
-use maniac_log::{Draft, EntryCopy, EntryKind, Log, LogError, Losses, StoreId, TransactionNote, open_key_file};
+use maniac_log::{
+    Draft, Durability, EntryCopy, EntryKind, Log, LogError, Losses, StoreId, TransactionNote, open_key_file,
+};
 use maniac_seal::KeyChoice;
 
 use crate::admit;
@@ -29,7 +31,7 @@ use crate::manifests::catalog;
 use crate::moment::Moment;
 use crate::open::OpenOptions;
 use crate::retention::Retention;
-use crate::store::{Cluster, Store};
+use crate::store::{Acknowledged, Cluster, Store};
 
 /// What has become of the base of a transaction that only one leader could take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +113,7 @@ impl Store {
     /// Called by a reader who begins, and has to see everything that was committed up to `age` ago. On one machine everybody
     /// does. So does a process that only reads a node's files.
     pub fn read_within(self: &Arc<Self>, age: Duration) -> Result<(), StoreError> {
+        self.wait_for_held()?;
         match self.cluster.get() {
             Some(cluster) if self.log.is_replica() => cluster.read_within(self, age),
             _ => Ok(()),
@@ -201,6 +204,7 @@ impl Store {
     /// Appends an entry where the cluster's leader does. Gives the version of a transaction that counts.
     pub(crate) fn append_in_cluster(
         self: &Arc<Self>,
+        durability: Durability,
         mut additions: Vec<Addition<'_>>,
         appended: &mut dyn FnMut(Version, Losses),
     ) -> Result<Version, StoreError> {
@@ -212,17 +216,24 @@ impl Store {
         let losses = self.log.losses();
         let entry = self.copy_for_cluster(addition)?;
         let Some(id) = CommitId::of(&entry) else {
-            let version = cluster.commit(self, &entry, losses, &mut |_| ())?;
+            let (Acknowledged::Committed(version) | Acknowledged::Held(version)) =
+                cluster.commit(self, &entry, losses, Durability::Full, &mut |_| false)?;
             return self.refresh().map(|_| version);
         };
         let mut told = None;
-        let committed = cluster.commit(self, &entry, losses, &mut |version| {
+        let committed = cluster.commit(self, &entry, losses, durability, &mut |version| {
             // If it can't be told yet, it will be when the entry is committed.
             if told.is_none() && self.will_count(version).unwrap_or(false) {
                 told = Some(version);
                 appended(version, losses);
             }
+            told == Some(version) && !self.is_lost(version, losses)
         });
+        if let Ok(Acknowledged::Held(version)) = committed {
+            self.log.head().set_held(version);
+            self.auto_checkpoint();
+            return Ok(version);
+        }
         let found = committed.and_then(|_| {
             let (store, asked) = (self.refresh().map_or(0, |_| self.page_size()), entry.header().page_size);
             if store != 0 && store != asked {

@@ -44,6 +44,10 @@ impl TaskLock {
         let file = LockFile::open(disk, store)?;
         Ok(file.try_lock(LockName::Other(task as u64))?.then_some(TaskLock { file, task }))
     }
+
+    pub fn is_taken(disk: &dyn Disk, store: &Path, task: Task) -> Result<bool, LogError> {
+        LockFile::open(disk, store)?.is_held_elsewhere(LockName::Other(task as u64))
+    }
 }
 
 impl Drop for TaskLock {

@@ -111,6 +111,7 @@ impl Store {
             tending: Tending::default(),
             resealing: AtomicBool::default(),
             cluster: OnceLock::new(),
+            overdue: Mutex::default(),
         });
         let head = store.refresh()?;
         if let Some(compression) = options.compression.filter(|_| head == Version(0) && store.is_writable()) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lru::LruCache;
 use maniac_base::{BranchId, StoreId, Version};
-use maniac_log::{EntryCopy, Log, LogError, Losses};
+use maniac_log::{Durability, EntryCopy, Log, LogError, Losses};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
 
@@ -50,6 +50,8 @@ pub struct Store {
     /// A thread of this process seals files anew, or has failed to.
     pub(crate) resealing: AtomicBool,
     pub(crate) cluster: OnceLock<Box<dyn Cluster>>,
+    /// The held version that this process has last waited for in vain, and what had been lost then.
+    pub(crate) overdue: Mutex<Option<(Version, Losses)>>,
 }
 
 /// Checkpoints that come by themselves; see `tend`.
@@ -66,10 +68,22 @@ pub(crate) struct Tending {
 /// A node's turn to write on a branch, until it is dropped.
 pub type Lease = Box<dyn Send>;
 
+/// Hears of a version that a proposed entry has in this node's log, and says whether it is going to count as that.
+pub type OnWritten<'a> = &'a mut dyn FnMut(Version) -> bool;
+
+/// When a cluster lets a writer go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acknowledged {
+    /// The entry is committed, and this store shows it. If it was proposed more than once, the version is that of any of them.
+    Committed(Version),
+    /// It is going to count and is as durable as was asked for, but may not be committed yet.
+    Held(Version),
+}
+
 /// What brings entries into the log of a cluster.
 pub trait Cluster: Any + Send + Sync {
-    /// Returns the entry's version when it is committed, and this store shows it. If it was proposed more than once, that of
-    /// any of them.
+    /// Returns when the entry is committed. It may return before: with `Durability::Normal` when a majority has written it, and
+    /// with `Durability::Off` when the leader has.
     ///
     /// An entry that has a term is for the leader of that term, since its base is not committed yet. Should there be another
     /// leader, it waits for what becomes of the base. `losses`: what had been lost when that was there.
@@ -80,8 +94,9 @@ pub trait Cluster: Any + Send + Sync {
         store: &Arc<Store>,
         entry: &EntryCopy,
         losses: Losses,
-        written: &mut dyn FnMut(Version),
-    ) -> Result<Version, StoreError>;
+        durability: Durability,
+        written: OnWritten<'_>,
+    ) -> Result<Acknowledged, StoreError>;
 
     /// How long to wait for a majority.
     fn timeout(&self, store: &Store) -> Duration;

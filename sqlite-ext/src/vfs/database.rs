@@ -60,6 +60,9 @@ impl Database {
         if let Err(error) = maniac_remote::tend(&store) {
             warn(&format!("nothing is uploaded of {}: {error}", store.path().display()));
         }
+        if request.at.is_some() || request.has_no_locks {
+            store.wait_for_held()?;
+        }
         let tagged = match (&request.branch, &request.at) {
             (None, Some(Moment::Tag(name))) => store.tags()?.into_iter().find(|tag| tag.name == *name),
             _ => None,
@@ -98,6 +101,8 @@ impl Database {
     pub fn close(self) {
         let store = self.connection.store().clone();
         drop(self.connection);
+        // The process may end next, and be the only one that has them.
+        let _ = store.wait_for_held();
         store.checkpoint_before_closing();
         maniac_remote::finish(&store);
     }

@@ -39,6 +39,7 @@ pub struct Network {
 /// A node that can't be named is as good as one that is not there.
 pub struct Link {
     node: Arc<Node>,
+    to: u64,
     peer: Result<Peer, Status>,
     pace: Arc<Pace>,
     is_far: bool,
@@ -51,6 +52,7 @@ impl RaftNetworkFactory<Config> for Network {
     async fn new_client(&mut self, to: u64, address: &Address) -> Link {
         Link {
             node: self.node.clone(),
+            to,
             pace: self.pace.clone(),
             peer: self.peers.at(to, &address.0),
             is_far: !is_local(&address.0),
@@ -107,7 +109,7 @@ impl RaftNetworkV2<Config> for Link {
         Box::pin(async move {
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
                 let peer = self.peer.as_ref().map_err(failed)?.clone();
-                self.pipeline = Some(Pipeline::new(peer, self.pace.clone(), self.is_far));
+                self.pipeline = Some(Pipeline::new(self.node.clone(), (self.to, peer), self.pace.clone(), self.is_far));
             }
             let answers =
                 stream::unfold((&mut self.pipeline, requests.fuse()), |(pipeline, mut requests)| async move {

@@ -3,7 +3,7 @@
 //! Nothing that comes is trusted: an entry is checked from end to end before Raft sees it.
 
 use maniac_base::{Term, Version};
-use maniac_log::{EntryCopy, EntryKind, LogPoint};
+use maniac_log::{Durability, EntryCopy, EntryKind, LogPoint};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{
@@ -13,7 +13,7 @@ use openraft::raft::{
 use openraft::storage::SnapshotMeta;
 use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft_rt_tokio::TokioRuntime as Runtime;
-use prost::Message;
+use prost::{Enumeration, Message};
 use tonic::Status;
 
 use super::{Config, MOST_MESSAGE};
@@ -61,6 +61,9 @@ pub struct Append {
     entries: Vec<Entry>,
     #[prost(message, optional, tag = "4")]
     committed: Option<Point>,
+    /// The node is to say when it has written them, before it has them on disk.
+    #[prost(bool, tag = "5")]
+    pub wants_receipt: bool,
 }
 
 /// Without any of these, all entries are there.
@@ -72,6 +75,9 @@ pub struct Appended {
     /// Somebody else has been elected, or stands for it.
     #[prost(message, optional, tag = "2")]
     higher: Option<Vote>,
+    /// This is no answer to a batch, but a receipt: the node has written up to here.
+    #[prost(message, optional, tag = "3")]
+    received: Option<Point>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -200,6 +206,8 @@ pub struct MemberStates {
 pub struct Proposal {
     #[prost(bytes = "vec", tag = "1")]
     pub entry: Vec<u8>,
+    #[prost(enumeration = "Level", tag = "2")]
+    pub level: i32,
 }
 
 /// Asks how far the leader is.
@@ -225,6 +233,44 @@ pub struct Commit {
     /// Time for it, in milliseconds.
     #[prost(uint64, tag = "2")]
     pub within_ms: u64,
+    #[prost(enumeration = "Level", tag = "3")]
+    pub level: i32,
+}
+
+/// `PRAGMA synchronous`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum Level {
+    Full = 0,
+    Normal = 1,
+    Off = 2,
+}
+
+impl Level {
+    pub fn of(durability: Durability) -> i32 {
+        match durability {
+            Durability::Full => Level::Full.into(),
+            Durability::Normal => Level::Normal.into(),
+            Durability::Off => Level::Off.into(),
+        }
+    }
+
+    pub fn durability(self) -> Durability {
+        match self {
+            Level::Full => Durability::Full,
+            Level::Normal => Durability::Normal,
+            Level::Off => Durability::Off,
+        }
+    }
+}
+
+/// How far a proposed entry has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum Stage {
+    Decided = 0,
+    /// It is in the log of the node that was asked.
+    Written = 1,
+    /// It is as durable as was asked for.
+    Held = 2,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -232,9 +278,14 @@ pub struct Decision {
     /// The version that the entry has become; 0 if it was not proposed, since another node leads.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// It is not committed yet, but in the log of the node that was asked.
-    #[prost(bool, tag = "2")]
-    pub only_written: bool,
+    #[prost(enumeration = "Stage", tag = "2")]
+    stage: i32,
+}
+
+impl Decision {
+    pub fn new(version: Version, stage: Stage) -> Decision {
+        Decision { version: version.0, stage: stage.into() }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -290,7 +341,8 @@ pub fn read_messages(bytes: &[u8]) {
     read(bytes, Transfer::open);
     read(bytes, About::open);
     read(bytes, News::open_entries);
-    read(bytes, |Proposal { entry }| copy(entry));
+    read(bytes, |Proposal { entry, .. }| copy(entry));
+    read(bytes, |appended: Appended| appended.receipt());
 }
 
 fn missing(what: &'static str) -> Status {
@@ -398,6 +450,7 @@ impl Append {
             previous: request.prev_log_id.as_ref().map(Point::new),
             entries: request.entries.iter().map(|entry| Entry::new(entry, compresses)).collect(),
             committed: request.leader_commit.as_ref().map(Point::new),
+            wants_receipt: false,
         }
     }
 
@@ -422,9 +475,19 @@ impl Appended {
     pub fn new(result: &StreamAppendResult<Config>) -> Appended {
         match result {
             Ok(_) => Appended::default(),
-            Err(StreamAppendError::Conflict(_)) => Appended { conflict: true, higher: None },
-            Err(StreamAppendError::HigherVote(vote)) => Appended { conflict: false, higher: Some(Vote::new(vote)) },
+            Err(StreamAppendError::Conflict(_)) => Appended { conflict: true, ..Appended::default() },
+            Err(StreamAppendError::HigherVote(vote)) => {
+                Appended { higher: Some(Vote::new(vote)), ..Appended::default() }
+            }
         }
+    }
+
+    pub fn of_receipt(at: LogPoint) -> Appended {
+        Appended { received: Some(Point { term: at.term.0, version: at.version.0 }), ..Appended::default() }
+    }
+
+    pub fn receipt(&self) -> Result<Option<LogPoint>, Status> {
+        Ok(self.received.map(Point::open).transpose()?.as_ref().map(point::<Runtime>))
     }
 
     pub fn open(self) -> Result<AppendEntriesResponse<Config>, Status> {

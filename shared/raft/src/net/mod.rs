@@ -24,12 +24,12 @@ mod undecided;
 
 pub use lease::Granted;
 pub use link::Network;
-pub use messages::{MemberState, News, Since, read_messages};
+pub use messages::{MemberState, News, Since, Stage, read_messages};
 pub use pace::Pace;
 pub use peer::{Identified, Peer, Peers, doubt, identify};
-pub use proposer::{NOBODY_LEADS, Proposer};
+pub use proposer::Proposer;
 pub use service::Service;
-pub use undecided::Undecided;
+pub use undecided::{NO_MAJORITY, NOBODY_LEADS, Undecided};
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub type Config = Types<TokioRuntime>;
 pub type Raft = openraft::Raft<Config, Machine<TokioRuntime>>;
 
 /// It rises when an older node could not answer.
-pub const PROTOCOL: &str = "3";
+pub const PROTOCOL: &str = "4";
 /// The bytes of one entry. Others go with it, up to a few megabytes.
 pub const MOST_ENTRY: usize = 64 << 20;
 const MOST_MESSAGE: usize = MOST_ENTRY + (8 << 20);
@@ -79,6 +79,7 @@ mod path {
     pub const NODES: &str = "/maniac.Node/Nodes";
     /// Has one answer, and the lease lasts as long as the request.
     pub const LEASE: &str = "/maniac.Node/Lease";
+    /// Has a decision for each stage of the entry, as `COMMIT` has.
     pub const PROPOSE: &str = "/maniac.Node/Propose";
     pub const HEAD: &str = "/maniac.Node/Head";
     pub const COMMIT: &str = "/maniac.Node/Commit";

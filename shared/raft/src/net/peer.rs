@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use http::uri::PathAndQuery;
 use maniac_base::{BranchId, Version};
-use maniac_log::{EntryCopy, StoreId};
+use maniac_log::{Durability, EntryCopy, StoreId};
 use prost::Message;
 use tokio::time::error::Elapsed;
 use tonic::client::Grpc;
@@ -16,7 +16,8 @@ use tonic_prost::ProstCodec;
 
 use super::lease::Granted;
 use super::messages::{
-    AskHead, AskLease, Commit, Decision, Head, Identity, MemberState, MemberStates, News, Nothing, Since,
+    AskHead, AskLease, Commit, Decision, Head, Identity, Level, MemberState, MemberStates, News, Nothing, Proposal,
+    Since, Stage,
 };
 use super::undecided::Undecided;
 use super::{MOST_MESSAGE, PING, PROTOCOL, SILENCE, header, path};
@@ -103,28 +104,49 @@ impl Peer {
         Ok(Peer::new(endpoint.connect_timeout(CONNECT).connect().await.map_err(unavailable)?, store, node))
     }
 
-    /// Has that process see to it that an entry is committed. `written` is called with the version that it has in the node's
-    /// log, each time it gets one.
+    /// Has that process see to it that an entry is committed. `tell` hears of its stages until then.
     pub async fn commit(
         &self,
         entry: &EntryCopy,
+        durability: Durability,
         within: Duration,
-        written: impl Fn(Version),
+        tell: impl Fn(Stage, Version),
     ) -> Result<Version, Undecided> {
-        let commit = Commit { entry: entry.bytes().to_vec(), within_ms: within.as_millis() as u64 };
-        let decide = async {
-            let mut decisions: Streaming<Decision> = self.listen(path::COMMIT, commit).await?;
-            while let Some(Decision { version, only_written }) = decisions.message().await? {
-                match only_written {
-                    true => written(Version(version)),
-                    false => return Ok(Version(version)),
-                }
-            }
-            Err(Status::unavailable("the process that runs this node has ended"))
-        };
+        let (entry, level) = (entry.bytes().to_vec(), Level::of(durability));
+        let decide = self.decide(path::COMMIT, Commit { entry, within_ms: within.as_millis() as u64, level }, tell);
         // If it takes too long, that process knows best why.
         let decided = tokio::time::timeout(within + CONNECT, decide).await;
         Ok(decided.map_err(late)??)
+    }
+
+    /// Has a node commit an entry; nothing if it does not lead.
+    pub async fn propose(
+        &self,
+        entry: &EntryCopy,
+        durability: Durability,
+        held: impl Fn(Version),
+    ) -> Result<Option<Version>, Status> {
+        let proposal = Proposal { entry: entry.bytes().to_vec(), level: Level::of(durability) };
+        let version = self.decide(path::PROPOSE, proposal, |_, version| held(version)).await?;
+        Ok((version > Version(0)).then_some(version))
+    }
+
+    async fn decide<Q>(&self, path: &'static str, question: Q, tell: impl Fn(Stage, Version)) -> Result<Version, Status>
+    where
+        Q: Message + 'static,
+    {
+        let mut decisions: Streaming<Decision> = self.listen(path, question).await?;
+        while let Some(decision) = decisions.message().await.map_err(explained)? {
+            match decision.stage() {
+                Stage::Decided => {
+                    // A request that is dropped before its end is reset, and HTTP/2 bears only so many resets.
+                    drop(decisions.message().await);
+                    return Ok(Version(decision.version));
+                }
+                stage => tell(stage, Version(decision.version)),
+            }
+        }
+        Err(Status::unavailable("the process that ran the node has ended"))
     }
 
     /// Asks that process how far the leader is; `confirmed` by a majority.

@@ -7,28 +7,29 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
 use maniac_base::{BranchId, Term, Version};
-use maniac_log::EntryCopy;
+use maniac_log::{Durability, EntryCopy};
 use maniac_store::{Lease, Store};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, LogIdOptionExt, ReadPolicy};
+use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use super::lease::{Granted, Leases};
-use super::messages::{AskHead, Decision, Has, Head, Identity, MemberState, Nothing, Proposal};
+use super::messages::{AskHead, Has, Head, Identity, MemberState, Nothing};
 use super::peer::{Peer, Peers, unavailable};
-use super::undecided::Undecided;
+use super::undecided::{NO_MAJORITY, NOBODY_LEADS, REFUSED, Undecided};
 use super::{Raft, path};
 use crate::machine::referred_by;
 use crate::members::Address;
+use crate::node::Node;
 use crate::point::version;
-use crate::propose::propose;
+use crate::propose::Proposals;
 
 /// How long to wait for the answer to a question that may be asked again.
 const ANSWER: Duration = Duration::from_secs(2);
 /// Between two attempts while nobody leads.
 const PAUSE: Duration = Duration::from_millis(20);
-pub const NOBODY_LEADS: &str = "no node leads the cluster, since no majority of them can be reached";
 
 #[derive(Clone)]
 pub struct Proposer(Arc<Shared>);
@@ -36,7 +37,9 @@ pub struct Proposer(Arc<Shared>);
 struct Shared {
     id: u64,
     store: Arc<Store>,
+    node: Arc<Node>,
     raft: Raft,
+    proposals: Proposals<TokioRuntime>,
     leases: Leases,
     peers: Peers,
     /// Connections to other nodes, by their ids and addresses.
@@ -44,49 +47,63 @@ struct Shared {
 }
 
 impl Proposer {
-    pub fn new(id: u64, store: Arc<Store>, raft: Raft, peers: Peers) -> Proposer {
-        Proposer(Arc::new(Shared { id, store, raft, leases: Leases::default(), peers, open: Mutex::default() }))
+    pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers) -> Proposer {
+        let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
+        let (leases, open) = (Leases::default(), Mutex::default());
+        Proposer(Arc::new(Shared { id, store, node, raft, proposals, leases, peers, open }))
+    }
+
+    pub fn proposals(&self) -> &Proposals<TokioRuntime> {
+        &self.0.proposals
     }
 
     /// Has the leader commit an entry, whoever that is. It may be proposed more than once. One that has a term is given up
-    /// when another leader is there.
-    pub async fn commit(&self, entry: EntryCopy, within: Duration) -> Result<Version, Undecided> {
+    /// when another leader is there. See `Proposals::propose` for `held`.
+    pub async fn commit(
+        &self,
+        entry: EntryCopy,
+        mut durability: Durability,
+        within: Duration,
+        held: impl Fn(Version),
+    ) -> Result<Version, Undecided> {
         let until = Instant::now() + within;
         let mut unanswered = None;
         loop {
-            match self.ask_leader(&entry, until.saturating_duration_since(Instant::now())).await {
-                Ok(Decision { version: 0, .. }) => (),
-                Ok(Decision { version, .. }) => return Ok(Version(version)),
-                Err(status) if status.code() == Code::Aborted => {
-                    return Err(Undecided { is_open: unanswered.is_some(), reason: status.message().into() });
-                }
-                Err(status) => unanswered = Some(status),
+            let answer = tokio::time::timeout_at(until.into(), self.ask_leader(&entry, durability, &held)).await;
+            match answer.map_or_else(|_| Err(Undecided::open(NO_MAJORITY)), |answer| answer.map_err(Undecided::from)) {
+                Ok(None) => (),
+                Ok(Some(version)) => return Ok(version),
+                Err(undecided) if undecided.is_open => unanswered = Some(undecided),
+                Err(undecided) => return Err(Undecided { is_open: unanswered.is_some(), ..undecided }),
             }
+            // The writer could take another leader's word for one about the version that the entry has had so far.
+            durability = Durability::Full;
             let term = entry.header().term.0;
             if term > 0 && self.0.raft.metrics().borrow_watched().current_term > term {
-                return Err(Undecided {
-                    is_open: unanswered.is_some(),
-                    reason: "another node leads the cluster now".into(),
-                });
+                let undecided = Undecided::not_taken("another node leads the cluster now");
+                return Err(Undecided { is_open: unanswered.is_some(), ..undecided });
             }
-            if Instant::now() + PAUSE >= until {
-                return Err(match unanswered {
-                    None => Undecided { is_open: false, reason: NOBODY_LEADS.into() },
-                    Some(status) => Undecided { is_open: true, reason: status.message().into() },
-                });
+            // An attempt needs time for its answer.
+            if Instant::now() + 2 * PAUSE >= until {
+                return Err(unanswered.unwrap_or_else(|| Undecided::not_taken(NOBODY_LEADS)));
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn ask_leader(&self, entry: &EntryCopy, within: Duration) -> Result<Decision, Status> {
-        let Some((leader, address)) = self.leader() else { return Ok(Decision::default()) };
+    async fn ask_leader(
+        &self,
+        entry: &EntryCopy,
+        durability: Durability,
+        held: impl Fn(Version),
+    ) -> Result<Option<Version>, Status> {
+        let Some((leader, address)) = self.leader() else { return Ok(None) };
         if leader == self.0.id {
-            let decided = tokio::time::timeout(within, self.decide(entry.clone())).await;
-            return decided.unwrap_or_else(|_| Err(Status::deadline_exceeded("no majority of the nodes answers")));
+            return self.decide(entry.clone(), durability, held).await;
         }
-        let proposal = Proposal { entry: entry.bytes().to_vec() };
-        self.while_leads(leader, self.way_to(leader, &address)?.ask(path::PROPOSE, proposal, within)).await
+        // The writer goes on when the entry has come back to this node, so the leader must not keep it.
+        let durability = if durability == Durability::Off { Durability::Normal } else { durability };
+        self.while_leads(leader, self.way_to(leader, &address)?.propose(entry, durability, held)).await
     }
 
     /// Waits for a leader's answer until another one is elected. One that has frozen would keep it until its connection ends.
@@ -137,9 +154,16 @@ impl Proposer {
     /// The same if this node leads. Without a majority's word, one that has lost the others may not know yet.
     pub async fn head(&self, confirmed: bool) -> Result<Head, Status> {
         let policy = if confirmed { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
+        let held = self.0.node.intake.held();
         let read = self.0.raft.get_read_linearizer(policy).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Head { version: version(read.read_log_id().index()).0 })
+        let committed = version(read.read_log_id().index());
+        if confirmed && held > committed {
+            let wait = self.0.raft.wait(Some(ANSWER));
+            let applied = wait.applied_index_at_least(Some(held.0 - 1), "what is held").await;
+            return applied.map(|_| Head { version: held.0 }).map_err(|_| Status::unavailable(NO_MAJORITY));
+        }
+        Ok(Head { version: committed.0 })
     }
 
     /// This node's turn to write on a branch, if it leads and nobody has that.
@@ -218,14 +242,17 @@ impl Proposer {
                     self.way_to(id, &address)?.ask(path::HAS, Has { branch: branch.0, version: at.0 }, ANSWER / 2).await
                 }
             };
-            let reason = match has {
-                Err(status) if status.code() == Code::NotFound => format!("node {id} does not have version {at}"),
+            let (code, reason) = match has {
+                // One that is behind may be about to get it.
+                Err(status) if status.code() == Code::NotFound => {
+                    (if is_behind { Code::Aborted } else { REFUSED }, format!("node {id} does not have version {at}"))
+                }
                 Err(_) if !is_new || !is_retained => {
-                    format!("node {id} does not say whether it has version {at}")
+                    (REFUSED, format!("node {id} does not say whether it has version {at}"))
                 }
                 _ => continue,
             };
-            return Err(Status::aborted(format!("{reason}: take a newer version")));
+            return Err(Status::new(code, format!("{reason}: take a newer version")));
         }
         Ok(())
     }
@@ -255,11 +282,15 @@ impl Proposer {
     }
 
     /// Has an entry committed if this node leads.
-    pub async fn decide(&self, entry: EntryCopy) -> Result<Decision, Status> {
+    pub async fn decide(
+        &self,
+        entry: EntryCopy,
+        durability: Durability,
+        held: impl Fn(Version),
+    ) -> Result<Option<Version>, Status> {
         if let Some((branch, at)) = referred_by(&entry).filter(|_| self.leads()) {
             self.check_everywhere(branch, at).await?;
         }
-        let version = propose(&self.0.raft, entry).await.map_err(Status::unavailable)?;
-        Ok(Decision { version: version.unwrap_or_default().0, only_written: false })
+        self.0.proposals.propose(entry, durability, held).await.map_err(Status::unavailable)
     }
 }

@@ -2,16 +2,20 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::unfold;
+use futures_util::future::{Either, ready, select};
+use futures_util::stream::{self, BoxStream, once, unfold};
 use http::{HeaderMap, Request, Response};
 use maniac_base::{BranchId, Version};
 use maniac_log::{EntryCopy, EntryKind};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::Snapshot;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -25,16 +29,19 @@ use tower::service_fn;
 use super::feed::Feed;
 use super::messages::{
     Append, Appended, AskHead, AskLease, Ballot, Commit, Decision, Has, Head, Identity, MemberStates, News, Nothing,
-    Piece, Proposal, Since, Transfer, Voted, copy,
+    Piece, Proposal, Since, Stage, Transfer, Voted, copy,
 };
 use super::pace::Pace;
 use super::peer::unavailable;
 use super::proposer::Proposer;
+use super::undecided::REFUSED;
 use super::{MOST_MESSAGE, PROTOCOL, Raft, checkpoint, header, path};
 use crate::node::Node;
 
 /// No commit waits longer.
 const LONGEST: Duration = Duration::from_secs(3600);
+/// No node has missed more elections. A term that is further ahead could be the last one there is.
+const MOST_ELECTIONS: u64 = 1 << 32;
 
 #[derive(Clone)]
 pub struct Service(Arc<Shared>);
@@ -106,9 +113,15 @@ where
         let (sender, answers) = mpsc::channel(4);
         begin(request.into_inner(), sender);
         let answers = unfold(answers, async |mut answers| Some((answers.recv().await?, answers)));
-        std::future::ready(Ok::<_, Status>(tonic::Response::new(answers)))
+        ready(Ok::<_, Status>(tonic::Response::new(answers)))
     });
     grpc::<Q, A>().server_streaming(service, request).await
+}
+
+/// Tells of a stage. Whoever does not listen in time learns the rest.
+fn tell(sender: &Sender<Decision>, stage: Stage) -> impl Fn(Version) + Send + Sync + 'static {
+    let sender = sender.clone();
+    move |version| drop(sender.try_send(Ok(Decision::new(version, stage))))
 }
 
 /// An entry that somebody wants to have committed.
@@ -142,7 +155,7 @@ impl Shared {
             return Err(Status::failed_precondition("this node is of another cluster, which has a copy of the store"));
         }
         if [path::PROPOSE, path::LEASE].contains(&path) && self.proposer.has_left_out(sender) {
-            return Err(Status::aborted(format!("node {sender} is not in the cluster")));
+            return Err(Status::new(REFUSED, format!("node {sender} is not in the cluster")));
         }
         Ok(())
     }
@@ -159,13 +172,7 @@ impl Shared {
         match path.as_str() {
             path::APPEND => {
                 let append = service_fn(|batches: tonic::Request<Streaming<Append>>| {
-                    // The answers end with the first batch that is none.
-                    let batches = unfold(batches.into_inner(), |mut batches| async move {
-                        Some((batches.message().await.ok()??.open().ok()?, batches))
-                    });
-                    let answers =
-                        raft.stream_append(batches).map(|done| Ok(Appended::new(&done.map_err(unavailable)?)));
-                    std::future::ready(Ok::<_, Status>(tonic::Response::new(answers.boxed())))
+                    ready(Ok::<_, Status>(tonic::Response::new(self.append(batches.into_inner()))))
                 });
                 grpc::<Append, Appended>().streaming(append, request).await
             }
@@ -187,6 +194,7 @@ impl Shared {
             path::VOTE | path::PRE_VOTE => {
                 let vote = async |ballot: Ballot| {
                     let ballot = ballot.open()?;
+                    self.check_term(ballot.vote.leader_id.term)?;
                     let voted = if path == path::VOTE { raft.vote(ballot).await } else { raft.pre_vote(ballot).await };
                     Ok(Voted::new(&voted.map_err(unavailable)?))
                 };
@@ -200,12 +208,7 @@ impl Shared {
                 one(request, transfer).await
             }
             path::PROPOSE => {
-                let propose = async |Proposal { entry }| {
-                    // Times never go back, so one node's wrong clock would stick to all that follows.
-                    let entry = proposed(entry)?.at_time(self.node.store.now_ms()).map_err(unavailable)?;
-                    self.proposer.decide(entry).await
-                };
-                one(request, propose).await
+                many(request, |proposal, sender| drop(tokio::spawn(self.clone().propose(proposal, sender)))).await
             }
             path::HEAD => one(request, async |AskHead { confirmed }| self.proposer.head(confirmed).await).await,
             path::LEADER_HEAD => {
@@ -247,16 +250,57 @@ impl Shared {
         }
     }
 
-    /// Has an entry of another process committed, and tells that when the log has it, and when it is decided.
-    async fn commit(self: Arc<Self>, Commit { entry, within_ms }: Commit, sender: Sender<Decision>) {
+    fn check_term(&self, term: u64) -> Result<(), Status> {
+        match term.saturating_sub(self.raft.metrics().borrow_watched().current_term) > MOST_ELECTIONS {
+            true => Err(Status::invalid_argument(format!("term {term} is too far ahead"))),
+            false => Ok(()),
+        }
+    }
+
+    /// Answers a leader's batches, up to the first one that is none. Receipts go in between.
+    fn append(self: &Arc<Self>, batches: Streaming<Append>) -> BoxStream<'static, Result<Appended, Status>> {
+        let wanted = Arc::new(AtomicBool::new(false));
+        let batches = unfold((batches, self.clone(), wanted.clone()), |(mut batches, shared, wanted)| async move {
+            let batch = batches.message().await.ok()??;
+            wanted.store(batch.wants_receipt, Relaxed);
+            let batch = batch.open().ok()?;
+            shared.check_term(batch.vote.leader_id.term).ok()?;
+            Some((batch, (batches, shared, wanted)))
+        });
+        let answers = self.raft.stream_append(batches).map(|done| Ok(Appended::new(&done.map_err(unavailable)?)));
+        let receipts = unfold(self.node.intake.received.subscribe(), |mut received| async move {
+            received.changed().await.ok()?;
+            let at = *received.borrow_and_update();
+            Some((at, received))
+        });
+        let receipts = receipts.filter_map(move |at| ready(at.filter(|_| wanted.load(Relaxed))));
+        let receipts = receipts.map(|at| Some(Ok(Appended::of_receipt(at))));
+        let answers = answers.map(Some).chain(once(ready(None)));
+        stream::select(answers, receipts).scan((), |(), next| ready(next)).boxed()
+    }
+
+    /// Has an entry of another node committed, for as long as that listens.
+    async fn propose(self: Arc<Self>, proposal: Proposal, sender: Sender<Decision>) {
         let decide = async {
-            let (entry, told) = (proposed(entry)?, sender.clone());
-            let _awaited = self.node.written.expect(&entry, move |version| {
-                // Whoever does not listen in time learns the rest.
-                let _ = told.try_send(Ok(Decision { version: version.0, only_written: true }));
-            });
-            let committed = self.proposer.commit(entry, Duration::from_millis(within_ms).min(LONGEST)).await?;
-            Ok(Decision { version: committed.0, only_written: false })
+            let durability = proposal.level().durability();
+            // Times never go back, so one node's wrong clock would stick to all that follows.
+            let entry = proposed(proposal.entry)?.at_time(self.node.store.now_ms()).map_err(unavailable)?;
+            let version = self.proposer.decide(entry, durability, tell(&sender, Stage::Held)).await?;
+            Ok(Decision::new(version.unwrap_or_default(), Stage::Decided))
+        };
+        if let Either::Left((decided, _)) = select(pin!(decide), pin!(sender.closed())).await {
+            drop(sender.send(decided).await);
+        }
+    }
+
+    /// Has an entry of another process committed, and tells that of its stages.
+    async fn commit(self: Arc<Self>, commit: Commit, sender: Sender<Decision>) {
+        let decide = async {
+            let (durability, within) = (commit.level().durability(), Duration::from_millis(commit.within_ms));
+            let entry = proposed(commit.entry)?;
+            let _awaited = self.node.intake.written.expect(&entry, tell(&sender, Stage::Written));
+            let committed = self.proposer.commit(entry, durability, within.min(LONGEST), tell(&sender, Stage::Held));
+            Ok(Decision::new(committed.await?, Stage::Decided))
         };
         let decided = decide.await;
         // That process may have ended.
@@ -283,6 +327,7 @@ impl Shared {
         let about = first.ok_or_else(|| Status::invalid_argument("a checkpoint that does not say what it is"))?;
         let (empty, there) = (about.empty, about.there.clone());
         let (vote, meta) = about.open()?;
+        self.check_term(vote.leader_id.term)?;
         let image = match empty {
             true => None,
             false => Some(checkpoint::receive(self.node.store.clone(), there, pieces).await?),

@@ -6,30 +6,19 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use maniac_base::{BranchId, Kind, PageErrorKind, PageNo, PageSource, Term, Version};
+use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_log::EntryCopy;
-use maniac_raft::{Address, Job, LogStore, Machine, Node, Worker, propose, safe_settings};
-use maniac_store::{
-    Base, Commit, Durability, Limits, Losses, OpenOptions, Payload, Store, StoreError, Transaction, WriteLock,
-};
+use maniac_raft::{Address, Job, LogStore, Machine, Node, Proposals, Worker, safe_settings};
+use maniac_store::{Commit, Durability, Limits, OpenOptions, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Config as Settings, ServerState, SnapshotPolicy};
+use openraft::{ChangeMembers, Config as Settings, ServerState, SnapshotPolicy};
 
+use crate::client::{Client, Written, begin};
 use crate::ledger::{Ledger, Told};
-use crate::network::{Links, Network, Raft};
+use crate::network::{Links, Network, Raft, Running};
 use crate::runtime::{self, below, sleep, spawn_on};
 
 const PATH: &str = "/s.maniac";
-const PAGES: u64 = 6;
-/// Each transaction writes its number there.
-const CHAIN: PageNo = PageNo(7);
-
-/// What a machine runs.
-struct Running {
-    store: Arc<Store>,
-    raft: Raft,
-}
 
 struct Host {
     world: Arc<World>,
@@ -50,6 +39,8 @@ pub struct Cluster {
     last: u64,
     /// The first node had a history before there was a cluster, and the others come to it.
     grows: bool,
+    /// Only processes die: no machine stops, and no disk fails. So what a majority has written is safe.
+    is_gentle: bool,
 }
 
 /// Does a node's writing to the disk a while later, one job after the other.
@@ -109,6 +100,7 @@ impl Cluster {
             last: 0,
             // openraft's way to begin is no use to one node that is killed on the way.
             grows: nodes == 1 || seed.is_multiple_of(3),
+            is_gentle: seed % 7 < 2,
         };
         if cluster.grows {
             cluster.write_before();
@@ -124,13 +116,16 @@ impl Cluster {
     fn start(&mut self, n: usize) {
         let (members, host) = (self.hosts.len(), &mut self.hosts[n]);
         assert!(!std::mem::replace(&mut host.up, true));
-        let chances = Chances {
+        let mut chances = Chances {
             kill: [0, 0, 100, 1_000][below(4) as usize],
             stop: [0, 100, 500][below(3) as usize],
             sync_fails: [0, 0, 10_000][below(3) as usize],
             clock_jumps: [0, 5_000][below(2) as usize],
             ..Chances::default()
         };
+        if self.is_gentle {
+            (chances.stop, chances.sync_fails) = (0, 0);
+        }
         host.world.begin(chances);
         let (world, running) = (host.world.clone(), host.running.clone());
         let (links, settings, grows) = (self.links.clone(), self.settings.clone(), self.grows);
@@ -142,10 +137,11 @@ impl Cluster {
                 if grows && n == 0 {
                     node.found(0, address(0).1)?;
                 }
-                let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node));
+                let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
                 let network = Network { links: links.clone(), from: n as u64 };
                 let raft = Raft::new(n as u64, settings, network, log, machine).await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>(Running { store, raft })
+                let proposals = Arc::new(Proposals::new(node.clone(), raft.clone()));
+                Ok::<_, io::Error>(Running { store, node, raft, proposals })
             };
             let begun = match begin.await {
                 Ok(begun) => begun,
@@ -157,7 +153,7 @@ impl Cluster {
                 }
             };
             let raft = begun.raft.clone();
-            links.lock().unwrap().nodes.insert(n as u64, raft.clone());
+            links.lock().unwrap().nodes.insert(n as u64, begun.clone());
             *running.lock().unwrap() = Some(begun);
             if !grows && !raft.is_initialized().await.unwrap_or(true) {
                 // Another may have been first.
@@ -182,25 +178,34 @@ impl Cluster {
 
     /// Has the leader take in all nodes, however often it takes.
     fn grow(&self) {
-        let (links, all) = (self.links.clone(), self.hosts.len() as u64);
+        let (links, all) = (self.links.clone(), (0..self.hosts.len() as u64).collect::<BTreeSet<_>>());
         drop(spawn_on(None, async move {
             loop {
                 sleep(Duration::from_millis(500)).await;
-                let nodes: Vec<Raft> = links.lock().unwrap().nodes.values().cloned().collect();
-                let Some(leader) = nodes.into_iter().find(Raft::is_leader) else { continue };
-                let add = async move {
-                    for n in 0..all {
-                        let (id, address) = address(n);
+                let all = all.clone();
+                let add = move |leader: Raft| async move {
+                    if leader.metrics().borrow_watched().membership_config.get_joint_config() == &[all.clone()] {
+                        return Some(());
+                    }
+                    for (id, address) in all.iter().copied().map(address) {
                         leader.add_learner(id, address, false).await.ok()?;
                     }
-                    leader.change_membership((0..all).collect::<BTreeSet<_>>(), false).await.ok()
+                    leader.change_membership(all, false).await.ok().map(drop)
                 };
-                // It may stop, or wait for ever for a majority.
-                if let Ok(Some(_)) = runtime::timeout(Duration::from_secs(10), add).await {
+                if change(&links, add).await.is_some() {
                     break;
                 }
             }
         }));
+    }
+
+    /// Has the leader take out a node, which may be itself. It may stay as a learner.
+    fn shrink(&self, n: u64) {
+        let (links, stays) = (self.links.clone(), below(2) == 0);
+        let remove = move |leader: Raft| async move {
+            leader.change_membership(ChangeMembers::RemoveVoters([n].into()), stays).await.ok().map(drop)
+        };
+        drop(spawn_on(None, async move { change(&links, remove).await }));
     }
 
     /// Ends a machine's process, or the machine.
@@ -235,7 +240,7 @@ impl Cluster {
         let mut ledger = self.ledger.lock().unwrap();
         for (n, host) in self.hosts.iter_mut().enumerate() {
             let running = host.running.lock().unwrap();
-            let Some(Running { store, raft }) = running.as_ref() else { continue };
+            let Some(Running { store, raft, .. }) = running.as_ref() else { continue };
             let metrics = raft.metrics().borrow_watched().clone();
             if metrics.running_state.is_err() {
                 // It has failed for good, and has to be started again.
@@ -254,9 +259,9 @@ impl Cluster {
     pub fn something_happens(&mut self) {
         let n = below(self.hosts.len() as u64) as usize;
         let other = below(self.hosts.len() as u64);
-        match below(13) {
+        match below(15) {
             0 if self.hosts[n].up => self.end(n, false),
-            1 if self.hosts[n].up => self.end(n, true),
+            1 if self.hosts[n].up => self.end(n, !self.is_gentle),
             2 => drop(self.links.lock().unwrap().cut.insert((n as u64, other))),
             3 => {
                 // One is alone.
@@ -267,6 +272,8 @@ impl Cluster {
             4 => self.links.lock().unwrap().cut.clear(),
             5 => self.links.lock().unwrap().lost = [0, 50, 300][below(3) as usize],
             6 => self.hand_lead(n, other),
+            7 if below(2) == 0 => self.shrink(other),
+            7 => self.grow(),
             _ if !self.hosts[n].up => self.start(n),
             _ => {
                 for _ in 0..1 + below(10) {
@@ -288,30 +295,16 @@ impl Cluster {
 
     /// Has a client of a node write something.
     fn write(&mut self, n: usize) {
-        let running = self.hosts[n].running.lock().unwrap();
-        let Some(Running { store, raft }) = running.as_ref() else { return };
+        let Some(running) = self.hosts[n].running.lock().unwrap().clone() else { return };
         self.last += 1;
-        let (id, store, raft) = (self.last, store.clone(), raft.clone());
-        let (links, ledger, from) = (self.links.clone(), self.ledger.clone(), n as u64);
+        let weaker = if self.is_gentle { Durability::Normal } else { Durability::Off };
+        let durability = if below(2) == 0 { weaker } else { Durability::Full };
+        let (links, ledger) = (self.links.clone(), self.ledger.clone());
+        let client = Client { id: self.last, from: n as u64, durability, running, links, ledger };
         let wait = Duration::from_micros(below(500_000));
         drop(spawn_on(Some(n), async move {
             sleep(wait).await;
-            let losses = store.losses();
-            let (mut lock, copy) = match proposal(&store, id) {
-                Ok(Some(proposal)) => proposal,
-                Ok(None) => return,
-                // What it builds on may have gone meanwhile.
-                Err(error) if error.kind() == Kind::Stale => return,
-                Err(error) => panic!("{error}"),
-            };
-            ledger.lock().unwrap().transactions.insert(id, Told::Nothing);
-            // Others build on it long before it is committed, or on what is in front of it if that comes too early.
-            drop(spawn_on(Some(n), async move {
-                sleep(Duration::from_micros(below(10_000))).await;
-                lock.release();
-            }));
-            let told = commit(&links, from, &raft, &store, copy, losses).await;
-            ledger.lock().unwrap().transactions.insert(id, told);
+            client.write().await;
         }));
     }
 
@@ -337,6 +330,7 @@ impl Cluster {
         let end = runtime::now() + Duration::from_secs(60);
         let before = self.ledger.lock().unwrap().committed();
         let shown = loop {
+            self.grow();
             (0..self.hosts.len()).for_each(|n| self.write(n));
             self.run(Duration::from_secs(1));
             (0..self.hosts.len()).for_each(|n| self.revive(n));
@@ -375,98 +369,17 @@ fn address(n: u64) -> (u64, Address) {
     (n, Address(format!("node-{n}")))
 }
 
-/// What a client has written, and which pages of it.
-struct Written {
-    pages: Transaction,
-    changed: Vec<PageNo>,
-    /// Its number, and that of the transaction that it builds on.
-    payload: Payload,
-}
-
-/// A transaction on what the store shows; nothing if another client of it is writing.
-fn begin(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, Written)>, StoreError> {
-    let mut lock = store.write_lock(BranchId::MAIN)?;
-    if !lock.try_acquire()? {
-        return Ok(None);
-    }
-    let mut pages = Transaction::new(store.snapshot_to_write(BranchId::MAIN)?);
-    let before = match pages.page(CHAIN) {
-        Ok(page) => number(&page),
-        Err(error) if error.kind == PageErrorKind::OutOfRange => 0,
-        // What it would have built on is gone.
-        Err(error) if error.kind == PageErrorKind::Gone => return Ok(None),
-        Err(error) => panic!("{error}"),
+/// Has a node that leads change the cluster. Nothing if that fails, or takes long: it may wait for ever for a majority.
+async fn change<F>(links: &Mutex<Links>, change: impl FnOnce(Raft) -> F + Send + 'static) -> Option<()>
+where
+    F: Future<Output = Option<()>> + Send,
+{
+    let nodes = links.lock().unwrap().nodes.clone();
+    let leaders = nodes.into_iter().filter(|(_, running)| running.raft.is_leader());
+    let (id, leader) = leaders.max_by_key(|(_, running)| running.raft.metrics().borrow_watched().current_term)?;
+    let change = async move {
+        let _paused = leader.proposals.pause().await?;
+        change(leader.raft.clone()).await
     };
-    let mut page = [0; 512];
-    page[..8].copy_from_slice(&id.to_le_bytes());
-    pages.write(CHAIN, &page)?;
-    for _ in 0..1 + below(3) {
-        let mut page = [0; 512];
-        page[..8].copy_from_slice(&id.to_le_bytes());
-        if id.is_multiple_of(3) {
-            page[8..].fill(id as u8);
-        }
-        pages.write(PageNo(1 + below(PAGES) as u32), &page)?;
-    }
-    let changed = pages.changed()?;
-    let payload = Payload { changeset: [id, before].map(u64::to_le_bytes).concat(), ..Payload::default() };
-    Ok(Some((lock, Written { pages, changed, payload })))
-}
-
-fn number(page: &[u8]) -> u64 {
-    u64::from_le_bytes(page[..8].try_into().unwrap())
-}
-
-/// One for the leader.
-fn proposal(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, EntryCopy)>, StoreError> {
-    let Some((lock, Written { pages, changed, payload })) = begin(store, id)? else { return Ok(None) };
-    let commit = Commit { transaction: &pages, lock: &lock, changed: &changed, payload: &payload };
-    let copy = store.proposal(&commit)?;
-    Ok(Some((lock, copy)))
-}
-
-/// Has the leader commit a transaction, if the node knows one. One that builds on what is not committed goes to another leader
-/// when that is.
-async fn commit(
-    links: &Arc<Mutex<Links>>,
-    from: u64,
-    raft: &Raft,
-    store: &Arc<Store>,
-    mut copy: EntryCopy,
-    losses: Losses,
-) -> Told {
-    let mut is_open = false;
-    for _ in 0..100 {
-        match ask_leader(links, from, raft, copy.clone()).await {
-            Ok(Some(version)) => return Told::Committed { version, once: !is_open },
-            Ok(None) => (),
-            Err(()) => is_open = true,
-        }
-        if copy.header().term == Term(0) {
-            break;
-        }
-        match store.base_of(&copy, losses) {
-            Base::Gone => break,
-            Base::Committed => copy = copy.in_term(Term(0)).unwrap(),
-            Base::Open => sleep(Duration::from_millis(20)).await,
-        }
-    }
-    if is_open { Told::Nothing } else { Told::Refused("no leader has taken it".into()) }
-}
-
-/// What has become of an entry; nothing if it was not taken. An error if there was no answer.
-async fn ask_leader(links: &Arc<Mutex<Links>>, from: u64, raft: &Raft, copy: EntryCopy) -> Result<Option<Version>, ()> {
-    let Some(leader) = raft.current_leader().await else { return Ok(None) };
-    let (target, cut) = {
-        let links = links.lock().unwrap();
-        let cut = |way| from != leader && links.cut.contains(&way);
-        (links.nodes.get(&leader).cloned(), (cut((from, leader)), cut((leader, from))))
-    };
-    let Some(target) = target.filter(|_| !cut.0) else { return Ok(None) };
-    sleep(Duration::from_micros(below(2_000))).await;
-    let outcome = spawn_on(Some(leader as usize), async move { propose(&target, copy).await }).await;
-    match outcome {
-        Ok(Ok(applied)) if !cut.1 => Ok(applied),
-        _ => Err(()),
-    }
+    spawn_on(Some(id as usize), runtime::timeout(Duration::from_secs(10), change)).await.ok()?.ok()?
 }

@@ -22,6 +22,8 @@ pub enum Told {
 pub struct Ledger {
     /// By the number that each transaction has as its changeset.
     pub transactions: BTreeMap<u64, Told>,
+    /// Those that a majority was said to have written, and their versions.
+    pub held: Vec<(u64, Version)>,
     /// Checksums of the entries that any node has shown, by version.
     shown: BTreeMap<Version, u64>,
     /// The transactions among them, by version: their numbers, those of the ones that they were built on, and whether they
@@ -113,6 +115,9 @@ impl Ledger {
             }
         }
         assert_eq!(self.mirror.1.or(last), last, "the mirror ends with another transaction");
+        for (id, version) in &self.held {
+            assert_eq!(self.found.get(version).map(|(found, _, _)| found), Some(id), "what a majority held is gone");
+        }
         for (id, told) in &self.transactions {
             match told {
                 Told::Committed { version, once } => {

@@ -1,8 +1,10 @@
 //! Nodes, their disks and their network on one thread, in an order that a seed decides: messages are late, lost or come
-//! twice, links are cut, processes are killed at any call of the disk, machines stop and lose what was not synced.
+//! twice, links are cut, processes are killed at any call of the disk, machines stop and lose what was not synced, and
+//! nodes are taken out of the cluster and in again.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are. A failure prints its seed.
 
+mod client;
 mod cluster;
 mod ledger;
 mod network;

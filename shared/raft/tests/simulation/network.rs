@@ -6,7 +6,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use maniac_raft::{Address, Checkpointed, Machine, Types};
+use maniac_raft::{Address, Checkpointed, Machine, Node, Proposals, Types};
+use maniac_store::Store;
 use openraft::error::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -20,10 +21,18 @@ use crate::runtime::{Simulated, below, sleep, spawn_on};
 pub type Config = Types<Simulated>;
 pub type Raft = openraft::Raft<Config, Machine<Simulated>>;
 
+/// What a machine runs.
+#[derive(Clone)]
+pub struct Running {
+    pub store: Arc<Store>,
+    pub node: Arc<Node>,
+    pub raft: Raft,
+    pub proposals: Arc<Proposals<Simulated>>,
+}
+
 #[derive(Default)]
 pub struct Links {
-    /// The nodes that run.
-    pub nodes: BTreeMap<u64, Raft>,
+    pub nodes: BTreeMap<u64, Running>,
     /// From whom to whom nothing comes through.
     pub cut: BTreeSet<(u64, u64)>,
     /// Of a thousand messages, so many are lost.
@@ -73,7 +82,7 @@ impl Link {
         let delay = || Duration::from_micros(if below(20) == 0 { below(300_000) } else { 100 + below(2_000) });
         let failed = |reason: &'static str| RPCError::Network(NetworkError::new(&io::Error::other(reason)));
         sleep(delay()).await;
-        let target = self.network.links.lock().unwrap().nodes.get(&to).cloned();
+        let target = self.network.links.lock().unwrap().nodes.get(&to).map(|running| running.raft.clone());
         let Some(raft) = target else {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("the node is down"))));
         };

@@ -36,7 +36,7 @@ impl Store {
         appended: &mut dyn FnMut(Version, Losses),
     ) -> Result<Version, StoreError> {
         if self.log.is_replica() {
-            return self.append_in_cluster(additions, appended);
+            return self.append_in_cluster(durability, additions, appended);
         }
         let written: Written = self.log.append(durability, || self.propose(additions))?;
         let first = written.start.version.next();

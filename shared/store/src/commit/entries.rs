@@ -41,7 +41,7 @@ pub struct Commit<'a> {
 
 impl Store {
     /// Appends transactions on different branches of this store, all or none. Gives the version of each, in order, once
-    /// they are as durable as asked for.
+    /// they are as durable as asked for. In a cluster they need not be visible by then: see `held`.
     ///
     /// `appended` is told the versions as soon as they are in the log, before they count: whoever waits to write on one of
     /// the branches may build on them from then on. If the disk then fails, they are gone, and so is the branch's lock.
@@ -68,7 +68,10 @@ impl Store {
         });
         commits.iter().for_each(|commit| commit.lock.commit_is_over());
         let versions = versions(outcome?);
-        stored.iter().zip(&versions).for_each(|(stored, version)| stored.keep_assembled(*version));
+        // What a cluster only holds has no place in the index yet.
+        if durability == Durability::Full || !self.log.is_replica() {
+            stored.iter().zip(&versions).for_each(|(stored, version)| stored.keep_assembled(*version));
+        }
         Ok(versions.into_vec())
     }
 }

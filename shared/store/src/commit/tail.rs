@@ -254,7 +254,7 @@ impl Store {
         self.known_branch(&epoch.index.read(), branch)?;
         let snapshot = self.snapshot_in(&epoch, branch, base)?;
         let Some((version, page_count, page_size)) = newest else { return Ok(snapshot) };
-        let ahead = Ahead { epoch, entries, losses, assembled: Mutex::default() };
+        let ahead = Ahead { epoch, entries, losses, is_acknowledged: false.into(), assembled: Mutex::default() };
         Ok(snapshot.with(version, page_count, page_size, ahead))
     }
 

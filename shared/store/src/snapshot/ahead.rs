@@ -1,6 +1,7 @@
 //! What a writer's snapshot has beyond what readers see.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use maniac_base::PageNo;
 use maniac_log::Losses;
@@ -17,6 +18,7 @@ pub(crate) struct Ahead {
     /// By entry, from old to new; the pages of an entry are in ascending order.
     pub entries: Vec<Vec<(PageNo, Location)>>,
     pub losses: Losses,
+    pub is_acknowledged: AtomicBool,
     /// Pages put together from differences.
     pub assembled: Mutex<FxHashMap<PageNo, Arc<[u8]>>>,
 }

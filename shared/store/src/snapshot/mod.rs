@@ -5,6 +5,7 @@ pub mod delta;
 mod pages;
 
 use std::ops::Deref;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use maniac_base::{BranchId, PageError, PageErrorKind, PageNo, Version};
@@ -198,6 +199,15 @@ impl Snapshot {
     /// Of a snapshot that shows more than readers see, what had been lost when it was taken.
     pub fn losses(&self) -> Option<Losses> {
         self.ahead.as_ref().map(|ahead| ahead.losses)
+    }
+
+    /// Notes that the commit of its version has returned, though readers don't see that yet.
+    pub fn acknowledge(&self) {
+        self.ahead.iter().for_each(|ahead| ahead.is_acknowledged.store(true, Relaxed));
+    }
+
+    pub fn is_acknowledged(&self) -> bool {
+        self.ahead.as_ref().is_some_and(|ahead| ahead.is_acknowledged.load(Relaxed))
     }
 
     /// The pages of `newer` that may have other bytes than here, in ascending order. Both are snapshots of one store, of
