@@ -212,7 +212,7 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
     refused(&format!("maniac://{}/main?cache=copies", node.address), "or only to those who have a certificate");
     refused(&location(&node, "none", "ca"), "cannot read none.pem");
     for (name, authority) in [("by-other", "ca"), ("old", "ca"), ("by-ca", "other")] {
-        refused(&location(&node, name, authority), "don't trust each other's certificates");
+        refused(&location(&node, name, authority), &format!("{name}.pem, which fails the check by"));
     }
     refused(&location(&node, "by-ca", "other"), "UnknownIssuer");
     for (id, name, reason) in [(2, "far", "certificate not valid for name"), (3, "old", "xpired")] {

@@ -272,11 +272,15 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
     nodes[0].try_start(None, &with("by-ca", "ca")).unwrap();
     let first = nodes[0].address.clone();
-    for (n, more) in
-        [(2, String::new()), (3, with("by-other", "ca")), (3, with("old", "ca")), (4, with("by-ca", "other"))]
-    {
+    for (n, more, why) in [
+        (2, String::new(), "only to those who have a certificate"),
+        (3, with("by-other", "ca"), "/ca.pem (invalid peer certificate: UnknownIssuer)"),
+        (3, with("old", "ca"), "old.pem, which fails the check by"),
+        (4, with("by-other", "other"), "invalid peer certificate: UnknownIssuer"),
+    ] {
         let error = nodes[n].try_start(Some(&first), &more).unwrap_err();
-        assert!(error.contains("does not answer, or "), "{error}");
+        assert!(error.contains(why), "{error}");
+        assert_eq!(more.contains("old"), error.to_lowercase().contains("expired"), "{error}");
     }
     let mut far = Node::new(&tools, directory.path(), 6);
     far.try_start(None, &with("far", "ca")).unwrap();

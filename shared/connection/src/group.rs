@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_base::{PageNo, Version};
-use maniac_store::{Commit, Durability, Losses, Transaction, WriteLock};
+use maniac_store::{Commit, Durability, Transaction, WriteLock};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -29,8 +29,6 @@ pub(crate) struct Member {
     pub committer: Arc<dyn Committer>,
     /// Set by the commit.
     pub version: Option<Version>,
-    /// If a cluster may still lose that version: what had been lost when it was written.
-    pub at_risk: Option<Losses>,
 }
 
 /// Shared by the database, which takes it back, and the group.
@@ -105,18 +103,12 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
         .collect();
     let strictest = |a: Durability, b: Durability| if a == Durability::Full || b == Durability::Off { a } else { b };
     let durability = members.iter().map(|member| member.durability).reduce(strictest).unwrap_or_default();
-    let may_be_held = durability != Durability::Full && members[0].transaction.base().store().log().is_replica();
-    let mut written = None;
     let versions = committer.commit(&commits, durability, &mut |versions, losses| {
-        written = Some((versions[0], losses));
         for ((capture, tracker), version) in trackers.iter_mut().zip(versions) {
             capture.follow(tracker.take(), *version, losses);
         }
     })?;
     drop(commits);
-    let at_risk = written.filter(|(first, _)| may_be_held && *first == versions[0]).map(|(_, losses)| losses);
-    for (member, version) in members.iter_mut().zip(versions) {
-        (member.version, member.at_risk) = (Some(version), at_risk);
-    }
+    members.iter_mut().zip(versions).for_each(|(member, version)| member.version = Some(version));
     Ok(())
 }

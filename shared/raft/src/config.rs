@@ -1,18 +1,16 @@
 //! What a node is told when it starts: a JSON object.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use maniac_store::StoreError;
 use serde::{Deserialize, Serialize};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
+
+use crate::tls::{Tls, read_tls};
 
 /// How long a commit waits for a majority, unless the node was told.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Whoever takes longer to show a certificate is disconnected.
-const HANDSHAKE: Duration = Duration::from_secs(5);
 
 const CATCH_UP_MB: u64 = 1000;
 /// Four heartbeats; no less is taken.
@@ -47,12 +45,6 @@ pub struct Config {
     /// Megabytes of log beyond the retention that the leader keeps for nodes that lag.
     #[serde(skip_serializing_if = "Option::is_none")]
     catch_up_mb: Option<u64>,
-}
-
-/// How both sides of a connection prove who they are.
-pub struct Tls {
-    pub server: ServerTlsConfig,
-    pub client: ClientTlsConfig,
 }
 
 pub fn refused(reason: impl ToString) -> StoreError {
@@ -131,26 +123,4 @@ impl Config {
     pub fn tls(&self) -> Result<Option<Tls>, StoreError> {
         read_tls(self.certificate.as_deref(), self.key.as_deref(), self.authority.as_deref())
     }
-}
-
-/// Three files in PEM, or none of them.
-pub fn read_tls(
-    certificate: Option<&Path>,
-    key: Option<&Path>,
-    authority: Option<&Path>,
-) -> Result<Option<Tls>, StoreError> {
-    let (certificate, key, authority) = match (certificate, key, authority) {
-        (Some(certificate), Some(key), Some(authority)) => (read(certificate)?, read(key)?, read(authority)?),
-        (None, None, None) => return Ok(None),
-        _ => return Err(misconfigured("give a certificate, a key and an authority, or none of them")),
-    };
-    let (identity, authority) = (Identity::from_pem(certificate, key), Certificate::from_pem(authority));
-    Ok(Some(Tls {
-        server: ServerTlsConfig::new().identity(identity.clone()).client_ca_root(authority.clone()).timeout(HANDSHAKE),
-        client: ClientTlsConfig::new().identity(identity).ca_certificate(authority),
-    }))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, StoreError> {
-    std::fs::read(path).map_err(|error| misconfigured(format!("cannot read {}: {error}", path.display())))
 }

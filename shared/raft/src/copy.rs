@@ -28,8 +28,9 @@ use tonic::{Code, Status};
 use crate::config::refused;
 use crate::location::Location;
 use crate::machine::referred_by;
-use crate::net::{Identified, News, Peer, Since, doubt, identify};
+use crate::net::{Identified, News, Peer, Since, identify};
 use crate::threads::{Threads, wait};
+use crate::tls::doubt;
 
 /// How long nodes may say nothing to one who waits.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -52,6 +53,7 @@ const SILENT: &str = "the nodes are silent";
 pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
     let threads = Threads::begin(2).map_err(refused)?;
     let tls = location.tls()?;
+    let (doubt, tls) = (doubt(tls.as_ref()), tls.map(|tls| tls.client));
     let ways: Vec<Way> = location.addresses.iter().map(|address| (address.clone(), tls.clone())).collect();
     let nodes = Arc::new(Nodes {
         ways: Mutex::new(ways.clone()),
@@ -63,7 +65,7 @@ pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
     });
     let asked = nodes.clone();
     let node = wait(threads.handle(), async move { asked.any().await })?.map_err(|status| {
-        let (addresses, doubt) = (location.addresses.join(", "), doubt(tls.as_ref()));
+        let addresses = location.addresses.join(", ");
         refused(format!("no node of the cluster answers at {addresses}, {doubt}: {}", status.message()))
     })?;
     // A cluster that was started from a backup of another one has the same store, and another history.

@@ -30,6 +30,7 @@ mod reader;
 mod settings;
 mod socket;
 mod threads;
+mod tls;
 mod types;
 mod worker;
 mod written;

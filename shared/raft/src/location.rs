@@ -8,9 +8,9 @@ use std::env::var_os;
 use std::path::PathBuf;
 
 use maniac_store::StoreError;
-use tonic::transport::ClientTlsConfig;
 
-use crate::config::{is_local, misconfigured, read_tls, refused};
+use crate::config::{is_local, misconfigured, refused};
+use crate::tls::{Tls, read_tls};
 
 const SCHEME: &str = "maniac://";
 
@@ -69,9 +69,8 @@ impl Location {
         Ok(Some(location))
     }
 
-    pub fn tls(&self) -> Result<Option<ClientTlsConfig>, StoreError> {
-        let tls = read_tls(self.certificate.as_deref(), self.key.as_deref(), self.authority.as_deref())?;
-        Ok(tls.map(|tls| tls.client))
+    pub(crate) fn tls(&self) -> Result<Option<Tls>, StoreError> {
+        read_tls(self.certificate.as_deref(), self.key.as_deref(), self.authority.as_deref())
     }
 
     /// The directory for copies, which is made if it isn't there.

@@ -25,7 +25,7 @@ use crate::machine::{Machine, referred_by};
 use crate::members::Address;
 use crate::net::{
     Granted, Identified, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service,
-    Undecided, doubt, identify,
+    Undecided, identify,
 };
 use crate::node::{Node, safe_settings};
 use crate::progress::Progress;
@@ -34,6 +34,7 @@ use crate::purge::tend;
 use crate::settings::Settings;
 use crate::socket;
 use crate::threads::{Threads, threads, wait};
+use crate::tls::doubt;
 use crate::worker::WorkerThread;
 use crate::written::Written;
 
@@ -93,10 +94,10 @@ pub fn ready_to_join(store: &Store, config: &Config) -> Result<Option<Arc<Store>
 
 /// The nodes of the cluster that is to be joined, and what the one at an address says of itself.
 fn ask_cluster(config: &Config, address: &str) -> Result<(Vec<MemberState>, Identified), StoreError> {
-    let (threads, tls) = (Threads::begin(1).map_err(refused)?, config.tls()?.map(|tls| tls.client));
+    let (threads, tls) = (Threads::begin(1).map_err(refused)?, config.tls()?);
     let (join, doubt, within) = (address.to_owned(), doubt(tls.as_ref()), config.timeout());
     let found = wait(threads.handle(), async move {
-        let found = identify(&join, tls.as_ref()).await?;
+        let found = identify(&join, tls.as_ref().map(|tls| &tls.client)).await?;
         let until = Instant::now() + within;
         loop {
             let nodes = found.peer.nodes(within).await?;

@@ -257,14 +257,6 @@ impl Peer {
     }
 }
 
-/// What else it can be that a node seems not to answer.
-pub fn doubt(tls: Option<&ClientTlsConfig>) -> &'static str {
-    match tls {
-        None => "or only to those who have a certificate",
-        Some(_) => "or both sides don't trust each other's certificates",
-    }
-}
-
 /// A node, and the store that it is of.
 pub struct Identified {
     pub peer: Peer,
