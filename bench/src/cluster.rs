@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,9 @@ const WRITERS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const COMMITS: usize = 200;
-const FOLLOWERS: [usize; 3] = [0, 1, 4];
+/// How many DuckDBs follow, and whether they get only the time that is left over.
+const FOLLOWERS: [(usize, bool); 4] = [(0, false), (1, false), (4, false), (4, true)];
+const LEVELS: [&str; 3] = ["FULL", "NORMAL", "OFF"];
 
 /// How many write, and to how many branches, or keys.
 const SETUPS: [(&str, usize, usize); 3] =
@@ -34,6 +37,10 @@ struct Figures {
     times: Vec<f64>,
     rate: f64,
 }
+
+const P50: fn(&Figures) -> f64 = |figures| percentile(&figures.times, 50.0);
+const P99: fn(&Figures) -> f64 = |figures| percentile(&figures.times, 99.0);
+const RATE: fn(&Figures) -> f64 = |figures| figures.rate;
 
 pub fn run() -> Outcome<String> {
     let directory = scratch()?;
@@ -64,46 +71,82 @@ pub fn run() -> Outcome<String> {
                 });
             }
         }
-        let of = |figure: fn(&Figures) -> f64| {
-            let middle = |rounds: &Vec<Figures>| median(&rounds.iter().map(figure).collect::<Vec<_>>());
-            [0, 1, 2].map(|side| middle(&rounds[side]))
-        };
-        let (p50, rate) = (of(|figures| percentile(&figures.times, 50.0)), of(|figures| figures.rate));
+        let [p50, rate] = [P50, RATE].map(|figure| rounds.each_ref().map(|rounds| middle(rounds, figure)));
         let (ratio, p50, rate) = (format!("{:.1}x", p50[1] / p50[0]), p50.map(number), rate.map(number));
         table.row(&[title, &p50[0], &p50[1], &ratio, &p50[2], &rate[0], &rate[1], &rate[2]]);
     }
-    let mut followed = Table::new(&["DuckDBs that follow", "p50 us", "commits/s", "ms until one shows a commit"]);
-    let mut mirrors = Vec::new();
-    for count in FOLLOWERS {
-        while mirrors.len() < count {
-            mirrors.push(mirror(directory.path(), &others[0].address, mirrors.len())?);
-        }
-        let rounds = (0..ROUNDS).map(|_| measure(1, |n| writer(&cluster.directory, n))).collect::<Outcome<Vec<_>>>()?;
-        let middle = |figure: fn(&Figures) -> f64| number(median(&rounds.iter().map(figure).collect::<Vec<_>>()));
-        followed.row(&[
-            &count.to_string(),
-            &middle(|figures| percentile(&figures.times, 50.0)),
-            &middle(|figures| figures.rate),
-            &mirrors.first_mut().map_or_else(|| Ok(String::new()), |mirror| delay(&cluster, mirror))?,
-        ]);
-    }
-    drop((mirrors, others, etcd, cluster, alone));
+    let levels = levels(&cluster.directory)?;
+    let followed = followed(directory.path(), &alone, &cluster, &others[0].address)?;
+    drop((others, etcd, cluster, alone));
     let stops = failover()?;
     Ok(format!(
         "## A cluster\n\nThree nodes on one machine and disk. Each commit is one row, or one put, and on the disks of a \
          majority; the writers are threads of the leader's process, and etcd's clients speak gRPC to its first node. {:.1} s \
-         a round; medians of {ROUNDS} rounds, all three in each.\n\n{}\nOne writer, while DuckDBs follow the second node, \
-         each with a copy of its own:\n\n{}\n\
+         a round; medians of {ROUNDS} rounds, all three in each.\n\n{}\nOne writer on three nodes, by `PRAGMA synchronous`:\n\n\
+         {levels}\nOne writer, while DuckDBs follow the second node, each with a copy of its own. They share the cores with \
+         the nodes; those that are idle (`SCHED_IDLE`) get only the time that is left over, as if they had a machine of their \
+         own:\n\n{followed}\n\
          The leader is killed {} times while another node writes without pause. The third one has its next commit after {} ms \
          (least, quartiles and most).\n\nThe process that runs a node is killed as often. Another one on its machine has its \
          next commit after {} ms.\n",
         seconds(),
         table.finish(),
-        followed.finish(),
         stops.len(),
         quartiles(&stops),
         quartiles(&takeovers()?),
     ))
+}
+
+/// The median of a figure over rounds.
+fn middle(rounds: &[Figures], figure: fn(&Figures) -> f64) -> f64 {
+    median(&rounds.iter().map(figure).collect::<Vec<_>>())
+}
+
+fn levels(cluster: &Path) -> Outcome<String> {
+    let mut rounds = LEVELS.map(|_| Vec::new());
+    for _ in 0..ROUNDS {
+        for (level, rounds) in LEVELS.iter().zip(&mut rounds) {
+            rounds.push(measure(1, |n| writer_with(cluster, n, level))?);
+        }
+    }
+    let mut table = Table::new(&["", "p50 us", "p99 us", "commits/s"]);
+    for (level, rounds) in LEVELS.iter().zip(&rounds) {
+        let [p50, p99, rate] = [P50, P99, RATE].map(|figure| number(middle(rounds, figure)));
+        table.row(&[level, &p50, &p99, &rate]);
+    }
+    Ok(table.finish())
+}
+
+fn followed(directory: &Path, alone: &Leader, cluster: &Leader, address: &str) -> Outcome<String> {
+    let mut table =
+        Table::new(&["DuckDBs that follow", "p50 us", "by one node", "commits/s", "ms until one shows a commit"]);
+    let (mut mirrors, stores) = (Vec::new(), [&alone.directory, &cluster.directory]);
+    for (count, is_idle) in FOLLOWERS {
+        while mirrors.len() < count {
+            mirrors.push(mirror(directory, address, mirrors.len())?);
+        }
+        for process in mirrors.iter().filter_map(Session::process_id).filter(|_| is_idle) {
+            let idle = ["--all-tasks", "--idle", "--pid", "0", &process.to_string()];
+            Command::new("chrt").args(idle).status()?.success().then_some(()).ok_or("chrt has failed")?;
+        }
+        let (mut one, mut three) = (Vec::new(), Vec::new());
+        for _ in 0..ROUNDS {
+            three.push(measure(1, |n| writer(stores[1], n))?);
+            for mirror in &mut mirrors {
+                mirror.run("CALL maniac_wait('shop')")?;
+            }
+            one.push(measure(1, |n| writer(stores[0], n))?);
+        }
+        let shown = mirrors.first_mut().filter(|_| !is_idle).map(|mirror| delay(cluster, mirror));
+        table.row(&[
+            &format!("{count}{}", if is_idle { ", idle" } else { "" }),
+            &number(middle(&three, P50)),
+            &format!("{:.1}x", middle(&three, P50) / middle(&one, P50)),
+            &number(middle(&three, RATE)),
+            &shown.transpose()?.unwrap_or_default(),
+        ]);
+    }
+    Ok(table.finish())
 }
 
 fn quartiles(values: &[f64]) -> String {
@@ -175,9 +218,14 @@ impl Leader {
 
 /// One who writes to a branch of a store of this process.
 fn writer(directory: &Path, branch: usize) -> Outcome<Write> {
+    writer_with(directory, branch, "FULL")
+}
+
+fn writer_with(directory: &Path, branch: usize, synchronous: &str) -> Outcome<Write> {
     let name = if branch == 0 { "main".to_owned() } else { format!("b{branch}") };
     let connection = Engine::Maniac.open_with(directory, "1", &format!("&branch={name}"))?;
     connection.busy_timeout(PATIENCE)?;
+    connection.pragma_update(None, "synchronous", synchronous)?;
     Ok(Box::new(move || {
         let written = connection.prepare_cached("INSERT INTO t(v) VALUES (1)")?.execute([]);
         let reason = |_| connection.query_row("SELECT maniac_last_error()", [], |row| row.get::<_, String>(0));
