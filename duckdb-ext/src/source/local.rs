@@ -42,6 +42,7 @@ impl Source for LocalSource {
     }
 
     fn catch_up(&self) -> Result<()> {
+        self.store().wait_for_held().map_err(of_store)?;
         self.store().read_within(Duration::ZERO).map_err(of_store)
     }
 

@@ -66,17 +66,7 @@ impl Database {
         // A cluster may lose what it has not committed, and SQLite would not forget such a schema.
         let is_at_risk = self.store().log().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
         let durability = if is_at_risk { Durability::Full } else { self.durability };
-        let member = Member {
-            transaction,
-            lock,
-            changed,
-            captured,
-            capture,
-            durability,
-            committer,
-            version: None,
-            at_risk: None,
-        };
+        let member = Member { transaction, lock, changed, captured, capture, durability, committer, version: None };
         // In exclusive locking mode that may be a rollback, which nobody will declare over: it must not wait for others.
         let may_be_rollback = hold.committed && group.is_none() && changes_nothing(&member);
         let joining = if may_be_rollback { Joining::Alone(member) } else { self.join(member, &hold, group) };

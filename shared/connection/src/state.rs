@@ -349,13 +349,13 @@ impl Joined {
 
 /// Goes on from the version that a transaction has become, if it has.
 pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
-    let Member { transaction, lock, version, at_risk, .. } = member;
+    let Member { transaction, lock, version, .. } = member;
     let committed = version.map(|version| {
         hold.committed = true;
         let base = transaction.base();
         hold.shortened = (transaction.page_count() < base.page_count()).then(|| base.clone());
-        match at_risk {
-            Some(losses) => view.held(version, losses, &lock),
+        match lock.take_unconfirmed() {
+            Some(held) => view.held(version, held, &lock),
             None => view.committed(version, &lock),
         }
     });

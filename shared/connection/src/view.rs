@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Losses, Snapshot, Store, StoreError, WriteLock};
+use maniac_store::{Held, Losses, Snapshot, Store, WriteLock};
 
 use crate::error::ConnectionError;
 
@@ -101,17 +101,17 @@ impl View {
         Ok(snapshot)
     }
 
-    /// The same where a cluster may not have committed it yet. It was written when `losses` had been lost.
-    pub fn held(&mut self, version: Version, losses: Losses, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
+    /// The same where a cluster may not have committed it yet.
+    pub fn held(&mut self, version: Version, held: Held, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
         let own = match self.store.head() >= version {
             true => self.committed(version, lock),
             false => lock.take_handed_on().map_or_else(|| Ok(self.store.snapshot_to_write(self.branch)?), Ok),
         };
         // Last, since another entry may take its number at any time.
-        let is_there = |own: &Snapshot| own.version() == version && !self.store.is_lost(version, losses);
-        let Some(own) = own.ok().filter(is_there) else {
-            return Err(StoreError::Undecided { reason: "another node leads the cluster now".into() }.into());
-        };
+        if self.store.is_lost(version, held.losses) {
+            return Err(held.id.undecided("another node leads the cluster now").into());
+        }
+        let own = own.map_err(|error| held.id.undecided(&error.to_string()))?;
         own.acknowledge();
         Ok(self.held.insert(own).clone())
     }

@@ -80,7 +80,7 @@ impl Cluster for Client {
         store: &Arc<Store>,
         entry: &EntryCopy,
         losses: Losses,
-        durability: Durability,
+        mut durability: Durability,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError> {
         if entry.bytes().len() > MOST_ENTRY {
@@ -100,7 +100,7 @@ impl Cluster for Client {
                 Ok(held) => return Ok(held),
                 Err(undecided) => {
                     // Whoever got it first may have passed it on before it ended.
-                    is_open |= undecided.is_open;
+                    (is_open, durability) = (is_open || undecided.is_open, Durability::Full);
                     if undecided.is_final || left() < 2 * PAUSE {
                         return Err(Undecided { is_open, ..undecided }.into());
                     }

@@ -142,7 +142,9 @@ impl Intake {
         if durability == Durability::Normal {
             state.tell_held();
         }
-        let is_urgent = durability != Durability::Off && !self.store.has_queue(header.branch);
+        // Nobody waits for an entry with OFF, and behind another one more are likely to follow.
+        let is_urgent =
+            (durability != Durability::Off || state.waiters.len() == 1) && !self.store.has_queue(header.branch);
         state.is_urgent |= is_urgent;
         drop(state);
         if is_first || is_urgent {

@@ -199,7 +199,7 @@ impl Store {
                 Ok(draft.into_draft())
             });
             let addition = Addition { branch, about_branches: true, losses: None, prepared: None, draft };
-            let version = self.append(Durability::Full, vec![addition], &mut |_, _| ())?;
+            let version = self.append(Durability::Full, vec![addition], &mut |_, _| ())?.first;
             if !may_lose.get() || self.has_counted(version)? {
                 return Ok(version);
             }

@@ -11,7 +11,6 @@
 //! term may take it, whose log has the base: both are committed, or neither. Another leader may have something else there.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,8 @@ use maniac_log::{
 use maniac_seal::KeyChoice;
 
 use crate::admit;
-use crate::commit::append::Addition;
+use crate::commit::append::{Addition, Appended};
+use crate::commit::id::{CommitId, Held};
 use crate::commit::tail::Tail;
 use crate::commit::write_queue::is_awaited;
 use crate::error::StoreError;
@@ -42,38 +42,6 @@ pub enum Base {
     Committed,
     /// This node has another entry in its place, or none.
     Gone,
-}
-
-/// What a proposed transaction is known by, also to somebody who was not told what has become of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct CommitId {
-    branch: BranchId,
-    base: Version,
-    identity: u128,
-}
-
-impl CommitId {
-    /// Nothing for an entry that is no transaction.
-    pub fn of(entry: &EntryCopy) -> Option<CommitId> {
-        let header = Some(entry.header()).filter(|header| header.kind == Some(EntryKind::Transaction))?;
-        Some(CommitId {
-            branch: header.branch,
-            base: header.base,
-            identity: TransactionNote::decode(entry.note())?.identity?,
-        })
-    }
-
-    pub fn parse(text: &str) -> Option<CommitId> {
-        let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else { return None };
-        let identity = u128::from_str_radix(identity, 16).ok().filter(|_| identity.len() == 32)?;
-        Some(CommitId { branch: BranchId(branch.parse().ok()?), base: Version(base.parse().ok()?), identity })
-    }
-}
-
-impl fmt::Display for CommitId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{:032x}", self.branch.0, self.base.0, self.identity)
-    }
 }
 
 impl Store {
@@ -113,7 +81,6 @@ impl Store {
     /// Called by a reader who begins, and has to see everything that was committed up to `age` ago. On one machine everybody
     /// does. So does a process that only reads a node's files.
     pub fn read_within(self: &Arc<Self>, age: Duration) -> Result<(), StoreError> {
-        self.wait_for_held()?;
         match self.cluster.get() {
             Some(cluster) if self.log.is_replica() => cluster.read_within(self, age),
             _ => Ok(()),
@@ -207,7 +174,7 @@ impl Store {
         durability: Durability,
         mut additions: Vec<Addition<'_>>,
         appended: &mut dyn FnMut(Version, Losses),
-    ) -> Result<Version, StoreError> {
+    ) -> Result<Appended, StoreError> {
         let cluster = self.cluster()?;
         let (Some(addition), true) = (additions.pop(), additions.is_empty()) else {
             let reason = "a transaction over several branches can't be committed in a cluster".into();
@@ -218,7 +185,7 @@ impl Store {
         let Some(id) = CommitId::of(&entry) else {
             let (Acknowledged::Committed(version) | Acknowledged::Held(version)) =
                 cluster.commit(self, &entry, losses, Durability::Full, &mut |_| false)?;
-            return self.refresh().map(|_| version);
+            return self.refresh().map(|_| Appended { first: version, held: None });
         };
         let mut told = None;
         let committed = cluster.commit(self, &entry, losses, durability, &mut |version| {
@@ -232,7 +199,7 @@ impl Store {
         if let Ok(Acknowledged::Held(version)) = committed {
             self.log.head().set_held(version);
             self.auto_checkpoint();
-            return Ok(version);
+            return Ok(Appended { first: version, held: Some(Held { id, losses }) });
         }
         let found = committed.and_then(|_| {
             let (store, asked) = (self.refresh().map_or(0, |_| self.page_size()), entry.header().page_size);
@@ -251,16 +218,14 @@ impl Store {
             })
         });
         let version = found.map_err(|error| match error {
-            StoreError::Undecided { reason } => {
-                StoreError::Undecided { reason: format!("{reason}; maniac_committed('{id}') will tell") }
-            }
+            StoreError::Undecided { reason } => id.undecided(&reason),
             error => error,
         })?;
         if told.is_none() {
             appended(version, losses);
         }
         self.auto_checkpoint();
-        Ok(version)
+        Ok(Appended { first: version, held: None })
     }
 
     /// Returns when a version that is written is committed. It waits no longer than a commit does.

@@ -1,7 +1,7 @@
 //! Commits that have returned on this machine before its cluster has committed them, as `synchronous` NORMAL and OFF allow.
 //!
 //! Whoever begins to read after a commit has returned must see it. So such a reader waits until it
-//! is committed, which is less than a round away.
+//! is committed.
 
 use std::time::Duration;
 

@@ -165,7 +165,8 @@ impl Shared {
         if let Err(status) = self.check(request.headers(), &path) {
             return status.into_http();
         }
-        if [path::PROPOSE, path::HEAD].contains(&path.as_str()) {
+        let is_of_node = request.headers().contains_key(header::SENDER);
+        if is_of_node && [path::LEASE, path::PROPOSE, path::HEAD].contains(&path.as_str()) {
             self.pace.hurry();
         }
         let raft = &self.raft;

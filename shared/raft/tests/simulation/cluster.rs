@@ -184,7 +184,9 @@ impl Cluster {
                 sleep(Duration::from_millis(500)).await;
                 let all = all.clone();
                 let add = move |leader: Raft| async move {
-                    if leader.metrics().borrow_watched().membership_config.get_joint_config() == &[all.clone()] {
+                    if leader.metrics().borrow_watched().membership_config.get_joint_config()
+                        == std::slice::from_ref(&all)
+                    {
                         return Some(());
                     }
                     for (id, address) in all.iter().copied().map(address) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Version};
 use maniac_log::{Draft, Durability, LockName, LogError, Losses, Prepared, Proposal, Written};
 
+use crate::commit::id::Held;
 use crate::commit::tail::Tail;
 use crate::commit::write_queue::is_awaited;
 use crate::error::StoreError;
@@ -26,15 +27,21 @@ pub(crate) struct Addition<'a> {
     pub draft: MakeDraft<'a>,
 }
 
+pub(crate) struct Appended {
+    /// The version of the first entry; the others follow it.
+    pub first: Version,
+    pub held: Option<Held>,
+}
+
 impl Store {
-    /// Appends entries at the end of the log, all or none of them, and publishes them together. Gives the version of the
-    /// first; the others follow it. `appended` is called with that version when they are written.
+    /// Appends entries at the end of the log, all or none of them, and publishes them together. `appended` is called with the
+    /// version of the first when they are written.
     pub(crate) fn append(
         self: &Arc<Self>,
         durability: Durability,
         additions: Vec<Addition<'_>>,
         appended: &mut dyn FnMut(Version, Losses),
-    ) -> Result<Version, StoreError> {
+    ) -> Result<Appended, StoreError> {
         if self.log.is_replica() {
             return self.append_in_cluster(durability, additions, appended);
         }
@@ -45,7 +52,7 @@ impl Store {
         self.refresh()?;
         self.auto_checkpoint();
         self.reseal_in_background();
-        Ok(first)
+        Ok(Appended { first, held: None })
     }
 
     fn propose<'a>(self: &Arc<Self>, additions: Vec<Addition<'a>>) -> Result<Proposal<'a>, StoreError> {

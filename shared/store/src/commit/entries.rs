@@ -8,7 +8,7 @@ use maniac_log::{Draft, Durability, EntryCopy, EntryKind, Form, LogError, Losses
 use smallvec::SmallVec;
 
 use crate::admit;
-use crate::commit::append::Addition;
+use crate::commit::append::{Addition, Appended};
 use crate::commit::tail::Tail;
 use crate::commit::transaction::{LARGE, Transaction, WriteLock};
 use crate::error::StoreError;
@@ -41,7 +41,7 @@ pub struct Commit<'a> {
 
 impl Store {
     /// Appends transactions on different branches of this store, all or none. Gives the version of each, in order, once
-    /// they are as durable as asked for. In a cluster they need not be visible by then: see `held`.
+    /// they are as durable as asked for. In a cluster they need not be visible by then: see `WriteLock::take_unconfirmed`.
     ///
     /// `appended` is told the versions as soon as they are in the log, before they count: whoever waits to write on one of
     /// the branches may build on them from then on. If the disk then fails, they are gone, and so is the branch's lock.
@@ -67,9 +67,11 @@ impl Store {
             }
         });
         commits.iter().for_each(|commit| commit.lock.commit_is_over());
-        let versions = versions(outcome?);
-        // What a cluster only holds has no place in the index yet.
-        if durability == Durability::Full || !self.log.is_replica() {
+        let Appended { first, held } = outcome?;
+        let versions = versions(first);
+        commits.iter().for_each(|commit| commit.lock.unconfirmed.set(held));
+        // What is only held has no place in the index yet.
+        if held.is_none() {
             stored.iter().zip(&versions).for_each(|(stored, version)| stored.keep_assembled(*version));
         }
         Ok(versions.into_vec())

@@ -2,6 +2,7 @@
 
 pub mod append;
 pub mod entries;
+pub mod id;
 pub mod spill;
 pub mod tail;
 pub mod transaction;

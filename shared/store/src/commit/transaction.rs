@@ -10,6 +10,7 @@ use std::time::Duration;
 use maniac_base::{BranchId, PageError, PageErrorKind, PageNo, PageSource};
 use maniac_log::{LockFile, LogError};
 
+use crate::commit::id::Held;
 use crate::commit::spill::SpillFile;
 use crate::commit::write_queue::{Turn, hand_on, is_awaited};
 use crate::error::StoreError;
@@ -39,6 +40,7 @@ pub struct WriteLock {
     pending: Cell<bool>,
     /// The branch with that commit, as it was then.
     handed_on: Cell<Option<Snapshot>>,
+    pub(crate) unconfirmed: Cell<Option<Held>>,
     turn: Arc<Turn>,
     /// In a cluster: the same right among the nodes, and whether that was refused the last time.
     lease: Cell<Option<Lease>>,
@@ -60,6 +62,7 @@ impl Store {
             held: Cell::new(false),
             pending: Cell::new(false),
             handed_on: Cell::default(),
+            unconfirmed: Cell::default(),
             turn,
             lease: Cell::default(),
             was_refused: false,
@@ -142,6 +145,11 @@ impl WriteLock {
     /// have followed it, and the store may have forgotten its version.
     pub fn take_handed_on(&self) -> Option<Snapshot> {
         self.handed_on.take()
+    }
+
+    /// The last commit, if a cluster may still lose it.
+    pub fn take_unconfirmed(&self) -> Option<Held> {
+        self.unconfirmed.take()
     }
 
     /// The commit is visible, or has failed.
