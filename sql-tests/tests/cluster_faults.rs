@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use maniac_sql_tests::cluster::{Node, agree, number, unite};
+use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, number, under_load, unite};
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Expect, Tools};
 
@@ -105,6 +105,23 @@ fn strangers_do_no_harm() {
         node[0].insert(1);
         agree(&mut node, &BTreeSet::from([1]));
     }
+}
+
+#[test]
+fn a_spare_follower_steps_in_for_one_that_stands_still() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
+    let (mut keys, [leader, followers @ ..]) = (BTreeSet::new(), &mut nodes[..]) else { unreachable!() };
+    under_load(leader, &mut keys, || {
+        for (stopped, other) in [(0, 1), (1, 0), (0, 1)] {
+            followers[stopped].signal("STOP");
+            let count = followers[other].text("SELECT count(*) FROM t");
+            followers[other].comes_to(&format!("SELECT count(*) > {count} + 200 FROM t"));
+            followers[stopped].signal("CONT");
+            followers[stopped].comes_to(&format!("SELECT count(*) > {count} + 400 FROM t"));
+        }
+    });
+    agree(&mut nodes, &keys);
 }
 
 #[test]

@@ -244,7 +244,8 @@ impl Cluster {
             let running = host.running.lock().unwrap();
             let Some(Running { store, raft, .. }) = running.as_ref() else { continue };
             let metrics = raft.metrics().borrow_watched().clone();
-            if metrics.running_state.is_err() {
+            if let Err(error) = &metrics.running_state {
+                assert!(!self.is_gentle, "node {n} has failed though its disk has not: {error}");
                 // It has failed for good, and has to be started again.
                 self.failed.lock().unwrap().insert(n);
                 continue;
