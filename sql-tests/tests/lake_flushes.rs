@@ -1,8 +1,12 @@
 //! Flushes of a lake whose commit DuckLake 1.5.5 has to start over, since somebody else has committed to any table meanwhile:
 //! it then brings deleted rows back for good, without an error. A mirror's own flushes are not started over; what those of
 //! others have done to its tables is noticed, and copied anew.
+//!
+//! `MANIAC_ROUNDS` sets how often a table of many shapes is flushed.
 
+use maniac_sql_tests::lakes::Lake;
 use maniac_sql_tests::python::{Host, LAKE, WITH_DUCKLAKE, prints};
+use maniac_sql_tests::{Kind, Session, Tools, compare};
 
 /// What the mirror shows, what its tables hold, and whether DuckLake's statistics agree with that.
 const LOOK: &str = "
@@ -126,4 +130,22 @@ for again in [False, True]:
 ";
     let output = Host::new().python(WITH_DUCKLAKE, &format!("{LAKE}{LOOK}{script}"));
     prints(&output, "True\n[] True (6, 6) [('Streaming', 0)]\nTrue\n[] True (10, 10) [('Streaming', 0)]");
+}
+
+/// DuckLake has a pipeline for each shape, and corrupts the heap now and then if two threads end theirs at once.
+#[test]
+fn a_table_of_many_shapes_is_flushed_by_one_thread() {
+    let rounds = std::env::var("MANIAC_ROUNDS").map_or(5, |rounds| rounds.parse().unwrap());
+    let (mut host, tools) = (Host::new(), Tools::find());
+    let mut duckdb = Session::new(Kind::Duckdb, &tools, host.directory.path());
+    duckdb.run(&Lake::File.attach(&tools, 0).unwrap()).unwrap();
+    duckdb.run("SET threads = 4; CALL maniac_attach('shop.maniac', lake := 'lake', maintain_every_s := 0)").unwrap();
+    for shape in 0..8 {
+        host.writer.run(&format!("ALTER TABLE t ADD COLUMN c{shape}; INSERT INTO t(v) VALUES ('new')")).unwrap();
+        duckdb.run("CALL maniac_wait('shop')").unwrap();
+    }
+    for is_dry in (0..rounds).rev().map(|left| left > 0) {
+        duckdb.run(&format!("CALL maniac_maintain('shop', step := 'flush', dry_run := {is_dry})")).unwrap();
+    }
+    compare::all(&mut host.writer, &mut duckdb, "lake.shop").unwrap();
 }

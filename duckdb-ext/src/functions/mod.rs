@@ -30,16 +30,20 @@ use std::sync::Arc;
 
 use crate::error::Result;
 use crate::host::{
-    ScanFunction, Session, bind_hold, register, register_filter, register_lookup, register_number, register_query,
-    register_scan,
+    Kind, Parameter, ScanFunction, Session, bind_hold, register, register_filter, register_lookup, register_number,
+    register_query, register_scan,
 };
 use crate::instance::Instance;
 use crate::materialized::AVERAGE;
 use crate::target::KEY_FILTER;
 use crate::target::tiering::READ_FILTER;
 
-/// Keeps DuckDB's workers waiting; see `host::caller`.
-static HOLD: ScanFunction<Instance> = ScanFunction { name: "_maniac_hold", parameters: &[], bind: bind_hold };
+/// Keeps DuckDB's workers waiting; see `host::hold`.
+static HOLD: ScanFunction<Instance> = ScanFunction {
+    name: "_maniac_hold",
+    parameters: &[Parameter::Positional(Kind::Integer)],
+    bind: |instance, args| bind_hold(&instance.loans, args),
+};
 
 /// Registers every function of the extension.
 pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {

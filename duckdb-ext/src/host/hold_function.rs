@@ -1,16 +1,17 @@
-//! `_maniac_hold`, whose scan keeps each worker that takes part in it waiting; see `caller`.
+//! `_maniac_hold`, whose scan keeps each worker that takes part in it waiting; see `hold`.
 
 use std::sync::Arc;
 
-use super::caller::{Barrier, Context};
+use super::hold::Barrier;
+use super::loans::Loans;
 use super::scan_function::{Columns, Producer, Scan, ScanPlan};
 use super::table_function::Args;
 use crate::error::{Error, Result};
 use crate::schema::ColumnType;
 
 /// Binds it.
-pub fn bind_hold(context: &Arc<impl Context>, _: &Args) -> Result<ScanPlan> {
-    let barrier = context.workers().barrier.lock().clone();
+pub fn bind_hold(loans: &Loans, args: &Args) -> Result<ScanPlan> {
+    let barrier = args.integer_at(0).and_then(|number| loans.get::<Barrier>(number));
     let barrier = barrier.ok_or_else(|| Error::input("_maniac_hold is the extension's own"))?;
     let start = move |_: &[usize]| -> Result<Box<dyn Scan>> { Ok(Box::new(Holding(barrier.clone()))) };
     Ok(ScanPlan { columns: vec![("nothing".to_string(), ColumnType::Boolean)], start: Box::new(start) })

@@ -13,7 +13,8 @@
 //! - `number_function`: scalar functions that compute one
 //! - `filter_function`: conditions on whole numbers that SQL calls
 //! - `loans`: what our own statements name by number
-//! - `caller`, `hold_function`: keep a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
+//! - `hold`, `hold_function`: keep DuckDB's workers out of a statement
+//! - `caller`: keeps a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
 //! - `vector`: one column of a chunk
 //! - `priority`: lets other threads go first
 //! - `exit`, `python`: hold our threads still when the process, or Python in it, ends
@@ -25,6 +26,7 @@ mod columns;
 mod entry;
 mod exit;
 mod filter_function;
+mod hold;
 mod hold_function;
 mod loans;
 mod lookup_function;
@@ -45,6 +47,7 @@ pub use columns::columns;
 pub use entry::load;
 pub use exit::{Busy, busy};
 pub use filter_function::{FilterFunction, NumberSet, register_filter};
+pub use hold::Hold;
 pub use hold_function::bind_hold;
 pub use loans::{Loan, Loans};
 pub use lookup_function::{LookupFunction, register_lookup};

@@ -23,7 +23,7 @@ use super::applied_version;
 use super::cold::move_file;
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{
-    SchemaPin, alter_nothing, altered, flush_drops, flush_statements, prepare_rewrite, read_versions, refresh_schema,
+    SchemaPin, alter_nothing, altered, flush_drops, hold_for_flush, prepare_rewrite, read_versions, refresh_schema,
     start_over, was_stale,
 };
 use super::files::Catalogued;
@@ -195,7 +195,8 @@ impl Run<'_> {
             self.lake.prepare_inserts()?;
         }
         read_versions(self.lake, tables)?;
-        let renews = !self.order.dry_run && flush_drops(self.lake, tables)?;
+        let drops = flush_drops(self.lake, tables)?;
+        let renews = drops && !self.order.dry_run;
         let statement = |table: &String| {
             format!(
                 "SELECT table_name::VARCHAR, rows_flushed::VARCHAR FROM \
@@ -205,8 +206,11 @@ impl Run<'_> {
                 quote_text(table)
             )
         };
-        let statements = flush_statements(self.lake.faults, tables.iter().map(statement).collect());
-        match self.compact(MaintenanceStep::Flush, &statements, "rows", renews) {
+        let statements: Vec<String> = tables.iter().map(statement).collect();
+        let hold = if drops { hold_for_flush(self.lake)? } else { None };
+        let outcome = self.compact(MaintenanceStep::Flush, &statements, "rows", renews);
+        drop(hold);
+        match outcome {
             Err(error) if tables.len() > 1 && !was_stale(self.lake, &error) => {
                 return tables.chunks(1).try_for_each(|table| self.flush_tables(table));
             }

@@ -8,16 +8,22 @@
 //! one. If it has nothing of the version yet, it keeps what it then reads, and `AT` shows tables of that version wrong in this
 //! process from then on (design note 026). So it is made to read them beforehand.
 //!
-//! Where several threads flush tables at once, it has corrupted the heap (design note 034). So each has a statement of its own.
+//! Where several threads flush tables at once, it has corrupted the heap (design note 034). So each has a statement of its own,
+//! and DuckDB's workers are kept out of it if the table has inlined rows of several shapes.
 
-use super::Faults;
+use std::time::Duration;
+
 use crate::error::Result;
+use crate::host::Hold;
 use crate::schema::{STATE_TABLE, quote_text, quote_texts};
 use crate::target::lake::applied_version;
 use crate::target::lake::connection::LakeConnection;
 
 /// How often a compaction is tried while others commit to the lake.
 const ATTEMPTS: u32 = 3;
+/// How long a flush waits for workers that are in the middle of a user's query, and how long they wait for the flush.
+const ARRIVAL: Duration = Duration::from_millis(250);
+const LONGEST: Duration = Duration::from_secs(600);
 
 /// Runs a compaction in a transaction of its own, again if only the commit has failed. `compact` returns what it did, and whether
 /// its transaction ended as it should.
@@ -43,9 +49,10 @@ pub fn start_over<T>(
     outcome
 }
 
-/// The statements that run the flushes of several tables.
-pub fn flush_statements(faults: Faults, flushes: Vec<String>) -> Vec<String> {
-    if faults.spoils_compactions { flushes } else { vec![flushes.join(" UNION ALL ")] }
+/// To be kept during a flush of tables that have had several shapes. Nothing if there is no connection to spare.
+pub fn hold_for_flush(lake: &LakeConnection) -> Result<Option<Hold>> {
+    let session = lake.faults.spoils_compactions.then(|| lake.connection.session.another()).flatten();
+    session.map(|session| Hold::begin(Box::new(session), ARRIVAL, LONGEST)).transpose()
 }
 
 /// Has DuckLake read the schema versions that a compaction of the tables will ask it for: those in which these themselves

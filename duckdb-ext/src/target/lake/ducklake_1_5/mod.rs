@@ -8,7 +8,7 @@
 //! | `misplaced_tables` | the same puts a table into another schema | issue 1248 | `schema_pin` goes |
 //! | `schema_refresh` | a flush drops tables that others still read | issues 1305 and 1413, open | these are closed |
 //! | `flush_check` | a flush that is started over brings deleted rows back | issue 1364, open | `tests/lake_flushes` finds no damage without it |
-//! | `compaction` | a compaction can't be started over, spoils `AT`, and can't run beside another | no issue known; design notes 026 and 034 | `slt/lake/past_tables` passes without it |
+//! | `compaction` | a compaction can't be started over, spoils `AT`, and can't run on two threads | no issue known; design notes 026 and 034 | `slt/lake/past_tables` and `tests/lake_flushes` pass without it |
 //! | `lost_bounds` | after a rewrite, an insert narrows a column's statistics | no issue known; pull request 1397 mends its like | `slt/lake/null_files` passes without it |
 //! | `long_texts` | the same after a text that has no bounds | no issue known | `slt/lake/long_texts` passes without it |
 //! | `long_fractions` | a DOUBLE in a statement is rounded twice | duckdb issue 22837; `slt/lake/doubles` | DuckDB 1.5 is no longer supported |
@@ -31,7 +31,7 @@ mod placeholders;
 mod schema_pin;
 mod schema_refresh;
 
-pub use compaction::{flush_statements, read_versions, start_over};
+pub use compaction::{hold_for_flush, read_versions, start_over};
 pub use faults::Faults;
 pub use flush_check::FlushCheck;
 pub use long_fractions::{is_rounded, may_round, rounded_columns, rounded_conditions};
