@@ -170,14 +170,47 @@ fn what_a_copy_cannot_be_is_said() {
         sleep(PAUSE);
     }
     sqlite.run("INSERT INTO t VALUES (2, 'lost')").unwrap_err();
+}
 
-    let key = "00".repeat(32);
-    let mut sealed = Node::new(&tools, directory, 2);
-    sealed.session.run(&format!("SELECT maniac_key('{key}')")).unwrap();
-    sealed.session.open("file:sealed.maniac?vfs=maniac").unwrap();
-    sealed.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
-    sealed.start(None);
-    refused(&format!("maniac://{}/main?cache=copies", sealed.address), schema, "the cluster's store is encrypted");
+#[test]
+fn an_encrypted_cluster_is_followed_with_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    for (name, byte) in [("right.key", 7), ("wrong.key", 8)] {
+        std::fs::write(directory.join(name), [byte; 32]).unwrap();
+    }
+    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory, id)).collect();
+    for node in &mut nodes {
+        node.session.open(&format!("file:safe{}.maniac?vfs=maniac&keyfile=right.key", node.id)).unwrap();
+    }
+    let tables =
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(x); INSERT INTO notes VALUES ('secret 1')";
+    nodes[0].session.run(tables).unwrap();
+    unite(&mut nodes, "");
+    let location = format!("maniac://{},{}/main?cache=copies", nodes[0].address, nodes[1].address);
+    let attach = |duckdb: &mut Session, key: &str| {
+        duckdb
+            .run(&format!("CALL maniac_attach('{location}', schema := 'shop'{key})"))
+            .map_err(|error| error.to_string())
+    };
+    // Before there is a copy, and when there is one.
+    for round in 2..4 {
+        let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
+        for (key, reason) in [("", "is encrypted with key"), (", keyfile := 'wrong.key'", "give the other one")] {
+            let error = attach(&mut duckdb, key).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+        attach(&mut duckdb, ", keyfile := 'right.key'").unwrap();
+        nodes[2].session.run(&format!("INSERT INTO notes VALUES ('secret {round}')")).unwrap();
+        if round == 2 {
+            nodes[0].session.kill().unwrap();
+        }
+        nodes[2].insert(round);
+        equal(&mut nodes[2], &mut duckdb);
+        duckdb.exit().unwrap();
+    }
+    let grep = std::process::Command::new("grep").args(["-rl", "secret", "copies"]).current_dir(directory).output();
+    assert_eq!(grep.unwrap().status.code(), Some(1));
 }
 
 #[test]

@@ -135,10 +135,10 @@ pub fn branch_of(location: &str, asked: Option<String>) -> Result<String> {
 }
 
 fn open_store(location: &str, keyfile: Option<&str>) -> Result<Arc<Store>> {
-    if let Some(cluster) = Location::parse(location).map_err(not_opened)? {
-        return open_copy(&cluster).map_err(not_opened);
-    }
     let key = KeyChoice::of_parameter(keyfile);
+    if let Some(cluster) = Location::parse(location).map_err(not_opened)? {
+        return open_copy(&cluster, &key).map_err(not_opened);
+    }
     // DuckDB tells nobody who reads a page that a query was cancelled.
     maniac_remote::bring_here(|| false);
     if maniac_remote::is_url(location) {

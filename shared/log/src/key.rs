@@ -11,8 +11,8 @@ use std::sync::Arc;
 use maniac_base::StoreId;
 use maniac_disk::{Disk, Open, read_whole, replace_whole};
 use maniac_seal::{
-    DataKey, DataKeys, Envelope, GivenKey, KeyChoice, MOST_OF_ENVELOPE, MasterKey, NoKey, OpenEnvelope, PublicKey,
-    Recipient, fresh_nonce,
+    DataKey, DataKeys, Envelope, GivenKey, KeyChoice, MOST_OF_ENVELOPE, MasterKey, NONCE, NoKey, OpenEnvelope,
+    PublicKey, Purpose, Recipient, fresh_nonce,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -216,6 +216,19 @@ impl Keys {
 
     pub fn newest_number(&self) -> u32 {
         self.open.read().newest().number()
+    }
+
+    /// Seals a message for whoever has the store's newest key. Its nonce comes first, and is the salt of its key too.
+    pub fn seal_message(&self, mut bytes: Vec<u8>) -> Result<Vec<u8>, LogError> {
+        let nonce = fresh_nonce(random(&*self.disk, &self.store)?, self.disk.monotonic_ns(), &[]);
+        let tag = self.newest().seal(Purpose::Message, &nonce).seal(nonce, &[], &mut bytes);
+        Ok([&nonce[..], &bytes, &tag].concat())
+    }
+
+    /// What is in such a message; nothing if it was altered, or sealed with another key.
+    pub fn open_message(&self, message: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = message.split_first_chunk::<NONCE>()?;
+        self.newest().seal(Purpose::Message, nonce).opened(*nonce, &[], sealed).ok()
     }
 
     /// Looks whether another process has changed the keys.

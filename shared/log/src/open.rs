@@ -89,19 +89,13 @@ impl Log {
         segment::list(disk, path).is_ok_and(|segments| !segments.is_empty())
     }
 
-    /// Puts an empty log into a directory that has none. Of several processes that try, one does. Without an identity, the
-    /// store gets a new one.
-    pub fn create(
-        disk: &Arc<dyn Disk>,
-        path: &Path,
-        key: Option<&GivenKey>,
-        id: Option<StoreId>,
-    ) -> Result<(), LogError> {
+    /// Puts an empty log into a directory that has none. Of several processes that try, one does.
+    pub fn create(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Result<(), LogError> {
         if key.is_none() {
             // Somebody wanted an encrypted store here, and did not come that far.
             key::open(&**disk, path, None)?;
         }
-        Log::create_with(disk, path, id, |id| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose())
+        Log::create_with(disk, path, None, |id| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose())
     }
 
     /// Makes an empty log with another one's identity, and with its file `KEY` and what that holds.

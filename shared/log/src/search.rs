@@ -104,7 +104,7 @@ mod tests {
         let (directory, disk) = (tempfile::tempdir().unwrap(), Arc::new(Os) as Arc<dyn Disk>);
         let store = directory.path().join("s.maniac");
         disk.create_directory(&store).unwrap();
-        Log::create(&disk, &store, None, None).unwrap();
+        Log::create(&disk, &store, None).unwrap();
         let segment = Segment::open(&Os, &store, Version(1), false, None).unwrap();
         let file = File::options().write(true).open(segment.path()).unwrap();
         file.set_len(4 * PIECE).unwrap();

@@ -15,7 +15,7 @@ fn create(dir: &Path) -> PathBuf {
     let path = dir.join("s.maniac");
     let disk: Arc<dyn Disk> = Arc::new(Os);
     disk.create_directory(&path).unwrap();
-    Log::create(&disk, &path, None, None).unwrap();
+    Log::create(&disk, &path, None).unwrap();
     path
 }
 

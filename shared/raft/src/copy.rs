@@ -16,9 +16,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Version};
 use maniac_log::{Durability, EntryCopy, LogPoint, Losses, ReplicaState, StoreId};
-use maniac_store::{
-    Acknowledged, Cluster, Incoming, KeyChoice, Lease, OnWritten, OpenOptions, Store, StoreError, TaskLock,
-};
+use maniac_store::{Acknowledged, Cluster, Incoming, KeyChoice, Lease, OnWritten, Store, StoreError, TaskLock};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -50,7 +48,7 @@ const SILENT: &str = "the nodes are silent";
 
 /// Opens the copy of a cluster's store, which follows the cluster as long as this process has it open, and has everything that
 /// was committed before the call.
-pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
+pub fn open_copy(location: &Location, key: &KeyChoice) -> Result<Arc<Store>, StoreError> {
     let threads = Threads::begin(2).map_err(refused)?;
     let tls = location.tls()?;
     let (doubt, tls) = (doubt(tls.as_ref()), tls.map(|tls| tls.client));
@@ -71,8 +69,7 @@ pub fn open_copy(location: &Location) -> Result<Arc<Store>, StoreError> {
     // A cluster that was started from a backup of another one has the same store, and another history.
     let (id, cluster) = node.of;
     let path = location.cache()?.join(format!("{:032x}-{cluster:08x}.maniac", id.0));
-    let options = OpenOptions { create: true, id: Some(id), ..OpenOptions::default() };
-    let store = Store::open_with(&path, options, &KeyChoice::None)?;
+    let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     if !store.log().is_replica() {
         store.log().save_replica_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;
     }
@@ -181,6 +178,7 @@ struct Node {
     address: String,
     /// Its store, and its cluster's number.
     of: (StoreId, u32),
+    key_file: Option<Vec<u8>>,
     peer: Peer,
 }
 
@@ -202,8 +200,8 @@ impl Nodes {
                         "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
                     ));
                 }
-                Ok(Identified { store, cluster, peer, .. }) => {
-                    let node = Node { address: address.clone(), of: (store, cluster), peer };
+                Ok(Identified { store, cluster, key_file, peer }) => {
+                    let node = Node { address: address.clone(), of: (store, cluster), key_file, peer };
                     *self.open.lock() = Some(node.clone());
                     return Ok(node);
                 }
@@ -363,7 +361,8 @@ impl Writer {
         Ok(Some((Writer { since, incoming: None, noted }, lock)))
     }
 
-    fn take(&mut self, store: &Arc<Store>, mut news: News) -> Result<(), Status> {
+    fn take(&mut self, store: &Arc<Store>, news: News) -> Result<(), Status> {
+        let mut news = news.opened_with(store.log().keys())?;
         if let Some(piece) = news.piece.take() {
             let incoming = match &mut self.incoming {
                 Some(incoming) => incoming,

@@ -26,6 +26,8 @@ pub enum Purpose {
     ChunkNames = 4,
     /// What a transaction sets aside.
     Aside = 5,
+    /// What a node sends to a copy of its store.
+    Message = 6,
 }
 
 /// A piece is not what was sealed, or was sealed with another key, or for another place.

@@ -11,7 +11,7 @@ use maniac_base::{Kind, StoreId, Version};
 use maniac_chunk::Compression;
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_log::{Log, LogError};
+use maniac_log::{Log, LogError, open_key_file};
 use maniac_seal::{GivenKey, KeyChoice};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
@@ -32,8 +32,6 @@ pub struct OpenOptions {
     /// How the pages of a store are compressed that is made so. One that has a version already keeps to what it has.
     pub compression: Option<Compression>,
     pub limits: Limits,
-    /// The identity of a store that is made so, if it is to be a copy of another one.
-    pub id: Option<StoreId>,
 }
 
 /// Earlier epochs that stay in memory.
@@ -66,6 +64,28 @@ impl Store {
         let store = Store::open_on_with(disk_at(path)?, path, options, key.as_ref())?;
         open.insert(identity, Arc::downgrade(&store));
         Ok(store)
+    }
+
+    /// Opens the copy of another store, or makes an empty one. `key_file` is that store's `KEY`; without one, `key` is ignored.
+    pub fn open_copy(
+        path: &Path,
+        id: StoreId,
+        key_file: Option<&[u8]>,
+        key: &KeyChoice,
+    ) -> Result<Arc<Store>, StoreError> {
+        let key = if key_file.is_some() { key } else { &KeyChoice::None };
+        if !Store::is_at(path) {
+            let given = key.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
+            let keys = key_file.map(|file| open_key_file(path, file, given.as_ref()).map(|keys| (file, keys)));
+            let (keys, disk): (_, Arc<dyn Disk>) = (keys.transpose()?, Arc::new(Os));
+            match disk.create_directory(path) {
+                Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
+                    return Err(StoreError::io(path, "create the directory")(error));
+                }
+                _ => Log::create_copy(&disk, path, id, keys)?,
+            }
+        }
+        Store::open_with(path, OpenOptions::default(), key)
     }
 
     /// Opens the store at `path` on a disk, without a key, whether or not it is open already.
@@ -165,7 +185,7 @@ impl Store {
         if !options.create {
             return Err(not_a_store(path, "the directory is empty"));
         }
-        Ok(Log::create(disk, path, key, options.id)?)
+        Ok(Log::create(disk, path, key)?)
     }
 }
 

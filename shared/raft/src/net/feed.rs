@@ -56,10 +56,6 @@ impl Feed {
 
     fn send_from(&self, Since { version, time_ms }: Since) -> Result<(), End> {
         let (store, log) = (&self.node.store, self.node.log());
-        if store.is_encrypted() {
-            let reason = "the cluster's store is encrypted: read the store of a node on its own machine";
-            return Err(End::Failed(Status::failed_precondition(reason)));
-        }
         let mut last = Version(version);
         self.wait_behind(Version(version.saturating_sub(1)))?;
         let mut reader = Reader::new(self.node.clone());
@@ -103,16 +99,14 @@ impl Feed {
     fn send_checkpoint(&self) -> Result<Version, End> {
         let (version, image) = checkpoint(&self.node)?;
         if let Some(image) = image {
-            let mut unheard = false;
+            let mut ended = Ok(());
             let sent = image.pieces(self.node.log().id(), &[], &mut |pack, bytes| {
-                self.send(News::of_checkpoint(pack, bytes)).map_err(|_| {
-                    unheard = true;
+                self.send(News::of_checkpoint(pack, bytes)).map_err(|end| {
+                    ended = Err(end);
                     StoreError::Interrupted { what: "sending a checkpoint" }
                 })
             });
-            if unheard {
-                return Err(End::Unheard);
-            }
+            ended?;
             sent?;
         }
         let last = point_at(&self.node, version)?.unwrap_or(LogPoint { term: Term(0), version });
@@ -121,6 +115,7 @@ impl Feed {
     }
 
     fn send(&self, news: News) -> Result<(), End> {
+        let news = news.sealed_with(self.node.log().keys())?;
         self.sender.blocking_send(Ok(news)).map_err(|_| End::Unheard)
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! Nothing that comes is trusted: an entry is checked from end to end before Raft sees it.
 
+use std::sync::Arc;
+
 use maniac_base::{Term, Version};
-use maniac_log::{Durability, EntryCopy, EntryKind, LogPoint};
+use maniac_log::{Durability, EntryCopy, EntryKind, Keys, LogError, LogPoint};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{
@@ -326,6 +328,9 @@ pub struct News {
     checkpoint: Option<Point>,
     #[prost(message, repeated, tag = "3")]
     entries: Vec<Entry>,
+    /// Of an encrypted store there is nothing but this: such news, sealed with its key.
+    #[prost(bytes = "vec", tag = "4")]
+    sealed: Vec<u8>,
 }
 
 /// Reads bytes as each message that comes from elsewhere. Nothing comes of it: tests give it bytes that are none.
@@ -425,6 +430,20 @@ impl News {
 
     pub fn end_of_checkpoint(last: LogPoint) -> News {
         News { checkpoint: Some(Point { term: last.term.0, version: last.version.0 }), ..News::default() }
+    }
+
+    /// As it is sent from a store with these keys.
+    pub fn sealed_with(self, keys: Option<&Arc<Keys>>) -> Result<News, LogError> {
+        let Some(keys) = keys else { return Ok(self) };
+        Ok(News { sealed: keys.seal_message(self.encode_to_vec())?, ..News::default() })
+    }
+
+    pub fn opened_with(self, keys: Option<&Arc<Keys>>) -> Result<News, Status> {
+        let Some(keys) = keys else { return Ok(self) };
+        let news = keys.open_message(&self.sealed).and_then(|bytes| News::decode(&*bytes).ok());
+        news.ok_or_else(|| {
+            Status::failed_precondition("the node's store has another key than the copy: remove the copy")
+        })
     }
 
     pub fn checkpoint(&self) -> Result<Option<LogPoint>, Status> {
