@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::change::Changed;
+use super::change::{Changed, DELTA};
 use super::kept::{Asked, Standing, View};
 use super::maintained::{MaintainedViews, changes_of};
 use super::plan::{Class, Plan};
@@ -97,7 +97,7 @@ impl MaintainedViews {
         let mut statements = named("made", rows.creation());
         let views = self.list.iter().filter_map(|view| Some(Arc::new(view.plan.as_ref()?.as_table(&view.name))));
         for table in tables.iter().cloned().chain(views).filter(|table| plan.reads(&table.name)) {
-            let followed = rows.follow(&Changed { target, table: &table }, &changes_of(0), true);
+            let followed = rows.follow(&Changed { target, table: &table, delta: DELTA }, &changes_of(0), true);
             statements.extend(named(&format!("{} changes", table.name), followed));
         }
         statements.extend(named("end of a batch", rows.shown_update(&changes_of(0))));

@@ -20,7 +20,7 @@ use crate::target::netting::{Net, NetTable};
 use crate::target::{Connection, Target, upsert};
 
 /// The changed rows of the table that was just written.
-const DELTA: &str = "temp.main._maniac_delta";
+pub const DELTA: &str = "temp.main._maniac_delta";
 /// Those of them and other rows that a LEFT JOIN finds by the same keys.
 const NEAR: &str = "temp.main._maniac_near";
 const WEIGHT: &str = "_maniac_w";
@@ -29,6 +29,8 @@ const WEIGHT: &str = "_maniac_w";
 pub struct Changed<'c> {
     pub target: &'c Target,
     pub table: &'c MirrorTable,
+    /// What to select its changed rows from.
+    pub delta: &'c str,
 }
 
 impl Changed<'_> {
@@ -45,39 +47,58 @@ impl Changed<'_> {
         let equals = if self.table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
         let keys = self.table.key.iter().map(|place| quote(&self.table.columns[*place].name));
         let same = all(keys.map(|key| format!("_maniac_d.{key} {equals} {row}.{key}")));
-        format!("NOT EXISTS (SELECT 1 FROM {DELTA} AS _maniac_d WHERE {same})")
+        format!("NOT EXISTS (SELECT 1 FROM {} AS _maniac_d WHERE {same})", self.delta)
     }
 
     /// The table as it was.
     fn before(&self) -> String {
         let columns = self.columns();
         format!(
-            "(SELECT {columns} FROM {} AS _maniac_o WHERE {} UNION ALL SELECT {columns} FROM {DELTA} WHERE {WEIGHT} < 0)",
+            "(SELECT {columns} FROM {} AS _maniac_o WHERE {} UNION ALL SELECT {columns} FROM {} WHERE {WEIGHT} < 0)",
             self.name(),
-            self.is_untouched("_maniac_o")
+            self.is_untouched("_maniac_o"),
+            self.delta
         )
+    }
+
+    /// The places that the table has in a join.
+    fn places(&self, joined: &Joined) -> Vec<usize> {
+        (0..joined.sources.len()).filter(|at| joined.sources[*at].table == self.table.name).collect()
+    }
+
+    /// A table of a join, while the change is followed at one place.
+    fn table_at(&self, joined: &Joined, place: usize, at: usize) -> String {
+        match joined.sources[at].table == self.table.name && at > place {
+            true => self.before(),
+            false => self.target.table(&joined.sources[at].table),
+        }
+    }
+
+    /// The joined rows that come and go at a place that is not the right of a LEFT JOIN.
+    fn query(&self, joined: &Joined, place: usize) -> String {
+        let table = |at| if at == place { self.delta.to_string() } else { self.table_at(joined, place, at) };
+        joined.select(&joined.columns(&format!("{}.{WEIGHT}", quote(&joined.sources[place].alias))), &table, None)
+    }
+
+    /// The same of all its places, if they are such ones.
+    pub fn queries(&self, joined: &Joined) -> Option<Vec<String>> {
+        let query = |place: usize| joined.sources[place].link.is_none().then(|| self.query(joined, place));
+        self.places(joined).into_iter().map(query).collect()
     }
 
     /// The statements that put what the change does to joined rows into the table `into`, which `is_new` makes.
     pub fn statements(&self, joined: &Joined, into: &str, is_new: bool) -> Vec<String> {
         let mut statements = Vec::new();
         let mut is_new = is_new;
-        let places = (0..joined.sources.len()).filter(|at| joined.sources[*at].table == self.table.name);
-        for place in places {
-            let table = |at: usize| match joined.sources[at].table == self.table.name && at > place {
-                true => self.before(),
-                false => self.target.table(&joined.sources[at].table),
-            };
+        for place in self.places(joined) {
+            let table = |at| self.table_at(joined, place, at);
             let alias = quote(&joined.sources[place].alias);
             let rows = match &joined.sources[place].link {
-                None => {
-                    let table = |at| if at == place { DELTA.to_string() } else { table(at) };
-                    joined.select(&joined.columns(&format!("{alias}.{WEIGHT}")), &table, None)
-                }
+                None => self.query(joined, place),
                 Some(link) => {
                     statements.push(self.near(link, &alias));
                     let outer = quote(&joined.sources[link.outer].alias);
-                    let links = links(link, &alias);
+                    let links = self.links(link, &alias);
                     // A table that is itself joined by a LEFT JOIN must not miss rows: the condition comes behind the join.
                     let behind = joined.sources[link.outer].link.is_some();
                     let condition = behind.then(|| format!("EXISTS (SELECT 1 FROM {links} WHERE {})", is_linked(link)));
@@ -113,20 +134,21 @@ impl Changed<'_> {
         let same = link.keys.iter().enumerate().map(|(at, (_, inner))| format!("{inner} = _maniac_l.l{at}"));
         format!(
             "CREATE OR REPLACE TEMP TABLE {NEAR} AS SELECT {}, 0 AS {WEIGHT} FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} \
-             UNION ALL SELECT {columns}, {WEIGHT} FROM {DELTA}",
+             UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
             own.collect::<Vec<_>>().join(", "),
             self.name(),
-            links(link, alias),
+            self.links(link, alias),
             same.collect::<Vec<_>>().join(" AND "),
-            self.is_untouched(alias)
+            self.is_untouched(alias),
+            self.delta
         )
     }
-}
 
-/// The keys by which a LEFT JOIN looks for the changed rows.
-fn links(link: &Link, alias: &str) -> String {
-    let keys = link.keys.iter().enumerate().map(|(at, (_, inner))| format!("{inner} AS l{at}"));
-    format!("(SELECT {} FROM {DELTA} AS {alias}) AS _maniac_l", keys.collect::<Vec<_>>().join(", "))
+    /// The keys by which a LEFT JOIN looks for the changed rows.
+    fn links(&self, link: &Link, alias: &str) -> String {
+        let keys = link.keys.iter().enumerate().map(|(at, (_, inner))| format!("{inner} AS l{at}"));
+        format!("(SELECT {} FROM {} AS {alias}) AS _maniac_l", keys.collect::<Vec<_>>().join(", "), self.delta)
+    }
 }
 
 fn is_linked(link: &Link) -> String {
@@ -148,9 +170,14 @@ pub fn keep(rows: &str, weight: i8, is_new: bool) -> String {
     }
 }
 
-/// The statement that makes `DELTA` of all its rows.
-pub fn keep_both(old: &str, new: &str) -> String {
-    format!("{} UNION ALL SELECT *, 1 FROM {new}", keep(old, -1, true))
+/// What to select all rows of `DELTA` from, before it is made.
+pub fn both(old: &str, new: &str) -> String {
+    format!("(SELECT *, -1 AS {WEIGHT} FROM {old} UNION ALL SELECT *, 1 FROM {new})")
+}
+
+/// The statement that makes `DELTA` of that.
+pub fn keep_both(both: &str) -> String {
+    format!("CREATE OR REPLACE TEMP TABLE {DELTA} AS FROM {both}")
 }
 
 /// Puts the rows of some keys into `DELTA`.

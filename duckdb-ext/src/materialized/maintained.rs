@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::change::{Changed, keep_both, keep_rows, keys};
+use super::change::{Changed, DELTA, both, keep_both, keep_rows, keys};
+use super::few_rows::MOST_CHANGED;
 use super::functions::Functions;
 use super::kept::{ALWAYS, Asked, Standing, View};
 use super::plan::{Class, Plan, Shape, fill};
@@ -219,7 +220,8 @@ impl MaintainedViews {
         if !keys.is_empty() && self.follow_any(&table.name) {
             keep_rows(connection, table, &keys, 1, !has_removed)?;
         }
-        self.follow(connection, table, has_removed)
+        let left = self.add_few(connection, table, changes, DELTA)?;
+        self.follow(connection, table, &left, has_removed)
     }
 
     /// In the place of `before` and `after`, if there is something to select the rows from as they were and as they are.
@@ -230,18 +232,58 @@ impl MaintainedViews {
         changes: &NetTable,
         [old, new]: [&str; 2],
     ) -> Result<()> {
-        connection.session.run(&keep_both(old, new))?;
-        self.follow(connection, table, changes.deleted() > 0)
+        let delta = both(old, new);
+        let left = self.add_few(connection, table, changes, &delta)?;
+        if !left.is_empty() {
+            connection.session.run(&keep_both(&delta))?;
+        }
+        self.follow(connection, table, &left, changes.deleted() > 0)
+    }
+
+    /// Notes that a table, or a view, has changed. Gives the places of the views that follow it.
+    fn followers(&mut self, table: &str) -> Vec<usize> {
+        self.list.iter_mut().filter(|view| view.reads(table)).for_each(|view| view.is_stale = true);
+        (0..self.list.len()).filter(|at| self.list[*at].follows(table)).collect()
+    }
+
+    /// Has those views follow a change at once that can. Gives the places of the others.
+    fn add_few(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+        delta: &str,
+    ) -> Result<Vec<usize>> {
+        let Connection { session, target, .. } = connection;
+        let mut left = Vec::new();
+        for at in self.followers(&table.name) {
+            let view = &self.list[at];
+            let may = changes.changes.len() <= MOST_CHANGED && !view.has_changes && !self.follow_any(&view.name);
+            self.running = Some(view.name.clone());
+            let is_added = view.plan_so_far().filter(|_| may).map_or(Ok(false), |plan| {
+                let rows = ViewTable { session, target, name: &view.name, plan: &plan };
+                rows.add_few(&Changed { target, table, delta }, view.index.is_there)
+            })?;
+            self.running = None;
+            left.extend((!is_added).then_some(at));
+        }
+        Ok(left)
     }
 
     /// Has views follow the change of a table, or of an earlier view, whose rows are kept.
-    fn follow(&mut self, connection: &Connection, table: &MirrorTable, has_removed: bool) -> Result<()> {
+    fn follow(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        places: &[usize],
+        has_removed: bool,
+    ) -> Result<()> {
         let Connection { session, target, .. } = connection;
-        for (at, view) in self.list.iter_mut().enumerate().filter(|(_, view)| view.reads(&table.name)) {
-            view.is_stale = true;
-            let Some(plan) = view.plan_so_far().filter(|_| view.follows(&table.name)) else { continue };
+        for &at in places {
+            let view = &mut self.list[at];
+            let Some(plan) = view.plan_so_far() else { continue };
             let rows = ViewTable { session, target, name: &view.name, plan: &plan };
-            let statements = rows.follow(&Changed { target, table }, &changes_of(at), !view.has_changes);
+            let statements = rows.follow(&Changed { target, table, delta: DELTA }, &changes_of(at), !view.has_changes);
             view.has_changes = true;
             view.has_removed |= has_removed || plan.is_optional(&table.name);
             self.running = Some(view.name.clone());
@@ -295,7 +337,8 @@ impl MaintainedViews {
         if view.update(writer, &changes_of(at), is_followed)?
             && let Some(plan) = plan
         {
-            self.follow(writer.connection(), &plan.as_table(&name), true)?;
+            let followers = self.followers(&name);
+            self.follow(writer.connection(), &plan.as_table(&name), &followers, true)?;
         }
         Ok(())
     }

@@ -12,8 +12,8 @@
 //! - `planner`: from a query to its `plan`: the class, and the texts that statements are built from; `sums` those of counts and sums
 //! - `split`: sums over a LEFT JOIN as those of two parts without one
 //! - `change`: the statements that follow a table's change through joins; `touched` and `index` find what they change
-//! - `view`: one view's rows; `kept`: how it stands with them; `maintained`: all views of a mirror in a batch; `asked`: what calls
-//!   ask of them
+//! - `view`: one view's rows, which `few_rows` changes by a short way; `kept`: how it stands with them
+//! - `maintained`: all views of a mirror in a batch; `asked`: what calls ask of them
 //! - `shadows`: views that are to take the place of others, and are filled in `slices`
 //! - `store`: what a mirror remembers of its views
 //!
@@ -24,6 +24,7 @@ mod average;
 mod calls;
 mod change;
 mod column;
+mod few_rows;
 mod functions;
 mod index;
 mod kept;

@@ -50,13 +50,15 @@ pub struct Sums {
 }
 
 /// A column that is kept beside the keys.
-struct Kept {
-    name: String,
-    kind: String,
+pub struct Kept {
+    pub name: String,
+    pub kind: String,
+    /// What one joined row adds to it, if it is a count or a sum; NULL for nothing.
+    pub term: Option<String>,
     /// Of joined rows.
     total: String,
-    /// Of what is there, `v`, and what a change adds, `d`.
-    merged: String,
+    /// Of what is there, `v`, and what a change adds.
+    pub merged: String,
     /// The column changes nothing, in a change.
     is_idle: String,
 }
@@ -105,29 +107,39 @@ impl Sums {
         (0..self.keys.len()).map(|at| format!("k{at}")).collect()
     }
 
-    fn kept(&self, target: &Target) -> Vec<Kept> {
-        let added = |name: String, total: String, kind: &str| Kept {
+    /// The columns, where `d` has what a change adds.
+    pub fn kept(&self, target: &Target) -> Vec<Kept> {
+        self.kept_with(target, &|name| format!("d.{name}"))
+    }
+
+    pub fn kept_with(&self, target: &Target, change_of: &dyn Fn(&str) -> String) -> Vec<Kept> {
+        let added = |name: String, term: String, total: String, kind: &str| Kept {
+            term: Some(term),
             kind: stored_kind(target, kind).to_string(),
             total: format!("CAST(coalesce({total}, 0) AS {})", stored_kind(target, kind)),
-            merged: format!("v.{name} + d.{name}"),
+            merged: format!("v.{name} + {}", change_of(&name)),
             is_idle: format!("{name} = 0"),
             name,
         };
-        let mut kept = vec![added("n".to_string(), "sum(w)".to_string(), "BIGINT")];
+        let mut kept = vec![added("n".to_string(), "1".to_string(), "sum(w)".to_string(), "BIGINT")];
         for (at, part) in self.parts.iter().enumerate() {
             let value = part.value();
             if part.what == What::Count || part.is_summed() || part.what == What::Rows && part.filter.is_some() {
-                kept.push(added(format!("c{at}"), format!("sum(w) FILTER (WHERE ({value}) IS NOT NULL)"), "BIGINT"));
+                let counts = format!("({value}) IS NOT NULL");
+                let (term, total) =
+                    (format!("CASE WHEN {counts} THEN 1 END"), format!("sum(w) FILTER (WHERE {counts})"));
+                kept.push(added(format!("c{at}"), term, total, "BIGINT"));
             }
             if let Some(kind) = sum_of(&part.kind).filter(|_| part.is_summed()) {
                 let value = if kind == "HUGEINT" { format!("CAST({value} AS HUGEINT)") } else { value.clone() };
                 let total = format!("sum(CASE WHEN w > 0 THEN {value} ELSE -({value}) END)");
-                kept.push(added(format!("s{at}"), total, &kind));
+                kept.push(added(format!("s{at}"), value, total, &kind));
             }
             if let (What::Average, [.., count, sum]) = (part.what, &kept[..]) {
                 kept.push(Kept {
                     name: format!("q{at}"),
                     kind: "DOUBLE".to_string(),
+                    term: None,
                     total: average::expression(&part.kind, &sum.total, &count.total),
                     merged: average::expression(&part.kind, &sum.merged, &count.merged),
                     is_idle: "true".to_string(),
@@ -137,8 +149,9 @@ impl Sums {
                 kept.push(Kept {
                     name: format!("m{at}"),
                     kind: stored_kind(target, &part.kind).to_string(),
+                    term: None,
                     total: format!("{aggregate}({value}) FILTER (WHERE w > 0)"),
-                    merged: format!("{function}(v.m{at}, d.m{at})"),
+                    merged: format!("{function}(v.m{at}, {})", change_of(&format!("m{at}"))),
                     is_idle: format!("m{at} IS NULL"),
                 });
             }

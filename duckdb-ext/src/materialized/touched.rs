@@ -132,7 +132,7 @@ pub fn can_be_read_back(kind: &str) -> bool {
 }
 
 /// A value from its text.
-fn literal(value: &str, kind: &str) -> String {
+pub fn literal(value: &str, kind: &str) -> String {
     match kind {
         "BIGINT" | "INTEGER" | "SMALLINT" | "TINYINT" => value.to_string(),
         "VARCHAR" => quote_text(value),

@@ -27,7 +27,7 @@ pub struct ViewTable<'v> {
 }
 
 impl ViewTable<'_> {
-    fn kept_in(&self) -> String {
+    pub(super) fn kept_in(&self) -> String {
         self.target.table(&self.plan.kept_in(self.name, self.target))
     }
 
