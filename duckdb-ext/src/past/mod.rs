@@ -4,6 +4,7 @@
 //!   query ── references: the tables that it names ── tables: the store's pages in the mirror's names and types ── answer
 //! ```
 
+mod history;
 mod query;
 mod tables;
 

@@ -31,6 +31,10 @@ impl Question for PastQuery {
             for reference in &references {
                 let Some(name) = self.name_of(reference) else { continue };
                 let Some(table) = tables.table(name) else {
+                    if let Some(rows) = tables.history(name)? {
+                        sources.push((reference.clone(), rows));
+                        continue;
+                    }
                     // DuckDB may have one of that name, but must not take the mirror's present one for it.
                     if reference.schema.is_empty() && !tables.is_present(name) {
                         continue;

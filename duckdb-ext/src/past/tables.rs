@@ -6,12 +6,13 @@ use std::sync::Arc;
 use maniac_base::Version;
 use parking_lot::Mutex;
 
+use super::history;
 use crate::error::{Error, Result};
 use crate::host::Session;
 use crate::load::copy::{CopyJob, widen};
 use crate::load::expressions::{bind, form};
 use crate::mirror::Mirror;
-use crate::schema::{MirrorTable, OnMismatch, Tables, keep_widened};
+use crate::schema::{History, MirrorTable, OnMismatch, Tables, keep_widened};
 use crate::source::Source;
 use crate::target::{Target, state};
 
@@ -23,6 +24,9 @@ pub struct PastTables {
     tables: Tables,
     /// What the mirror has now, views too, in lower case.
     present: HashSet<String>,
+    /// Its histories with the tables that they are of now, and the version that they have come to.
+    histories: Vec<(History, Arc<MirrorTable>)>,
+    shown: Version,
 }
 
 /// One of them, as statements read it.
@@ -74,8 +78,20 @@ impl PastTables {
         let present = present.chain(report.views.iter().map(|view| &view.name));
         let present = present.chain(report.maintained_views.iter().map(|view| &view.name));
         let present = present.map(|name| name.to_ascii_lowercase()).collect();
+        let with_history =
+            |table: &Arc<MirrorTable>| Some((report.mappings.get(&table.source)?.history().ok()??, table.clone()));
+        let histories = now.iter().filter_map(with_history).collect();
         let (source, target) = (source.clone(), target.clone());
-        Ok(PastTables { source, target, at, on_mismatch: state.on_mismatch, tables, present })
+        Ok(PastTables {
+            source,
+            target,
+            at,
+            on_mismatch: state.on_mismatch,
+            tables,
+            present,
+            histories,
+            shown: report.complete,
+        })
     }
 
     /// Whether the mirror has a table or view of that name now.
@@ -90,6 +106,12 @@ impl PastTables {
         let table = named(|table| &table.name).or_else(|| named(|table| &table.source))?;
         let (table, source) = ((**table).clone(), self.source.clone());
         Some(Arc::new(PastTable { table, source, at: self.at, on_mismatch: self.on_mismatch, reads: Mutex::default() }))
+    }
+
+    /// What to select the history of that name from, if the mirror keeps one.
+    pub fn history(&self, name: &str) -> Result<Option<String>> {
+        let found = self.histories.iter().find(|(history, _)| history.name.eq_ignore_ascii_case(name));
+        found.map(|(history, table)| history::rows_at(&self.target, table, history, self.at, self.shown)).transpose()
     }
 
     pub fn names(&self) -> String {
