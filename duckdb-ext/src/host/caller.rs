@@ -50,7 +50,7 @@ impl WorkersHeld {
 
     /// Ends the query of workers that have waited for too long: their call was bound and not started.
     pub fn release_overdue(&self) {
-        let over = self.hold.lock().take_if(|hold| hold.is_over());
+        let over = self.hold.lock().take_if(|hold| hold.left().is_zero());
         drop(over);
     }
 

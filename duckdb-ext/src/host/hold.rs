@@ -72,9 +72,9 @@ impl Hold {
         Ok(Hold { barrier, pending: Some(pending), _loan: loan, _session: session })
     }
 
-    /// Whether the workers wait no more.
-    pub(super) fn is_over(&self) -> bool {
-        Instant::now() >= self.barrier.until
+    /// How much longer the workers wait.
+    pub fn left(&self) -> Duration {
+        self.barrier.until.saturating_duration_since(Instant::now())
     }
 }
 

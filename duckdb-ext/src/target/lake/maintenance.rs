@@ -196,7 +196,6 @@ impl Run<'_> {
         }
         read_versions(self.lake, tables)?;
         let drops = flush_drops(self.lake, tables)?;
-        let renews = drops && !self.order.dry_run;
         let statement = |table: &String| {
             format!(
                 "SELECT table_name::VARCHAR, rows_flushed::VARCHAR FROM \
@@ -207,16 +206,13 @@ impl Run<'_> {
             )
         };
         let statements: Vec<String> = tables.iter().map(statement).collect();
-        let hold = if drops { hold_for_flush(self.lake)? } else { None };
-        let outcome = self.compact(MaintenanceStep::Flush, &statements, "rows", renews);
-        drop(hold);
-        match outcome {
+        match self.compact(MaintenanceStep::Flush, &statements, "rows", drops) {
             Err(error) if tables.len() > 1 && !was_stale(self.lake, &error) => {
                 return tables.chunks(1).try_for_each(|table| self.flush_tables(table));
             }
             outcome => outcome?,
         }
-        if renews {
+        if drops && !self.order.dry_run {
             // DuckLake drops in a transaction of its own, before which somebody may have read the new version.
             self.lake.applied.lost_count();
             refresh_schema(self.lake, self.version)?;
@@ -356,21 +352,24 @@ impl Run<'_> {
         quote_text(&self.lake.connection.target.schema)
     }
 
-    /// Runs a compaction of DuckLake's, which is a transaction without other changes, except that it may renew the version of the
-    /// schema. A dry run is rolled back, and DuckLake takes back the files that it wrote.
-    fn compact(
-        &mut self,
-        step: MaintenanceStep,
-        statements: &[String],
-        unit: &'static str,
-        renews: bool,
-    ) -> Result<()> {
+    /// Runs a compaction of DuckLake's, which is a transaction without other changes, except that a flush which `drops`
+    /// tables renews the version of the schema. A dry run is rolled back, and DuckLake takes back its files.
+    fn compact(&mut self, step: MaintenanceStep, statements: &[String], unit: &'static str, drops: bool) -> Result<()> {
         let (version, commit) = (self.version, !self.order.dry_run);
+        let renews = drops && commit;
         let rows = start_over(self.lake, |lake| {
             let mut pin = SchemaPin::default();
             let Connection { session, .. } = &lake.connection;
             lake.connection.begin()?;
-            let rows = statements.iter().map(|sql| session.query(sql)).collect::<Result<Vec<_>>>();
+            let mut hold = None;
+            let run = |sql: &String| {
+                if drops {
+                    hold_for_flush(lake, &mut hold)?;
+                }
+                session.query(sql)
+            };
+            let rows = statements.iter().map(run).collect::<Result<Vec<_>>>();
+            drop(hold);
             let outcome = rows.and_then(|rows| {
                 let rows: Vec<TextRow> = rows.into_iter().flatten().collect();
                 if renews {

@@ -21,9 +21,10 @@ use crate::target::lake::connection::LakeConnection;
 
 /// How often a compaction is tried while others commit to the lake.
 const ATTEMPTS: u32 = 3;
-/// How long a flush waits for workers that are in the middle of a user's query, and how long they wait for the flush.
+/// How long a flush waits for workers that are in the middle of a user's query.
 const ARRIVAL: Duration = Duration::from_millis(250);
-const LONGEST: Duration = Duration::from_secs(600);
+/// How long they are held at a stretch. `SET threads` waits for them, and all other statements, the flush's too, wait for that.
+const LONGEST: Duration = Duration::from_secs(3);
 
 /// Runs a compaction in a transaction of its own, again if only the commit has failed. `compact` returns what it did, and whether
 /// its transaction ended as it should.
@@ -49,10 +50,14 @@ pub fn start_over<T>(
     outcome
 }
 
-/// To be kept during a flush of tables that have had several shapes. Nothing if there is no connection to spare.
-pub fn hold_for_flush(lake: &LakeConnection) -> Result<Option<Hold>> {
-    let session = lake.faults.spoils_compactions.then(|| lake.connection.session.another()).flatten();
-    session.map(|session| Hold::begin(Box::new(session), ARRIVAL, LONGEST)).transpose()
+/// To be called before each statement that flushes a table of several shapes. Holds nothing if there is no connection to spare.
+pub fn hold_for_flush(lake: &LakeConnection, hold: &mut Option<Hold>) -> Result<()> {
+    drop(hold.take_if(|hold| hold.left() < LONGEST * 2 / 3));
+    if hold.is_none() && lake.faults.spoils_compactions {
+        let session = lake.connection.session.another();
+        *hold = session.map(|session| Hold::begin(Box::new(session), ARRIVAL, LONGEST)).transpose()?;
+    }
+    Ok(())
 }
 
 /// Has DuckLake read the schema versions that a compaction of the tables will ask it for: those in which these themselves
