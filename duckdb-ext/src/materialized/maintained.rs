@@ -240,9 +240,14 @@ impl MaintainedViews {
         self.follow(connection, table, &left, changes.deleted() > 0)
     }
 
-    /// Notes that a table, or a view, has changed. Gives the places of the views that follow it.
-    fn followers(&mut self, table: &str) -> Vec<usize> {
+    /// Notes that a table, or a view, has changed.
+    fn changed_rows_of(&mut self, table: &str) {
         self.list.iter_mut().filter(|view| view.reads(table)).for_each(|view| view.is_stale = true);
+    }
+
+    /// The same, and gives the places of the views that follow it.
+    fn followers(&mut self, table: &str) -> Vec<usize> {
+        self.changed_rows_of(table);
         (0..self.list.len()).filter(|at| self.list[*at].follows(table)).collect()
     }
 
@@ -265,7 +270,10 @@ impl MaintainedViews {
                 rows.add_few(&Changed { target, table, delta }, view.index.is_there)
             })?;
             self.running = None;
-            left.extend((!is_added).then_some(at));
+            match is_added {
+                true => self.changed_rows_of(&self.list[at].name.clone()),
+                false => left.push(at),
+            }
         }
         Ok(left)
     }
