@@ -3,6 +3,7 @@
 use maniac_base::Version;
 
 use crate::error::{Error, Result};
+use crate::host::{Session, columns};
 use crate::schema::{History, MirrorTable, quote};
 use crate::target::Target;
 
@@ -29,4 +30,14 @@ pub fn rows_at(target: &Target, table: &MirrorTable, history: &History, at: Vers
         keys.join(", "),
         target.table(name)
     ))
+}
+
+/// Fails if a table of the mirror's schema is a history that has outlived its table or mapping: its key is not known.
+pub fn refuse_ended(session: &Session, target: &Target, name: &str) -> Result<()> {
+    let found = columns(session, &target.catalog, &target.schema, name).unwrap_or_default();
+    let has = |names: [&str; 2]| names.iter().all(|name| found.iter().any(|(column, _)| column == name));
+    if has(["to_version", "is_last"]) || has(["deleted_at", "deleted_version"]) {
+        return Err(Error::input(format!("{name} is no longer kept by a mapping: query it as it is, by its versions")));
+    }
+    Ok(())
 }

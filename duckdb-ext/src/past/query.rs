@@ -31,7 +31,7 @@ impl Question for PastQuery {
             for reference in &references {
                 let Some(name) = self.name_of(reference) else { continue };
                 let Some(table) = tables.table(name) else {
-                    if let Some(rows) = tables.history(name)? {
+                    if let Some(rows) = tables.history(&session, name)? {
                         sources.push((reference.clone(), rows));
                         continue;
                     }

@@ -99,19 +99,26 @@ impl PastTables {
         self.present.contains(&name.to_ascii_lowercase())
     }
 
-    /// The table of that name in the mirror, or else in the source.
+    /// The table of that name in the mirror, or else in the source, unless a history has the name.
     pub fn table(&self, name: &str) -> Option<Arc<PastTable>> {
         let named =
             |of: fn(&MirrorTable) -> &str| self.tables.iter().find(|table| of(table).eq_ignore_ascii_case(name));
-        let table = named(|table| &table.name).or_else(|| named(|table| &table.source))?;
+        let table = named(|table| &table.name)
+            .or_else(|| named(|table| &table.source).filter(|_| self.kept(name).is_none()))?;
         let (table, source) = ((**table).clone(), self.source.clone());
         Some(Arc::new(PastTable { table, source, at: self.at, on_mismatch: self.on_mismatch, reads: Mutex::default() }))
     }
 
-    /// What to select the history of that name from, if the mirror keeps one.
-    pub fn history(&self, name: &str) -> Result<Option<String>> {
-        let found = self.histories.iter().find(|(history, _)| history.name.eq_ignore_ascii_case(name));
-        found.map(|(history, table)| history::rows_at(&self.target, table, history, self.at, self.shown)).transpose()
+    fn kept(&self, name: &str) -> Option<&(History, Arc<MirrorTable>)> {
+        self.histories.iter().find(|(history, _)| history.name.eq_ignore_ascii_case(name))
+    }
+
+    /// What to select the history of that name from, if the mirror has one.
+    pub fn history(&self, session: &Session, name: &str) -> Result<Option<String>> {
+        match self.kept(name) {
+            Some((history, table)) => history::rows_at(&self.target, table, history, self.at, self.shown).map(Some),
+            None => history::refuse_ended(session, &self.target, name).map(|()| None),
+        }
     }
 
     pub fn names(&self) -> String {
