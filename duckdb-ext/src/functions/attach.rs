@@ -133,7 +133,7 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         // What is stored with the mirror counts as far as the call doesn't say otherwise.
         let stored = applier.config();
         mirror.set(settings_of(&args.or(stored.kept_parameters().map_err(unusable)?))?);
-        limits::lower(&*instance.sessions.lease()?, &stored.duckdb).map_err(unusable)?;
+        limits::lower(&instance.sessions.lease()?, &stored.duckdb).map_err(unusable)?;
     }
     let rows = rows(attached.clone(), applier.version());
     mirror.update(|report| {

@@ -5,9 +5,10 @@ use crate::config::{Limits, OfKey, resolved};
 use crate::error::{Error, Result};
 use crate::host::Session;
 use crate::schema::quote_text;
+use crate::sessions::Lease;
 
 /// Sets what is given; fails with the key of what can't be.
-pub fn lower(session: &Session, limits: &Limits) -> OfKey<()> {
+pub fn lower(session: &Lease, limits: &Limits) -> OfKey<()> {
     let of_key = |name: &str, outcome: Result<()>| {
         let text = |error: Error| match error {
             Error::Database { message, .. } => message.lines().next().unwrap_or_default().to_string(),
@@ -18,7 +19,9 @@ pub fn lower(session: &Session, limits: &Limits) -> OfKey<()> {
     let set = |name: &str, value: &str| session.run(&format!("SET GLOBAL {name} = {value}")).map(drop);
     if let Some(threads) = resolved("duckdb", "threads", &limits.threads)? {
         let lower = format!("{threads} < current_setting('threads')");
-        of_key("threads", when(session, &lower, || set("threads", &threads.to_string())))?;
+        // DuckDB waits for its workers then, and one that reads a lake waits for DuckDB: both for ever.
+        let set = || session.look_around(|_| set("threads", &threads.to_string()));
+        of_key("threads", when(session, &lower, set))?;
     }
     if let Some(limit) = resolved("duckdb", "memory_limit", &limits.memory_limit)? {
         let limit = quote_text(&limit);
