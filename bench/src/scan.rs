@@ -11,12 +11,21 @@ use crate::{Outcome, scale};
 
 const QUERY_REPEATS: usize = 5;
 const COPY_REPEATS: usize = 5;
+const POINT_READS: u64 = 21;
 
 /// Queries that are timed: the same for both sides, on a table `{t}`.
 const QUERIES: &[(&str, &str)] = &[
     ("sum of one column", "SELECT sum(b), count(*) FROM {t}"),
     ("group by, two columns", "SELECT a % 10, sum(b) FROM {t} GROUP BY 1 ORDER BY 1"),
     ("all columns", "SELECT max(id), max(a), max(b), max(name), max(made), max(note) FROM {t}"),
+];
+
+/// Ways to the row of a key, and a statement that reads nothing.
+const POINTS: [(&str, &str); 4] = [
+    ("`sqlite_scanner`, `WHERE id =`", "FROM plain.t WHERE id = {key}"),
+    ("`maniac_scan`, `WHERE id =`", "FROM maniac_scan('shop.maniac', 't') WHERE id = {key}"),
+    ("`maniac_scan(key :=)`", "FROM maniac_scan('shop.maniac', 't', key := {key})"),
+    ("`SELECT` of a constant", "SELECT {key}"),
 ];
 
 pub fn run() -> Outcome<String> {
@@ -51,6 +60,7 @@ pub fn run() -> Outcome<String> {
         queries.row(&[name, &number(ms[0]), &number(ms[1]), &format!("{:.2}", ms[0] / ms[1])]);
     }
 
+    let points = points(&mut duckdb, rows)?;
     duckdb.run("CREATE TABLE stored AS FROM maniac_scan('shop.maniac', 't')")?;
     let names = ["file, ms", "in memory, ms", "DuckLake, ms", "DuckLake set to Parquet 2, ms"];
     let head: Vec<&str> = std::iter::once("").chain(names.into_iter().flat_map(|name| [name, "ratio"])).collect();
@@ -73,12 +83,27 @@ pub fn run() -> Outcome<String> {
     duckdb.exit()?;
     Ok(format!(
         "## Reading and copying a table\n\n{} rows of 6 columns; medians of {QUERY_REPEATS} and {COPY_REPEATS}, taken in \
-         turns; a ratio is how many times as fast as `sqlite_scanner`.\n\n{}\n\nCopies into a DuckDB file, a database in memory, a DuckLake \
+         turns; a ratio is how many times as fast as `sqlite_scanner`.\n\n{}\nOne row by its key; medians of {POINT_READS}.\n\n{points}\nCopies into a DuckDB file, a database in memory, a DuckLake \
          as it is by default, where only the mirror has Parquet's version 2, and one in which everything has it. The last row is what DuckDB itself takes to write the rows, read from a table of its own.\n\n{}\n",
         number(rows as f64),
         queries.finish(),
         copies.finish()
     ))
+}
+
+fn points(duckdb: &mut Session, rows: u64) -> Outcome<String> {
+    let mut times = POINTS.map(|_| Vec::new());
+    for read in 1..=POINT_READS {
+        let key = (rows / POINT_READS * read).to_string();
+        for ((_, query), times) in POINTS.iter().zip(&mut times) {
+            times.push(timed(duckdb, &query.replace("{key}", &key))?);
+        }
+    }
+    let (mut table, ms) = (Table::new(&["", "ms", "ratio"]), times.map(|times| median(&times)));
+    for ((name, _), own) in POINTS.iter().zip(ms) {
+        table.row(&[name, &format!("{own:.2}"), &number(ms[0] / own)]);
+    }
+    Ok(table.finish())
 }
 
 /// What `copy` times, in its order.
