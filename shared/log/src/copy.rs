@@ -14,19 +14,22 @@ use crate::draft::Draft;
 use crate::entry::{Defect, EntryRef, FrameRef, Header, Stored};
 use crate::error::LogError;
 
+/// One pointer, since Raft moves it through many queues.
 #[derive(Clone)]
-pub struct EntryCopy {
+pub struct EntryCopy(Arc<Parsed>);
+
+struct Parsed {
     bytes: Arc<[u8]>,
     header: Header,
-    frames: Arc<[FrameRef]>,
-    pages: Arc<[(PageNo, Stored)]>,
+    frames: Vec<FrameRef>,
+    pages: Vec<(PageNo, Stored)>,
 }
 
 impl EntryCopy {
     /// The copy that bytes from elsewhere are, every one of them checked.
     pub fn new(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
         let copy = EntryCopy::known(bytes)?;
-        EntryRef::open(&copy.bytes, None)?.check_all()?;
+        EntryRef::open(&copy.0.bytes, None)?.check_all()?;
         Ok(copy)
     }
 
@@ -37,9 +40,9 @@ impl EntryCopy {
         if header.length != bytes.len() as u64 || header.kind.is_none() || !header.forms || header.more {
             return Err(Defect::Damaged("an entry that can't stand by itself"));
         }
-        let frames: Arc<[FrameRef]> = entry.frames().collect();
+        let frames: Vec<FrameRef> = entry.frames().collect();
         let pages = frames.iter().map(|frame| (frame.page, frame.stored)).collect();
-        Ok(EntryCopy { header, frames, pages, bytes })
+        Ok(EntryCopy(Arc::new(Parsed { header, frames, pages, bytes })))
     }
 
     /// A copy of an entry of a log, which stands at an offset in a segment's file.
@@ -75,7 +78,7 @@ impl EntryCopy {
 
     /// The same for another term.
     pub fn in_term(&self, term: Term) -> Result<EntryCopy, LogError> {
-        Draft { term, ..self.draft() }.copy(self.header.time_ms)
+        Draft { term, ..self.draft() }.copy(self.0.header.time_ms)
     }
 
     /// The same at another time.
@@ -85,11 +88,11 @@ impl EntryCopy {
 
     /// As it goes from node to node.
     pub fn bytes(&self) -> &Arc<[u8]> {
-        &self.bytes
+        &self.0.bytes
     }
 
     pub fn header(&self) -> &Header {
-        &self.header
+        &self.0.header
     }
 
     pub fn note(&self) -> &[u8] {
@@ -97,16 +100,16 @@ impl EntryCopy {
     }
 
     fn parts(&self) -> [&[u8]; 3] {
-        self.header.stored_parts(&self.bytes)
+        self.0.header.stored_parts(&self.0.bytes)
     }
 
     /// What becomes an entry of a log again.
     pub(crate) fn draft(&self) -> Draft<'_> {
         let [schema, changeset, note] = self.parts();
-        let header = &self.header;
+        let header = &self.0.header;
         let stored = |page: PageNo| {
-            let frame = &self.frames[self.pages.partition_point(|(no, _)| *no < page)];
-            Ok(Cow::Borrowed(&self.bytes[frame.offset as usize..][..frame.stored.bytes() as usize]))
+            let frame = &self.0.frames[self.0.pages.partition_point(|(no, _)| *no < page)];
+            Ok(Cow::Borrowed(&self.0.bytes[frame.offset as usize..][..frame.stored.bytes() as usize]))
         };
         Draft {
             kind: header.kind.expect("the kind of a copy is known"),
@@ -115,7 +118,7 @@ impl EntryCopy {
             base: header.base,
             page_size: header.page_size,
             page_count: header.page_count,
-            pages: &self.pages,
+            pages: &self.0.pages,
             stored: Box::new(stored),
             schema,
             changeset,
@@ -127,7 +130,7 @@ impl EntryCopy {
 
 impl fmt::Debug for EntryCopy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Header { kind, branch, base, length, .. } = &self.header;
+        let Header { kind, branch, base, length, .. } = &self.0.header;
         write!(f, "{kind:?} on branch {branch} at {base}, {length} bytes")
     }
 }
@@ -140,7 +143,7 @@ impl fmt::Display for EntryCopy {
 
 impl PartialEq for EntryCopy {
     fn eq(&self, other: &EntryCopy) -> bool {
-        self.bytes == other.bytes
+        self.0.bytes == other.0.bytes
     }
 }
 
