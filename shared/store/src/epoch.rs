@@ -22,6 +22,7 @@ use crate::error::StoreError;
 use crate::index::{Index, Location};
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
+use crate::tail_cache::TailCache;
 
 pub(crate) struct Epoch {
     /// What the log says behind the checkpoint.
@@ -30,6 +31,8 @@ pub(crate) struct Epoch {
     pub stretch: Stretch,
     /// Where the index will read on.
     pub cursor: Mutex<Cursor>,
+    /// What has been read behind that. Its lock is taken after the cursor's.
+    pub tail: Mutex<TailCache>,
     /// Where the checkpoint's pages are, if the epoch begins with one.
     pub packs: Option<Packs>,
     /// Pages put together from differences, by where the newest of these lies, and sealed ones that were just written.
@@ -56,6 +59,7 @@ impl Epoch {
             index: RwLock::new(index),
             stretch,
             cursor: Mutex::new(cursor),
+            tail: Mutex::default(),
             packs,
             assembled: Mutex::new(LruCache::with_hasher(ASSEMBLED, FxBuildHasher)),
         }
@@ -101,6 +105,7 @@ impl Epoch {
                 .map_err(|reason| StoreError::corrupt(self.stretch.segment(segment).path(), offset, reason))?;
             cursor.offset += entry.header.length;
         }
+        self.tail.lock().forget_up_to(target);
         Ok(())
     }
 }

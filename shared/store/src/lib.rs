@@ -32,6 +32,7 @@ mod snapshot;
 mod status;
 mod store;
 mod stream;
+mod tail_cache;
 
 pub use branches::Branch;
 pub use checkpoint::gc::Garbage;
@@ -42,7 +43,7 @@ pub use commit::entries::{Commit, Payload};
 pub use commit::id::{CommitId, Held};
 pub use commit::spill::SpillFile;
 pub use commit::tail::Stages;
-pub use commit::transaction::{Transaction, WriteLock};
+pub use commit::transaction::{ROUND, Transaction, WriteLock};
 pub use commit::write_queue::Turn;
 pub use copies::elsewhere::{ORIGIN, bring_with};
 pub use copies::install::{Image, Incoming};

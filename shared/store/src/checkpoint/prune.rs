@@ -140,7 +140,9 @@ impl Store {
     fn oldest_referred(&self) -> Result<Option<Version>, StoreError> {
         self.refresh()?;
         let visited = self.visit_tail(|referred: &mut Vec<Version>, unseen| {
-            let found = referred_by(&unseen.entry).map_err(|defect| defect.at(self.path(), unseen.offset))?;
+            let place = unseen.entry.place;
+            let entry = unseen.epoch.stretch.segment(place.segment).entry(place.offset)?;
+            let found = referred_by(&entry).map_err(|defect| defect.at(self.path(), place.offset))?;
             referred.extend(found.map(|(_, version)| version));
             Ok(true)
         })?;

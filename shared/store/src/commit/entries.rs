@@ -13,6 +13,7 @@ use crate::commit::tail::Tail;
 use crate::commit::transaction::{LARGE, Transaction, WriteLock};
 use crate::error::StoreError;
 use crate::index::Index;
+use crate::snapshot::Snapshot;
 use crate::store::Store;
 
 /// Pages of a transaction that pushes no others out of the cache of assembled ones.
@@ -63,7 +64,10 @@ impl Store {
             appended(&versions(first), losses);
             // Without a wait for the disk, or for other nodes, there is nothing to be had from it.
             if durability == Durability::Full || self.log.is_replica() {
-                commits.iter().for_each(|commit| commit.lock.hand_on_early());
+                for ((commit, stored), version) in commits.iter().zip(&stored).zip(versions(first)) {
+                    let prepare = |next: &Snapshot| next.keep_assembled((version, losses), stored.assembled());
+                    commit.lock.hand_on_early(commit.transaction.base(), prepare);
+                }
             }
         });
         commits.iter().for_each(|commit| commit.lock.commit_is_over());
@@ -160,6 +164,14 @@ impl<'a> Ready<'a> {
         Ok(())
     }
 
+    /// The pages that it takes work to read back.
+    fn assembled(&self) -> impl Iterator<Item = (PageNo, Arc<[u8]>)> {
+        // A whole page is read where it lies, unless it has to be decrypted.
+        let keeps_images = self.transaction.base().store().is_encrypted() && self.pages.len() <= FEW;
+        let pages = self.pages.iter().filter(move |(_, stored)| keeps_images || !stored.is_image());
+        pages.filter_map(|(page, _)| Some((*page, self.transaction.shared(*page)?)))
+    }
+
     /// The next transaction is likely to build on the pages of this one.
     fn keep_assembled(&self, version: Version) {
         let base = self.transaction.base();
@@ -167,12 +179,8 @@ impl<'a> Ready<'a> {
         let index = epoch.index.read();
         let lineage = index.lineage(base.branch(), version);
         let mut assembled = epoch.assembled.lock();
-        // A whole page is read where it lies, unless it has to be decrypted.
-        let keeps_images = base.store().is_encrypted() && self.pages.len() <= FEW;
-        for (page, _) in self.pages.iter().filter(|(_, stored)| keeps_images || !stored.is_image()) {
-            if let Some(image) = self.transaction.shared(*page)
-                && let Some(newest) = index.find(&lineage[..1], *page)
-            {
+        for (page, image) in self.assembled() {
+            if let Some(newest) = index.find(&lineage[..1], page) {
                 // Few ask for the page before, and its memory is still in the processor's caches.
                 index.older(newest).and_then(|older| assembled.pop(&index.location(older)));
                 assembled.put(index.location(newest), image);

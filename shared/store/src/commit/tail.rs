@@ -13,18 +13,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::{BranchId, PageNo, Version};
-use maniac_log::{Cursor, EntryKind, EntryRef, FrameRef, LogError, LogPoint, Losses};
-use parking_lot::Mutex;
+use maniac_base::{BranchId, Version};
+use maniac_log::{EntryKind, LogError, LogPoint, Losses};
 use rustc_hash::FxHashMap;
 
 use crate::admit;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
-use crate::index::{BranchState, Location};
+use crate::index::BranchState;
 use crate::snapshot::Snapshot;
 use crate::snapshot::ahead::Ahead;
 use crate::store::Store;
+use crate::tail_cache::TailEntry;
 
 /// What a commit has to know of the tail.
 #[derive(Default)]
@@ -59,11 +59,10 @@ pub struct Stages {
     pub checkpointed: Option<Version>,
 }
 
-/// An entry behind the index, and where it lies.
+/// An entry behind the index of an epoch.
 pub(crate) struct Unseen<'a> {
-    pub entry: EntryRef<'a>,
-    pub segment: u32,
-    pub offset: u64,
+    pub entry: Arc<TailEntry>,
+    pub epoch: &'a Epoch,
     /// It is a transaction that has an effect.
     pub commits: bool,
     /// It is about branches, of which the index then knows too little.
@@ -80,9 +79,7 @@ pub(crate) struct Visited<T> {
 /// What the tail has of one branch.
 #[derive(Default)]
 struct OfBranch {
-    entries: Vec<Vec<(PageNo, Location)>>,
-    /// The newest version, with its page count and page size.
-    newest: Option<(Version, u32, u32)>,
+    entries: Vec<Arc<TailEntry>>,
     changes_branches: bool,
 }
 
@@ -113,9 +110,10 @@ impl Store {
         epoch: &Epoch,
         visit: &mut dyn FnMut(&Unseen<'_>) -> Result<bool, StoreError>,
     ) -> Result<Version, StoreError> {
-        let (losses, written) = (self.log.losses(), self.log.head().written());
         // The lock keeps the cursor where the index ends.
-        let place = epoch.cursor.lock();
+        let (place, mut cache) = (epoch.cursor.lock(), epoch.tail.lock());
+        let losses = cache.check(&self.log);
+        let written = self.log.head().written();
         let (end, mut page_size) = {
             let index = epoch.index.read();
             (index.last(), index.page_size())
@@ -123,12 +121,12 @@ impl Store {
         let (mut cursor, mut last) = (*place, end);
         let mut heads: FxHashMap<BranchId, Version> = FxHashMap::default();
         while last < written {
-            let entry = match epoch.stretch.read(last, &mut cursor) {
+            let entry = match cache.next(&epoch.stretch, last, cursor) {
                 // What is being cut off is none any more.
                 Err(_) if self.log.losses() != losses => break,
                 entry => entry?,
             };
-            let header = entry.header;
+            let header = &entry.header;
             let known = || epoch.index.read().branch(header.branch).map(BranchState::head);
             let commits = header.kind == Some(EntryKind::Transaction)
                 && [0, header.page_size].contains(&page_size)
@@ -143,12 +141,10 @@ impl Store {
             }
             let changes_nothing = [EntryKind::Transaction, EntryKind::Membership, EntryKind::Blank];
             let changes_branches = header.kind.is_some_and(|kind| !changes_nothing.contains(&kind));
-            let Cursor { segment, offset } = cursor;
-            if !visit(&Unseen { entry, segment, offset, commits, changes_branches })? {
+            (cursor, last) = (entry.end(), header.version);
+            if !visit(&Unseen { entry, epoch, commits, changes_branches })? {
                 break;
             }
-            cursor.offset += header.length;
-            last = header.version;
         }
         Ok(end)
     }
@@ -234,28 +230,22 @@ impl Store {
             return self.snapshot(branch, visible);
         }
         let Visited { found, epoch, end: base } = self.visit_tail(|found: &mut OfBranch, unseen| {
-            let Unseen { entry, segment, offset, commits, changes_branches } = unseen;
-            found.changes_branches |= changes_branches;
-            if *commits && entry.header.branch == branch {
-                let place = |frame: FrameRef| {
-                    let within = (frame.offset / 8) as u32;
-                    (frame.page, Location { segment: *segment, entry: *offset, offset: within, stored: frame.stored })
-                };
-                found.entries.push(entry.frames().map(place).collect());
-                found.newest = Some((entry.header.version, entry.header.page_count, entry.header.page_size));
+            found.changes_branches |= unseen.changes_branches;
+            if unseen.commits && unseen.entry.header.branch == branch {
+                found.entries.push(unseen.entry.clone());
             }
             Ok(!found.changes_branches)
         })?;
-        let OfBranch { entries, newest, changes_branches } = found;
+        let OfBranch { entries, changes_branches } = found;
         if changes_branches {
             self.publish_up_to(self.log.head().written(), losses)?;
             return Ok(self.newest_snapshot(branch)?.1);
         }
         self.known_branch(&epoch.index.read(), branch)?;
         let snapshot = self.snapshot_in(&epoch, branch, base)?;
-        let Some((version, page_count, page_size)) = newest else { return Ok(snapshot) };
-        let ahead = Ahead { epoch, entries, losses, is_acknowledged: false.into(), assembled: Mutex::default() };
-        Ok(snapshot.with(version, page_count, page_size, ahead))
+        let Some(newest) = entries.last().map(|entry| entry.header) else { return Ok(snapshot) };
+        let ahead = Ahead { epoch, entries, losses, is_acknowledged: false.into() };
+        Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, ahead))
     }
 
     /// Whether a version that is written has an effect once it is visible.

@@ -30,6 +30,9 @@ pub(crate) const LARGE: usize = 4096;
 /// its way.
 const GRACE: Duration = Duration::from_millis(200);
 
+/// Up to so many writers are best served by one round of a cluster. Of more, some write while the round of the others lasts.
+pub const ROUND: usize = 8;
+
 /// The right to write on a branch, which one connection of all processes can have at a time.
 pub struct WriteLock {
     store: Arc<Store>,
@@ -124,16 +127,21 @@ impl WriteLock {
         &self.turn
     }
 
-    /// Lets the next writer begin while this one's commit is on its way to the disk, if there is one.
-    pub(crate) fn hand_on_early(&self) {
+    /// Lets the next writer begin while this one's commit is on its way to the disk, if one waits or is about to. `prepare`
+    /// is given what that one is going to build on.
+    pub(crate) fn hand_on_early(&self, base: &Snapshot, prepare: impl FnOnce(&Snapshot)) {
+        let is_node = self.store.log.is_replica();
+        // Those whose commits this one builds on are done first, and come back for more.
+        let follows_others = base.commits_ahead() >= if is_node { ROUND } else { 1 } && !base.is_acknowledged();
         if self.held.get()
-            && is_awaited(&self.store, self.branch)
+            && (follows_others || is_awaited(&self.store, self.branch))
             && let Ok(snapshot) = self.store.snapshot_to_write(self.branch)
-            // As long as it is shared, nobody takes the commit for one that a dead process has left behind.
-            && self.file.share(pending(self.branch)).is_ok()
+            // As long as it is shared, nobody takes the commit for one that a dead process has left behind. On a node nobody does.
+            && (is_node || self.file.share(pending(self.branch)).is_ok())
         {
+            prepare(&snapshot);
             self.handed_on.set(Some(snapshot));
-            self.pending.set(true);
+            self.pending.set(!is_node);
             self.held.set(false);
             self.lease.set(None);
             self.file.unlock(writer(self.branch));

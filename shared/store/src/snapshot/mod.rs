@@ -201,6 +201,11 @@ impl Snapshot {
         self.ahead.as_ref().map(|ahead| ahead.losses)
     }
 
+    /// How many commits it shows that readers don't see yet.
+    pub(crate) fn commits_ahead(&self) -> usize {
+        self.ahead.as_ref().map_or(0, |ahead| ahead.entries.len())
+    }
+
     /// Notes that the commit of its version has returned, though readers don't see that yet.
     pub fn acknowledge(&self) {
         self.ahead.iter().for_each(|ahead| ahead.is_acknowledged.store(true, Relaxed));

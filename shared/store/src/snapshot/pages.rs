@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use maniac_base::{Kind, PageError, PageErrorKind, PageNo, PageSource};
-use maniac_log::LogError;
+use maniac_base::{Kind, PageError, PageErrorKind, PageNo, PageSource, Version};
+use maniac_log::{LogError, Losses};
 
 use super::{BEGINNING, Behind, Snapshot};
 use crate::epoch::Epoch;
@@ -173,27 +173,43 @@ impl Snapshot {
     fn stored_ahead(&self, no: PageNo) -> Result<Option<StoredPage<'_>>, PageError> {
         let Some(ahead) = &self.ahead else { return Ok(None) };
         self.check_ahead(no)?;
-        let pieces = ahead.pieces(no);
-        let Some(oldest) = pieces.last().filter(|_| no.0 != 0 && no.0 <= self.page_count) else { return Ok(None) };
-        if pieces.len() == 1 && oldest.stored.is_image() {
-            return Ok(Some(self.stored(&ahead.epoch, no, oldest)?.into()));
-        }
-        if let Some(page) = ahead.assembled.lock().get(&no) {
+        let newest = ahead.pieces(no).next().filter(|_| no.0 != 0 && no.0 <= self.page_count);
+        let Some((entry, newest)) = newest else { return Ok(None) };
+        if let Some(page) = entry.assembled.lock().get(&no) {
             return Ok(Some(StoredPage::Assembled(page.clone())));
         }
-        let (mut image, rest) = if oldest.stored.is_image() {
-            (self.stored(&ahead.epoch, no, oldest)?.into_owned(), &pieces[..pieces.len() - 1])
-        } else {
-            let found = {
-                let index = self.epoch.index.read();
-                self.frame(&index, no).map(|frame| (frame, index.location(frame)))
-            };
-            (self.put_together(no, found)?.into_vec(self.page_size), &pieces[..])
+        if newest.stored.is_image() {
+            return Ok(Some(self.stored(&ahead.epoch, no, &newest)?.into()));
+        }
+        let pieces = || ahead.pieces(no).map(|(_, piece)| piece);
+        let differences: Vec<Location> = pieces().take_while(|piece| !piece.stored.is_image()).collect();
+        let mut image = match pieces().nth(differences.len()) {
+            Some(image) => self.stored(&ahead.epoch, no, &image)?.into_owned(),
+            None => {
+                let found = {
+                    let index = self.epoch.index.read();
+                    self.frame(&index, no).map(|frame| (frame, index.location(frame)))
+                };
+                self.put_together(no, found)?.into_vec(self.page_size)
+            }
         };
-        self.apply(&ahead.epoch, no, rest, &mut image)?;
+        self.apply(&ahead.epoch, no, &differences, &mut image)?;
         let image: Arc<[u8]> = image.into();
-        ahead.assembled.lock().insert(no, image.clone());
+        entry.assembled.lock().insert(no, image.clone());
         Ok(Some(StoredPage::Assembled(image)))
+    }
+
+    /// Spares the next writer the work of putting these pages together, if this shows the entry that has written them.
+    /// `losses`: what had been lost before it got its version.
+    pub(crate) fn keep_assembled(
+        &self,
+        (version, losses): (Version, Losses),
+        pages: impl Iterator<Item = (PageNo, Arc<[u8]>)>,
+    ) {
+        let ahead = self.ahead.as_ref().filter(|ahead| (self.version, ahead.losses) == (version, losses));
+        if let Some(entry) = ahead.and_then(|ahead| ahead.entries.last()) {
+            entry.assembled.lock().extend(pages);
+        }
     }
 
     /// Whether what was written ahead is there still, which may be gone at any time, and other entries in its place.
@@ -210,12 +226,15 @@ impl Snapshot {
 
     /// How many differences a page that was written ahead builds on.
     fn differences_ahead(&self, no: PageNo) -> usize {
-        let pieces = self.ahead.as_ref().map_or_else(Vec::new, |ahead| ahead.pieces(no));
-        if pieces.last().is_some_and(|oldest| oldest.stored.is_image()) {
-            return pieces.len() - 1;
+        let mut differences = 0;
+        for (_, piece) in self.ahead.iter().flat_map(|ahead| ahead.pieces(no)) {
+            if piece.stored.is_image() {
+                return differences;
+            }
+            differences += 1;
         }
         let index = self.epoch.index.read();
-        pieces.len() + self.frame(&index, no).map_or(0, |frame| index.differences(frame))
+        differences + self.frame(&index, no).map_or(0, |frame| index.differences(frame))
     }
 
     fn page_error(&self, page: PageNo, error: &StoreError) -> PageError {
