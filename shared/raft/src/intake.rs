@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use maniac_base::{Term, Version};
 use maniac_log::{Durability, EntryCopy, EntryKind, LogPoint, Losses};
-use maniac_store::Store;
+use maniac_store::{ROUND, Store};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -68,6 +68,8 @@ struct State {
     losses: Losses,
     /// Somebody waits for an entry that Raft has not been asked for, and no writer is about to follow.
     is_urgent: bool,
+    /// The same as soon as the round that is under way is over.
+    is_deferred: bool,
     /// Raft has taken none of the entries that it was last asked for.
     is_refused: bool,
     /// The newest entry that was said to be held in this term.
@@ -142,9 +144,17 @@ impl Intake {
         if durability == Durability::Normal {
             state.tell_held();
         }
-        // Nobody waits for an entry with OFF, and behind another one more are likely to follow.
-        let is_urgent =
-            (durability != Durability::Off || state.waiters.len() == 1) && !self.store.has_queue(header.branch);
+        let gathered = (state.end.0 - state.asked.0) as usize;
+        let is_complete = gathered >= ROUND || !self.store.has_queue(header.branch);
+        let is_urgent = is_complete
+            && match durability {
+                // It would wait behind the round that is under way, and cost one more fsync.
+                Durability::Full => state.waiters.len() <= gathered,
+                Durability::Normal => true,
+                // Nobody waits for it, and behind another one more are likely to follow.
+                Durability::Off => state.waiters.len() == 1,
+            };
+        state.is_deferred = is_complete && (state.is_deferred || durability == Durability::Full);
         state.is_urgent |= is_urgent;
         drop(state);
         if is_first || is_urgent {
@@ -215,7 +225,7 @@ impl Intake {
     pub fn ask(&self) -> usize {
         let mut state = self.state.lock();
         let count = state.end.0 - state.asked.0;
-        (state.asked, state.is_urgent) = (state.end, false);
+        (state.asked, state.is_urgent, state.is_deferred) = (state.end, false, false);
         count as usize
     }
 
@@ -292,8 +302,13 @@ impl Intake {
         let mut state = self.state.lock();
         let count = state.waiters.partition_point(|waiter| waiter.at.version <= last);
         let committed: Vec<Waiter> = state.waiters.drain(..count).collect();
+        let is_due = state.is_deferred && last >= state.asked;
+        state.is_urgent |= is_due;
         // They come back with their next entries at once.
         drop(state);
+        if is_due {
+            self.bell.notify_one();
+        }
         committed.into_iter().for_each(|waiter| (waiter.tell)(Fate::Committed(waiter.at.version)));
     }
 

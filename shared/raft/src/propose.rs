@@ -31,8 +31,8 @@ use crate::node::Node;
 use crate::point::point;
 use crate::types::{Payload, Types};
 
-/// How long an entry waits for those of the writers who queue behind it, before it goes to the disk
-/// and to other nodes. A round costs as much as five commits do.
+/// How long an entry waits for the writers who queue behind it, or for the round in front of it,
+/// before it goes to the disk and to other nodes.
 const LINGER: Duration = Duration::from_millis(3);
 /// Until Raft is asked again for what it has refused.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -143,7 +143,7 @@ async fn submit<R: AsyncRuntime>(node: Arc<Node>, raft: Raft<Types<R>, Machine<R
     loop {
         node.intake.bell.notified().await;
         if !node.intake.is_urgent() {
-            // The bell rings again for the last writer of the queue.
+            // The bell rings again when enough have gathered.
             let _ = R::timeout(LINGER, node.intake.bell.notified()).await;
         }
         let count = node.intake.ask();
