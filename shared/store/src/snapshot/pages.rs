@@ -206,7 +206,8 @@ impl Snapshot {
         (version, losses): (Version, Losses),
         pages: impl Iterator<Item = (PageNo, Arc<[u8]>)>,
     ) {
-        let ahead = self.ahead.as_ref().filter(|ahead| (self.version, ahead.losses) == (version, losses));
+        // Not the snapshot's own count, which is older than its entries: another leader's may have come in between.
+        let ahead = self.ahead.as_ref().filter(|_| self.version == version && self.store.losses() == losses);
         if let Some(entry) = ahead.and_then(|ahead| ahead.entries.last()) {
             entry.assembled.lock().extend(pages);
         }
