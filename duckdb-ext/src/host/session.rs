@@ -57,9 +57,19 @@ impl Session {
 
     /// Runs one statement and returns how many rows it changed.
     pub fn run(&self, sql: &str) -> Result<u64> {
-        let mut result = self.execute(sql)?;
-        // SAFETY: `execute` returned a valid result, destroyed by its guard.
-        Ok(unsafe { ffi::duckdb_rows_changed(&mut result.0) })
+        Ok(self.execute(sql)?.rows_changed())
+    }
+
+    /// The same for a statement that reads files. DuckDB would plan it when it is prepared, and again when it runs. One with a
+    /// parameter is only bound at first.
+    pub fn run_on_files(&self, sql: &str) -> Result<u64> {
+        let prepare = || {
+            let statement = self.prepare(&format!("WITH _maniac_unused AS (SELECT $1) {sql}"))?;
+            // SAFETY: the statement is valid. Should this fail, so does its start.
+            unsafe { ffi::duckdb_bind_null(statement.0, 1) };
+            Ok(statement)
+        };
+        Ok(self.start_with(sql, prepare)?.finish(sql)?.rows_changed())
     }
 
     /// Runs a query whose columns are all VARCHAR and returns its rows.
@@ -88,11 +98,15 @@ impl Session {
 
     /// Starts a statement, which DuckDB's workers may run already.
     pub(super) fn start(&self, sql: &str) -> Result<Pending> {
+        self.start_with(sql, || self.prepare(sql))
+    }
+
+    fn start_with(&self, sql: &str, prepare: impl FnOnce() -> Result<Statement>) -> Result<Pending> {
         let ends_work = sql == ROLLBACK;
         if !ends_work && exit::is_awaited() {
             return Err(failed(sql, "the process is ending"));
         }
-        let statement = self.prepare(sql)?;
+        let statement = prepare()?;
         let connection = (!ends_work).then_some(self.connection);
         Ok(Pending { query: statement.start(sql)?, _statement: Some(statement), connection })
     }
@@ -234,6 +248,11 @@ impl ResultGuard {
     /// The result, for calls of this folder; valid as long as the guard.
     pub fn raw(&mut self) -> *mut ffi::duckdb_result {
         &mut self.0
+    }
+
+    fn rows_changed(mut self) -> u64 {
+        // SAFETY: the result is valid.
+        unsafe { ffi::duckdb_rows_changed(&mut self.0) }
     }
 
     /// The rows of a result whose columns are all VARCHAR.

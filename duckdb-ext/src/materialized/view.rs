@@ -109,10 +109,12 @@ impl ViewTable<'_> {
                     None => None,
                 };
                 let touched = if has_index { touched.by_first_column() } else { touched };
-                run(vec![sums.merge(self.target, &self.kept_in(), changes, &touched)])?;
+                self.target.change(self.session, &sums.merge(self.target, &self.kept_in(), changes, &touched))?;
                 run(lost.map_or(Vec::new(), |lost| self.renewal(&lost)))?;
                 let has_shrunk = has_removed && touched.has_shrunk.map_or_else(|| self.has_shrunk(changes), Ok)?;
-                run(if has_shrunk { self.emptied(&touched) } else { Vec::new() })?;
+                for removal in if has_shrunk { self.emptied(&touched) } else { Vec::new() } {
+                    self.target.change(self.session, &removal)?;
+                }
             }
         }
         run(if is_followed { vec![keep(&shown, 1, false)] } else { Vec::new() })?;

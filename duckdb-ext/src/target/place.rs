@@ -114,6 +114,12 @@ impl Target {
         !self.has_lake
     }
 
+    /// Runs a DELETE, UPDATE or MERGE of one of its tables, and returns how many rows that changed. Each time that one is
+    /// planned, DuckLake lists the table's files.
+    pub fn change(&self, session: &Session, sql: &str) -> Result<u64> {
+        if self.lake { session.run_on_files(sql) } else { session.run(sql) }
+    }
+
     /// Why a lake can't keep values of a type, with the way out.
     pub fn lake_refuses(kind: &str) -> Option<&'static str> {
         const REFUSED: [(&str, &str); 3] = [

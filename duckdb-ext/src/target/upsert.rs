@@ -117,15 +117,16 @@ fn delete(session: &Session, target: &Target, table: &MirrorTable, keys: &[&[Val
     let name = target.table(&table.name);
     let condition = listed(table, keys, "t.");
     if let (Some(condition), [_]) = (&condition, table.key.as_slice()) {
-        return session.run(&format!("DELETE FROM {name} AS t WHERE {condition}"));
+        return target.change(session, &format!("DELETE FROM {name} AS t WHERE {condition}"));
     }
     if let Some((filter, column)) = key_filter(session, table, keys) {
-        return session.run(&format!("DELETE FROM {name} AS t WHERE {}", filter.condition(&format!("t.{column}"))));
+        return target
+            .change(session, &format!("DELETE FROM {name} AS t WHERE {}", filter.condition(&format!("t.{column}"))));
     }
     write_keys(session, table, keys)?;
     let condition = condition.map_or(String::new(), |condition| format!(" AND {condition}"));
     let same = same_key(table, "k");
-    session.run(&format!("DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}", temporary(KEYS)))
+    target.change(session, &format!("DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}", temporary(KEYS)))
 }
 
 /// Whether the mirror's table is there, with the columns that the mirror gave it.
