@@ -15,6 +15,8 @@ mod client;
 mod config;
 mod copy;
 mod intake;
+#[cfg(test)]
+mod intake_tests;
 mod location;
 mod log_store;
 mod machine;
