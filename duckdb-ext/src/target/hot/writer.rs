@@ -131,7 +131,8 @@ impl HotWriter {
             }
         };
         let connection = self.native.connection();
-        if let Some(lake) = lake.filter(|_| known.is_none() || merged.snapshot != survey.snapshot) {
+        // Of one that has read nothing from it, the lake may be another one with such a snapshot.
+        if let Some(lake) = lake.filter(|_| merged.ranges.is_empty() || merged.snapshot != survey.snapshot) {
             merged.pin(connection, table, (survey, lake), &changed)?;
         }
         let sized = survey.table(&table.source).and_then(|lake| Some((1 << lake.slice_bits(), lake.keys()?)));
