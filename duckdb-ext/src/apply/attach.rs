@@ -138,9 +138,11 @@ impl Applier {
                 }
             }
             None => {
-                let as_in_lake = || Some(Config { tables: flushed.as_ref()?.mappings.clone(), ..Config::default() });
-                let config = choices.config.or_else(as_in_lake).unwrap_or_default();
+                let in_lake = flushed.as_ref().filter(|_| choices.config.is_none());
+                let as_in_lake = in_lake.map(|lake| Config { tables: lake.mappings.clone(), ..Config::default() });
+                let config = choices.config.or(as_in_lake).unwrap_or_default();
                 applier.mapped = Arc::new(as_in_hot.unwrap_or(Mapped { config, ..Mapped::default() }));
+                in_lake.map_or(Ok(()), |lake| applier.stop_misfits(lake.version))?;
                 let forked = choices.over.map(|fork| fork(&applier.terms.selection)).transpose()?;
                 let over = match forked {
                     Some(forked) => applier.begin_over(forked, choices.on_mismatch)?,
@@ -224,7 +226,7 @@ impl Applier {
         self.copy_all(tables, at, over, progress)
     }
 
-    /// Mappings that were taken over from another branch's mirror, and don't fit this branch.
+    /// Mappings that were taken over from another mirror, and don't fit.
     fn stopped_before_copy(&self) -> FailedMappings {
         self.mapped.stopped.iter().map(|(table, stopped)| (table.clone(), stopped.reason.clone())).collect()
     }

@@ -12,6 +12,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use maniac_base::Version;
+
 use super::applier::Doubt;
 use super::attach::Progress;
 use super::configured::{Mapped, Stopped};
@@ -236,6 +238,16 @@ impl Applier {
         let known = stopped.remove(&before.to_ascii_lowercase()).and_then(|stopped| stopped.table);
         let table = self.tables.take(before).map(|table| table.name.clone()).or(known);
         stopped.insert(after.to_ascii_lowercase(), Stopped { table, reason: reason.to_string() });
+    }
+
+    /// Before the first copy: stops the tables that mappings of another mirror don't fit.
+    pub(super) fn stop_misfits(&mut self, at: Version) -> Result<()> {
+        for source in self.selected(at)? {
+            if let Err(error @ Error::Mapping { .. }) = self.form(&source, None) {
+                self.stop(&source.name, &source.name, &error.to_string());
+            }
+        }
+        Ok(())
     }
 
     /// Drops a table that has stopped, if the source's table of that name is one.
