@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::schema::{quote, quote_text};
-use crate::source::{Source, now_ms};
+use crate::schema::{Mappings, MirrorTable, quote, quote_text};
+use crate::source::{Source, SourceTable, now_ms};
 use crate::target::tiering::{LakeTable, Link, Season};
 use crate::target::{Connection, Ranges};
 
@@ -19,11 +19,13 @@ pub struct Placement {
     pub next_file: i64,
     /// The keys of tables that are in season, and when they were looked for.
     seasons: HashMap<String, (Ranges, i64)>,
+    /// Mappings of the hot half that did not fit, and the tables that the source had then.
+    pub refused: Option<(Mappings, Vec<SourceTable>)>,
 }
 
 impl Placement {
     pub fn new(link: Arc<Link>) -> Placement {
-        Placement { link, next_file: i64::MAX, seasons: HashMap::new() }
+        Placement { link, next_file: i64::MAX, seasons: HashMap::new(), refused: None }
     }
 
     pub fn forget(&mut self) {
@@ -65,13 +67,10 @@ impl Placement {
         let old = match rules.age_by.get(name) {
             None => Ranges::up_to(greatest.min(source.last_rowid(young_ms, &lake.table.source)?)),
             Some(column) => {
-                let is_time = |data_type: &str| ["DATE", "TIMESTAMP"].iter().any(|time| data_type.starts_with(time));
-                if !lake.table.shown().iter().any(|(known, kind)| known.eq_ignore_ascii_case(column) && is_time(kind)) {
-                    return Err(Error::input(format!(
-                        "age_by: {name} has no DATE or TIMESTAMP that is called {column}"
-                    )));
-                }
-                let is_young = format!("{} > make_timestamp({})", quote(column), young_ms * 1000);
+                let time = time_in(&lake.table, column).ok_or_else(|| {
+                    Error::input(format!("age_by: {name} has no DATE or TIMESTAMP that is called {column}"))
+                })?;
+                let is_young = format!("{time} > make_timestamp({})", young_ms * 1000);
                 Ranges::up_to(greatest).without(&keys_where(connection, lake, &is_young)?)
             }
         };
@@ -100,6 +99,18 @@ impl Placement {
         self.seasons.insert(name.clone(), (keys.clone(), now));
         Ok(keys)
     }
+}
+
+/// The time that a column has. One that was widened to hold other values has none in those rows.
+fn time_in(table: &MirrorTable, column: &str) -> Option<String> {
+    let is_time = |data_type: &str| ["DATE", "TIMESTAMP"].iter().any(|time| data_type.starts_with(time));
+    let (name, data_type) = table.shown().into_iter().find(|(name, _)| name.eq_ignore_ascii_case(column))?;
+    if is_time(&data_type) {
+        return Some(quote(name));
+    }
+    let widened = table.columns.iter().find(|known| known.name == name)?;
+    let was_time = widened.narrower.iter().any(|narrower| is_time(&narrower.to_string()));
+    was_time.then(|| format!("TRY_CAST({} AS TIMESTAMP)", quote(name)))
 }
 
 /// Ranges that have all rows which meet a condition: in each stretch of slices with such rows, from the first to the last.

@@ -69,14 +69,19 @@ impl Applier {
         let mut is_news = link.survey().is_none_or(|survey| survey.version != self.version);
         let mut mapped = Ok(());
         if let Some(tables) = link.new_mappings(self.version) {
-            if tables != *self.mappings() {
+            let attempt = Some((tables.clone(), self.source.tables(self.version)?));
+            let is_new = self.placement.as_ref().is_some_and(|placement| placement.refused != attempt);
+            if is_new && tables != *self.mappings() {
                 mapped =
                     self.configure(Config { tables: tables.clone(), ..self.config().clone() }, &|_, _| ()).map(drop);
                 is_news = true;
             }
-            // Tables that the lake can't show so stay hot. Anything else is tried again.
-            if mapped.as_ref().err().is_none_or(|error| matches!(error, Error::Mapping { .. }) || error.is_final()) {
-                link.took(&tables);
+            match &mapped {
+                // Tables that the lake can't show so stay hot, until the source has another schema.
+                Err(Error::Mapping { .. }) => self.placement.iter_mut().for_each(|own| own.refused = attempt.clone()),
+                Err(error) if !error.is_final() => {}
+                _ if is_new => link.took(&tables),
+                _ => {}
             }
         }
         if is_news { self.survey(Occasion::Flush).and(mapped) } else { mapped }
