@@ -95,19 +95,24 @@ impl Applier {
         (self.terms.selection, self.terms.on_mismatch) = (forked.selection.clone(), forked.on_mismatch);
         let head = self.source.head()?;
         if self.mappings().is_empty() {
-            for (table, mapping) in forked.mappings.iter() {
+            for (table, mapping) in self.mappings_of(&forked, head)?.iter() {
                 // Its name in another schema is taken.
                 Arc::make_mut(&mut self.mapped).config.tables.set(table, Mapping { schema: None, ..mapping.clone() });
             }
-            for source in self.selected(head)? {
-                if let Err(error @ Error::Mapping { .. }) = self.form(&source, None) {
-                    self.stop(&source.name, &source.name, &error.to_string());
-                }
-            }
+            self.stop_misfits(head)?;
         }
         self.maintained = forked.views.clone();
         let differing = self.source.differing((&forked.of, forked.version), head, MOST_DIFFERING)?;
         Ok(differing.map(|differing| Over { forked, differing }))
+    }
+
+    /// The other mirror's mappings, by the names that their tables have on this branch.
+    fn mappings_of(&self, forked: &Forked, head: Version) -> Result<Mappings> {
+        let tables = self.source.tables(head)?;
+        let mut renamed = self.source.renamed((&forked.of, forked.version), head)?;
+        // Another table that has the old name now keeps the mapping.
+        renamed.retain(|change| tables.iter().all(|table| Some(&table.name) != change.before.as_ref()));
+        Ok(forked.mappings.renamed(&renamed).unwrap_or_else(|| forked.mappings.clone()))
     }
 
     /// Makes a table over the other mirror's, if that has it in the same form.

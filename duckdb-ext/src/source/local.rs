@@ -17,7 +17,7 @@ use super::key::{Key, resolve};
 use super::scan::{PageScan, layout_of};
 use super::store::{LocalSource, of_store};
 use super::tables::{is_mirrored, source_table};
-use super::{Ahead, Commit, Commits, Identity, Row, Source, SourceTable, SourceView, TableScan, Wanted};
+use super::{Ahead, Commit, Commits, Identity, Row, Source, SourceTable, SourceView, TableChange, TableScan, Wanted};
 use crate::error::{Error, Result};
 
 /// Rows that a sample counts at once.
@@ -82,6 +82,19 @@ impl Source for LocalSource {
         let remade = made.filter_map(|pair| pair.new).filter(|table| old.table(&table.name).is_some());
         commit.left_out.extend(remade.map(|table| table.name.clone()));
         Ok(Some(commit))
+    }
+
+    fn renamed(&self, (of, from): (&Identity, Version), to: Version) -> Result<Vec<TableChange>> {
+        let before = match self.store().snapshot(BranchId(of.branch_id), from).map_err(of_store) {
+            Err(Error::Forgotten(_)) => return Ok(Vec::new()),
+            before => before?,
+        };
+        let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
+        let pairs = match_tables(&old, &*self.schema(to)?).into_iter().filter_map(|pair| pair.old.zip(pair.new));
+        let renamed = pairs.filter(|(old, new)| old.name != new.name);
+        Ok(renamed
+            .map(|(old, new)| TableChange { before: Some(old.name.clone()), after: Some(source_table(&new)) })
+            .collect())
     }
 
     fn ahead(&self, after: Version) -> Result<Option<Box<dyn Ahead>>> {
@@ -187,7 +200,11 @@ impl Source for LocalSource {
         };
         let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
         let unreadable = |error| self.unreadable(at, &error);
-        match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table)) {
+        let now = self.schema(self.head()?)?;
+        // One that is renamed keeps its root page.
+        let root = now.table(table).map(|table| table.root);
+        let renamed = || schema.tables.iter().find(|then| Some(then.root) == root && now.table(&then.name).is_none());
+        match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table).or_else(renamed)) {
             (Some(database), Some(table)) if !table.without_rowid => {
                 database.last_rowid(table.root).map_err(unreadable)
             }

@@ -269,6 +269,9 @@ pub trait Source: Send + Sync {
     /// many bytes of pages differ, or the store doesn't keep the version any more.
     fn differing(&self, from: (&Identity, Version), to: Version, most_bytes: u64) -> Result<Option<Commit>>;
 
+    /// The tables that have other names at `to` than on another branch; none if that version is not kept.
+    fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>>;
+
     /// The commits above `after`, if there are several.
     fn ahead(&self, after: Version) -> Result<Option<Box<dyn Ahead>>>;
 
