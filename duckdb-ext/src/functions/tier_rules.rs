@@ -54,6 +54,13 @@ pub fn rules(instance: &Instance, args: &Args) -> Result<Option<Rules>> {
         if !cold.contains("://") && !cold.starts_with('/') {
             return Err(Error::input(format!("cold := '{cold}' is neither a URL nor an absolute path")));
         }
+        // DuckDB's `read_blob` would take it for a partition, and fail so that the database has to be opened again.
+        if cold.to_ascii_lowercase().contains("/size=") {
+            return Err(Error::input(format!(
+                "cold := '{cold}' has a folder size=..., which DuckDB can't read: rename it"
+            )));
+        }
+        let cold = cold.strip_prefix("file://").filter(|path| path.starts_with('/')).unwrap_or(&cold);
         Ok((cold.trim_end_matches('/').to_string(), period_or_zero(instance, "warm", &or("warm", WARM))?))
     });
     let seasons = given.warm_up.0.iter().map(|(table, text)| {
