@@ -66,7 +66,10 @@ unsafe fn simple(value: ffi::duckdb_value) -> Value {
                 Value::Real(ffi::duckdb_get_double(value))
             }
             // A whole one may have more digits than a double.
-            ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => match text(ffi::duckdb_get_varchar(value)).parse() {
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UBIGINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => match text(ffi::duckdb_get_varchar(value)).parse() {
                 Ok(whole) => Value::Integer(whole),
                 Err(_) => Value::Real(ffi::duckdb_get_double(value)),
             },

@@ -29,7 +29,9 @@ impl<'s> Database<'s> {
         let columns = table.key_columns();
         let stored = |column: usize| {
             let given = columns.iter().position(|known| *known == column).and_then(|place| key.get(place));
-            match table.columns[column].affinity.apply(given.cloned().unwrap_or_default()) {
+            // A comparison does not round an integer to a REAL.
+            let affinity = Some(table.columns[column].affinity).filter(|own| *own != Affinity::Real);
+            match affinity.unwrap_or(Affinity::Numeric).apply(given.cloned().unwrap_or_default()) {
                 Value::Text(text) if header.encoding != Encoding::Utf8 => {
                     Value::Text(utf8_to_utf16(&text, header.encoding).into())
                 }
