@@ -12,7 +12,7 @@ use crate::host::Session;
 use crate::load::copy::{CopyJob, widen};
 use crate::load::expressions::{bind, form};
 use crate::mirror::Mirror;
-use crate::schema::{History, MirrorTable, OnMismatch, Tables, keep_widened};
+use crate::schema::{History, MirrorTable, Names, OnMismatch, Tables, keep_widened};
 use crate::source::Source;
 use crate::target::{Target, state};
 
@@ -56,28 +56,31 @@ impl PastTables {
         let (state, now) = (state::read(session, target)?, state::read_tables(session, target)?);
         let reserved = target.reserved_names();
         let mut tables = Tables::default();
-        for table in source.tables(at)?.iter().filter(|table| state.selection.has(&table.name)) {
+        let mut chosen: Vec<_> =
+            source.tables(at)?.into_iter().filter(|table| state.selection.has(&table.name)).collect();
+        // As the mirror does it: names that are in use stay, and those that a user has chosen come before others.
+        chosen.sort_by_key(|table| (now.place(&table.name).is_none(), report.mappings.get(&table.name).is_none()));
+        for table in &chosen {
             let former = now.place(&table.name).map(|place| &*now[place]);
-            match form(session, target, &report.mappings, table, former) {
-                Ok(None) => {}
-                Ok(Some(form)) => {
-                    let name = tables.names().claim(&form.name);
-                    tables.add(MirrorTable { name, ..form });
-                    continue;
+            let past = match form(session, target, &report.mappings, table, former) {
+                Ok(Some(form)) => form,
+                Ok(None) => {
+                    let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
+                    former.into_iter().for_each(|former| keep_widened(former, &mut past));
+                    past
                 }
                 Err(Error::Mapping { .. }) => continue,
                 Err(error) => return Err(error),
-            }
-            let mut table = MirrorTable::of_source(table, tables.names(), &reserved);
-            if let Some(place) = now.place(&table.source) {
-                keep_widened(&now[place], &mut table);
-            }
-            tables.add(table);
+            };
+            let name = tables.names().claim(former.map_or(&past.name, |former| &former.name));
+            tables.add(MirrorTable { name, ..past });
         }
         let present = now.iter().map(|table| &table.name);
         let present = present.chain(report.views.iter().map(|view| &view.name));
         let present = present.chain(report.maintained_views.iter().map(|view| &view.name));
-        let present = present.map(|name| name.to_ascii_lowercase()).collect();
+        // Also those that have stopped.
+        let mapped = report.mappings.iter().map(|(source, mapping)| mapping.target.as_deref().unwrap_or(source));
+        let present = present.map(String::as_str).chain(mapped).map(str::to_ascii_lowercase).collect();
         let with_history =
             |table: &Arc<MirrorTable>| Some((report.mappings.get(&table.source)?.history().ok()??, table.clone()));
         let histories = now.iter().filter_map(with_history).collect();
