@@ -55,6 +55,10 @@ impl MaintainedViews {
 
     /// Puts a shadow in the place of a view, in a transaction that is still to be finished. The view goes on as `kept_as`.
     pub fn exchange(&mut self, writer: &mut dyn Writer, name: &str, shadow: &str, kept_as: Option<&str>) -> Result<()> {
+        // Another view may have evolved since this was asked for.
+        if self.depends_on(&self.list[self.place(shadow)?], name) {
+            return Err(Error::input(format!("view {name} would read itself, by way of another view")));
+        }
         let mut new = self.list.remove(self.place(shadow)?);
         let at = self.place(name)?;
         let mut old = self.list.remove(at);
@@ -71,6 +75,10 @@ impl MaintainedViews {
         self.list.insert(at.max(behind), new);
         self.copied(&name);
         self.write(writer)
+    }
+
+    fn depends_on(&self, view: &View, name: &str) -> bool {
+        view.reads(name) || self.list.iter().any(|other| view.reads(&other.name) && self.depends_on(other, name))
     }
 
     fn place(&self, name: &str) -> Result<usize> {
