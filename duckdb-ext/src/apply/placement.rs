@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::schema::{Mappings, MirrorTable, quote, quote_text};
-use crate::source::{Source, SourceTable, now_ms};
+use crate::schema::{MirrorTable, quote, quote_text};
+use crate::source::{Source, now_ms};
 use crate::target::tiering::{LakeTable, Link, Season};
 use crate::target::{Connection, Ranges};
 
@@ -19,13 +19,11 @@ pub struct Placement {
     pub next_file: i64,
     /// The keys of tables that are in season, and when they were looked for.
     seasons: HashMap<String, (Ranges, i64)>,
-    /// Mappings of the hot half that did not fit, and the tables that the source had then.
-    pub refused: Option<(Mappings, Vec<SourceTable>)>,
 }
 
 impl Placement {
     pub fn new(link: Arc<Link>) -> Placement {
-        Placement { link, next_file: i64::MAX, seasons: HashMap::new(), refused: None }
+        Placement { link, next_file: i64::MAX, seasons: HashMap::new() }
     }
 
     pub fn forget(&mut self) {

@@ -68,20 +68,20 @@ impl Applier {
         };
         let mut is_news = link.survey().is_none_or(|survey| survey.version != self.version);
         let mut mapped = Ok(());
-        if let Some(tables) = link.new_mappings(self.version) {
-            let attempt = Some((tables.clone(), self.source.tables(self.version)?));
-            let is_new = self.placement.as_ref().is_some_and(|placement| placement.refused != attempt);
-            if is_new && tables != *self.mappings() {
+        let with_schema = |tables| (tables, self.source.tables(self.version).unwrap_or_default());
+        let attempt = link.new_mappings(self.version).map(with_schema);
+        if let Some(attempt) = attempt.filter(|attempt| link.refused().as_ref() != Some(attempt)) {
+            let tables = &attempt.0;
+            if tables != self.mappings() {
                 mapped =
                     self.configure(Config { tables: tables.clone(), ..self.config().clone() }, &|_, _| ()).map(drop);
                 is_news = true;
             }
             match &mapped {
                 // Tables that the lake can't show so stay hot, until the source has another schema.
-                Err(Error::Mapping { .. }) => self.placement.iter_mut().for_each(|own| own.refused = attempt.clone()),
+                Err(Error::Mapping { .. }) => link.refuse(attempt),
                 Err(error) if !error.is_final() => {}
-                _ if is_new => link.took(&tables),
-                _ => {}
+                _ => link.took(tables),
             }
         }
         if is_news { self.survey(Occasion::Flush).and(mapped) } else { mapped }

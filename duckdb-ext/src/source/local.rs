@@ -200,10 +200,12 @@ impl Source for LocalSource {
         };
         let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
         let unreadable = |error| self.unreadable(at, &error);
-        let now = self.schema(self.head()?)?;
         // One that is renamed keeps its root page.
-        let root = now.table(table).map(|table| table.root);
-        let renamed = || schema.tables.iter().find(|then| Some(then.root) == root && now.table(&then.name).is_none());
+        let renamed = || {
+            let now = self.schema(self.head().ok()?).ok()?;
+            let root = now.table(table)?.root;
+            schema.tables.iter().find(|then| then.root == root && now.table(&then.name).is_none())
+        };
         match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table).or_else(renamed)) {
             (Some(database), Some(table)) if !table.without_rowid => {
                 database.last_rowid(table.root).map_err(unreadable)

@@ -12,7 +12,7 @@ use super::survey::Survey;
 use super::temperature::Thermometer;
 use crate::host::{FilterFunction, NumberSet};
 use crate::schema::Mappings;
-use crate::source::now_ms;
+use crate::source::{SourceTable, now_ms};
 use crate::target::Target;
 
 pub struct Link {
@@ -37,6 +37,8 @@ struct Told {
     unasked_rows: u64,
     /// The hot half's, and the version since which it has them unless the lake has been told.
     mappings: Option<(Mappings, Option<Version>)>,
+    /// Mappings that did not fit in the lake, and the tables that the source had then.
+    refused: Option<(Mappings, Vec<SourceTable>)>,
 }
 
 impl Link {
@@ -118,8 +120,18 @@ impl Link {
             .map(|(new, _)| new.clone())
     }
 
+    pub fn refused(&self) -> Option<(Mappings, Vec<SourceTable>)> {
+        self.told.lock().refused.clone()
+    }
+
+    pub fn refuse(&self, attempt: (Mappings, Vec<SourceTable>)) {
+        self.told.lock().refused = Some(attempt);
+    }
+
     pub fn took(&self, mappings: &Mappings) {
-        if let Some((_, since)) = self.told.lock().mappings.as_mut().filter(|(known, _)| known == mappings) {
+        let told = &mut *self.told.lock();
+        told.refused = None;
+        if let Some((_, since)) = told.mappings.as_mut().filter(|(known, _)| known == mappings) {
             *since = None;
         }
     }
