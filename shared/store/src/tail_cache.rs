@@ -1,7 +1,7 @@
 //! Entries behind an epoch's index that this process has read already.
 //!
 //! Each writer goes through all commits that are under way, several times. With many writers,
-//! checking their heads and putting their pages together again would take a third of a turn.
+//! checking their heads and putting their pages together again would take much of a turn.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
