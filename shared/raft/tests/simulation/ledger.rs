@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Checksum, Version};
+use maniac_base::{BranchId, Checksum, PageNo, PageSource, Version};
 use maniac_log::EntryKind;
 use maniac_store::{Store, StoreError};
 
@@ -26,6 +26,8 @@ pub struct Ledger {
     pub held: Vec<(u64, Version)>,
     /// Checksums of the entries that any node has shown, by version.
     shown: BTreeMap<Version, u64>,
+    /// Checksums of the pages that any node has had at these versions.
+    pages: BTreeMap<Version, u64>,
     /// The transactions among them, by version: their numbers, those of the ones that they were built on, and whether they
     /// have an effect.
     found: BTreeMap<Version, (u64, u64, bool)>,
@@ -73,7 +75,19 @@ impl Ledger {
             }
         }
         self.follow(node, store);
+        (after.0 + 1..=visible.0).for_each(|version| self.has_pages(node, store, Version(version)));
         visible
+    }
+
+    /// A node reads the same pages as all others, from its log or from a checkpoint.
+    fn has_pages(&mut self, node: usize, store: &Arc<Store>, version: Version) {
+        let snapshot = match store.snapshot(BranchId::MAIN, version) {
+            Err(StoreError::Forgotten { .. }) => return,
+            snapshot => snapshot.unwrap(),
+        };
+        let pages: Vec<_> = (1..=snapshot.page_count()).map(|no| snapshot.page(PageNo(no)).unwrap()).collect();
+        let sum = Checksum::default().with(&pages.concat()).value();
+        assert_eq!(*self.pages.entry(version).or_insert(sum), sum, "node {node} has other pages at version {version}");
     }
 
     /// The mirror goes on by its version, and misses no transaction, nor gets one twice.
