@@ -65,6 +65,20 @@ fn bytes_written(node: &Node) -> u64 {
 }
 
 #[test]
+fn a_cluster_starts_from_a_store_without_copying_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&Tools::find(), directory.path(), 1);
+    node.text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
+    node.text("INSERT INTO t SELECT value, randomblob(1000) FROM generate_series(1, 5000); SELECT maniac_checkpoint()");
+    let before = bytes_written(&node);
+    assert!(before > 5_000_000, "{before}");
+    node.start(None);
+    node.insert(0);
+    let written = bytes_written(&node) - before;
+    assert!(written < 2_000_000, "{written}");
+}
+
+#[test]
 fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
@@ -234,22 +248,31 @@ fn nodes_of_an_encrypted_store_join_with_its_key() {
 #[test]
 fn a_wrong_clock_does_no_harm() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     for (node, skew) in nodes[1..].iter_mut().zip(["+400d", "-400d"]) {
         node.session.kill().unwrap();
         node.session.set_clock(skew);
-        node.start(None);
+        node.try_start(None, STEADY).unwrap();
         node.insert(node.id);
     }
     let now = nodes[0].text("SELECT datetime()");
     assert_eq!(nodes[1].text(&format!("SELECT julianday() - julianday('{now}') > 399")), "1");
     agree(&mut nodes, &BTreeSet::from([2, 3]));
-    // Times are the leader's.
-    let times = "SELECT max(abs(julianday(time) - julianday())) < 1 FROM maniac_log";
-    assert!(leader(&mut nodes) != 0 || nodes[0].text(times) == "1");
-    nodes[0].session.kill().unwrap();
+    // Times are the leader's, and never go back: from the one that is behind to the one that is ahead, and back.
+    let newest = "SELECT CAST((julianday(max(time)) - julianday()) / 99 AS INT) FROM maniac_log";
+    for (key, (id, hundreds_of_days)) in (6..).zip([(3, "0"), (2, "4"), (1, "4")]) {
+        let leader = leader(&mut nodes);
+        nodes[leader].text(&format!("SELECT maniac_cluster_transfer_leader({id})"));
+        nodes[0].insert(key);
+        assert_eq!(nodes[0].text(newest), hundreds_of_days, "while node {id} leads");
+    }
+    let steps = "SELECT time < lag(time) OVER (ORDER BY version) AS goes_back FROM maniac_log";
+    assert_eq!(nodes[0].text(&format!("SELECT sum(goes_back) FROM ({steps})")), "0");
+    // They elect each other, too.
+    nodes.iter_mut().for_each(|node| node.session.kill().unwrap());
+    nodes[1..].iter_mut().for_each(|node| node.start(None));
     nodes[1].insert(4);
     nodes[2].insert(5);
     nodes[0].start(None);
-    agree(&mut nodes, &BTreeSet::from([2, 3, 4, 5]));
+    agree(&mut nodes, &(2..=8).collect());
 }

@@ -127,6 +127,16 @@ fn reads_are_as_fresh_as_a_connection_asks() {
 }
 
 #[test]
+fn a_read_that_may_be_old_asks_nobody_until_it_would_be_older() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster::cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 1)", STEADY);
+    assert_eq!(nodes[2].text("PRAGMA maniac_read = 3600000; SELECT count(*) FROM t"), "3600000|1");
+    nodes[..2].iter_mut().for_each(|node| node.session.kill().unwrap());
+    assert_eq!(nodes[2].text("SELECT count(*) FROM t"), "1");
+    nodes[2].refuses("PRAGMA maniac_read = 1; SELECT count(*) FROM t", "disk I/O error");
+}
+
+#[test]
 fn a_branch_that_has_rested_is_written_to() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);

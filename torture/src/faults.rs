@@ -24,7 +24,8 @@ pub const ENOSPC: i32 = 28;
 /// Which calls are counted, and may fail.
 pub const DATA: u64 = 1;
 pub const WRITES: u64 = DATA | 4 | 8;
-pub const ALL: u64 = WRITES | 2;
+pub const SYNCS: u64 = 2;
+pub const ALL: u64 = WRITES | SYNCS;
 /// Leaves out the calls of checkpoints in the background, which come at no fixed moment.
 pub const MAIN_THREAD: u64 = 16;
 
@@ -81,13 +82,18 @@ impl Faults {
 
     /// From now on, the n-th of the counted calls fails.
     pub fn arm(&self, n: u64, counted: u64, fault: Fault) {
-        self.disarm();
-        self.set(0, 0);
-        self.set(5, 0);
+        self.count(counted);
         self.set(2, fault.errno as u64);
         self.set(3, u64::from(fault.persistent) | u64::from(fault.short) << 1);
-        self.set(4, counted);
         self.set(1, n);
+    }
+
+    /// From now on, such calls are counted, and none fails.
+    pub fn count(&self, counted: u64) {
+        self.disarm();
+        self.set(4, counted);
+        self.set(0, 0);
+        self.set(5, 0);
     }
 
     /// From now on, each sync takes so many milliseconds longer.
@@ -100,7 +106,7 @@ impl Faults {
         self.set(1, 0);
     }
 
-    /// Calls counted since `arm`.
+    /// Calls counted since `count` or `arm`.
     pub fn seen(&self) -> u64 {
         self.get(0)
     }

@@ -74,6 +74,13 @@ impl Network {
         ids
     }
 
+    /// The bytes that have come to a machine.
+    pub fn received(&self, machine: usize) -> u64 {
+        let read = ["netns", "exec", &self.namespace(machine), "cat", "/sys/class/net/card/statistics/rx_bytes"];
+        let read = Command::new("ip").args(read).output().expect("ip runs");
+        String::from_utf8_lossy(&read.stdout).trim().parse().expect("a number")
+    }
+
     /// A program that runs another one on a machine, under a wrapper.
     pub fn program(&self, machine: usize, wrapper: &[String], program: &Path, directory: &Path) -> PathBuf {
         let path = directory.join(format!("on-{machine}"));

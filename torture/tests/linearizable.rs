@@ -239,12 +239,18 @@ fn every_history_has_an_order() {
             scope.spawn(move || history.run(n, &mut client.session, Dice::seeded(seed)));
         }
         let _ends = SetOnDrop(&history.ends);
+        let mut faults = Vec::new();
         for _ in 0..rounds {
             let (one, other) = (1 + dice.below(3) as usize, 1 + dice.below(2) as usize);
             let other = if other < one { other } else { other + 1 };
             let length = Duration::from_millis(200 + dice.below(3000));
             let processes = network.processes(one);
-            match dice.below(7) {
+            // Each once, before any comes again.
+            if faults.is_empty() {
+                faults.extend(0..8);
+            }
+            let fault = faults.swap_remove(dice.below(faults.len() as u64) as usize);
+            match fault {
                 0 => signal("KILL", &processes),
                 1 => signal("KILL", &processes[..1]),
                 2 => signal("STOP", &processes),
@@ -253,12 +259,16 @@ fn every_history_has_an_order() {
                 5 => disks[one - 1].arm(1, WRITES, Fault { errno: ENOSPC, persistent: true, short: true }),
                 _ => (1..=NODES).filter(|n| *n != one).for_each(|n| {
                     network.cut(one, n).unwrap();
-                    if length.as_millis().is_multiple_of(2) {
+                    if fault == 7 {
                         network.cut(n, one).unwrap();
                     }
                 }),
             }
             sleep(length);
+            let mut pause = pauses("a write to the full disk");
+            while fault == 5 && disks[one - 1].failed() == 0 {
+                pause();
+            }
             signal("CONT", &processes);
             network.heal().unwrap();
             disks[one - 1].disarm();

@@ -1,0 +1,81 @@
+//! What the nodes of a cluster ask of their disks, and of the network.
+
+use std::path::Path;
+
+use maniac_sql_tests::cluster::{Node, STEADY, certificates, unite};
+use maniac_sql_tests::{Expect, Kind, Session, Tools};
+use maniac_torture::engine::scratch;
+use maniac_torture::faults::{DATA, Faults, SYNCS};
+use maniac_torture::network::Network;
+
+/// A cluster with an empty table, and the disks of its nodes.
+fn cluster(count: usize, directory: &Path) -> (Vec<Node>, Vec<Faults>) {
+    let tools = Tools::find();
+    let disks: Vec<Faults> = (1..=count).map(|id| Faults::new(directory, &format!("{id}.maniac"))).collect();
+    let node = |id: usize| {
+        let mut node = Node::new(&tools, directory, id);
+        node.session = Session::new(Kind::Sqlite, &tools, directory);
+        for (name, value) in disks[id - 1].wrapper().iter().filter_map(|variable| variable.split_once('=')) {
+            node.session.set_variable(name, value);
+        }
+        node.session.open(&format!("file:{id}.maniac?vfs=maniac")).unwrap();
+        node
+    };
+    let mut nodes: Vec<Node> = (1..=count).map(node).collect();
+    nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
+    unite(&mut nodes, STEADY);
+    nodes[0].insert(0);
+    (nodes, disks)
+}
+
+#[test]
+fn normal_waits_for_no_disk() {
+    let directory = scratch();
+    let (mut nodes, disks) = cluster(5, directory.path());
+    disks.iter().for_each(|disk| disk.slow_down(15_000));
+    nodes[0].text("PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 0); INSERT INTO t VALUES (2, 0)");
+    assert_eq!(nodes[4].text("SELECT count(*) FROM t WHERE k > 0"), "0");
+    nodes[0].refuses("PRAGMA synchronous = FULL; INSERT INTO t VALUES (3, 0)", "I/O error");
+    disks.iter().for_each(Faults::disarm);
+    nodes[4].comes_to("SELECT count(*) = 4 FROM t");
+}
+
+/// Of two nodes each is needed for each commit, so that a batch is one entry.
+#[test]
+fn a_commit_is_one_write_and_one_fsync_on_each_node() {
+    const COMMITS: u64 = 200;
+    let directory = scratch();
+    let (mut nodes, disks) = cluster(2, directory.path());
+    for calls in [DATA, SYNCS] {
+        disks.iter().for_each(|disk| disk.count(calls));
+        (0..COMMITS).for_each(|_| drop(nodes[0].text("INSERT INTO t(x) VALUES (1)")));
+        // The log takes its room ahead, now and then.
+        let seen: Vec<u64> = disks.iter().map(Faults::seen).collect();
+        assert!(seen.iter().all(|seen| (COMMITS..COMMITS * 5 / 4).contains(seen)), "calls of kind {calls}: {seen:?}");
+    }
+}
+
+#[test]
+fn entries_are_compressed_on_their_way_to_another_machine() {
+    let network = match Network::new(2) {
+        Ok(network) => network,
+        Err(reason) => return println!("skipped, since there are no network namespaces: {reason}"),
+    };
+    let (tools, directory) = (Tools::find(), scratch());
+    certificates(directory.path());
+    let node = |n: usize| {
+        let sqlite3 = network.program(n, &[], &tools.sqlite3, directory.path());
+        let mut node = Node::new(&Tools { sqlite3, ..tools.clone() }, directory.path(), n);
+        node.address = format!("{}:5001", Network::address(n));
+        node
+    };
+    let mut nodes = [1, 2].map(node);
+    nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
+    unite(&mut nodes, &format!(r#"{STEADY}, "certificate": "by-ca.pem", "key": "by-ca.key", "authority": "ca.pem""#));
+    let [random, regular] = ["randomblob(1000000)", "printf('%.1000000c', 'x')"].map(|value| {
+        let before = network.received(2);
+        nodes[0].text(&format!("INSERT INTO t(x) VALUES ({value})"));
+        network.received(2) - before
+    });
+    assert!(random > 1_000_000 && regular < 100_000, "{random} and {regular} bytes");
+}
