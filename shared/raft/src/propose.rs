@@ -22,7 +22,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftPayload;
 use openraft::error::ClientWriteError;
 use openraft::impls::OneshotResponder;
-use openraft::{Instant, Raft};
+use openraft::{ChangeMembers, Instant, Raft};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::intake::{Fate, Lead, Listener};
@@ -102,8 +102,16 @@ impl<R: AsyncRuntime> Proposals<R> {
     pub async fn pause(&self) -> Option<MutexGuard<'_, ()>> {
         let alone = self.alone.lock().await;
         // One that has taken itself out leads on for a moment, in which openraft bears no further change.
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
-        (members.get_node(self.raft.node_id()).is_some() && self.close().await).then_some(alone)
+        let (members, id) = (self.raft.metrics().borrow_watched().membership_config.clone(), self.raft.node_id());
+        if members.get_node(id).is_none() || !self.close().await {
+            return None;
+        }
+        // An earlier leader has begun to take this one out. The first step of any change would finish that.
+        if matches!(&members.get_joint_config()[..], [_, .., next] if !next.contains(id)) {
+            drop(self.raft.change_membership(ChangeMembers::AddVoterIds([].into()), false).await);
+            return None;
+        }
+        Some(alone)
     }
 
     /// Says whether Raft has taken all that was written ahead of it.
