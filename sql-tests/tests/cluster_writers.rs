@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::Duration;
 
 use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, leader};
 use maniac_sql_tests::{Expect, SetOnDrop, Tools};
@@ -76,10 +78,14 @@ fn branches_are_made_on_all_nodes_at_once() {
 
 /// Has a leader that is alone begin a commit, and gives the call that will tell its fate.
 fn commit_alone(node: &mut Node, key: usize) -> Option<String> {
-    node.refuses(&format!("INSERT INTO t VALUES ({key}, 'open')"), "disk I/O error");
+    let refusal = node.session.run(&format!("INSERT INTO t VALUES ({key}, 'open')")).unwrap_err().to_string();
     let error = node.last_error();
     // It may have noticed first that it is alone.
-    let call = &error[error.find("maniac_committed(")?..];
+    if error.contains("nothing was committed") {
+        return None;
+    }
+    assert!(refusal.contains("disk I/O error"), "{refusal}");
+    let call = &error[error.find("maniac_committed(").unwrap()..];
     Some(call[..=call.find(')').unwrap()].to_owned())
 }
 
@@ -176,6 +182,33 @@ fn writers_take_turns_across_an_election() {
 }
 
 #[test]
+fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
+    for is_leader in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut nodes = cluster_of(3, directory.path(), "SELECT 1", "");
+        let first = leader(&mut nodes);
+        nodes.swap(0, if is_leader { first } else { (first + 1) % 3 });
+        let mut guest = Node::new(&Tools::find(), directory.path(), nodes[0].id);
+        let (alone, others) = nodes.split_first_mut().unwrap();
+        others.iter().for_each(|node| node.signal("STOP"));
+        // By then it knows that it is alone.
+        sleep(Duration::from_secs(1));
+        for node in [&mut *alone, &mut guest] {
+            node.refuses("PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)", "locked");
+            assert!(node.last_error().contains("no leader with a majority answers"), "{}", node.last_error());
+        }
+        std::thread::scope(|scope| {
+            scope.spawn(|| alone.text("PRAGMA busy_timeout = 120000; BEGIN IMMEDIATE; ROLLBACK"));
+            // Longer than `timeout_ms`.
+            sleep(Duration::from_secs(7));
+            others.iter().for_each(|node| node.signal("CONT"));
+        });
+        alone.insert(2);
+        agree(&mut nodes, &BTreeSet::from([2]));
+    }
+}
+
+#[test]
 fn a_change_of_branches_that_takes_long_is_proposed_once() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(4, directory.path(), "SELECT 1", &format!(r#"{STEADY}, "timeout_ms": 60000"#));
@@ -216,5 +249,6 @@ fn a_writer_that_has_lost_its_turn_is_told() {
     // A reader in the writer's own process brings its index up to date.
     nodes[2].text("SELECT count(*) FROM maniac_branches");
     nodes[2].refuses("COMMIT", "locked");
+    assert!(nodes[2].last_error().contains("has moved on"), "{}", nodes[2].last_error());
     assert_eq!(nodes[1].text("SELECT group_concat(x) FROM t"), "old,two");
 }

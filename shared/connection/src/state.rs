@@ -237,7 +237,8 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
         && let Some(left) = lock.turn().woken_with()
         && lock.try_acquire()?
     {
-        if lock.extend_to_cluster(Some(left)).inspect_err(|_| lock.release())? {
+        // What is in the way is told when the lock is asked for: this may be a reader.
+        if lock.extend_to_cluster(Some(left)).unwrap_or(false) {
             let snapshot = view.store().snapshot_to_write(view.branch()).inspect_err(|_| lock.release())?;
             if has_committed_schema(&snapshot, view, left) {
                 return Ok(snapshot);

@@ -22,7 +22,7 @@ use tonic::Status;
 
 use crate::config::refused;
 use crate::member::{running, take_over};
-use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Stage, Undecided};
+use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Stage, Undecided, unavailable};
 use crate::progress::{Progress, ProgressSender};
 use crate::settings::Settings;
 use crate::threads::{Threads, wait};
@@ -134,22 +134,33 @@ impl Cluster for Client {
         timeout(store)
     }
 
-    fn lease(&self, store: &Arc<Store>, branch: BranchId, patience: Duration) -> Result<Option<Lease>, StoreError> {
+    fn lease(
+        &self,
+        store: &Arc<Store>,
+        branch: BranchId,
+        patience: Duration,
+        again: bool,
+    ) -> Result<Option<Lease>, StoreError> {
         let began = Instant::now();
         let granted = loop {
             let granted = match running(store) {
                 Some(member) => member.lease(branch, patience),
                 None => self.lease_elsewhere(store, branch, patience),
             };
-            let Err(error) = granted else { break granted? };
+            let status = match granted {
+                Ok(granted) => break granted,
+                Err(status) => status,
+            };
             if running(store).is_none() {
                 Settings::current(store)?;
             }
             // Without a turn, the writers of several nodes would all begin with the same version after an election.
-            if began.elapsed() + PAUSE > timeout(store) {
-                return Err(Undecided::not_taken(error).into());
+            let left = if again { patience } else { timeout(store) }.saturating_sub(began.elapsed());
+            match Undecided::from(status) {
+                _ if !left.is_zero() => std::thread::sleep(left.min(PAUSE)),
+                Undecided { is_final: true, reason, .. } => return Err(Undecided::not_taken(reason).into()),
+                Undecided { reason, .. } => return Err(StoreError::NoLeader { reason }),
             }
-            std::thread::sleep(PAUSE);
         };
         let Some(Granted { lease, written }) = granted else { return Ok(None) };
         // The last writer's entry is on its way here. The commit will tell if this is not enough.
@@ -238,15 +249,15 @@ impl Client {
         store: &Arc<Store>,
         branch: BranchId,
         patience: Duration,
-    ) -> Result<Option<Granted>, StoreError> {
-        let (threads, mut found) = self.standby(store).map_err(refused)?;
+    ) -> Result<Option<Granted>, Status> {
+        let (threads, mut found) = self.standby(store).map_err(unavailable)?;
         let ask = async move {
             // The first time, that process has yet to be found.
             drop(tokio::time::timeout(patience.clamp(LOOK, SOON), found.wait_for(Result::is_ok)).await);
             let peer = found.borrow().clone().map_err(Status::unavailable)?;
             peer.lease(branch, None, patience).await
         };
-        wait(&threads, ask)?.map_err(|status| refused(status.message()))
+        wait(&threads, ask).map_err(unavailable)?
     }
 
     /// How far the leader is, confirmed by a majority.

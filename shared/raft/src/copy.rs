@@ -109,7 +109,7 @@ impl Cluster for Copy {
         PATIENCE
     }
 
-    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration) -> Result<Option<Lease>, StoreError> {
+    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration, _: bool) -> Result<Option<Lease>, StoreError> {
         Ok(Some(Box::new(())))
     }
 

@@ -25,7 +25,7 @@ use crate::machine::{Machine, referred_by};
 use crate::members::Address;
 use crate::net::{
     Granted, Identified, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service,
-    Undecided, identify,
+    Undecided, identify, unavailable,
 };
 use crate::node::{Node, safe_settings};
 use crate::progress::Progress;
@@ -323,13 +323,12 @@ impl Member {
     }
 
     /// This node's turn to write on a branch; nothing if another one has it for longer than `patience`.
-    pub(crate) fn lease(&self, branch: BranchId, patience: Duration) -> Result<Option<Granted>, StoreError> {
+    pub(crate) fn lease(&self, branch: BranchId, patience: Duration) -> Result<Option<Granted>, Status> {
         if let Some(granted) = self.proposer.lease_at_once(branch) {
             return Ok(Some(granted));
         }
         let proposer = self.proposer.clone();
-        let granted = wait(&self.handle, async move { proposer.lease(branch, None, patience).await })?;
-        granted.map_err(|status| refused(status.message()))
+        wait(&self.handle, async move { proposer.lease(branch, None, patience).await }).map_err(unavailable)?
     }
 
     /// How far the leader is, confirmed by a majority.

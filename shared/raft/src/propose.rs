@@ -55,11 +55,16 @@ impl<R: AsyncRuntime> Proposals<R> {
     /// Writes an entry on the caller's thread, if this node leads and can do that now.
     pub fn write(&self, entry: &EntryCopy, durability: Durability, tell: Listener) -> bool {
         // A leader that may have lost its majority lets Raft refuse the entry, which settles its fate.
-        self.is_heard() && self.node.intake.write(entry, durability, tell)
+        self.is_heard(self.raft.config().election_timeout_min) && self.node.intake.write(entry, durability, tell)
     }
 
-    fn is_heard(&self) -> bool {
-        let (metrics, lately) = (self.raft.metrics(), Duration::from_millis(self.raft.config().election_timeout_min));
+    /// Whether Raft would take an entry, if this node leads.
+    pub fn has_majority(&self) -> bool {
+        self.is_heard(self.raft.config().election_timeout_max)
+    }
+
+    fn is_heard(&self, within_ms: u64) -> bool {
+        let (metrics, lately) = (self.raft.metrics(), Duration::from_millis(within_ms));
         let metrics = metrics.borrow_watched();
         metrics.last_quorum_acked.is_some_and(|heard| heard.elapsed() < lately)
             || metrics.membership_config.voter_ids().all(|voter| voter == metrics.id)

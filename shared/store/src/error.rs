@@ -61,6 +61,12 @@ pub enum StoreError {
     /// Another connection writes to this branch; try again when it is done.
     #[error("another connection is writing to branch \"{branch}\"")]
     Busy { branch: String },
+    /// A cluster gives no turn to write for now; try again when it has a leader.
+    #[error(
+        "nothing was committed, since no leader with a majority answers ({reason}): try again later, or wait with \
+         PRAGMA busy_timeout"
+    )]
+    NoLeader { reason: String },
     /// The transaction was built on a version that is no longer the head; roll back and start over.
     #[error("branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again")]
     Stale { branch: String, base: Version, head: Version },
@@ -132,7 +138,7 @@ impl StoreError {
             | StoreError::PageSize { .. }
             | StoreError::BadTarget { .. }
             | StoreError::BadNode { .. } => Kind::Input,
-            StoreError::Busy { .. } => Kind::Busy,
+            StoreError::Busy { .. } | StoreError::NoLeader { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,
             StoreError::Interrupted { .. } => Kind::Interrupted,

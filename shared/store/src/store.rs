@@ -104,9 +104,17 @@ pub trait Cluster: Any + Send + Sync {
     /// Keeps the writers of other nodes from a branch, and waits a moment until this node's log has what they wrote. Nothing
     /// if one of them has not done within `patience`.
     ///
-    /// Safety does not depend on it: a transaction that builds on less than the head is refused. An error says that nobody
-    /// runs the node, or that no leader has answered for as long as a commit would wait.
-    fn lease(&self, store: &Arc<Store>, branch: BranchId, patience: Duration) -> Result<Option<Lease>, StoreError>;
+    /// Safety does not depend on it: a transaction that builds on less than the head is refused.
+    ///
+    /// Without a leader it fails with `NoLeader`: after as long as a commit would wait, or after
+    /// `patience` if the caller asks `again` after a refusal.
+    fn lease(
+        &self,
+        store: &Arc<Store>,
+        branch: BranchId,
+        patience: Duration,
+        again: bool,
+    ) -> Result<Option<Lease>, StoreError>;
 
     /// Whether this process runs the node that leads, as far as it knows.
     fn leads(&self, store: &Store) -> bool;

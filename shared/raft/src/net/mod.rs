@@ -26,7 +26,7 @@ pub use lease::Granted;
 pub use link::Network;
 pub use messages::{MemberState, News, Since, Stage, read_messages};
 pub use pace::Pace;
-pub use peer::{Identified, Peer, Peers, identify};
+pub use peer::{Identified, Peer, Peers, identify, unavailable};
 pub use proposer::Proposer;
 pub use service::Service;
 pub use undecided::{NO_MAJORITY, NOBODY_LEADS, Undecided};

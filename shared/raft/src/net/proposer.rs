@@ -41,6 +41,8 @@ struct Shared {
     raft: Raft,
     proposals: Proposals<TokioRuntime>,
     leases: Leases,
+    /// When a leader has last sent something.
+    heard: Mutex<Instant>,
     peers: Peers,
     /// Connections to other nodes, by their ids and addresses.
     open: Mutex<HashMap<(u64, String), Peer>>,
@@ -49,8 +51,8 @@ struct Shared {
 impl Proposer {
     pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers) -> Proposer {
         let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
-        let (leases, open) = (Leases::default(), Mutex::default());
-        Proposer(Arc::new(Shared { id, store, node, raft, proposals, leases, peers, open }))
+        let (leases, heard, open) = (Leases::default(), Mutex::new(Instant::now()), Mutex::default());
+        Proposer(Arc::new(Shared { id, store, node, raft, proposals, leases, heard, peers, open }))
     }
 
     pub fn proposals(&self) -> &Proposals<TokioRuntime> {
@@ -119,6 +121,10 @@ impl Proposer {
         }
     }
 
+    pub fn note_leader(&self) {
+        *self.0.heard.lock() = Instant::now();
+    }
+
     /// Whether this node leads a cluster that has no such node.
     pub fn has_left_out(&self, id: u64) -> bool {
         let metrics = self.0.raft.metrics();
@@ -168,7 +174,8 @@ impl Proposer {
 
     /// This node's turn to write on a branch, if it leads and nobody has that.
     pub fn lease_at_once(&self, branch: BranchId) -> Option<Granted> {
-        self.leads().then(|| self.0.leases.try_take(branch, self.0.id))?.map(|lease| self.grant(lease))
+        let may_grant = self.leads() && self.0.proposals.has_majority();
+        may_grant.then(|| self.0.leases.try_take(branch, self.0.id))?.map(|lease| self.grant(lease))
     }
 
     /// The turn of this node, from whoever leads, or that of another one which takes this one for the leader.
@@ -179,11 +186,21 @@ impl Proposer {
         patience: Duration,
     ) -> Result<Option<Granted>, Status> {
         match self.leader() {
+            Some((leader, _)) if leader == self.0.id && !self.0.proposals.has_majority() => {
+                Err(Status::unavailable(NO_MAJORITY))
+            }
             Some((leader, _)) if leader == self.0.id => {
                 Ok(self.0.leases.take(branch, other.unwrap_or(leader), patience).await.map(|lease| self.grant(lease)))
             }
             Some((leader, address)) if other.is_none() => {
-                self.while_leads(leader, self.way_to(leader, &address)?.lease(branch, Some(self.0.id), patience)).await
+                let peer = self.way_to(leader, &address)?;
+                let asked = self.while_leads(leader, peer.lease(branch, Some(self.0.id), patience));
+                if self.0.heard.lock().elapsed() < Duration::from_millis(self.0.raft.config().election_timeout_max) {
+                    return asked.await;
+                }
+                // A busy handler counts only the time that it has given.
+                let silent = |_| Status::unavailable(format!("node {leader} is silent"));
+                tokio::time::timeout(patience, asked).await.map_err(silent)?
             }
             _ => Err(Status::unavailable(NOBODY_LEADS)),
         }

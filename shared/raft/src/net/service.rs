@@ -266,6 +266,7 @@ impl Shared {
             wanted.store(batch.wants_receipt, Relaxed);
             let batch = batch.open().ok()?;
             shared.check_term(batch.vote.leader_id.term).ok()?;
+            shared.proposer.note_leader();
             Some((batch, (batches, shared, wanted)))
         });
         let answers = self.raft.stream_append(batches).map(|done| Ok(Appended::new(&done.map_err(unavailable)?)));

@@ -27,7 +27,7 @@ const MEMORY_LIMIT: usize = 64 << 20;
 pub(crate) const LARGE: usize = 4096;
 
 /// How long a writer waits for another node before it is told that the branch is busy: word that the other one has done may be on
-/// its way.
+/// its way. Who asks again within that time does so for SQLite's busy handler, which sleeps 100 ms at most.
 const GRACE: Duration = Duration::from_millis(200);
 
 /// Up to so many writers are best served by one round of a cluster. Of more, some write while the round of the others lasts.
@@ -45,9 +45,9 @@ pub struct WriteLock {
     handed_on: Cell<Option<Snapshot>>,
     pub(crate) unconfirmed: Cell<Option<Held>>,
     turn: Arc<Turn>,
-    /// In a cluster: the same right among the nodes, and whether that was refused the last time.
+    /// In a cluster: the same right among the nodes, and when that was refused, if it was the last time.
     lease: Cell<Option<Lease>>,
-    was_refused: bool,
+    refused_at: Option<Duration>,
 }
 
 impl Store {
@@ -68,7 +68,7 @@ impl Store {
             unconfirmed: Cell::default(),
             turn,
             lease: Cell::default(),
-            was_refused: false,
+            refused_at: None,
         })
     }
 }
@@ -100,11 +100,13 @@ impl WriteLock {
     /// than `patience`, or than a moment. See `Cluster::lease`.
     pub fn extend_to_cluster(&mut self, patience: Option<Duration>) -> Result<bool, StoreError> {
         let Some(cluster) = self.store.cluster.get().filter(|_| self.store.log.is_replica()) else { return Ok(true) };
-        let moment = if self.was_refused { Duration::ZERO } else { GRACE };
-        let lease = cluster.lease(&self.store, self.branch, patience.unwrap_or_default().max(moment))?;
-        self.was_refused = lease.is_none();
-        self.lease.set(lease);
-        Ok(!self.was_refused)
+        let now = || Duration::from_nanos(self.store.log.disk().monotonic_ns());
+        let again = self.refused_at.is_some_and(|refused_at| now() < refused_at + GRACE);
+        let moment = if again { Duration::ZERO } else { GRACE };
+        let lease = cluster.lease(&self.store, self.branch, patience.unwrap_or_default().max(moment), again);
+        self.refused_at = matches!(lease, Ok(None) | Err(StoreError::NoLeader { .. })).then(now);
+        self.lease.set(lease?);
+        Ok(self.refused_at.is_none())
     }
 
     /// Lets go of it. In a child of the process that took it this does nothing: a fork shares the lock, and letting go of
