@@ -27,6 +27,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::intake::{Fate, Lead, Listener};
 use crate::machine::Machine;
+use crate::members::Members;
 use crate::node::Node;
 use crate::point::point;
 use crate::types::{Payload, Types};
@@ -46,10 +47,32 @@ pub struct Proposals<R: AsyncRuntime> {
 }
 
 impl<R: AsyncRuntime> Proposals<R> {
-    /// Begins a task of the runtime, too. From now on Raft is asked for entries through this alone.
-    pub fn new(node: Arc<Node>, raft: Raft<Types<R>, Machine<R>>) -> Proposals<R> {
+    /// Begins tasks of the runtime, too. From now on Raft is asked for entries through this alone.
+    pub fn new(node: Arc<Node>, raft: Raft<Types<R>, Machine<R>>) -> Arc<Proposals<R>> {
         drop(R::spawn(submit(node.clone(), raft.clone())));
-        Proposals { node, raft, alone: Mutex::default() }
+        let proposals = Arc::new(Proposals { node, raft, alone: Mutex::default() });
+        drop(R::spawn(proposals.clone().finish_changes()));
+        proposals
+    }
+
+    /// Finishes each change of membership that an earlier leader has left half done, until Raft has
+    /// stopped. Until then the cluster needs a majority of the old voters, and one of the new.
+    async fn finish_changes(self: Arc<Self>) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let is_joint = is_joint(metrics.borrow_watched().membership_config.membership());
+            if is_joint && self.raft.is_leader() {
+                drop(self.pause().await);
+            }
+            // An attempt may fail, and no news comes when it would not.
+            let changed = match is_joint {
+                true => R::timeout(PAUSE, metrics.changed()).await.unwrap_or(Ok(())),
+                false => metrics.changed().await,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
     }
 
     /// Writes an entry on the caller's thread, if this node leads and can do that now.
@@ -106,17 +129,18 @@ impl<R: AsyncRuntime> Proposals<R> {
     /// if Raft takes no entries.
     pub async fn pause(&self) -> Option<MutexGuard<'_, ()>> {
         let alone = self.alone.lock().await;
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
         // One that has taken itself out leads on for a moment, in which openraft bears no further change.
-        let (members, id) = (self.raft.metrics().borrow_watched().membership_config.clone(), self.raft.node_id());
-        if members.get_node(id).is_none() || !self.close().await {
+        let has_this = |members: &Members| members.get_node(self.raft.node_id()).is_some();
+        if !has_this(members.membership()) || !self.close().await {
             return None;
         }
-        // An earlier leader has begun to take this one out. The first step of any change would finish that.
-        if matches!(&members.get_joint_config()[..], [_, .., next] if !next.contains(id)) {
-            drop(self.raft.change_membership(ChangeMembers::AddVoterIds([].into()), false).await);
-            return None;
+        if !is_joint(members.membership()) {
+            return Some(alone);
         }
-        Some(alone)
+        // That may take this one out.
+        let finished = self.raft.change_membership(ChangeMembers::AddVoterIds([].into()), false).await;
+        has_this(&finished.ok()?.membership?).then_some(alone)
     }
 
     /// Says whether Raft has taken all that was written ahead of it.
@@ -149,6 +173,11 @@ impl<R: AsyncRuntime> Proposals<R> {
         }
         Ok(Some(written.version))
     }
+}
+
+/// Whether a change of the voters is half done.
+fn is_joint(members: &Members) -> bool {
+    members.get_joint_config().len() > 1
 }
 
 /// Asks Raft for the entries that were written ahead of it, until it has stopped.

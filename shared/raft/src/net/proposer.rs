@@ -39,7 +39,7 @@ struct Shared {
     store: Arc<Store>,
     node: Arc<Node>,
     raft: Raft,
-    proposals: Proposals<TokioRuntime>,
+    proposals: Arc<Proposals<TokioRuntime>>,
     leases: Leases,
     /// When a leader has last sent something.
     heard: Mutex<Instant>,

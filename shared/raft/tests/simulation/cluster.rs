@@ -140,7 +140,7 @@ impl Cluster {
                 let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
                 let network = Network { links: links.clone(), from: n as u64 };
                 let raft = Raft::new(n as u64, settings, network, log, machine).await.map_err(io::Error::other)?;
-                let proposals = Arc::new(Proposals::new(node.clone(), raft.clone()));
+                let proposals = Proposals::new(node.clone(), raft.clone());
                 Ok::<_, io::Error>(Running { store, node, raft, proposals })
             };
             let begun = match begin.await {
@@ -328,9 +328,20 @@ impl Cluster {
         self.hosts[n].world.calm();
     }
 
+    fn has_settled_leader(&self) -> bool {
+        let is_settled = |raft: &Raft| raft.metrics().borrow_watched().membership_config.get_joint_config().len() == 1;
+        let links = self.links.lock().unwrap();
+        links.nodes.values().any(|running| running.raft.is_leader() && is_settled(&running.raft))
+    }
+
     /// Waits until all nodes show the same, and looks whether that is right. Gives a number that tells one run from another.
     pub fn agree(&mut self) -> u64 {
         let end = runtime::now() + Duration::from_secs(60);
+        while !self.has_settled_leader() {
+            self.run(Duration::from_millis(100));
+            (0..self.hosts.len()).for_each(|n| self.revive(n));
+            assert!(runtime::now() < end, "nobody leads, or a change of the voters stays half done");
+        }
         let before = self.ledger.lock().unwrap().committed();
         let shown = loop {
             self.grow();

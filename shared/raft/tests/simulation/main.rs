@@ -38,12 +38,6 @@ fn nothing_that_was_acknowledged_is_lost() {
     println!("raft: {calls} calls of the machines");
 }
 
-/// In this run a node comes to lead while its own removal is half done, and is asked for other changes.
-#[test]
-fn a_leader_finishes_its_own_removal_first() {
-    case(2026);
-}
-
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in 1..=5 {
