@@ -95,7 +95,8 @@ impl Log {
             // Somebody wanted an encrypted store here, and did not come that far.
             key::open(&**disk, path, None)?;
         }
-        Log::create_with(disk, path, None, |id| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose())
+        let data_key = |id| key.map(|key| key::create(&**disk, path, id, &key.key)).transpose();
+        Log::create_with(disk, path, &lock_recovery(&**disk, path)?, None, data_key)
     }
 
     /// Makes an empty log with another one's identity, and with its file `KEY` and what that holds.
@@ -105,18 +106,40 @@ impl Log {
         id: StoreId,
         keys: Option<(&[u8], OpenEnvelope)>,
     ) -> Result<(), LogError> {
-        let put = |(file, keys): (&[u8], OpenEnvelope)| key::put(&**disk, path, file).map(|()| keys.newest().clone());
-        Log::create_with(disk, path, Some(id), |_| keys.map(put).transpose())
+        Log::create_with(disk, path, &lock_recovery(&**disk, path)?, Some(id), |_| put_keys(&**disk, path, keys))
+    }
+
+    /// Puts such a log in the place of this one, unless somebody else has replaced it. False if
+    /// something was written to this one.
+    pub fn replace_by_copy(&self, id: StoreId, keys: Option<(&[u8], OpenEnvelope)>) -> Result<bool, LogError> {
+        let (disk, path) = (&self.disk, &self.path);
+        // Whoever finds no log meanwhile must not make one of its own.
+        let lock = lock_recovery(&**disk, path)?;
+        if !self.is_in_place() {
+            return Ok(true);
+        }
+        self.while_nobody_appends(|| {
+            if self.head.written() > Version(0) {
+                return Ok(false);
+            }
+            let (dir, head) = (segment::log_dir(path), path.join("HEAD"));
+            disk.remove(&head).map_err(LogError::io(&head, "remove"))?;
+            let removed = disk.remove_directory(&dir).map_err(LogError::io(&dir, "remove"));
+            let keys = |_| put_keys(&**disk, path, keys);
+            let replaced = removed.and_then(|()| Log::create_with(disk, path, &lock, Some(id), keys));
+            // Whoever still has the old log open must not write to it any more.
+            self.head.set_replica();
+            replaced.map(|()| true)
+        })
     }
 
     fn create_with(
         disk: &Arc<dyn Disk>,
         path: &Path,
+        _recovery: &LockFile,
         id: Option<StoreId>,
         data_key: impl FnOnce(StoreId) -> Result<Option<DataKey>, LogError>,
     ) -> Result<(), LogError> {
-        let lock = LockFile::open(&**disk, path)?;
-        lock.lock(LockName::Recover)?;
         let dir = segment::log_dir(path);
         match disk.create_directory(&dir) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
@@ -153,6 +176,17 @@ impl Log {
         segment::sync_dir(&*self.disk, &segment::log_dir(copy))?;
         segment::sync_dir(&*self.disk, copy)
     }
+}
+
+/// Keeps others from making or recovering a log, until it is dropped.
+fn lock_recovery(disk: &dyn Disk, path: &Path) -> Result<LockFile, LogError> {
+    let lock = LockFile::open(disk, path)?;
+    lock.lock(LockName::Recover).map(|()| lock)
+}
+
+/// Puts down another store's file `KEY`, and gives the key that it seals with.
+fn put_keys(disk: &dyn Disk, path: &Path, keys: Option<(&[u8], OpenEnvelope)>) -> Result<Option<DataKey>, LogError> {
+    keys.map(|(file, keys)| key::put(disk, path, file).map(|()| keys.newest().clone())).transpose()
 }
 
 fn is_read_only(error: &std::io::Error) -> bool {

@@ -77,7 +77,12 @@ pub fn running(store: &Store) -> Option<Arc<Member>> {
 /// Gives an empty store the identity and the keys of the cluster that a configuration joins, and opens it anew. Nothing if there
 /// is no need.
 pub fn ready_to_join(store: &Store, config: &Config) -> Result<Option<Arc<Store>>, StoreError> {
-    let Some(join) = config.join.as_ref().filter(|_| !store.log().is_replica()) else { return Ok(None) };
+    let Some(join) = &config.join else { return Ok(None) };
+    if store.log().is_replica() {
+        // Another process may have done it since this one opened the store.
+        let was_replaced = store.log().head().written() == Version(0) && !store.is_in_place();
+        return was_replaced.then(|| store.reopen()).transpose();
+    }
     let (nodes, found) = ask_cluster(config, join)?;
     // It would have forgotten its vote, and entries that a majority counts on.
     if nodes.iter().any(|node| node.id == config.id) {
@@ -130,10 +135,16 @@ fn comes_to(until: Instant, is_done: impl Fn() -> bool) -> bool {
     }
 }
 
+/// Whether the leader has heard of a node since a moment.
+fn has_answered(node: &MemberState, since: Instant) -> bool {
+    node.is_here || node.silent_ms.is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
+}
+
 /// Runs a store as a node of a cluster, until `stop` or the end of this process. If another process does that, this one
 /// only looks that it does so with the same settings.
 pub fn start(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
     store.check_process()?;
+    check_in_place(store)?;
     let until = Instant::now() + config.timeout();
     loop {
         if let Some(lock) = store.lock_node()? {
@@ -155,13 +166,18 @@ pub fn start(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
 
 /// Runs the node on if no process does, unless it was stopped. Gives how another process runs it if one does.
 pub fn take_over(store: &Arc<Store>) -> Result<Option<Settings>, StoreError> {
-    if !store.is_in_place() {
-        return Err(refused("another store has taken the place of this one: open it again"));
-    }
+    check_in_place(store)?;
     let settings = Settings::current(store)?;
     let Some(lock) = store.lock_node()? else { return Ok(Some(settings)) };
     // It may have been stopped before the lock was free.
     run(store, &Settings::current(store)?.config, lock).map(|()| None)
+}
+
+fn check_in_place(store: &Store) -> Result<(), StoreError> {
+    match store.is_in_place() {
+        true => Ok(()),
+        false => Err(refused("another store has taken the place of this one: open it again")),
+    }
 }
 
 fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreError> {

@@ -15,9 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, Term, Version};
-use maniac_log::{
-    Draft, Durability, EntryCopy, EntryKind, Log, LogError, Losses, StoreId, TransactionNote, open_key_file,
-};
+use maniac_log::{Draft, Durability, EntryCopy, EntryKind, LogError, Losses, StoreId, TransactionNote, open_key_file};
 use maniac_seal::KeyChoice;
 
 use crate::admit;
@@ -126,9 +124,8 @@ impl Store {
     /// Makes a store that nothing was ever written to a copy of another one, of this identity and with this file `KEY`. Gives
     /// it opened anew, which everybody has to do who has it open.
     pub fn take_identity(&self, id: StoreId, key_file: Option<&[u8]>) -> Result<Arc<Store>, StoreError> {
-        let (disk, path) = (self.log.disk(), self.path());
-        let choice = self.log.keys().map_or(KeyChoice::None, |keys| keys.choice().clone());
-        let given = choice.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
+        let path = self.path();
+        let given = self.key_choice().find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
         let refused = |reason: &str| StoreError::BadNode { reason: format!("{} {reason}", path.display()) };
         if self.is_encrypted() && given.is_none() {
             return Err(refused("is encrypted, and its key has been withdrawn: give it again before you join"));
@@ -153,19 +150,20 @@ impl Store {
                 return Err(refused("is encrypted, and the cluster's store is not: join with a new one without a key"));
             }
         };
-        self.log.while_nobody_appends(|| {
-            // Not even a copy of the cluster's store: who knows what was written to it since.
-            if self.log.head().written() > Version(0) {
-                return Err(refused("holds something already: join with a new store"));
-            }
-            let (log, head) = (path.join("log"), path.join("HEAD"));
-            disk.remove(&head).map_err(StoreError::io(&head, "remove"))?;
-            // Whoever still has the old log open must not write to it any more.
-            self.log.head().set_replica();
-            disk.remove_directory(&log).map_err(StoreError::io(&log, "remove"))
-        })?;
-        Log::create_copy(disk, path, id, keys)?;
-        Store::open_with(path, OpenOptions::default(), &choice)
+        // Not even a copy of the cluster's store: who knows what was written to it since.
+        if !self.log.replace_by_copy(id, keys)? {
+            return Err(refused("holds something already: join with a new store"));
+        }
+        self.reopen()
+    }
+
+    /// The store that is in this one's place now, opened with the same key.
+    pub fn reopen(&self) -> Result<Arc<Store>, StoreError> {
+        Store::open_with(self.path(), OpenOptions::default(), &self.key_choice())
+    }
+
+    fn key_choice(&self) -> KeyChoice {
+        self.log.keys().map_or(KeyChoice::None, |keys| keys.choice().clone())
     }
 
     /// Appends an entry where the cluster's leader does. Gives the version of a transaction that counts.
