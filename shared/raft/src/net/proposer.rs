@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::lease::{Granted, Leases};
 use super::messages::{AskHead, Has, Head, Identity, MemberState, Nothing};
 use super::peer::{Peer, Peers, unavailable};
-use super::undecided::{NO_MAJORITY, NOBODY_LEADS, REFUSED, Undecided};
+use super::undecided::{NO_MAJORITY, NOBODY_LEADS, REFUSED, Undecided, left_out};
 use super::{Raft, path};
 use crate::machine::referred_by;
 use crate::members::Address;
@@ -87,7 +87,8 @@ impl Proposer {
             }
             // An attempt needs time for its answer.
             if Instant::now() + 2 * PAUSE >= until {
-                return Err(unanswered.unwrap_or_else(|| Undecided::not_taken(NOBODY_LEADS)));
+                let refusal = self.check_member().map_or_else(Undecided::from, |()| Undecided::not_taken(NOBODY_LEADS));
+                return Err(unanswered.unwrap_or(refusal));
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -116,6 +117,9 @@ impl Proposer {
             while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
         };
         match select(pin!(answer), pin!(deposed)).await {
+            Either::Left((Err(failed), _)) if failed.code() == Code::Unavailable => {
+                Err(Status::unavailable(format!("node {leader}: {}", failed.message())))
+            }
             Either::Left((answer, _)) => answer,
             Either::Right(_) => Err(Status::unavailable(format!("node {leader} has lost the lead"))),
         }
@@ -130,6 +134,12 @@ impl Proposer {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.current_leader == Some(self.0.id) && metrics.membership_config.membership().get_node(&id).is_none()
+    }
+
+    /// Refuses a node that knows that it is no member.
+    fn check_member(&self) -> Result<(), Status> {
+        let members = self.0.raft.metrics().borrow_watched().membership_config.clone();
+        members.get_node(&self.0.id).map(drop).ok_or_else(|| left_out(self.0.id))
     }
 
     fn leader(&self) -> Option<(u64, String)> {
@@ -147,6 +157,7 @@ impl Proposer {
 
     /// How far the leader is, whoever that is; `confirmed` by a majority.
     pub async fn leader_head(&self, confirmed: bool) -> Result<Head, Status> {
+        self.check_member()?;
         let (leader, address) = self.leader().ok_or_else(|| Status::unavailable(NOBODY_LEADS))?;
         match leader == self.0.id {
             true => self.head(confirmed).await,
@@ -185,6 +196,9 @@ impl Proposer {
         other: Option<u64>,
         patience: Duration,
     ) -> Result<Option<Granted>, Status> {
+        if other.is_none() {
+            self.check_member()?;
+        }
         match self.leader() {
             Some((leader, _)) if leader == self.0.id && !self.0.proposals.has_majority() => {
                 Err(Status::unavailable(NO_MAJORITY))

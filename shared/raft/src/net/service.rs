@@ -34,7 +34,7 @@ use super::messages::{
 use super::pace::Pace;
 use super::peer::unavailable;
 use super::proposer::Proposer;
-use super::undecided::REFUSED;
+use super::undecided::left_out;
 use super::{MOST_MESSAGE, PROTOCOL, Raft, checkpoint, header, path};
 use crate::node::Node;
 
@@ -155,7 +155,7 @@ impl Shared {
             return Err(Status::failed_precondition("this node is of another cluster, which has a copy of the store"));
         }
         if [path::PROPOSE, path::LEASE].contains(&path) && self.proposer.has_left_out(sender) {
-            return Err(Status::new(REFUSED, format!("node {sender} is not in the cluster")));
+            return Err(left_out(sender));
         }
         Ok(())
     }

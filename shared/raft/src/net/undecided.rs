@@ -9,6 +9,10 @@ pub const NO_MAJORITY: &str = "no majority of the nodes answers";
 /// The status of an entry that was not taken, and is not worth another attempt.
 pub const REFUSED: Code = Code::PermissionDenied;
 
+pub fn left_out(node: u64) -> Status {
+    Status::new(REFUSED, format!("node {node} is not in the cluster"))
+}
+
 #[derive(Clone, Debug)]
 pub struct Undecided {
     /// Somebody has got the entry and did not answer: it may be committed all the same, now or later.
