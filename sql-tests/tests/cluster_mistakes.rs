@@ -1,6 +1,6 @@
 //! What an operator may get wrong is refused before it costs a commit, or the cluster.
 
-use maniac_sql_tests::cluster::{Node, STEADY, cluster_of};
+use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, unite};
 use maniac_sql_tests::{Expect, Tools};
 
 const IMPATIENT: &str = r#", "election_ms": 20000, "timeout_ms": 2000"#;
@@ -43,6 +43,62 @@ fn a_majority_stays() {
     nodes[0].comes_to("SELECT silent_ms > 300 FROM maniac_cluster WHERE node = 4");
     nodes[0].refuses("SELECT maniac_cluster_promote(4)", "node 4 does not answer");
     nodes[0].insert(1);
+}
+
+#[test]
+fn the_lead_is_not_handed_to_a_dead_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", IMPATIENT);
+    nodes[2].session.kill().unwrap();
+    nodes[0].refuses("SELECT maniac_cluster_transfer_leader(3)", "node 3 does not answer");
+    nodes[0].insert(1);
+    assert!(nodes[0].leads());
+}
+
+#[test]
+fn a_node_that_has_moved_while_it_was_alone_is_found() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(cluster_of(1, directory.path(), "SELECT 1", ""));
+    let mut nodes = [1, 2].map(|id| Node::new(&Tools::find(), directory.path(), id));
+    unite(&mut nodes, "");
+    nodes[1].comes_to("SELECT count(*) = 2 FROM maniac_cluster");
+    let address = nodes[1].text("SELECT address FROM maniac_cluster WHERE node = 1");
+    assert_eq!(address, nodes[0].address);
+    nodes[1].insert(1);
+}
+
+#[test]
+fn a_leader_that_has_removed_itself_says_so() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(2, directory.path(), "SELECT 1", IMPATIENT);
+    nodes[0].text("SELECT maniac_cluster_remove(1)");
+    nodes[0].comes_to("SELECT count(*) = 0 FROM maniac_cluster WHERE is_here");
+    for sql in ["INSERT INTO t VALUES (1, 1)", "PRAGMA maniac_read = 'linearizable'; SELECT * FROM t"] {
+        nodes[0].refuses(sql, "disk I/O error");
+        assert!(nodes[0].last_error().contains("node 1 is not in the cluster"), "{}", nodes[0].last_error());
+    }
+}
+
+#[test]
+fn two_processes_join_with_one_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = cluster_of(1, directory.path(), "INSERT INTO t VALUES (1, 1)", STEADY).remove(0);
+    for id in 2..12 {
+        let mut twins = [id, id].map(|id| Node::new(&Tools::find(), directory.path(), id));
+        twins[1].address = twins[0].address.clone();
+        twins.iter_mut().for_each(|twin| drop(twin.text("SELECT count(*) FROM sqlite_schema")));
+        std::thread::scope(|scope| {
+            for twin in &mut twins {
+                let start = scope.spawn(|| twin.try_start(Some(&first.address), STEADY).unwrap());
+                // Once, one after the other.
+                if id == 2 {
+                    start.join().unwrap();
+                }
+            }
+        });
+        first.text(&format!("SELECT maniac_cluster_add({id}, '{}', 'learner')", twins[0].address));
+        twins.iter_mut().for_each(|twin| twin.comes_to("SELECT count(*) FROM t"));
+    }
 }
 
 #[test]

@@ -56,6 +56,7 @@ pub type GoOn<'a> = &'a dyn Fn() -> bool;
 
 pub struct Member {
     id: u64,
+    address: String,
     store: Arc<Store>,
     raft: Raft,
     proposer: Proposer,
@@ -244,6 +245,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     Settings::new(store, config.clone(), socket)?.write(store)?;
     let member = Arc::new(Member {
         id,
+        address: config.address(),
         store: store.clone(),
         raft,
         proposer,
@@ -369,16 +371,20 @@ impl Member {
         }
     }
 
+    /// Those who vote once a change that is under way is over.
+    fn voters(&self) -> BTreeSet<u64> {
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        members.get_joint_config().last().cloned().unwrap_or_default()
+    }
+
     /// Refuses voters of whom no majority answers now. They would count from the moment of the change, which nothing could
     /// take back.
     fn check_majority(&self, voters: &BTreeSet<u64>) -> Result<(), StoreError> {
         self.check_leads()?;
         let asked = Instant::now();
         let silent = || {
-            let is_heard =
-                |node: &MemberState| node.silent_ms.is_some_and(|ms| u128::from(ms) < asked.elapsed().as_millis());
-            let nodes = self.nodes().into_iter().filter(|node| voters.contains(&node.id) && !node.is_here);
-            nodes.filter(|node| !is_heard(node)).map(|node| node.id.to_string()).collect::<Vec<_>>()
+            let nodes = self.nodes().into_iter().filter(|node| voters.contains(&node.id));
+            nodes.filter(|node| !has_answered(node, asked)).map(|node| node.id.to_string()).collect::<Vec<_>>()
         };
         if voters.is_empty() || comes_to(asked + self.timeout.max(SILENCE), || silent().len() * 2 < voters.len()) {
             return Ok(());
@@ -434,6 +440,7 @@ impl Member {
         let at = address.0.clone();
         let greeted = wait(&self.handle, async move { proposer.greet(id, &at).await })?;
         greeted.map_err(|status| refused(format!("node {id} can't be reached at {address}: {}", status.message())))?;
+        self.tell_address(go_on)?;
         self.change(go_on, async move { raft.add_learner(id, address, false).await })?;
         let has_all = || !self.nodes().iter().any(|node| node.id == id && node.version < Some(head.0));
         comes_to(Instant::now() + CHANGE, || has_all() || !go_on() || !self.leads());
@@ -443,17 +450,26 @@ impl Member {
         if learner { Ok(()) } else { self.promote(id, go_on) }
     }
 
+    /// Corrects this node's address among the members. One that was alone may have moved unnoticed.
+    fn tell_address(&self, go_on: GoOn<'_>) -> Result<(), StoreError> {
+        if self.nodes().iter().all(|node| !node.is_here || node.address == self.address) {
+            return Ok(());
+        }
+        let (raft, moved) = (self.raft.clone(), BTreeMap::from([(self.id, Address(self.address.clone()))]));
+        self.change(go_on, async move { raft.change_membership(ChangeMembers::SetNodes(moved), true).await })
+    }
+
     /// Has a learner vote from now on.
     pub fn promote(&self, id: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
         if self.nodes().iter().any(|node| node.id == id) {
-            self.check_majority(&self.raft.voter_ids().chain([id]).collect())?;
+            self.check_majority(&self.voters().into_iter().chain([id]).collect())?;
         }
         let raft = self.raft.clone();
         self.change(go_on, async move { raft.change_membership(ChangeMembers::AddVoterIds([id].into()), true).await })
     }
 
     pub fn remove(&self, id: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
-        let (raft, mut voters) = (self.raft.clone(), self.raft.voter_ids().collect::<BTreeSet<u64>>());
+        let (raft, mut voters) = (self.raft.clone(), self.voters());
         if !self.nodes().iter().any(|node| node.id == id) {
             return Err(misconfigured(format!("the cluster has no node {id}: see maniac_cluster")));
         }
@@ -466,14 +482,19 @@ impl Member {
 
     /// Has another node lead, and returns when it does.
     pub fn transfer_leader(&self, to: u64, go_on: GoOn<'_>) -> Result<(), StoreError> {
-        if !self.raft.voter_ids().any(|voter| voter == to) {
+        if !self.voters().contains(&to) {
             return Err(misconfigured(format!("node {to} is none of those that vote: see maniac_cluster")));
         }
-        // openraft would take no more entries until another node leads.
+        // Once asked, openraft takes no more entries until another node leads.
         if to == self.id {
             return self.change(go_on, async { Ok::<_, StoreError>(()) });
         }
-        let raft = self.raft.clone();
+        self.check_leads()?;
+        let (raft, asked, head) = (self.raft.clone(), Instant::now(), Some(self.store.head().0));
+        let is_ready = |node: &MemberState| node.id == to && has_answered(node, asked) && node.version >= head;
+        if !comes_to(asked + self.timeout.max(SILENCE), || self.nodes().iter().any(is_ready)) {
+            return Err(refused(format!("node {to} does not answer, or is far behind: see maniac_cluster")));
+        }
         self.change(go_on, async move { raft.trigger().transfer_leader(to).await })?;
         match comes_to(Instant::now() + self.timeout, || self.leader() == Some(to)) {
             true => Ok(()),
