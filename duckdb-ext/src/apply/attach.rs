@@ -131,7 +131,7 @@ impl Applier {
                 let attached = applier.resume(&state, upkeep, progress)?;
                 match choices.config {
                     Some(config) if config != *applier.config() => {
-                        applier.configure(config, progress)?;
+                        applier.configure_ahead(config, progress)?;
                         applier.counted()?
                     }
                     _ => attached,

@@ -49,6 +49,25 @@ impl Applier {
         self.reconfigure(&asked, |applier, failed| applier.make_mapped(config.clone(), failed, progress))
     }
 
+    /// The same for a configuration that is written for the source's newest schema, which the mirror
+    /// may have yet to reach. A table whose mapping fits only then stops until then, and one that is
+    /// about to be dropped or renamed keeps its mapping.
+    pub(super) fn configure_ahead(&mut self, mut config: Config, progress: Progress) -> Result<Vec<Attached>> {
+        let (present, newest) = (self.selected(self.version)?, self.selected(self.source.head()?)?);
+        for source in newest.iter().filter(|source| !present.contains(source)) {
+            let Connection { session, target, .. } = self.writer.connection();
+            form(session, target, &config.tables, source, None)?;
+        }
+        let has = |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name.eq_ignore_ascii_case(name));
+        for (name, mapping) in self.mappings().iter().filter(|(name, _)| has(&present, name) && !has(&newest, name)) {
+            config.tables.set(name, mapping.clone());
+        }
+        let settled: Vec<SourceTable> = present.into_iter().filter(|source| newest.contains(source)).collect();
+        let asked =
+            |source: &str, before: &Mappings| has(&settled, source) && config.tables.get(source) != before.get(source);
+        self.reconfigure(&asked, |applier, failed| applier.make_mapped(config.clone(), failed, progress))
+    }
+
     /// Changes tables and what is written down of them in a transaction, as `stopping` does.
     pub(super) fn reconfigure<T>(
         &mut self,

@@ -135,7 +135,8 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         mirror.set(settings_of(&args.or(stored.kept_parameters().map_err(unusable)?))?);
         limits::lower(&instance.sessions.lease()?, &stored.duckdb).map_err(unusable)?;
     }
-    let rows = rows(attached.clone(), applier.version());
+    let version = applier.version();
+    let rows = rows(attached.clone(), version);
     mirror.update(|report| {
         report.widened = attached.iter().map(|table| table.copied.widened).sum();
         report.rounded = attached.iter().map(|table| table.copied.rounded).sum();
@@ -145,8 +146,11 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     mirror::start(&instance.sessions, &mirror, applier)?;
     taken.kept = true;
     let started = lake.map_or(Ok(()), |(_, lake)| lake.start(instance));
-    let make_views = |()| configured.map_or(Ok(()), |configured| configured.make_views(instance, &mirror));
-    if let Err(error) = started.and_then(make_views) {
+    let configure = |configured: Configured| {
+        configured.catch_up(&mirror, version)?;
+        configured.make_views(instance, &mirror)
+    };
+    if let Err(error) = started.and_then(|()| configured.map_or(Ok(()), configure)) {
         mirror.stop();
         instance.remove(&mirror);
         return Err(error);

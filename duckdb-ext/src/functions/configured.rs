@@ -1,8 +1,12 @@
 //! What a call of `maniac_attach` has configured: checked before anything is done, with errors that say where they are.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
 
 use super::maintained::make_view;
+use super::map::configure;
 use crate::config::{Config, Document, OfKey, ViewText};
 use crate::error::{Error, Result};
 use crate::instance::Instance;
@@ -11,6 +15,9 @@ use crate::mirror::Mirror;
 use crate::schema::Pairs;
 use crate::sessions::Lease;
 use crate::source::Source;
+
+/// How long a mirror has to reach the source's newest schema.
+const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// What a call has configured.
 pub struct Configured {
@@ -61,13 +68,31 @@ impl Configured {
         Config { views: Pairs::default(), ..self.config.clone() }
     }
 
-    /// Makes the views that the mirror has not, or not so.
+    /// Waits for a mirror that has begun with an older schema than the one that the configuration is
+    /// written for, and gives it that as it is. One that fails on the way stays as it was attached.
+    pub fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
+        let (source, config) = (&mirror.source, self.stored());
+        let head = source.head()?;
+        if source.tables(began).ok() == Some(source.tables(head)?) || mirror.wait(head, PATIENCE).is_err() {
+            return Ok(());
+        }
+        if mirror.report().mappings != config.tables {
+            configure(mirror, |_| Ok(config)).map_err(|error| self.locate(error))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the views that the mirror has not, or not so. One that has stopped may stay so.
     pub fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
+        let known = mirror.report().maintained_views;
         for (name, ViewText { query, refresh }) in &self.config.views.0 {
-            make_view(instance, mirror, name, query, refresh.as_deref()).map_err(|error| match error {
-                Error::Input(message) => self.document.complain(&format!("views.{name}"), &message),
-                error => error,
-            })?;
+            let has_stopped =
+                known.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live);
+            match make_view(instance, mirror, name, query, refresh.as_deref()) {
+                Err(Error::Input(_)) if has_stopped => {}
+                Err(Error::Input(message)) => return Err(self.document.complain(&format!("views.{name}"), &message)),
+                made => drop(made?),
+            }
         }
         Ok(())
     }

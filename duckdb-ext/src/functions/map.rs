@@ -3,11 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use maniac_base::Version;
+
 use super::attached::rows;
+use crate::apply::Applier;
+use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::host::{Args, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
-use crate::load::copy::Tally;
+use crate::load::copy::{Attached, Tally};
 use crate::load::expressions;
 use crate::mirror::{Mirror, tables_of};
 use crate::schema::{Mapping, Pairs};
@@ -79,8 +83,7 @@ pub fn asked(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, Stri
 /// The mapping is what the call says, whatever it was before: without any, the table is what it is in the source.
 fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, table, mapping) = asked(instance, args)?;
-    let shown = mirror.clone();
-    let (made, version, tell) = mirror.on_thread(move |applier| {
+    let (made, version) = configure(&mirror, move |applier| {
         if !applier.terms().selection.has(&table) {
             let message = "the mirror's choice of tables leaves it out: attach another one under another schema";
             return Err(Error::input(format!("table {table}: {message}")));
@@ -89,6 +92,20 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         applier.check_alias(&table, &mapping)?;
         let mut config = applier.config().clone();
         config.tables.set(&table, mapping);
+        Ok(config)
+    })?;
+    Ok(rows(made, version))
+}
+
+/// Gives a mirror another configuration between two batches. Returns the tables that were made anew,
+/// and their version.
+pub fn configure(
+    mirror: &Arc<Mirror>,
+    config: impl FnOnce(&mut Applier) -> Result<Config> + Send + 'static,
+) -> Result<(Vec<Attached>, Version)> {
+    let shown = mirror.clone();
+    let (made, version, tell) = mirror.on_thread(move |applier| {
+        let config = config(applier)?;
         let made = applier.configure(config, &|table: &str, tally: Arc<Tally>| shown.copying(table, tally));
         shown.update(|report| report.copying = None);
         let made = made?;
@@ -103,7 +120,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         report.rejected += made.iter().map(|table| table.copied.rejected).sum::<u64>();
         report.failed += made.iter().map(|table| table.copied.failed).sum::<u64>();
     });
-    Ok(rows(made, version))
+    Ok((made, version))
 }
 
 /// What a struct has: names with a text each.
