@@ -9,6 +9,7 @@ use maniac_base::Version;
 use super::applier::Learnt;
 use super::{Applied, Applier};
 use crate::error::Result;
+use crate::host::columns;
 use crate::load::changed_rows;
 use crate::load::copy::widen;
 use crate::load::expressions::bind;
@@ -16,7 +17,7 @@ use crate::load::rejects::Settled;
 use crate::load::transform::transform;
 use crate::load::whole_rows::complete;
 use crate::schema::{MirrorTable, Step, plan};
-use crate::source::{Commit, TableChange, Value};
+use crate::source::{Commit, SourceTable, TableChange, Value};
 use crate::target::netting::{NetTable, Nets};
 use crate::target::state::{self, Moved};
 use crate::target::upsert::Outcome;
@@ -183,6 +184,7 @@ impl Applier {
         for commit in commits {
             let mut changes = self.selected_changes(commit.schema.as_deref().unwrap_or_default());
             let mapped = self.map_changes(&mut changes, &learnt.failed)?;
+            self.keep_taken_names(&changes);
             // Rejects name tables and columns, and are right again after a copy.
             let rejects = &self.rejects;
             let writer = &self.writer;
@@ -202,6 +204,18 @@ impl Applier {
             unfollowed.extend(commit.unfollowed().map(String::as_str).filter(|name| !is_copied(name)));
         }
         Ok(Followed { rows: nets.finish(), unfollowed, copies, altered })
+    }
+
+    /// Keeps tables from getting the name of one that is in the schema for another reason, such as a history.
+    fn keep_taken_names(&mut self, changes: &[TableChange]) {
+        let Connection { session, target, .. } = self.writer.connection();
+        let has_new_name =
+            |change: &&TableChange| change.before.as_ref() != change.after.as_ref().map(|after| &after.name);
+        for SourceTable { name, .. } in changes.iter().filter(has_new_name).filter_map(|change| change.after.as_ref()) {
+            if self.tables.names().is_free(name) && columns(session, &target.catalog, &target.schema, name).is_some() {
+                self.tables.names().keep(name);
+            }
+        }
     }
 
     /// The changes as far as the mirror has the tables.
