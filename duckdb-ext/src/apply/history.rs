@@ -65,13 +65,13 @@ impl Applier {
         let Connection { session, target, .. } = self.writer.connection();
         // Somebody may have dropped it.
         let changed = changed.filter(|_| columns(session, &target.catalog, &target.schema, name).is_some());
+        self.writer.choose_view_storage(table.has_fractions())?;
         if changed.is_none() {
             self.writer.pin_schema();
             self.rename_keys(&table, name)?;
             self.shape_history(&table, kept)?;
             self.writer.pin_schema();
         }
-        self.writer.choose_view_storage(table.has_fractions())?;
         let Connection { session, target, .. } = self.writer.connection();
         let (now, history) = (target.table(&table.name), target.table(name));
         let names = |columns: &mut dyn Iterator<Item = &str>| columns.map(quote).collect::<Vec<_>>().join(", ");
@@ -167,7 +167,9 @@ impl Applier {
         // What is written down is as it was before the transaction.
         let stored = state::read_tables(session, target)?;
         let former = stored.place(&table.source).map_or(Vec::new(), |place| keys(&stored[place]));
-        let renamed = former.into_iter().zip(keys(table)).filter(|(from, to)| has(from) && !has(to));
+        // Where the table still has that column, it has got another key.
+        let is_gone = |name: &str| table.shown().iter().all(|(column, _)| !column.eq_ignore_ascii_case(name));
+        let renamed = former.into_iter().zip(keys(table)).filter(|(from, to)| has(from) && is_gone(from) && !has(to));
         for (from, to) in renamed {
             self.writer.alter(&Step::RenameColumn { table: history.to_string(), from, to })?;
         }
@@ -212,31 +214,29 @@ impl Applier {
             let wanted = if history.has_versions { "is no history" } else { "has no soft deletes" };
             return Err(complain(format!("there is a table {name} that {wanted}: choose another name, or drop it")));
         }
-        for (column, data_type) in shown {
-            let (column, before) = (quote(column), type_of(column));
-            let refusal = || {
-                let before = before.unwrap_or_default();
-                complain(format!(
+        let mut casts = Vec::new();
+        for (column, data_type) in &shown {
+            let Some(before) = type_of(column).filter(|before| before != data_type) else { continue };
+            // Old rows are nowhere else, and must not be rounded.
+            let (column, cast) = (quote(column), format!("CAST({} AS {data_type})", quote(column)));
+            let changed = format!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
+            if session.value(&format!("SELECT 'one' FROM {place} WHERE {changed} LIMIT 1"))?.is_some() {
+                return Err(complain(format!(
                     "{column} of {name} is {before} and can't become {data_type}: choose another name for a new one"
-                ))
-            };
-            let change = match before {
-                Some(before) if before == data_type => continue,
-                Some(before) => {
-                    // Old rows are nowhere else, and must not be rounded.
-                    let back = format!("TRY_CAST(TRY_CAST({column} AS {data_type}) AS {before})");
-                    if session
-                        .value(&format!("SELECT 'one' FROM {place} WHERE {back} IS DISTINCT FROM {column} LIMIT 1"))?
-                        .is_some()
-                    {
-                        return Err(refusal());
-                    }
-                    format!("ALTER COLUMN {column} SET DATA TYPE {data_type}")
-                }
-                None => format!("ADD COLUMN {column} {data_type}"),
-            };
-            session.run(&format!("ALTER TABLE {place} {change}")).map_err(|_| refusal())?;
+                )));
+            }
+            casts.push(format!("{cast} AS {column}"));
         }
-        Ok(())
+        let mut added = shown.iter().filter(|(column, _)| type_of(column).is_none());
+        let run = |sql: String| session.run(&sql).map(drop).map_err(|error| complain(format!("{name}: {error}")));
+        if casts.is_empty() {
+            return added.try_for_each(|(column, data_type)| {
+                run(format!("ALTER TABLE {place} ADD COLUMN {} {data_type}", quote(column)))
+            });
+        }
+        // DuckLake alters few types in place.
+        let added: String =
+            added.map(|(column, data_type)| format!(", NULL::{data_type} AS {}", quote(column))).collect();
+        run(format!("CREATE OR REPLACE TABLE {place} AS SELECT * REPLACE ({}){added} FROM {place}", casts.join(", ")))
     }
 }
