@@ -20,7 +20,10 @@ pub fn lend(
     changes: &NetTable,
     before: Version,
 ) -> Option<[(Loan, String); 2]> {
-    if !table.key_is_rowid || changes.changes.is_empty() {
+    // A computed value would keep its collation, which the table's column does not have.
+    let mut shown = table.projection.iter().flat_map(|projection| &projection.shown);
+    let may_collate = shown.any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
+    if !table.key_is_rowid || changes.changes.is_empty() || may_collate {
         return None;
     }
     let (mut rowids, mut new) = (Vec::new(), Vec::new());

@@ -116,8 +116,11 @@ impl Touched {
         if self.lists.is_some() {
             return self.pruning(texts);
         }
-        let names: Vec<String> = self.columns.iter().map(|column| format!("_maniac_t.{}", column.name)).collect();
-        format!("EXISTS (SELECT 1 FROM {} AS _maniac_t WHERE {})", self.relation, same(&names, texts))
+        // A name without its table, as in a lambda, must not find one of the relation's columns.
+        let names: Vec<String> = self.columns.iter().map(|column| format!("_maniac_{}", column.name)).collect();
+        let renamed = self.columns.iter().zip(&names).map(|(column, name)| format!(", {} AS {name}", column.name));
+        let rows = format!("SELECT 1 AS _maniac_one{} FROM {}", renamed.collect::<String>(), self.relation);
+        format!("EXISTS (SELECT 1 FROM ({rows}) WHERE {})", same(&names, texts))
     }
 }
 
