@@ -110,6 +110,26 @@ fn they_follow_the_writer() {
 }
 
 #[test]
+fn a_mirror_says_that_its_bucket_is_out_of_reach() {
+    let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
+    let (server, bucket) = lakes::s3().unwrap();
+    let proxy = Proxy::before(server, 1).unwrap();
+    write_profile(directory.path(), &proxy.address).unwrap();
+    let url = format!("s3://{bucket}/out-of-reach/{}", std::process::id());
+    let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
+    writer.open("file:shop.maniac?vfs=maniac").unwrap();
+    writer.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"));
+    // One follows the bucket, and the other one only reads the cache.
+    let mut mirrors = [Kind::Duckdb, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
+    mirrors.iter_mut().for_each(|mirror| drop(mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')"))));
+    let status = "SELECT state, ifnull(last_error LIKE '%is not followed for now%', false) FROM maniac_status()";
+    for (is_closed, wanted) in [(true, "Error|true"), (false, "Streaming|false")] {
+        proxy.close(is_closed);
+        mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, wanted));
+    }
+}
+
+#[test]
 fn a_bucket_is_only_read() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let mut session = Session::new(Kind::Sqlite, &tools, directory.path());

@@ -47,7 +47,11 @@ impl Source for LocalSource {
     }
 
     fn check_contact(&self) -> Result<()> {
-        self.store().check_contact().map_err(of_store)
+        let (store, location) = (self.store(), &self.identity.location);
+        match maniac_remote::is_url(location).then(|| maniac_remote::replica_failure(&store)).flatten() {
+            Some(failure) => Err(Error::source(format!("{location} is not followed for now: {failure}"))),
+            None => store.check_contact().map_err(of_store),
+        }
     }
 
     fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {

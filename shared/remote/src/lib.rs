@@ -35,5 +35,5 @@ pub use error::RemoteError;
 pub use garbage::BucketGarbage;
 pub use partial::{Progress, bring_here, fetch_rest};
 pub use place::asks_for_integrity_check;
-pub use replica::{is_url, replica};
+pub use replica::{is_url, replica, replica_failure};
 pub use restore::restore;

@@ -87,6 +87,15 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     Ok(store)
 }
 
+/// Why the last look at its bucket has failed, in whichever process, if it has.
+pub fn replica_failure(replica: &Store) -> Option<String> {
+    fs::read_to_string(failure_path(replica.path())).ok()
+}
+
+fn failure_path(store: &Path) -> PathBuf {
+    store.with_extension("failure")
+}
+
 /// Keeps all others from making, opening or removing the store at a path.
 fn lock(store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
     let path = store.with_extension("lock");
@@ -128,7 +137,15 @@ impl Follower {
             }
             passed = Duration::ZERO;
             // What can't be reached now may be there the next time, and until then readers have what is here.
-            if matches!(self.follow(&is_read), Ok(false)) {
+            let followed = self.follow(&is_read);
+            if self.lock.is_some() && is_read() {
+                // Readers do without it.
+                let _ = match &followed {
+                    Ok(_) => fs::remove_file(failure_path(&self.path)),
+                    Err(error) => fs::write(failure_path(&self.path), error.to_string()),
+                };
+            }
+            if matches!(followed, Ok(false)) {
                 // If this fails, it is tried again.
                 let _ = lock(&self.path).map(|_alone| is_read().then(|| fs::remove_dir_all(&self.path)));
             }
