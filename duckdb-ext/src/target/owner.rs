@@ -56,11 +56,14 @@ fn host() -> String {
     format!("{} {}", read("/proc/sys/kernel/hostname"), read("/proc/sys/kernel/random/boot_id"))
 }
 
-/// When a process started, in ticks since the machine did: field 22 of its stat line, counted behind the name, which
-/// is in parentheses and may hold anything.
+/// When a process started, in ticks since the machine did. Nothing if it has ended, even if its parent
+/// has yet to ask how.
 fn started(process: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
+    // Fields are numbered as in proc_pid_stat(5). The second is the name, in parentheses, and may hold anything.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let [state, threads, started] = [3, 20, 22].map(|number| fields.get(number - 3).copied());
+    started.filter(|_| (state, threads) != (Some("Z"), Some("1")))?.parse().ok()
 }
 
 #[cfg(test)]
@@ -80,6 +83,20 @@ mod tests {
         let owner = new_owner();
         assert!(owner.started > 0);
         assert!(!is_alive(&owner));
+    }
+
+    #[test]
+    fn a_zombie_is_no_rival() {
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let owner = Owner { process: child.id(), started: started(child.id()).unwrap(), ..new_owner() };
+        assert!(is_alive(&owner));
+        child.kill().unwrap();
+        let has_ended = (0..6000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            !is_alive(&owner)
+        });
+        child.wait().unwrap();
+        assert!(has_ended);
     }
 
     #[test]
