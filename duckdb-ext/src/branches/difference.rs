@@ -10,11 +10,14 @@ use parking_lot::Mutex;
 use crate::error::{Error, Result};
 use crate::host::{Answer, Question, Session, Wanted};
 use crate::mirror::Mirror;
-use crate::schema::{MirrorTable, Names, Tables, quote};
+use crate::schema::{ColumnType, MirrorTable, Names, Tables, fit, quote};
 use crate::sessions::Sessions;
 use crate::source::Value;
 use crate::target::netting::net;
 use crate::target::{shown_version, state, upsert};
+
+/// The first mirror's rows, until the transaction is rolled back.
+const BEFORE: &str = "temp.main._maniac_before";
 
 pub struct BranchDifference {
     pub sessions: Arc<Sessions>,
@@ -60,14 +63,12 @@ impl BranchDifference {
         };
         let changes = net(&[differing]).into_iter().find(|(name, _)| *name == new.source).unwrap_or_default().1;
         let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
-        if keys.is_empty() {
-            return session.answer(&self.no_rows(&old, &new));
-        }
-        // The rows of both are found by the same keys, also where these are in a temporary table.
-        upsert::of_keys(session, &from.target, &old, &keys, |old_rows| {
-            upsert::of_keys(session, &to.target, &new, &keys, |new_rows| {
-                session.answer(&statement((&old, old_rows), (&new, new_rows)))
-            })
+        // One side may have widened its key. The keys of both may be in the same temporary table.
+        rows_of(session, from, &old, &keys, |old_rows| {
+            session.run(&format!("CREATE TEMP TABLE {BEFORE} AS SELECT t.* FROM {old_rows}")).map(drop)
+        })?;
+        rows_of(session, to, &new, &keys, |new_rows| {
+            session.answer(&statement((&old, &format!("{BEFORE} AS t")), (&new, new_rows)))
         })
     }
 
@@ -81,9 +82,7 @@ impl BranchDifference {
     }
 
     fn no_rows(&self, old: &MirrorTable, new: &MirrorTable) -> String {
-        let none =
-            |mirror: &Mirror, table: &MirrorTable| format!("{} AS t WHERE false", mirror.target.table(&table.name));
-        statement((old, &none(&self.from, old)), (new, &none(&self.to, new)))
+        statement((old, &no_row(&self.from, old)), (new, &no_row(&self.to, new)))
     }
 
     fn table_of(&self, mirror: &Mirror, tables: &Tables, is_it: impl Fn(&MirrorTable) -> bool) -> Result<MirrorTable> {
@@ -94,6 +93,26 @@ impl BranchDifference {
             Error::input(format!("mirror {} has no table {} (tables: {})", mirror.name, self.table, names.join(", ")))
         })
     }
+}
+
+/// Shows `read` what to select a mirror's rows from, as `t`: those of the keys that its table can hold.
+fn rows_of<T>(
+    session: &Session,
+    mirror: &Mirror,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+    read: impl FnOnce(&str) -> Result<T>,
+) -> Result<T> {
+    let fits = |(value, place): (&Value, &usize)| fit(value, table.columns[*place].column_type).is_some();
+    let keys: Vec<&[Value]> = keys.iter().copied().filter(|key| key.iter().zip(&table.key).all(fits)).collect();
+    match keys.is_empty() {
+        true => read(&no_row(mirror, table)),
+        false => upsert::of_keys(session, &mirror.target, table, &keys, read),
+    }
+}
+
+fn no_row(mirror: &Mirror, table: &MirrorTable) -> String {
+    format!("{} AS t WHERE false", mirror.target.table(&table.name))
 }
 
 /// The version that a mirror shows, and its tables.
@@ -108,7 +127,12 @@ fn statement((old, old_rows): (&MirrorTable, &str), (new, new_rows): (&MirrorTab
         table.key.iter().map(|place| quote(&table.columns[*place].name)).collect()
     };
     let (old_key, new_key) = (key_of(old), key_of(new));
-    let same = old_key.iter().zip(&new_key).map(|(old, new)| format!("o.{old} IS NOT DISTINCT FROM n.{new}"));
+    let is_text = |table: &MirrorTable, at: usize| table.columns[table.key[at]].column_type == ColumnType::Varchar;
+    let same = old_key.iter().zip(&new_key).enumerate().map(|(at, (one, other))| {
+        // DuckDB would read the text as the other type, and fail.
+        let cast = if is_text(old, at) == is_text(new, at) { "" } else { "::VARCHAR" };
+        format!("o.{one}{cast} IS NOT DISTINCT FROM n.{other}{cast}")
+    });
     let same = same.collect::<Vec<_>>().join(" AND ");
     let mut names = Names::default();
     old.shown().into_iter().chain(new.shown()).for_each(|(name, _)| names.keep(name));
