@@ -185,7 +185,8 @@ impl Proposer {
 
     /// This node's turn to write on a branch, if it leads and nobody has that.
     pub fn lease_at_once(&self, branch: BranchId) -> Option<Granted> {
-        let may_grant = self.leads() && self.0.proposals.has_majority();
+        // One that has taken itself out leads on for a moment.
+        let may_grant = self.leads() && self.check_member().is_ok() && self.0.proposals.has_majority();
         may_grant.then(|| self.0.leases.try_take(branch, self.0.id))?.map(|lease| self.grant(lease))
     }
 
