@@ -68,6 +68,21 @@ fn a_node_that_has_moved_while_it_was_alone_is_found() {
 }
 
 #[test]
+fn a_leader_keeps_the_address_that_it_was_added_with() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = cluster_of(1, directory.path(), "SELECT 1", STEADY).remove(0);
+    let [mut second, mut third] = [2, 3].map(|id| Node::new(&Tools::find(), directory.path(), id));
+    second.try_start(Some(&first.address), STEADY).unwrap();
+    let name = second.address.replace("127.0.0.1", "localhost");
+    assert_ne!(name, second.address);
+    first.text(&format!("SELECT maniac_cluster_add(2, '{name}'), maniac_cluster_transfer_leader(2)"));
+    second.comes_to("SELECT role = 'leader' FROM maniac_cluster WHERE is_here");
+    third.try_start(Some(&first.address), STEADY).unwrap();
+    second.text(&format!("SELECT maniac_cluster_add(3, '{}')", third.address));
+    assert_eq!(second.text("SELECT address FROM maniac_cluster WHERE node = 2"), name);
+}
+
+#[test]
 fn a_leader_that_has_removed_itself_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(2, directory.path(), "SELECT 1", IMPATIENT);

@@ -450,9 +450,9 @@ impl Member {
         if learner { Ok(()) } else { self.promote(id, go_on) }
     }
 
-    /// Corrects this node's address among the members. One that was alone may have moved unnoticed.
+    /// Corrects this node's address if it is alone: it may have moved unnoticed. Others know it by the one that it was added with.
     fn tell_address(&self, go_on: GoOn<'_>) -> Result<(), StoreError> {
-        if self.nodes().iter().all(|node| !node.is_here || node.address == self.address) {
+        if self.nodes().iter().any(|node| !node.is_here || node.address == self.address) {
             return Ok(());
         }
         let (raft, moved) = (self.raft.clone(), BTreeMap::from([(self.id, Address(self.address.clone()))]));
