@@ -88,12 +88,13 @@ pub fn run() -> Outcome<String> {
          own:\n\n{followed}\n\
          The leader is killed {} times while another node writes without pause. The third one has its next commit after {} ms \
          (least, quartiles and most).\n\nThe process that runs a node is killed as often. Another one on its machine has its \
-         next commit after {} ms.\n",
+         next commit after {} ms at a follower, and after {} ms at the leader.\n",
         seconds(),
         table.finish(),
         stops.len(),
         quartiles(&stops),
-        quartiles(&takeovers()?),
+        quartiles(&takeovers(2)?),
+        quartiles(&takeovers(0)?),
     ))
 }
 
@@ -295,19 +296,20 @@ fn failover() -> Outcome<Vec<f64>> {
     Ok(stops)
 }
 
-/// Kills the process that runs a follower again and again. Gives the milliseconds until another one there has committed.
-fn takeovers() -> Outcome<Vec<f64>> {
+/// Kills the process that runs a node again and again; the first node leads. Gives the milliseconds until another process
+/// there has committed.
+fn takeovers(place: usize) -> Outcome<Vec<f64>> {
     let directory = scratch()?;
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
-    let mut guest = Node::new(&Tools::find(), directory.path(), 3);
+    let mut guest = Node::new(&Tools::find(), directory.path(), place + 1);
     let mut times = Vec::new();
     for kill in 0..KILLS.div_ceil(scale() as usize) {
         guest.insert(2 * kill);
-        nodes[2].session.kill()?;
+        nodes[place].session.kill()?;
         let killed = Instant::now();
         guest.insert(2 * kill + 1);
         times.push(killed.elapsed().as_secs_f64() * 1000.0);
-        std::mem::swap(&mut nodes[2].session, &mut guest.session);
+        std::mem::swap(&mut nodes[place].session, &mut guest.session);
     }
     Ok(times)
 }

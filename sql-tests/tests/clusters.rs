@@ -133,7 +133,23 @@ fn a_read_that_may_be_old_asks_nobody_until_it_would_be_older() {
     assert_eq!(nodes[2].text("PRAGMA maniac_read = 3600000; SELECT count(*) FROM t"), "3600000|1");
     nodes[..2].iter_mut().for_each(|node| node.session.kill().unwrap());
     assert_eq!(nodes[2].text("SELECT count(*) FROM t"), "1");
+    std::thread::sleep(cluster::PAUSE);
     nodes[2].refuses("PRAGMA maniac_read = 1; SELECT count(*) FROM t", "disk I/O error");
+}
+
+#[test]
+fn the_process_that_takes_a_leader_over_waits_for_no_election() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster::cluster_of(3, directory.path(), "SELECT 1", r#", "election_ms": 60000"#);
+    let mut guest = Node::new(&Tools::find(), directory.path(), 1);
+    for round in 0..3 {
+        guest.insert(2 * round);
+        nodes[0].session.kill().unwrap();
+        guest.insert(2 * round + 1);
+        std::mem::swap(&mut nodes[0].session, &mut guest.session);
+    }
+    assert!(nodes[0].leads());
+    nodes[2].comes_to("SELECT count(*) = 6 FROM t");
 }
 
 #[test]

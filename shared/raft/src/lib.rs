@@ -14,6 +14,7 @@
 mod client;
 mod config;
 mod copy;
+mod election;
 mod intake;
 #[cfg(test)]
 mod intake_tests;
@@ -40,6 +41,7 @@ mod written;
 pub use client::{attach, nodes};
 pub use config::Config;
 pub use copy::open_copy;
+pub use election::{stand_again, vote};
 pub use intake::Intake;
 pub use location::Location;
 pub use log_store::LogStore;

@@ -19,6 +19,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 use crate::config::{Config, misconfigured, refused};
+use crate::election::stand_again;
 use crate::intake::Fate;
 use crate::log_store::LogStore;
 use crate::machine::{Machine, referred_by};
@@ -227,6 +228,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
         let (listener, socket) = socket::listen(&directory)?;
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
+        stand_again(&node, &raft).await.map_err(io::Error::other)?;
         let proposer = Proposer::new(id, node.clone(), raft.clone(), peers);
         let service = Service::new(id, node, raft.clone(), proposer.clone(), pace);
         let mut server = Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(SILENCE));

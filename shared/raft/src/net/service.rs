@@ -36,6 +36,7 @@ use super::peer::unavailable;
 use super::proposer::Proposer;
 use super::undecided::left_out;
 use super::{MOST_MESSAGE, PROTOCOL, Raft, checkpoint, header, path};
+use crate::election;
 use crate::node::Node;
 
 /// No commit waits longer.
@@ -196,7 +197,11 @@ impl Shared {
                 let vote = async |ballot: Ballot| {
                     let ballot = ballot.open()?;
                     self.check_term(ballot.vote.leader_id.term)?;
-                    let voted = if path == path::VOTE { raft.vote(ballot).await } else { raft.pre_vote(ballot).await };
+                    let voted = if path == path::VOTE {
+                        election::vote(raft, ballot).await
+                    } else {
+                        raft.pre_vote(ballot).await
+                    };
                     Ok(Voted::new(&voted.map_err(unavailable)?))
                 };
                 one(request, vote).await

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_raft::{Address, Job, LogStore, Machine, Node, Proposals, Worker, safe_settings};
+use maniac_raft::{Address, Job, LogStore, Machine, Node, Proposals, Worker, safe_settings, stand_again};
 use maniac_store::{Commit, Durability, Limits, OpenOptions, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Config as Settings, ServerState, SnapshotPolicy};
@@ -140,6 +140,8 @@ impl Cluster {
                 let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
                 let network = Network { links: links.clone(), from: n as u64 };
                 let raft = Raft::new(n as u64, settings, network, log, machine).await.map_err(io::Error::other)?;
+                // It fails if the node has stopped already, which is seen later.
+                drop(stand_again(&node, &raft).await);
                 let proposals = Proposals::new(node.clone(), raft.clone());
                 Ok::<_, io::Error>(Running { store, node, raft, proposals })
             };

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use maniac_raft::{Address, Checkpointed, Machine, Node, Proposals, Types};
+use maniac_raft::{Address, Checkpointed, Machine, Node, Proposals, Types, vote};
 use maniac_store::Store;
 use openraft::error::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -128,7 +128,7 @@ impl RaftNetworkV2<Config> for Link {
         request: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.ask(request, option, |raft, request| async move { raft.vote(request).await }).await
+        self.ask(request, option, |raft, request| async move { vote(&raft, request).await }).await
     }
 
     async fn pre_vote(
