@@ -51,7 +51,8 @@ impl Applier {
 
     /// The same for a configuration that is written for the source's newest schema, which the mirror
     /// may have yet to reach. A table whose mapping fits only then stops until then, and one that is
-    /// about to be dropped or renamed keeps its mapping.
+    /// about to be dropped or renamed keeps its mapping. Of one that is about to change, no column
+    /// appears that is left out now.
     pub(super) fn configure_ahead(&mut self, mut config: Config, progress: Progress) -> Result<Vec<Attached>> {
         let (present, newest) = (self.selected(self.version)?, self.selected(self.source.head()?)?);
         for source in newest.iter().filter(|source| !present.contains(source)) {
@@ -62,7 +63,15 @@ impl Applier {
         for (name, mapping) in self.mappings().iter().filter(|(name, _)| has(&present, name) && !has(&newest, name)) {
             config.tables.set(name, mapping.clone());
         }
-        let settled: Vec<SourceTable> = present.into_iter().filter(|source| newest.contains(source)).collect();
+        let (settled, changing): (Vec<_>, Vec<_>) = present.into_iter().partition(|source| newest.contains(source));
+        for source in &changing {
+            let Some(former) = self.mappings().get(&source.name) else { continue };
+            let mut mapping = config.tables.get(&source.name).cloned().unwrap_or_default();
+            let (was, is) = (former.chosen(), mapping.chosen());
+            let names = source.columns.iter().map(|column| &column.name);
+            mapping.exclude.extend(names.filter(|name| is.has(name) && !was.has(name)).cloned());
+            config.tables.set(&source.name, mapping);
+        }
         let asked =
             |source: &str, before: &Mappings| has(&settled, source) && config.tables.get(source) != before.get(source);
         self.reconfigure(&asked, |applier, failed| applier.make_mapped(config.clone(), failed, progress))

@@ -64,7 +64,7 @@ const DEFAULT_BATCH_TIMEOUT_MS: i64 = 100;
 
 fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let location = args.text_at(0, "the store to mirror")?;
-    let configured = args.text("config").map(|given| Configured::read(&given)).transpose()?;
+    let mut configured = args.text("config").map(|given| Configured::read(&given)).transpose()?;
     let given = match &configured {
         Some(configured) => args.or(configured.of_key(configured.config.parameters())?),
         None => args.clone(),
@@ -89,7 +89,7 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             "maintain_every_s, keep_snapshots_s and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
         ));
     }
-    if let Some(configured) = &configured {
+    if let Some(configured) = &mut configured {
         configured.check(&session, &*source)?;
         configured.of_key(limits::lower(&session, &configured.config.duckdb))?;
     }

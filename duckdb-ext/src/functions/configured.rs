@@ -14,7 +14,7 @@ use crate::load::expressions;
 use crate::mirror::Mirror;
 use crate::schema::Pairs;
 use crate::sessions::Lease;
-use crate::source::Source;
+use crate::source::{Source, SourceTable};
 
 /// How long a mirror has to reach the source's newest schema.
 const PATIENCE: Duration = Duration::from_secs(3600);
@@ -23,13 +23,15 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 pub struct Configured {
     document: Document,
     pub config: Config,
+    /// The source's tables that it is written for: those that `check` has seen.
+    schema: Vec<SourceTable>,
 }
 
 impl Configured {
     pub fn read(given: &str) -> Result<Configured> {
         let document = Document::open(given)?;
         let config = document.read()?;
-        Ok(Configured { document, config })
+        Ok(Configured { document, config, schema: Vec::new() })
     }
 
     /// Says where the key is that is to blame.
@@ -47,11 +49,9 @@ impl Configured {
     }
 
     /// Fails if the source has not the tables that are mapped, or an expression can't be computed.
-    pub fn check(&self, session: &Lease, source: &dyn Source) -> Result<()> {
-        if self.config.tables.is_empty() {
-            return Ok(());
-        }
-        let tables = source.tables(source.head()?)?;
+    pub fn check(&mut self, session: &Lease, source: &dyn Source) -> Result<()> {
+        self.schema = source.tables(source.head()?)?;
+        let tables = &self.schema;
         for (name, mapping) in self.config.tables.iter() {
             let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(name)) else {
                 let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
@@ -73,12 +73,15 @@ impl Configured {
     pub fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
         let (source, config) = (&mirror.source, self.stored());
         let head = source.head()?;
-        if source.tables(began).ok() == Some(source.tables(head)?) || mirror.wait(head, PATIENCE).is_err() {
+        let is_behind = source.tables(began).ok().as_ref() != Some(&self.schema);
+        if !is_behind || mirror.wait(head, PATIENCE).is_err() || mirror.report().mappings == config.tables {
             return Ok(());
         }
-        if mirror.report().mappings != config.tables {
-            configure(mirror, |_| Ok(config)).map_err(|error| self.locate(error))?;
+        // A table that was renamed since would lose its mapping.
+        if source.tables(source.head()?)? != self.schema {
+            return Err(Error::input("the source's schema has changed while the mirror caught up: attach it again"));
         }
+        configure(mirror, |_| Ok(config)).map_err(|error| self.locate(error))?;
         Ok(())
     }
 

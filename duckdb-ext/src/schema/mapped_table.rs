@@ -9,7 +9,7 @@ use super::layout::Layout;
 use super::mapping::{Complaint, Mapping};
 use super::names::{Names, quote};
 use super::projection::{Projection, Shown};
-use super::{ColumnType, MirrorColumn, MirrorTable, Selection};
+use super::{ColumnType, MirrorColumn, MirrorTable};
 
 /// A column on its way into the table.
 struct Column {
@@ -112,7 +112,7 @@ fn check_names(mapping: &Mapping, table: &str, inputs: &[String]) -> Result<(), 
 
 /// The columns that a mapping chooses and computes.
 fn columns(mapping: &Mapping, table: &MirrorTable, inputs: &[String]) -> Result<Vec<Column>, Complaint> {
-    let chosen = Selection { tables: mapping.columns.clone(), exclude: mapping.exclude.clone() };
+    let chosen = mapping.chosen();
     let mut columns = Vec::new();
     for (place, input) in inputs.iter().enumerate() {
         let renamed = mapping.rename.get(input);

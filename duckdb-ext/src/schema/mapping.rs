@@ -8,6 +8,7 @@ use std::marker::PhantomData;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::selection::Selection;
 use crate::source::TableChange;
 
 /// A query over one table: some of its columns, and what expressions make of them, in the rows that meet a condition.
@@ -50,6 +51,11 @@ pub struct Mapping {
 }
 
 impl Mapping {
+    /// The source's columns that it shows, beside those of the key.
+    pub fn chosen(&self) -> Selection {
+        Selection { tables: self.columns.clone(), exclude: self.exclude.clone() }
+    }
+
     pub fn has_history(&self) -> bool {
         self.history.is_some() || self.soft_deletes.is_some()
     }
