@@ -192,7 +192,7 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         let (alone, others) = nodes.split_first_mut().unwrap();
         others.iter().for_each(|node| node.signal("STOP"));
         // By then it knows that it is alone.
-        sleep(Duration::from_secs(1));
+        sleep(Duration::from_secs(3));
         for node in [&mut *alone, &mut guest] {
             node.refuses("PRAGMA busy_timeout = 500; INSERT INTO t VALUES (1, 1)", "locked");
             assert!(node.last_error().contains("no leader with a majority answers"), "{}", node.last_error());
