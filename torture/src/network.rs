@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 pub struct Network {
     name: String,
@@ -23,7 +24,9 @@ fn hardware(machine: usize) -> String {
 impl Network {
     /// Machines 1 to `machines`. Only root can make them.
     pub fn new(machines: usize) -> Result<Network, String> {
-        let network = Network { name: format!("maniac{}", std::process::id()), machines };
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let name = format!("maniac{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let network = Network { name, machines };
         let bridge = network.namespace(0);
         ip(&format!("netns add {bridge}"))?;
         ip(&format!("-n {bridge} link add bridge type bridge"))?;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use maniac_sql_tests::cluster::{Node, STEADY, certificates, unite};
+use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, certificates, unite};
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 use maniac_torture::engine::scratch;
 use maniac_torture::faults::{DATA, Faults, SYNCS};
@@ -55,23 +55,52 @@ fn a_commit_is_one_write_and_one_fsync_on_each_node() {
     }
 }
 
-#[test]
-fn entries_are_compressed_on_their_way_to_another_machine() {
-    let network = match Network::new(2) {
-        Ok(network) => network,
-        Err(reason) => return println!("skipped, since there are no network namespaces: {reason}"),
-    };
-    let (tools, directory) = (Tools::find(), scratch());
-    certificates(directory.path());
+/// A cluster with an empty table, each node on a machine of its own.
+fn far_apart(count: usize, directory: &Path) -> Option<(Vec<Node>, Network)> {
+    let network = Network::new(count);
+    let network =
+        network.inspect_err(|reason| println!("skipped, since there are no network namespaces: {reason}")).ok()?;
+    let tools = Tools::find();
+    certificates(directory);
     let node = |n: usize| {
-        let sqlite3 = network.program(n, &[], &tools.sqlite3, directory.path());
-        let mut node = Node::new(&Tools { sqlite3, ..tools.clone() }, directory.path(), n);
+        let sqlite3 = network.program(n, &[], &tools.sqlite3, directory);
+        let mut node = Node::new(&Tools { sqlite3, ..tools.clone() }, directory, n);
         node.address = format!("{}:5001", Network::address(n));
         node
     };
-    let mut nodes = [1, 2].map(node);
+    let mut nodes: Vec<Node> = (1..=count).map(node).collect();
     nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
     unite(&mut nodes, &format!(r#"{STEADY}, "certificate": "by-ca.pem", "key": "by-ca.key", "authority": "ca.pem""#));
+    Some((nodes, network))
+}
+
+/// A node that stands still answers nothing, while its machine takes what comes.
+#[test]
+fn a_batch_goes_to_another_machine_before_the_last_is_answered() {
+    const BYTES: u64 = 10_000;
+    let directory = scratch();
+    let Some((mut nodes, network)) = far_apart(3, directory.path()) else { return };
+    // Word of what is committed, or a heartbeat, may take the place of a batch with entries.
+    let attempt = |round: u64| {
+        nodes[2].comes_to(&format!("SELECT count(*) = {} FROM t", 3 * round));
+        nodes[2].signal("STOP");
+        let received = [0; 3].map(|_| {
+            let before = network.received(3);
+            nodes[0].text(&format!("INSERT INTO t(x) VALUES (randomblob({BYTES}))"));
+            std::thread::sleep(PAUSE);
+            network.received(3) - before
+        });
+        nodes[2].signal("CONT");
+        println!("{received:?} bytes");
+        received.iter().filter(|bytes| **bytes > BYTES).count()
+    };
+    assert!((0..20).map(attempt).any(|batches| batches > 1));
+}
+
+#[test]
+fn entries_are_compressed_on_their_way_to_another_machine() {
+    let directory = scratch();
+    let Some((mut nodes, network)) = far_apart(2, directory.path()) else { return };
     let [random, regular] = ["randomblob(1000000)", "printf('%.1000000c', 'x')"].map(|value| {
         let before = network.received(2);
         nodes[0].text(&format!("INSERT INTO t(x) VALUES ({value})"));
