@@ -1,6 +1,6 @@
 //! The two things that are compared: a store through the VFS, and a plain file in WAL mode, in one SQLite library.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use maniac_sql_tests::Tools;
 use rusqlite::Connection;
@@ -16,6 +16,11 @@ pub enum Engine {
 impl Engine {
     pub const BOTH: [Self; 2] = [Self::Stock, Self::Maniac];
 
+    /// Where the database of that name is in `directory`.
+    pub fn path(self, directory: &Path, name: &str) -> PathBuf {
+        directory.join(name).with_added_extension(if self == Self::Stock { "db" } else { "maniac" })
+    }
+
     /// A connection to the database of that name in `directory`, made if it isn't there.
     pub fn open(self, directory: &Path, name: &str) -> Outcome<Connection> {
         self.open_with(directory, name, "")
@@ -25,13 +30,13 @@ impl Engine {
     pub fn open_with(self, directory: &Path, name: &str, parameters: &str) -> Outcome<Connection> {
         let connection = match self {
             Self::Stock => {
-                let connection = Connection::open(directory.join(format!("{name}.db")))?;
+                let connection = Connection::open(self.path(directory, name))?;
                 connection.pragma_update(None, "journal_mode", "wal")?;
                 connection
             }
             Self::Maniac => {
                 load_extension(&Tools::find())?;
-                let store = directory.join(format!("{name}.maniac"));
+                let store = self.path(directory, name);
                 Connection::open(format!("file:{}?vfs=maniac{parameters}", store.display()))?
             }
         };

@@ -27,7 +27,7 @@ def client(number, until):
             connection.execute(sql)
         rows = connection.execute(queries[place % len(queries)]).fetchall()
         # In one piece, so that the threads' lines stay whole.
-        print(' '.join(map(str, [start, *rows[0][:writers]])) + '\n', end='', flush=True)
+        print(' '.join(map(str, [start, time.time_ns() - began, *rows[0][:writers]])) + '\n', end='', flush=True)
         place += 1
 
 
@@ -35,7 +35,7 @@ def repeat(seconds, sql, until):
     connection = connect()
     while time.time() < until:
         connection.execute(sql)
-        time.sleep(seconds)
+        time.sleep(max(0, min(seconds, until - time.time())))
 
 
 for line in sys.stdin:
@@ -57,8 +57,8 @@ for line in sys.stdin:
             print(*row, sep='|')
         print('done', flush=True)
     elif command == 'ask':
-        clients, seconds, writers = map(int, rest.split())
-        until = time.time() + seconds
+        clients, milliseconds, writers = map(int, rest.split())
+        began, until = time.time_ns(), time.time() + milliseconds / 1000
         threads = [threading.Thread(target=client, args=(n, until)) for n in range(clients)]
         threads += [threading.Thread(target=repeat, args=(seconds, sql, until)) for seconds, sql in repeated if clients]
         for thread in threads:

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use maniac_sql_tests::python::WITH_DUCKLAKE;
 use maniac_sql_tests::tools::{python, workspace_root};
@@ -20,6 +21,8 @@ pub struct Analysts {
 pub struct Answer {
     /// When the query began, in nanoseconds since 1970.
     pub start: u64,
+    /// When it came, since the clients began.
+    pub after: Duration,
     /// The last transaction of each writer that it shows.
     pub seen: Vec<u64>,
 }
@@ -62,13 +65,14 @@ impl Analysts {
     }
 
     /// Lets so many clients ask without pause.
-    pub fn work(&mut self, clients: usize, seconds: u64) -> Outcome<Vec<Answer>> {
+    pub fn work(&mut self, clients: usize, time: Duration) -> Outcome<Vec<Answer>> {
         let answer = |line: &String| -> Outcome<Answer> {
             let mut numbers = line.split(' ').map(str::parse);
             let start = numbers.next().ok_or("an empty line")??;
-            Ok(Answer { start, seen: numbers.collect::<Result<_, _>>()? })
+            let after = Duration::from_nanos(numbers.next().ok_or("a short line")??);
+            Ok(Answer { start, after, seen: numbers.collect::<Result<_, _>>()? })
         };
-        self.ask(&format!("ask {clients} {seconds} {WRITERS}"))?.iter().map(answer).collect()
+        self.ask(&format!("ask {clients} {} {WRITERS}", time.as_millis()))?.iter().map(answer).collect()
     }
 
     pub fn end(mut self) -> Outcome<()> {
