@@ -33,7 +33,7 @@ esac
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
 for what in ${*:-sqlite store life writers capture delay backlog sustained mixed hattrick remote lazy cluster lake tiers scan analytics branches mappings updates views schema pages sizes large}; do
-    load=$(cut -d' ' -f1-2 /proc/loadavg)
+    load=$(cut -d' ' -f1-2 /proc/loadavg) began=$(date +%s)
     report=$("$bin" $(echo "$what" | tr = " "))
     {
         echo "$report"
@@ -41,7 +41,7 @@ for what in ${*:-sqlite store life writers capture delay backlog sustained mixed
         echo "Command: \`${MANIAC_BENCH_SCALE:+MANIAC_BENCH_SCALE=$MANIAC_BENCH_SCALE }bench/run.sh $what\`; commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)," \
             "$(date -u +%Y-%m-%d); $(nproc) cores (${cpu:-unknown}), Linux $(uname -r)," \
             "SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $(.venv/tools/duckdb --version | cut -d' ' -f1)." \
-            "Load average before (1 and 5 minutes): $load."
+            "Load average before (1 and 5 minutes): $load. It took $(($(date +%s) - began)) s."
     } | tee "$out/results/${what%=*}.md"
     echo
 done
