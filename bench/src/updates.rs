@@ -20,7 +20,11 @@ const LARGE: u64 = 10;
 const LARGE_ROUNDS: usize = 3;
 const ROUNDS: usize = 8;
 const LAST_ROUNDS: usize = 5;
-const SINGLES: usize = 100;
+const SINGLES: u64 = 100;
+
+fn transactions() -> u64 {
+    TRANSACTIONS.div_ceil(scale())
+}
 
 pub fn run() -> Outcome<String> {
     let mut table = Table::new(&[
@@ -48,12 +52,14 @@ pub fn run() -> Outcome<String> {
         }
     }
     Ok(format!(
-        "## Random updates\n\n{ROUNDS} rounds of {TRANSACTIONS} transactions of {PER_TRANSACTION} random updated rows each, committed while \
+        "## Random updates\n\n{ROUNDS} rounds of {} transactions of {PER_TRANSACTION} random updated rows each, committed while \
          the mirror was paused; then resumed, until `maniac_wait` returns: microseconds for each updated row. Then \
-         {LARGE_ROUNDS} rounds of {LARGE} times as many transactions: the median. {SINGLES} transactions of \
+         {LARGE_ROUNDS} rounds of {LARGE} times as many transactions: the median. {} transactions of \
          one random row, from the commit until `maniac_wait` returns: the median. They come last in native tables, where the first of them \
          bring the table's key, and before the large rounds in a lake: those leave deletions by position, which later changes read. \
          No row of the tiered mirror is hot. After each of its first rounds, the time until `maniac_flush` returns: the median.\n\n{}\n",
+        transactions(),
+        SINGLES / scale().min(10),
         table.finish()
     ))
 }
@@ -97,21 +103,21 @@ fn measure(rows: u64, options: &str) -> Outcome<Measured> {
     };
     let (mut rounds, mut flushes) = ([0.0; ROUNDS], Vec::new());
     for round in &mut rounds {
-        *round = catch_up(&mut duckdb, TRANSACTIONS, &mut change)?;
+        *round = catch_up(&mut duckdb, transactions(), &mut change)?;
         if options.contains("hot") {
             let start = Instant::now();
             duckdb.run("CALL maniac_flush('shop')")?;
-            flushes.push(start.elapsed().as_secs_f64() * 1e6 / (TRANSACTIONS * PER_TRANSACTION) as f64);
+            flushes.push(start.elapsed().as_secs_f64() * 1e6 / (transactions() * PER_TRANSACTION) as f64);
         }
     }
     let lake = options == LAKE;
-    let mut singles = Vec::with_capacity(SINGLES);
+    let mut singles = Vec::new();
     if lake {
         one_by_one(&mut duckdb, &mut singles, &mut change)?;
     }
     let mut large = [0.0; LARGE_ROUNDS];
     for round in &mut large {
-        *round = catch_up(&mut duckdb, TRANSACTIONS * LARGE, &mut change)?;
+        *round = catch_up(&mut duckdb, transactions() * LARGE, &mut change)?;
     }
     if !lake {
         one_by_one(&mut duckdb, &mut singles, &mut change)?;
@@ -137,7 +143,7 @@ fn one_by_one(
     singles: &mut Vec<f64>,
     change: &mut impl FnMut(u64) -> Outcome<()>,
 ) -> Outcome<()> {
-    for _ in 0..SINGLES {
+    for _ in 0..SINGLES / scale().min(10) {
         change(1)?;
         let start = Instant::now();
         duckdb.run("CALL maniac_wait('shop')")?;
