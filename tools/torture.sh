@@ -8,7 +8,8 @@ logs=$target/torture-logs
 
 ALL="properties store_simulation connection_simulation raft_simulation interrupted crash lost_writes oracle past many_stores
      linearizable faults big fuzz bucket_kills other_s3 capture apply merge_matrix virtual_merges mirror_histories
-     mirror_copies mirror_kills tier_readers lake_flushes mapped_histories branches_over maintained_views"
+     mirror_copies mirror_kills tier_readers lake_flushes mapped_histories branches_over maintained_views
+     mirror_numbers lakes"
 
 # The tests of a crate, of sql-tests, and of a workspace beside the root one.
 crate() { name=$1; shift; cargo test --locked --profile torture -p "maniac-$name" "$@" -- --nocapture; }
@@ -51,6 +52,8 @@ suite() {
                 "$target/copy-all/maniac.duckdb_extension" --version "v$VERSION" &&
             MANIAC_DIST=$target/copy-all MANIAC_CASES=100 MANIAC_STEPS=60 sql --test mirror_histories ;;
     mirror_kills) MANIAC_ROWS=3000000 MANIAC_ROUNDS=2 sql --test "$1" in_large ;;
+    mirror_numbers) MANIAC_CASES=100 sql --test "$1" ;;
+    lakes) MANIAC_STRIDE=1 sql --test slt lake/ ;;
     tier_readers) MANIAC_ROUNDS=1000 sql --test "$1" ;;
     lake_flushes) MANIAC_ROUNDS=1000 sql --test "$1" many_shapes ;;
     mapped_histories | branches_over | maintained_views) MANIAC_CASES=100 MANIAC_STEPS=60 sql --test "$1" ;;

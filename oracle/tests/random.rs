@@ -28,7 +28,7 @@ fn what_is_captured_is_what_sqlite_says() {
         Some(seed) => seed..seed + 1,
         None => {
             let first = number("MANIAC_FIRST_SEED").unwrap_or(1);
-            first..first + number("MANIAC_SEEDS").unwrap_or(100)
+            first..first + number("MANIAC_SEEDS").unwrap_or(60)
         }
     };
     println!("seeds {seeds:?}, {steps} transactions each");

@@ -1,10 +1,14 @@
 //! Every .slt file under `slt/`, one test each, named by folder and file: `vfs/transactions`.
+//!
+//! A file of `lake/` runs with the default lake and with one of the three others. With
+//! `MANIAC_STRIDE=1` it runs with all of them.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
 use maniac_sql_tests::Tools;
+use maniac_sql_tests::lakes::Lake;
 use maniac_sql_tests::script::{Config, run_file};
 
 /// The ways to run the suite, and the folders that each runs (none named: all). The first one's tests carry no prefix.
@@ -16,6 +20,19 @@ const CONFIGS: &[(Config, &[&str])] = &[
     (Config::S3_DATA, &["lake"]),
 ];
 
+/// The files of `lake/` that are about what differs between catalogs. They always run with all.
+const OF_CATALOGS: [&str; 9] = [
+    "doubles",
+    "long_texts",
+    "maintain",
+    "other_letters",
+    "reserved_names",
+    "snapshot",
+    "state",
+    "tables",
+    "timestamp_default",
+];
+
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Two processes per test and more: a few at once keep a small machine responsive enough for the watchdogs.
@@ -25,9 +42,15 @@ fn main() -> ExitCode {
     assert!(!files.is_empty(), "no .slt files under {}", folder.display());
     let tools = Tools::find();
     let mut trials = Vec::new();
-    for (config, only) in CONFIGS {
+    let stride = std::env::var("MANIAC_STRIDE").map_or(3, |stride| stride.parse().expect("MANIAC_STRIDE is a number"));
+    for (turn, (config, only)) in CONFIGS.iter().enumerate() {
         let wanted = |file: &&PathBuf| only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)));
-        trials.extend(files.iter().filter(wanted).map(|file| trial(config, &folder, file, &tools)));
+        let is_due = |(place, file): &(usize, &PathBuf)| {
+            let is_of_catalogs = OF_CATALOGS.iter().any(|name| file.file_stem() == Some(name.as_ref()));
+            config.lake == Lake::File || is_of_catalogs || (place + turn).is_multiple_of(stride)
+        };
+        let due = files.iter().filter(wanted).enumerate().filter(is_due);
+        trials.extend(due.map(|(_, file)| trial(config, &folder, file, &tools)));
     }
     libtest_mimic::run(&arguments, trials).exit_code()
 }

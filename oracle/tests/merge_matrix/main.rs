@@ -21,7 +21,7 @@
 //!
 //! `MANIAC_WORLD` chooses one world, `MANIAC_PAIR` (`left/right`) one pair of changes, and
 //! `MANIAC_STRIDE=1` takes all pairs, as `make torture` does. By default a world takes each third
-//! pair, each seventh of a plain table, and each thirteenth where only the table's key differs.
+//! pair, each 13th of a plain table, and each 23rd where only the table's key differs.
 
 mod changes;
 mod connections;

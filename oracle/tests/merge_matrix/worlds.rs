@@ -23,11 +23,11 @@ const PLAIN: Table = Table {
 };
 
 fn of_table(name: &'static str, table: &Table) -> World {
-    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 13 }
+    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 23 }
 }
 
 pub fn rowid_table() -> World {
-    World { stride: 7, ..of_table("rowid_table", &PLAIN) }
+    World { stride: 13, ..of_table("rowid_table", &PLAIN) }
 }
 
 pub fn keyless_table() -> World {
