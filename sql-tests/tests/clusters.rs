@@ -140,12 +140,14 @@ fn a_read_that_may_be_old_asks_nobody_until_it_would_be_older() {
 #[test]
 fn the_process_that_takes_a_leader_over_waits_for_no_election() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster::cluster_of(3, directory.path(), "SELECT 1", r#", "election_ms": 60000"#);
+    // A write gives up long before an election would begin.
+    let settings = r#", "election_ms": 60000, "timeout_ms": 30000"#;
+    let mut nodes = cluster::cluster_of(3, directory.path(), "SELECT 1", settings);
     let mut guest = Node::new(&Tools::find(), directory.path(), 1);
     for round in 0..3 {
         guest.insert(2 * round);
         nodes[0].session.kill().unwrap();
-        guest.insert(2 * round + 1);
+        guest.text(&format!("INSERT INTO t VALUES ({}, 0)", 2 * round + 1));
         std::mem::swap(&mut nodes[0].session, &mut guest.session);
     }
     assert!(nodes[0].leads());
