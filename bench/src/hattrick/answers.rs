@@ -16,7 +16,7 @@ use crate::engine::Engine;
 pub struct Answers(Vec<(String, Vec<String>)>);
 
 impl Answers {
-    /// Those of a database that nobody writes to.
+    /// Those of a database that nobody writes to. Two connections answer every other query each.
     pub fn of(engine: Engine, directory: &Path) -> Outcome<Answers> {
         let answer = |half: usize| -> Outcome<Vec<_>> {
             let connection = engine.open(directory, "shop")?;
@@ -24,7 +24,9 @@ impl Answers {
             let half = queries().into_iter().skip(half).step_by(2);
             half.map(|query| rows(&connection, &query).map(|rows| (query, rows))).collect()
         };
-        Ok(Answers(side_by_side([0, 1], answer)?.concat()))
+        let answers = side_by_side([0, 1], answer)?.concat();
+        assert_eq!(answers.len(), queries().len());
+        Ok(Answers(answers))
     }
 
     /// Fails unless a system gives the same, once it is up to date.
