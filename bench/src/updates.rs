@@ -26,6 +26,10 @@ fn transactions() -> u64 {
     TRANSACTIONS.div_ceil(scale())
 }
 
+fn single_rows() -> u64 {
+    SINGLES.div_ceil(scale())
+}
+
 pub fn run() -> Outcome<String> {
     let mut table = Table::new(&[
         "rows in the table",
@@ -59,7 +63,7 @@ pub fn run() -> Outcome<String> {
          bring the table's key, and before the large rounds in a lake: those leave deletions by position, which later changes read. \
          No row of the tiered mirror is hot. After each of its first rounds, the time until `maniac_flush` returns: the median.\n\n{}\n",
         transactions(),
-        SINGLES / scale().min(10),
+        single_rows(),
         table.finish()
     ))
 }
@@ -143,7 +147,7 @@ fn one_by_one(
     singles: &mut Vec<f64>,
     change: &mut impl FnMut(u64) -> Outcome<()>,
 ) -> Outcome<()> {
-    for _ in 0..SINGLES / scale().min(10) {
+    for _ in 0..single_rows() {
         change(1)?;
         let start = Instant::now();
         duckdb.run("CALL maniac_wait('shop')")?;
