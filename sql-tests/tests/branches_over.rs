@@ -52,7 +52,7 @@ impl Case {
             historian: Historian {
                 dice: Dice::seeded(dice.below(u64::MAX)),
                 misfits: if all_fit { Misfits::NONE } else { Misfits { percent: 3, numbers: dice.chance(50) } },
-                clashing: false,
+                clashing: !all_fit && seed.is_multiple_of(2),
                 tables: 6,
                 large: u64::from(dice.chance(20)) as _,
                 statements: 0,

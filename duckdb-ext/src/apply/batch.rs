@@ -106,7 +106,7 @@ impl Applier {
                 }
                 outcome => {
                     self.writer.pin_schema();
-                    let is_right = copied_anew || matches!(outcome, Outcome::Misfits(_));
+                    let is_right = copied_anew || outcome != Outcome::Diverged;
                     self.writer.drop_table(&self.tables[place].name, is_right)?;
                     match outcome {
                         Outcome::Misfits(columns) => {
@@ -148,7 +148,7 @@ impl Applier {
         applied: &mut Applied,
     ) -> Result<Outcome> {
         let (table, on_mismatch) = (&self.tables[place], self.terms.on_mismatch);
-        complete(&*self.source, table, changes, at)?;
+        complete(&*self.source, table, self.writer.is_in_parts(&table.name), changes, at)?;
         self.writer.choose_storage(table, changes)?;
         let Connection { session, target, .. } = self.writer.connection();
         let (rounded, rejected) = match self.rejects.settle(session, target, table, changes, on_mismatch, at)? {

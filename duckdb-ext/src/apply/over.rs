@@ -8,12 +8,13 @@ use super::Applier;
 use crate::error::{Error, Result};
 use crate::load::copy::Copied;
 use crate::load::transform::transform;
+use crate::load::whole_rows::complete;
 use crate::materialized::MaintainedViews;
 use crate::schema::{Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
-use crate::source::{Commit, Identity, Row, RowChange, TableChanges, Value};
-use crate::target::netting::{Net, NetTable};
-use crate::target::state;
-use crate::target::{Connection, Fork};
+use crate::source::{Commit, Identity, Row};
+use crate::target::netting::{Net, Nets};
+use crate::target::upsert::Outcome;
+use crate::target::{Connection, Fork, delta, state};
 
 /// Bytes of pages that may differ from the other branch. With more, a copy is the better beginning.
 const MOST_DIFFERING: u64 = 64 << 20;
@@ -51,7 +52,7 @@ impl Applier {
         let selection = if selection.is_all() { self.terms.selection.clone() } else { selection.clone() };
         let can_be = |table: &MirrorTable| {
             let is_whole = self.writer.is_intact(table) && !self.rejects.may_have(&table.name);
-            selection.has(&table.source) && table.key_is_rowid && table.history().is_none() && is_whole
+            selection.has(&table.source) && delta::is_possible(table) && table.history().is_none() && is_whole
         };
         let tables: Vec<MirrorTable> =
             self.tables.iter().filter(|table| can_be(table)).map(|table| (**table).clone()).collect();
@@ -123,33 +124,29 @@ impl Applier {
         let Some((base, fork)) = base.filter(|_| !differing.unfollowed().any(|name| *name == table.source)) else {
             return Ok(None);
         };
-        let changes = differing.tables.iter().find(|changes| changes.table == table.source);
-        let keys = changes.map_or_else(Vec::new, keys_of);
-        let rows = self.source.rows(differing.version, &table.source, &keys)?;
-        let fits =
-            |row: &Row| row.iter().zip(&base.columns).all(|(value, column)| fit(value, column.column_type).is_some());
-        if !rows.iter().flatten().all(fits) {
+        let mut nets = Nets::default();
+        differing.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
+        let mut changes = nets.finish().pop().map(|(_, changes)| changes).unwrap_or_default();
+        complete(&*self.source, table, true, &mut changes, differing.version)?;
+        let fits = |(key, net): &(Row, Net)| {
+            let mut values =
+                key.iter().zip(base.key_columns()).chain(net.row().into_iter().flatten().zip(&base.columns));
+            values.all(|(value, column)| fit(value, column.column_type).is_some())
+        };
+        if !changes.changes.iter().all(fits) {
             return Ok(None);
         }
-        let (mut count, mut gone) = (fork.rows, 0);
-        for change in changes.iter().flat_map(|changes| &changes.rows) {
-            match change {
-                RowChange::Insert(_) => count += 1,
-                RowChange::Delete(_) => gone += 1,
-                RowChange::Update { .. } => {}
-            }
-        }
+        let (mut count, mut gone) = (fork.rows + changes.inserted() as u64, changes.deleted() as u64);
         let columns = base.columns.clone();
-        let nets = rows.into_iter().map(|row| row.map_or(Net::Delete, Net::Replace));
-        let changes = keys.into_iter().map(|key| vec![Value::Integer(key)]).zip(nets).collect();
-        let mut changes = NetTable { changes, mapped: None };
         let table = self.tables.table(place);
         table.columns = columns;
         self.writer.lay_over(fork, table)?;
         self.writer.choose_storage(table, &changes)?;
         let Connection { session, target, .. } = self.writer.connection();
         let lent = transform(session, target, table, &mut self.rejects, &mut changes, forked.on_mismatch, over.at())?;
-        self.writer.write(table, &changes)?;
+        if self.writer.write(table, &changes)? != Outcome::Applied {
+            return self.writer.drop_table(&table.name, false).map(|()| None);
+        }
         if table.projection.as_ref().is_some_and(|projection| projection.condition.is_some()) {
             let Connection { session, target, .. } = self.writer.connection();
             let counted = session.value(&format!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name)))?;
@@ -164,24 +161,8 @@ fn has_form_of(base: &MirrorTable, table: &MirrorTable) -> bool {
     let columns = |table: &MirrorTable| -> Vec<_> {
         table.columns.iter().map(|column| (column.source.clone(), column.declared.clone())).collect()
     };
-    table.key_is_rowid
+    table.key_is_rowid == base.key_is_rowid
         && table.projection == base.projection
         && base.key == table.key
         && columns(base) == columns(table)
-}
-
-/// The rowids of changed rows.
-fn keys_of(changes: &TableChanges) -> Vec<i64> {
-    let key = |change: &RowChange| {
-        let place = *changes.key.first()?;
-        let value: Option<&Value> = match change {
-            RowChange::Insert(row) => row.get(place),
-            RowChange::Delete(old) | RowChange::Update { old, .. } => old.get(place)?.as_ref(),
-        };
-        value?.as_integer()
-    };
-    let mut keys: Vec<i64> = changes.rows.iter().filter_map(key).collect();
-    keys.sort_unstable();
-    keys.dedup();
-    keys
 }

@@ -6,22 +6,29 @@ use maniac_base::Version;
 
 use crate::error::Result;
 use crate::schema::MirrorTable;
-use crate::source::{Row, Source, Value};
+use crate::source::{Source, Value};
 use crate::target::netting::{Key, Net, NetTable};
 
 /// Rows that a scan reads at once.
 const ROWS_AT_ONCE: usize = 2048;
-/// More rows are found by a look at all of a table.
+/// So many rows are sought by their keys in any table. More are found by a look at all of it, unless it has so many rows for each.
 const SOUGHT_ROWS: usize = 2_000;
+const ROWS_PER_SOUGHT: usize = 50;
 
 /// Gives partly known rows their other values, from the source's pages: an UPDATE's changes have only the columns that
 /// changed, and looking the others up in a large mirror, above all in a lake, costs a scan. Rows with other keys than
-/// rowids are completed from the mirror, unless that has less than the source.
-pub fn complete(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable, at: Version) -> Result<()> {
+/// rowids are completed from the mirror, unless that has less than the source or is `in_parts`.
+pub fn complete(
+    source: &dyn Source,
+    table: &MirrorTable,
+    in_parts: bool,
+    changes: &mut NetTable,
+    at: Version,
+) -> Result<()> {
     if !table.key_is_rowid {
-        return match table.projection {
-            Some(_) => complete_by_key(source, table, changes, at),
-            None => Ok(()),
+        return match in_parts || table.projection.is_some() {
+            true => complete_by_key(source, table, changes, at),
+            false => Ok(()),
         };
     }
     let mut places = Vec::new();
@@ -46,9 +53,12 @@ pub fn complete(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable
 
 /// Gives partly known rows of a table with any key their other values, from the source's pages.
 fn complete_by_key(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable, at: Version) -> Result<()> {
-    let partial = |(_, net): &&mut (Row, Net)| matches!(net, Net::Patch(_));
+    let mut partial: Vec<_> = changes.changes.iter_mut().filter(|(_, net)| matches!(net, Net::Patch(_))).collect();
+    if partial.len() > SOUGHT_ROWS && partial.len() * ROWS_PER_SOUGHT > source.rows_about(at, &table.source)? as usize {
+        partial.clear();
+    }
     let all: Vec<usize> = (0..table.columns.len()).collect();
-    for (key, net) in changes.changes.iter_mut().filter(partial).take(SOUGHT_ROWS) {
+    for (key, net) in partial {
         let names = table.key.iter().map(|place| table.columns[*place].source.clone());
         let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
         // A key with a collation of the application's own is not found so.

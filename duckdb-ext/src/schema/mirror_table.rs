@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_history::JsonObject;
 
 use super::mapping::History;
-use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection};
+use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection, quote};
 use crate::source::{BorrowedValue, SourceTable};
 
 /// Tables of the extension's own in a mirror's schema. A source table of such a name gets another one.
@@ -104,6 +104,20 @@ impl MirrorTable {
     pub fn shown_key(&self) -> usize {
         let key = self.key.first().map(|place| self.columns[*place].name.as_str());
         self.shown().iter().position(|(name, _)| Some(*name) == key).unwrap_or(0)
+    }
+
+    pub fn key_columns(&self) -> impl Iterator<Item = &MirrorColumn> {
+        self.key.iter().map(|place| &self.columns[*place])
+    }
+
+    /// The names of the key's columns, for a statement.
+    pub fn key_list(&self) -> String {
+        self.key_columns().map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Whether two keys of the source may be one here, as 1 and '1' are in a VARCHAR.
+    pub fn keys_may_clash(&self) -> bool {
+        !self.key_columns().all(|column| column.column_type.has_one_spelling())
     }
 
     /// The table that keeps what its rows were, if there is one.

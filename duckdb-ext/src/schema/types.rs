@@ -62,6 +62,11 @@ impl ColumnType {
         }
     }
 
+    /// Whether no two values of SQLite that fit are the same here.
+    pub fn has_one_spelling(self) -> bool {
+        matches!(self, ColumnType::Boolean | ColumnType::BigInt | ColumnType::Blob)
+    }
+
     /// DECIMAL(p, s) as declared; without a precision, or beyond DuckDB's, the values are doubles as in SQLite itself.
     fn decimal(arguments: &str) -> ColumnType {
         let mut numbers = arguments.split(',').map(|n| n.trim().parse::<u8>());

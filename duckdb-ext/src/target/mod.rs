@@ -20,7 +20,7 @@
 
 mod connection;
 mod costs;
-mod delta;
+pub mod delta;
 mod fork;
 mod hot;
 mod key_filter;

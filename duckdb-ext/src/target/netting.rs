@@ -17,6 +17,20 @@ pub enum Net {
     Delete,
 }
 
+impl Net {
+    pub fn was_there(&self) -> bool {
+        !matches!(self, Net::Insert(_))
+    }
+
+    /// The new row, if all of it is known.
+    pub fn row(&self) -> Option<&Row> {
+        match self {
+            Net::Insert(row) | Net::Replace(row) => Some(row),
+            Net::Patch(_) | Net::Delete => None,
+        }
+    }
+}
+
 /// One table's share of a batch. Keys that are one integer come in its order, which is that of the source's pages and of
 /// an index: neighbours are found together. Others come in the order in which they were first changed.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,9 +41,18 @@ pub struct NetTable {
 }
 
 impl NetTable {
+    /// The keys of some of the changes.
+    pub fn keys(&self, wanted: impl Fn(&Net) -> bool) -> Vec<&[Value]> {
+        self.changes.iter().filter(|(_, net)| wanted(net)).map(|(key, _)| key.as_slice()).collect()
+    }
+
+    pub fn has_patches(&self) -> bool {
+        self.changes.iter().any(|(_, net)| matches!(net, Net::Patch(_)))
+    }
+
     /// How many rows of the table go, be it for other ones.
     pub fn deleted(&self) -> usize {
-        self.changes.iter().filter(|(_, net)| !matches!(net, Net::Insert(_))).count()
+        self.changes.iter().filter(|(_, net)| net.was_there()).count()
     }
 
     /// How many rows the table has afterwards that come with the batch.

@@ -28,8 +28,17 @@ pub enum Outcome {
     Applied,
     /// These columns are to be widened. Nothing was written.
     Misfits(Vec<usize>),
-    /// The mirror does not have the rows that it should: somebody changed it, or two keys of the source are one here.
+    /// The mirror does not have the rows that it should: somebody changed it.
     Diverged,
+    /// Two keys of the source are one here. Rows of other keys than the changed ones are as they were.
+    Clashed,
+}
+
+impl Outcome {
+    /// Of a table that has another number of rows for some keys than these are.
+    fn of_count(table: &MirrorTable, rows: u64, keys: usize) -> Outcome {
+        if rows > keys as u64 && table.keys_may_clash() { Outcome::Clashed } else { Outcome::Diverged }
+    }
 }
 
 /// Applies a table's changes, all of which fit, inside the session's transaction. `by_index`: however many rows there are to
@@ -43,12 +52,7 @@ pub fn apply(
     changes: &NetTable,
     insert: &mut dyn FnMut(&str, &str) -> Result<()>,
 ) -> Result<Outcome> {
-    let gone: Vec<&[Value]> = changes
-        .changes
-        .iter()
-        .filter(|(_, net)| !matches!(net, Net::Insert(_)))
-        .map(|(key, _)| key.as_slice())
-        .collect();
+    let gone = changes.keys(Net::was_there);
     let patches: Vec<&[Option<Value>]> = changes
         .changes
         .iter()
@@ -60,8 +64,9 @@ pub fn apply(
     if !patches.is_empty() && table.projection.is_some() {
         return Ok(Outcome::Diverged);
     }
-    if !patches.is_empty() && complete(session, target, table, &patches)? != patches.len() as u64 {
-        return Ok(Outcome::Diverged);
+    let completed = if patches.is_empty() { 0 } else { complete(session, target, table, &patches)? };
+    if completed != patches.len() as u64 {
+        return Ok(Outcome::of_count(table, completed, patches.len()));
     }
     let part = match by_index {
         true => LISTED_KEYS,
@@ -74,17 +79,13 @@ pub fn apply(
     // A mapping may leave rows out.
     let all_there = table.projection.as_ref().is_none_or(|projection| projection.condition.is_none());
     if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
-        return Ok(Outcome::Diverged);
+        return Ok(Outcome::of_count(table, found, gone.len()));
     }
     if let Some(rows) = &changes.mapped {
         insert(rows, &format!("INSERT INTO {} FROM {rows}", target.table(&table.name)))?;
         return Ok(Outcome::Applied);
     }
-    let rows = changes.changes.iter().filter_map(|(_, net)| match net {
-        Net::Insert(row) | Net::Replace(row) => Some(row.as_slice()),
-        Net::Patch(_) | Net::Delete => None,
-    });
-    append(session, target, table, rows)?;
+    append(session, target, table, changes)?;
     if !patches.is_empty() {
         let completed = temporary(PATCHED);
         insert(&completed, &format!("INSERT INTO {} FROM {completed}", target.table(&table.name)))?;
@@ -92,15 +93,11 @@ pub fn apply(
     Ok(Outcome::Applied)
 }
 
-fn append<'a>(
-    session: &Session,
-    target: &Target,
-    table: &MirrorTable,
-    rows: impl Iterator<Item = &'a [Value]>,
-) -> Result<()> {
+/// Adds the whole rows of changes that no mapping has taken.
+pub fn append(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<()> {
     let types = table.types();
     let mut writer = None;
-    for row in rows {
+    for row in changes.changes.iter().filter_map(|(_, net)| net.row()) {
         let cells = fitted(table, row.iter().map(Some), &types)?;
         if writer.is_none() {
             writer = Some(TableWriter::open(session, &target.catalog, &target.schema, &table.name)?);
@@ -113,7 +110,7 @@ fn append<'a>(
 }
 
 /// Deletes the rows of the keys and returns how many there were.
-fn delete(session: &Session, target: &Target, table: &MirrorTable, keys: &[&[Value]]) -> Result<u64> {
+pub fn delete(session: &Session, target: &Target, table: &MirrorTable, keys: &[&[Value]]) -> Result<u64> {
     let name = target.table(&table.name);
     let condition = listed(table, keys, "t.");
     if let (Some(condition), [_]) = (&condition, table.key.as_slice()) {
@@ -159,7 +156,7 @@ pub fn damaged(session: &Session, target: &Target, tables: &Tables) -> Result<Ha
     Ok(tables.iter().filter(|table| !intact(table)).map(|table| table.source.clone()).collect())
 }
 
-/// How many of the keys the mirror's table has.
+/// How many rows of the keys the mirror's table has.
 pub fn count(session: &Session, target: &Target, table: &MirrorTable, keys: &[&[Value]]) -> Result<u64> {
     of_keys(session, target, table, keys, |rows| {
         let count = session.value(&format!("SELECT count(*)::VARCHAR FROM {rows}"))?;
@@ -184,7 +181,13 @@ pub fn of_keys<T>(
         return read(&format!("{name} AS t WHERE {}", filter.condition(&format!("t.{column}"))));
     }
     write_keys(session, table, keys)?;
-    read(&format!("{name} AS t JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))
+    read(&format!("{name} AS t SEMI JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))
+}
+
+/// What to select keys from, under the names of their columns, until the next call of a function here.
+pub fn keys_as_rows(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<String> {
+    write_keys(session, table, keys)?;
+    Ok(format!("{} AS keys({})", temporary(KEYS), table.key_list()))
 }
 
 /// Puts keys into the temporary table `KEYS`.

@@ -128,6 +128,9 @@ pub trait Writer: Send {
     /// Whether a table can take the steps of a changed schema. If not, it is dropped and copied.
     fn can_alter(&self, table: &str) -> bool;
 
+    /// Whether a table is a view of several, which takes only whole rows.
+    fn is_in_parts(&self, table: &str) -> bool;
+
     /// Whether one transaction can alter a table and then rename it.
     fn renames_altered(&self) -> bool {
         true

@@ -129,7 +129,9 @@ impl Merged {
         let (hot, delta, key) = (target.table(&self.hot()), target.table(&self.delta()), quote(&self.key));
         let changed: Vec<i64> = changed.iter().copied().filter(|key| ranges.contains(*key)).collect();
         if let Some(filter) = filter_of(session, &changed) {
-            delta::hide(session, target, table, &self.delta(), &changed)?;
+            let keys: Vec<[Value; 1]> = changed.iter().map(|key| [Value::Integer(*key)]).collect();
+            let keys: Vec<&[Value]> = keys.iter().map(|key| &key[..]).collect();
+            delta::hide(session, target, table, &self.delta(), &keys)?;
             session.run(&format!("INSERT INTO {delta} SELECT false, * FROM {hot} WHERE {}", filter.condition(&key)))?;
         }
         session.run(&format!("DELETE FROM {hot} WHERE {}", ranges.condition(&key)))?;

@@ -245,6 +245,10 @@ impl Writer for HotWriter {
         self.native.can_alter(table)
     }
 
+    fn is_in_parts(&self, table: &str) -> bool {
+        self.merged.contains_key(table)
+    }
+
     /// When the mirror is attached: merged tables whose lakes are not what they were.
     fn damage(&mut self, tables: &Tables, version: Version) -> Result<Damage> {
         let mut damage = self.native.damage(tables, version)?;

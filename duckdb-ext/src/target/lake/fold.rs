@@ -17,8 +17,8 @@ use maniac_base::Version;
 use super::connection::LakeConnection;
 use crate::error::{Error, Result};
 use crate::schema::{MirrorTable, quote_texts};
+use crate::target::Connection;
 use crate::target::tiering::File;
-use crate::target::{Connection, delta};
 
 /// What a base file is to have.
 pub const FILE_BYTES: u64 = 256_000_000;
@@ -141,7 +141,7 @@ impl Fold {
 
     /// Does it in a transaction of its own. The mirror shows `version`.
     pub fn run(&self, lake: &mut LakeConnection, table: &MirrorTable, version: Version) -> Result<()> {
-        let key = delta::key_of(table);
+        let key = table.key_list();
         let between = |(first, last): (i64, i64)| format!("{key} BETWEEN {first} AND {last}");
         let condition = match self {
             Fold::Keys(keys, _) => between(*keys),

@@ -297,6 +297,10 @@ impl Writer for LakeWriter {
         !self.shared.is_overlay(table)
     }
 
+    fn is_in_parts(&self, table: &str) -> bool {
+        self.shared.is_overlay(table)
+    }
+
     fn is_bloated(&mut self, table: &MirrorTable, _: &NetTable) -> Result<bool> {
         self.shared.is_far(&self.lake.connection, &table.name)
     }

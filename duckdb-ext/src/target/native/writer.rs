@@ -104,6 +104,10 @@ impl Writer for NativeWriter {
         !self.known.shared.is_overlay(table)
     }
 
+    fn is_in_parts(&self, table: &str) -> bool {
+        self.known.shared.is_overlay(table)
+    }
+
     /// Overlays that have lost what they stand on.
     fn damage(&mut self, tables: &Tables, _: maniac_base::Version) -> Result<Damage> {
         if self.known.shared.overlays.is_empty() {

@@ -8,18 +8,15 @@
 //! Before a row changes, it is kept. Before the table is dropped or altered, the view becomes a table. Only the mirror's own
 //! thread writes here, and it writes nowhere else: the two mirrors never conflict.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
 use crate::error::Result;
 use crate::host::{Session, columns};
-use crate::schema::{FORKS_TABLE, MirrorTable, quote, quote_text};
+use crate::schema::{ColumnType, FORKS_TABLE, MirrorTable, quote, quote_text};
 use crate::source::Value;
-use crate::target::delta::{self, key_of};
 use crate::target::fork::Fork;
-use crate::target::key_filter::KeyFilter;
 use crate::target::netting::{Net, NetTable};
-use crate::target::{Target, upsert};
+use crate::target::{Target, delta, upsert};
 
 #[derive(Clone, Debug, Default)]
 pub struct Forks {
@@ -35,7 +32,7 @@ struct Forked {
     reader: String,
     /// The table that it is a view of, unless it is one itself by now.
     table: Option<String>,
-    /// The greatest key of then.
+    /// The greatest key of then, by its first column. `i64::MAX` if that is no integer.
     bound: i64,
 }
 
@@ -74,10 +71,18 @@ impl Forks {
         session.run(&format!(
             "CREATE TABLE IF NOT EXISTS {list} (number BIGINT, reader VARCHAR, table_name VARCHAR, bound BIGINT)"
         ))?;
-        let (key, name) = (key_of(table), target.table(&table.name));
+        let first = table.key_columns().next().filter(|first| first.column_type == ColumnType::BigInt);
+        let (first, name) = (first.map(|first| quote(&first.name)), target.table(&table.name));
         let number = |sql: &str| -> Result<Option<i64>> { Ok(session.value(sql)?.and_then(|text| text.parse().ok())) };
         let number_of_rows = number(&format!("SELECT count(*)::VARCHAR FROM {name}"))?.unwrap_or(0);
-        let bound = number(&format!("SELECT max({key})::VARCHAR FROM {name}"))?.unwrap_or(i64::MIN);
+        let (bound, within) = match first {
+            None => (i64::MAX, "true".to_string()),
+            Some(first) => {
+                let bound = number(&format!("SELECT max({first})::VARCHAR FROM {name}"))?.unwrap_or(i64::MIN);
+                let or_null = if table.key_is_rowid { String::new() } else { format!(" OR {first} IS NULL") };
+                (bound, format!("{first} <= {bound}{or_null}"))
+            }
+        };
         // Never one that was used before, also in a schema of the same name that was dropped: a mirror may still stand on that.
         let unused = format!("SELECT greatest(max(number) + 1, epoch_us(now()))::VARCHAR FROM {list}");
         let unused = number(&unused)?.unwrap_or_default();
@@ -90,7 +95,7 @@ impl Forks {
         ))?;
         delta::create(session, target, table, &fork.kept())?;
         let names = delta::columns_of(table);
-        let rows = format!("SELECT {names} FROM {} WHERE {key} <= {bound}", target.table_in_view(&table.name));
+        let rows = format!("SELECT {names} FROM {} WHERE {within}", target.table_in_view(&table.name));
         session.run(&format!("CREATE VIEW {} AS {rows}", target.table(&fork.unchanged())))?;
         self.begun.push((fork.number, Arc::downgrade(begun)));
         let (reader, table) = (reader.to_string(), Some(table.name.clone()));
@@ -150,32 +155,26 @@ impl Forks {
 
 impl Forked {
     fn keep(&self, session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<()> {
-        let is_old = |key: &[Value]| key.first().and_then(Value::as_integer).is_some_and(|key| key <= self.bound);
-        let old: Vec<_> = changes.changes.iter().filter(|(key, _)| is_old(key)).collect();
-        let keys: Vec<&[Value]> = old.iter().map(|(key, _)| key.as_slice()).collect();
-        let Some(filter) = KeyFilter::new(session, &keys) else { return Ok(()) };
-        let (key, kept) = (key_of(table), self.fork.kept());
-        // What was there when the fork was made, and not what has come since.
-        let known = format!("SELECT {key}::VARCHAR FROM {} WHERE {}", target.table(&kept), filter.condition(&key));
-        let known = session.query(&known)?.into_iter().flatten().flatten();
-        let known: HashSet<i64> = known.filter_map(|key| key.parse().ok()).collect();
-        let is_known = |key: &[Value]| key.first().and_then(Value::as_integer).is_some_and(|key| known.contains(&key));
-        let (new, changed): (Vec<_>, Vec<_>) =
-            old.into_iter().filter(|(key, _)| !is_known(key)).partition(|(_, net)| matches!(net, Net::Insert(_)));
-        let hidden = new.iter().chain(changed.iter().filter(|_| delta::lacks_rows(table)));
-        let hidden: Vec<i64> = hidden.filter_map(|(key, _)| key.first()?.as_integer()).collect();
-        delta::hide(session, target, table, &kept, &hidden)?;
-        if changed.is_empty() {
-            return Ok(());
+        let keys = |wanted: &dyn Fn(&Net) -> bool| {
+            let mut keys = changes.keys(wanted);
+            keys.retain(|key| key.first().and_then(Value::as_integer).is_none_or(|first| first <= self.bound));
+            keys
+        };
+        // A new key may be that of an old row too.
+        let (with_rows, kept) = (keys(&|net| net.was_there() || table.keys_may_clash()), self.fork.kept());
+        if !with_rows.is_empty() {
+            // Columns may have been added to the table since.
+            let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
+            let columns: Vec<String> = columns.into_iter().skip(1).map(|(name, _)| quote(&name)).collect();
+            let (names, key, kept) = (columns.join(", "), table.key_list(), target.table(&kept));
+            // What was there when the fork was made, and not what has come since.
+            upsert::of_keys(session, target, table, &with_rows, |rows| {
+                session.run(&format!(
+                    "INSERT INTO {kept} SELECT false, {names} FROM (SELECT t.* FROM {rows}) ANTI JOIN {kept} USING ({key})"
+                ))
+            })?;
         }
-        // Columns may have been added to the table since.
-        let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
-        let columns: Vec<String> = columns.into_iter().skip(1).map(|(name, _)| quote(&name)).collect();
-        let keys: Vec<&[Value]> = changed.iter().map(|(key, _)| key.as_slice()).collect();
-        let (names, kept) = (columns.join(", "), target.table(&kept));
-        upsert::of_keys(session, target, table, &keys, |rows| {
-            session.run(&format!("INSERT INTO {kept} SELECT false, {names} FROM (SELECT t.* FROM {rows})")).map(drop)
-        })
+        delta::hide_new(session, target, table, &kept, &keys(&|net| !net.was_there() || delta::lacks_rows(table)))
     }
 
     /// Makes the view a table. Returns whether it could: somebody may have dropped the one that it reads.

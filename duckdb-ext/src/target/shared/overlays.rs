@@ -14,9 +14,11 @@ use std::collections::{HashMap, HashSet};
 use crate::error::Result;
 use crate::host::{Session, columns};
 use crate::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE, quote_text};
-use crate::target::Target;
-use crate::target::delta::{self, GONE, key_of};
+use crate::target::delta::{self, GONE};
 use crate::target::fork::Fork;
+use crate::target::netting::{Net, NetTable};
+use crate::target::upsert::Outcome;
+use crate::target::{Target, upsert};
 
 /// So many rows of a table may differ, whatever its size.
 const TOLERATED: u64 = 100_000;
@@ -108,6 +110,27 @@ impl Overlays {
     }
 }
 
+/// Writes the changes of an overlay.
+pub fn write(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    fork: &Fork,
+    changes: &NetTable,
+) -> Result<Outcome> {
+    match table.keys_may_clash() && hides_others(session, target, table, changes)? {
+        true => Ok(Outcome::Clashed),
+        false => delta::write(session, target, table, &fork.own(), changes),
+    }
+}
+
+/// Whether the key of a change is that of another row too, which it would hide.
+fn hides_others(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
+    let found = |keys: &[&_]| if keys.is_empty() { Ok(0) } else { upsert::count(session, target, table, keys) };
+    let (new, old) = (changes.keys(|net| !net.was_there()), changes.keys(Net::was_there));
+    Ok(found(&new)? > 0 || found(&old)? > old.len() as u64)
+}
+
 /// A text that is another one after any schema or view of any database was made or dropped.
 pub fn schemas_and_views(session: &Session) -> Result<Option<String>> {
     session.value(
@@ -133,7 +156,7 @@ pub fn is_far(session: &Session, target: &Target, fork: &Fork) -> Result<bool> {
 
 /// The query of the view. One join finds the rows of the fork that others hide.
 fn view(target: &Target, table: &MirrorTable, fork: &Fork) -> String {
-    let key = key_of(table);
+    let key = table.key_list();
     let names = delta::columns_of(table);
     let below = target.beside(&fork.schema);
     let (unchanged, kept) = (below.table_in_view(&fork.unchanged()), below.table_in_view(&fork.kept()));

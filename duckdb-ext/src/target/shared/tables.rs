@@ -6,9 +6,9 @@ use super::forks::Forks;
 use super::overlays::{self, Overlays};
 use crate::error::Result;
 use crate::schema::{MirrorTable, Step, Tables};
+use crate::target::Connection;
 use crate::target::netting::NetTable;
 use crate::target::upsert::{self, Outcome};
-use crate::target::{Connection, Fork, delta};
 
 #[derive(Clone, Default)]
 pub struct SharedTables {
@@ -85,7 +85,7 @@ impl SharedTables {
     pub fn write(&self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<Option<Outcome>> {
         let Connection { session, target, .. } = connection;
         self.forks.keep(session, target, table, changes)?;
-        let own = self.overlays.fork(&table.name).map(Fork::own);
-        own.map(|own| delta::write(session, target, table, &own, changes)).transpose()
+        let fork = self.overlays.fork(&table.name);
+        fork.map(|fork| overlays::write(session, target, table, fork, changes)).transpose()
     }
 }
