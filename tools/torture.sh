@@ -8,7 +8,7 @@ logs=$target/torture-logs
 
 ALL="properties store_simulation connection_simulation raft_simulation interrupted crash lost_writes oracle past many_stores
      linearizable faults big fuzz bucket_kills other_s3 capture apply merge_matrix virtual_merges mirror_histories
-     mirror_copies mirror_kills tier_readers lake_flushes mapped_histories branches_over maintained_views
+     mirror_copies mirror_kills tier_readers tier_times lake_flushes mapped_histories branches_over maintained_views
      mirror_numbers lakes"
 
 # The tests of a crate, of sql-tests, and of a workspace beside the root one.
@@ -56,7 +56,7 @@ suite() {
     lakes) MANIAC_STRIDE=1 sql --test slt lake/ ;;
     tier_readers) MANIAC_ROUNDS=1000 sql --test "$1" ;;
     lake_flushes) MANIAC_ROUNDS=1000 sql --test "$1" many_shapes ;;
-    mapped_histories | branches_over | maintained_views) MANIAC_CASES=100 MANIAC_STEPS=60 sql --test "$1" ;;
+    mapped_histories | branches_over | maintained_views | tier_times) MANIAC_CASES=100 MANIAC_STEPS=60 sql --test "$1" ;;
     *) echo "there is no such suite; there are" $ALL && false ;;
     esac
 }

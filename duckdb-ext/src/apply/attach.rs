@@ -297,7 +297,7 @@ impl Applier {
             let laid = match over {
                 Some(over) => self.lay_over(over, place)?,
                 None => {
-                    let rows = self.writer.lay_over_lake(self.tables.table(place), at)?;
+                    let rows = self.writer.lay_over_lake(self.tables.table(place), &*self.source, at)?;
                     rows.inspect(|_| self.maintained.copied(&name)).map(|rows| Copied { rows, ..Copied::default() })
                 }
             };

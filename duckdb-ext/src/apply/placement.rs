@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::schema::{MirrorTable, quote, quote_text};
+use crate::schema::quote_text;
 use crate::source::{Source, now_ms};
-use crate::target::tiering::{LakeTable, Link, Season};
+use crate::target::tiering::{Axis, File, LakeTable, Link, Season, time_column, time_in};
 use crate::target::{Connection, Ranges};
 
 /// The rows of a season are looked for again after so long: that may read the whole table.
@@ -17,7 +17,7 @@ pub struct Placement {
     pub link: Arc<Link>,
     /// Files from this id on are new.
     pub next_file: i64,
-    /// The keys of tables that are in season, and when they were looked for.
+    /// The ranges of tables that are in season, and when they were looked for.
     seasons: HashMap<String, (Ranges, i64)>,
 }
 
@@ -38,7 +38,7 @@ impl Placement {
         tables: &mut HashMap<String, LakeTable>,
     ) -> Result<()> {
         let (link, mut outcome) = (&*self.link.clone(), Ok(()));
-        for lake in tables.values_mut().filter(|lake| lake.table.key_is_rowid) {
+        for lake in tables.values_mut() {
             let old = self.old(connection, source, link, lake);
             lake.old = old.as_ref().ok().cloned();
             outcome = outcome.and(old.map(drop));
@@ -60,21 +60,33 @@ impl Placement {
     fn old(&mut self, connection: &Connection, source: &dyn Source, link: &Link, lake: &LakeTable) -> Result<Ranges> {
         let (rules, name, now) = (&link.rules, &lake.table.name, now_ms());
         let young_ms = now - rules.hot.as_millis() as i64;
-        // Greater keys are new, and hot until the lake has them.
-        let greatest = lake.keys().map(|(_, greatest)| greatest);
-        let old = match rules.age_by.get(name) {
-            None => Ranges::up_to(greatest.min(source.last_rowid(young_ms, &lake.table.source)?)),
-            Some(column) => {
-                let time = time_in(&lake.table, column).ok_or_else(|| {
-                    Error::input(format!("age_by: {name} has no DATE or TIMESTAMP that is called {column}"))
-                })?;
-                let is_young = format!("{time} > make_timestamp({})", young_ms * 1000);
-                Ranges::up_to(greatest).without(&keys_where(connection, lake, &is_young)?)
+        let time = rules.age_by.get(name).map(|column| {
+            time_column(&lake.table, column)
+                .ok_or_else(|| Error::input(format!("age_by: {name} has no DATE or TIMESTAMP that is called {column}")))
+        });
+        let (time, Some(axis)) = (time.transpose()?, Axis::of(rules, &lake.table)) else {
+            return Ok(Ranges::default());
+        };
+        // What is greater is new, and hot until the lake has it.
+        let greatest = lake.span().map(|(_, greatest)| greatest);
+        let old = match (axis, time) {
+            (Axis::Rowid, None) => Ranges::up_to(greatest.min(source.last_rowid(young_ms, &lake.table.source)?)),
+            (Axis::Rowid, Some(time)) => {
+                let is_young = format!("{} > make_timestamp({})", time_in(&lake.table, time), young_ms * 1000);
+                Ranges::up_to(greatest).without(&ranges_where(connection, lake, axis, &is_young)?)
             }
+            (Axis::Time(_), _) => {
+                let last_old = |file: &File| match file.times {
+                    Some((oldest, newest)) => (oldest <= young_ms).then_some(newest.min(young_ms)),
+                    None => (!file.is_ageless).then_some(young_ms),
+                };
+                Ranges::up_to(lake.files.iter().filter_map(last_old).max())
+            }
+            (Axis::Whole, _) => Ranges::up_to(greatest.map(|_| i64::MAX)),
         };
         let season = rules.warm_up.0.iter().find(|(table, _)| table.eq_ignore_ascii_case(name));
         let Some((_, season)) = season else { return Ok(old) };
-        let in_season = self.in_season(connection, lake, season, now).map_err(|error| match error {
+        let in_season = self.in_season(connection, lake, axis, season, now).map_err(|error| match error {
             Error::Database { message, .. } => {
                 let reason = message.lines().next().unwrap_or_default();
                 Error::input(format!("warm_up: {} fails on {name}: {reason}", quote_text(season.condition.trim())))
@@ -84,37 +96,37 @@ impl Placement {
         Ok(old.without(&in_season))
     }
 
-    fn in_season(&mut self, connection: &Connection, lake: &LakeTable, season: &Season, now: i64) -> Result<Ranges> {
+    fn in_season(
+        &mut self,
+        connection: &Connection,
+        lake: &LakeTable,
+        axis: Axis,
+        season: &Season,
+        now: i64,
+    ) -> Result<Ranges> {
         let name = &lake.table.name;
         if !season.has(now) {
             // A mistake is told now, and not in January.
-            return keys_where(connection, lake, &format!("false AND ({}\n)", season.condition));
+            return ranges_where(connection, lake, axis, &format!("false AND ({}\n)", season.condition));
         }
         if let Some((keys, _)) = self.seasons.get(name).filter(|(_, looked)| now - looked < SEASON_MS) {
             return Ok(keys.clone());
         }
-        let keys = keys_where(connection, lake, &season.condition)?;
+        let keys = ranges_where(connection, lake, axis, &season.condition)?;
         self.seasons.insert(name.clone(), (keys.clone(), now));
         Ok(keys)
     }
 }
 
-/// The time that a column has. One that was widened to hold other values has none in those rows.
-fn time_in(table: &MirrorTable, column: &str) -> Option<String> {
-    let is_time = |data_type: &str| ["DATE", "TIMESTAMP"].iter().any(|time| data_type.starts_with(time));
-    let (name, data_type) = table.shown().into_iter().find(|(name, _)| name.eq_ignore_ascii_case(column))?;
-    if is_time(&data_type) {
-        return Some(quote(name));
-    }
-    let widened = table.columns.iter().find(|known| known.name == name)?;
-    let was_time = widened.narrower.iter().any(|narrower| is_time(&narrower.to_string()));
-    was_time.then(|| format!("TRY_CAST({} AS TIMESTAMP)", quote(name)))
-}
-
 /// Ranges that have all rows which meet a condition: in each stretch of slices with such rows, from the first to the last.
-fn keys_where(Connection { session, target, .. }: &Connection, lake: &LakeTable, condition: &str) -> Result<Ranges> {
+fn ranges_where(
+    Connection { session, target, .. }: &Connection,
+    lake: &LakeTable,
+    axis: Axis,
+    condition: &str,
+) -> Result<Ranges> {
     let (table, bits) = (&lake.table, lake.slice_bits());
-    let key = quote(table.shown()[table.shown_key()].0);
+    let key = axis.position(table);
     let rows = session.query(&format!(
         "SELECT min({key})::VARCHAR, max({key})::VARCHAR FROM {} WHERE ({condition}\n) GROUP BY {key} >> {bits} ORDER BY min({key})",
         target.table(&table.name)

@@ -62,7 +62,7 @@ impl Applier {
     pub fn tend_tiers(&mut self) -> Result<()> {
         self.make_sure()?;
         let Some(link) = self.placement.as_ref().map(|placement| placement.link.clone()) else {
-            let moved = self.writer.make_move(&self.tables, self.version);
+            let moved = self.writer.make_move(&self.tables, &*self.source, self.version);
             // It may have been committed nevertheless.
             return moved.or_else(|error| self.writer.learn(&self.tables).and(Err(error)));
         };

@@ -130,6 +130,22 @@ fn number(value: &Value<'_>) -> Option<f64> {
     }
 }
 
+/// Whether a value is written as a column of the type shows it. No two such values are the same there.
+pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
+    let shown = |text: fn(i64) -> Option<String>| match fit(value, column)? {
+        Fitted::Cell(Cell::Integer(time)) => text(time).map(String::into_bytes),
+        _ => None,
+    };
+    match (column, value) {
+        (_, Value::Null) => true,
+        (ColumnType::Varchar, Value::Text(text)) => is_utf8(text),
+        (ColumnType::Uuid, Value::Text(text)) => !text.iter().any(u8::is_ascii_uppercase),
+        (ColumnType::Date, Value::Text(text)) => shown(time::date_text).as_deref() == Some(text),
+        (ColumnType::Timestamp, Value::Text(text)) => shown(time::timestamp_text).as_deref() == Some(text),
+        _ => column.has_one_spelling(),
+    }
+}
+
 /// The value as an SQL literal of the column's type; `None` if it does not fit.
 pub fn literal(value: &Value<'_>, column: ColumnType) -> Option<String> {
     let fitted = fit(value, column)?;

@@ -35,21 +35,29 @@ pub fn create_with(
 
 /// Adds a row for each key that only hides others.
 pub fn hide(session: &Session, target: &Target, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
-    hide_where(session, table, &target.table(name), keys, "")
+    add_keys(session, table, &target.table(name), keys, "true", "")
 }
 
 /// The same for those of the keys that have no row yet.
 pub fn hide_new(session: &Session, target: &Target, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
     let name = target.table(name);
-    hide_where(session, table, &name, keys, &format!("ANTI JOIN {name} USING ({})", table.key_list()))
+    add_keys(session, table, &name, keys, "true", &format!("ANTI JOIN {name} USING ({})", table.key_list()))
 }
 
-fn hide_where(session: &Session, table: &MirrorTable, name: &str, keys: &[&[Value]], join: &str) -> Result<()> {
+/// Adds a row with a value for `GONE` for each key that a join leaves. `into` is the table's whole name.
+pub fn add_keys(
+    session: &Session,
+    table: &MirrorTable,
+    into: &str,
+    keys: &[&[Value]],
+    gone: &str,
+    join: &str,
+) -> Result<()> {
     if keys.is_empty() {
         return Ok(());
     }
     let (key, keys) = (table.key_list(), upsert::keys_as_rows(session, table, keys)?);
-    session.run(&format!("INSERT INTO {name} ({GONE}, {key}) SELECT true, {key} FROM {keys} {join}")).map(drop)
+    session.run(&format!("INSERT INTO {into} ({GONE}, {key}) SELECT {gone}, {key} FROM {keys} {join}")).map(drop)
 }
 
 /// Whether a key that the source has may have no row in the table.

@@ -6,7 +6,7 @@
 //!   state       the row that says which version is shown and who applies (owner); the columns
 //!   netting     a batch as one change per key
 //!   upsert      netted changes as statements; key_filter finds the rows of many keys
-//!   ranges      sets of rowids
+//!   ranges      sets of rowids or of times
 //!   delta       tables of rows that differ from another table's
 //!   fork        a table of a mirror as it stays for another branch's
 //!   shared/     how forks are kept, and branches stand on them

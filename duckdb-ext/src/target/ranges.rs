@@ -1,4 +1,4 @@
-//! Sets of rowids, as ranges: the parts of a table that are in one tier or another.
+//! Sets of rowids or of times, as ranges: the parts of a table that are in one tier or another.
 
 use std::borrow::Cow;
 
@@ -74,12 +74,17 @@ impl Ranges {
 
     /// The condition that a column's value is one of the keys.
     pub fn condition(&self, column: &str) -> String {
-        let conditions = self.0.iter().map(|range| match *range {
+        self.any(|range| match range {
             (i64::MIN, i64::MAX) => "true".to_string(),
             (i64::MIN, last) => format!("{column} <= {last}"),
             (first, i64::MAX) => format!("{column} >= {first}"),
             (first, last) => format!("{column} BETWEEN {first} AND {last}"),
-        });
+        })
+    }
+
+    /// The condition that one of those for each range holds.
+    pub fn any(&self, condition: impl Fn((i64, i64)) -> String) -> String {
+        let conditions = self.0.iter().copied().map(condition);
         if self.is_empty() { "false".to_string() } else { format!("({})", conditions.collect::<Vec<_>>().join(" OR ")) }
     }
 

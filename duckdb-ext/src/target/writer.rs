@@ -166,7 +166,7 @@ pub trait Writer: Send {
 
     /// Makes a table of a tiered mirror from what its lake has at this version, if that is of use. Returns how many rows it has.
     /// Its columns become as wide as they are there.
-    fn lay_over_lake(&mut self, _table: &mut MirrorTable, _at: Version) -> Result<Option<u64>> {
+    fn lay_over_lake(&mut self, _table: &mut MirrorTable, _source: &dyn Source, _at: Version) -> Result<Option<u64>> {
         Ok(None)
     }
 
@@ -247,7 +247,7 @@ pub trait Writer: Send {
     }
 
     /// Makes one such move, if there is one. To be called after each batch.
-    fn make_move(&mut self, _tables: &Tables, _version: Version) -> Result<()> {
+    fn make_move(&mut self, _tables: &Tables, _source: &dyn Source, _version: Version) -> Result<()> {
         Ok(())
     }
 

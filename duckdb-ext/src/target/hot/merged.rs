@@ -8,11 +8,14 @@
 //!
 //! The view names the snapshot, and is replaced in the transaction that changes what the delta is relative to. So a reader's
 //! transaction has a view and a delta that belong together, however far the lake has gone on.
+//!
+//! That is for rowids. Other keys have `marks`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::marks;
 use crate::error::{Error, Result};
 use crate::host::{Session, columns};
 use crate::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, literal, quote, quote_text};
@@ -20,19 +23,23 @@ use crate::source::Value;
 use crate::target::delta::{self, GONE};
 use crate::target::key_filter::KeyFilter;
 use crate::target::ranges::Ranges;
-use crate::target::tiering::{LakeTable, READ_FILTER, Survey};
+use crate::target::tiering::{Axis, LakeTable, READ_FILTER, Survey, time_within};
 use crate::target::{Connection, Target};
 
 /// `_maniac_probe(number, columns)` has no rows, and counts which of its columns a query asks for.
 pub const PROBE: &str = "_maniac_probe";
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Merged {
     /// In the names of its native tables.
     number: i64,
+    /// The first column of its key.
     key: String,
+    /// Unless that is its rowid.
+    #[serde(default)]
+    marked: Option<Marked>,
     columns: Vec<Column>,
-    /// The keys that are read from the lake.
+    /// What is read from the lake.
     pub ranges: Ranges,
     /// The table's name there, the snapshot, and the version that this shows.
     lake_table: String,
@@ -46,6 +53,14 @@ struct Column {
     data_type: String,
     /// What it is at the snapshot: a column, perhaps of another name, or the default of one that was added since.
     in_lake: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Marked {
+    /// All columns of the key.
+    key: Vec<String>,
+    /// The column that the ranges are of, as it was when the table was pinned. Without one they are of `Axis::Whole`.
+    time: Option<Column>,
 }
 
 impl Merged {
@@ -64,14 +79,33 @@ impl Merged {
     }
 
     /// One that reads nothing from the lake so far, and has yet to be pinned. Makes its delta.
-    pub fn begin(Connection { session, target, .. }: &Connection, table: &MirrorTable, number: i64) -> Result<Merged> {
-        let (key, ranges) = (table.shown()[table.shown_key()].0.to_string(), Ranges::default());
-        let merged =
-            Merged { number, key, columns: Vec::new(), ranges, lake_table: String::new(), snapshot: 0, version: 0 };
+    pub fn begin(connection: &Connection, table: &MirrorTable, number: i64) -> Result<Merged> {
+        let Connection { session, target, .. } = connection;
+        let key: Vec<String> = table.key_columns().map(|column| column.name.clone()).collect();
+        let merged = Merged {
+            number,
+            key: key[0].clone(),
+            marked: (!table.key_is_rowid).then_some(Marked { key, time: None }),
+            ..Merged::default()
+        };
         let list = target.table(TIERS_TABLE);
         session.run(&format!("CREATE TABLE IF NOT EXISTS {list} (table_name VARCHAR, parts VARCHAR)"))?;
-        delta::create(session, target, table, &merged.delta())?;
+        match merged.marked {
+            None => delta::create(session, target, table, &merged.delta())?,
+            Some(_) => marks::create(connection, table, &merged.delta())?,
+        }
         Ok(merged)
+    }
+
+    /// What its ranges are of. `None` if that column has been dropped.
+    pub fn axis(&self) -> Option<Axis> {
+        match &self.marked {
+            None => Some(Axis::Rowid),
+            Some(Marked { time: None, .. }) => Some(Axis::Whole),
+            Some(Marked { time: Some(time), .. }) => {
+                self.columns.iter().position(|column| column.in_lake == time.in_lake).map(Axis::Time)
+            }
+        }
     }
 
     pub fn number(&self) -> i64 {
@@ -96,14 +130,15 @@ impl Merged {
     }
 
     /// Reads another snapshot from now on, at which the lake has the table in the same form. `changed`: the keys that have
-    /// changed since its version.
+    /// changed since its version. The axis is the one that it has, unless it has no ranges.
     pub fn pin(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        connection: &Connection,
         table: &MirrorTable,
-        (survey, lake): (&Survey, &LakeTable),
+        (survey, lake, axis): (&Survey, &LakeTable, Axis),
         changed: &[i64],
     ) -> Result<()> {
+        let Connection { session, target, .. } = connection;
         let columns = table.shown().into_iter().zip(lake.table.shown());
         let columns = columns.map(|((name, data_type), (there, _))| Column {
             name: name.into(),
@@ -112,20 +147,31 @@ impl Merged {
         });
         self.columns = columns.collect();
         (self.lake_table, self.snapshot, self.version) = (lake.table.name.clone(), survey.snapshot, survey.version.0);
+        if let Some(marked) = &mut self.marked {
+            marked.time = if let Axis::Time(place) = axis { Some(self.columns[place].clone()) } else { None };
+            marks::forget_up_to(connection, &self.delta(), survey.version)?;
+            return self.evict(connection, table, &self.ranges.clone(), changed);
+        }
         // A new table, since deleted rows keep their room.
         let (delta, filter) = (target.table(&self.delta()), filter_of(session, changed));
         let kept = filter.as_ref().map_or("false".to_string(), |filter| filter.condition(&quote(&self.key)));
         session.run(&format!("CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}")).map(drop)
     }
 
-    /// Reads more keys from the lake. `changed`: as for `pin`.
+    /// Reads more from the lake, to which it has been pinned in this form. `changed`: as for `pin`.
     pub fn evict(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        connection: &Connection,
         table: &MirrorTable,
         ranges: &Ranges,
         changed: &[i64],
     ) -> Result<()> {
+        let Connection { session, target, .. } = connection;
+        self.ranges = self.ranges.with(ranges);
+        if let Some(marked) = &self.marked {
+            let old = marked.within(ranges, |time| quote(&time.name));
+            return marks::evict(connection, &self.hot_table(table), &self.delta(), &old);
+        }
         let (hot, delta, key) = (target.table(&self.hot()), target.table(&self.delta()), quote(&self.key));
         let changed: Vec<i64> = changed.iter().copied().filter(|key| ranges.contains(*key)).collect();
         if let Some(filter) = filter_of(session, &changed) {
@@ -134,12 +180,10 @@ impl Merged {
             delta::hide(session, target, table, &self.delta(), &keys)?;
             session.run(&format!("INSERT INTO {delta} SELECT false, * FROM {hot} WHERE {}", filter.condition(&key)))?;
         }
-        session.run(&format!("DELETE FROM {hot} WHERE {}", ranges.condition(&key)))?;
-        self.ranges = self.ranges.with(ranges);
-        Ok(())
+        session.run(&format!("DELETE FROM {hot} WHERE {}", ranges.condition(&key))).map(drop)
     }
 
-    /// Makes keys hot that were read from the lake, and returns how many rows they have.
+    /// Makes ranges hot that were read from the lake, and returns how many rows they have.
     pub fn fetch(
         &mut self,
         Connection { session, target, .. }: &Connection,
@@ -148,11 +192,10 @@ impl Merged {
     ) -> Result<u64> {
         let rows = self.not_hot(target, lake, ranges, "true");
         let rows = session.run(&format!("INSERT INTO {} FROM ({rows})", target.table(&self.hot())))?;
-        session.run(&format!(
-            "DELETE FROM {} WHERE {}",
-            target.table(&self.delta()),
-            ranges.condition(&quote(&self.key))
-        ))?;
+        if self.marked.is_none() {
+            let (delta, within) = (target.table(&self.delta()), ranges.condition(&quote(&self.key)));
+            session.run(&format!("DELETE FROM {delta} WHERE {within}"))?;
+        }
         self.ranges = self.ranges.without(ranges);
         Ok(rows)
     }
@@ -162,6 +205,7 @@ impl Merged {
         match step {
             Step::RenameColumn { from, to, .. } => {
                 let names = self.columns.iter_mut().map(|column| &mut column.name).chain([&mut self.key]);
+                let names = names.chain(self.marked.iter_mut().flat_map(|marked| &mut marked.key));
                 names.filter(|name| *name == from).for_each(|name| name.clone_from(to));
             }
             Step::DropColumn { column, .. } => self.columns.retain(|known| known.name != *column),
@@ -223,7 +267,14 @@ impl Merged {
         let (names, key, delta) = (self.listed(), quote(&self.key), target.table_in_view(&self.delta()));
         let there = self.columns.iter().map(|column| format!("{} AS {}", column.in_lake, quote(&column.name)));
         let there = there.collect::<Vec<_>>().join(", ");
-        let (table, snapshot, within) = (lake.table(&self.lake_table), self.snapshot, ranges.condition(&key));
+        let (table, snapshot) = (lake.table(&self.lake_table), self.snapshot);
+        if let Some(marked) = &self.marked {
+            let within = marked.within(ranges, |time| format!("there.{}", time.in_lake));
+            let key = marked.key.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ");
+            let rows = format!("SELECT {there} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}");
+            return format!("SELECT {names} FROM ({rows}) ANTI JOIN {delta} USING ({key})");
+        }
+        let within = ranges.condition(&key);
         format!(
             "SELECT {names} FROM (FROM (SELECT {there} FROM {table} AT (VERSION => {snapshot})) WHERE {within} AND {counted}) \
              ANTI JOIN {delta} USING ({key}) UNION ALL SELECT {names} FROM {delta} WHERE NOT {GONE} AND {within}"
@@ -232,6 +283,16 @@ impl Merged {
 
     fn listed(&self) -> String {
         self.columns.iter().map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Marked {
+    /// The condition that a row is in the ranges. `named` gives the column of times.
+    fn within(&self, ranges: &Ranges, named: impl Fn(&Column) -> String) -> String {
+        match &self.time {
+            Some(time) => time_within(ranges, &named(time), &time.data_type),
+            None => ranges.contains(0).to_string(),
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Which keys of each table have changed since a version, so that the lake can stand in for the others.
 //!
 //! It is in memory alone. To know too many keys is harmless, and so is to know nothing: then the next flush has to be waited for.
-//! So a transaction that fails takes nothing back.
+//! So a transaction that fails takes nothing back. Of a table whose key is not its rowid it only tells whether anything has
+//! changed: each batch counts as the key 0.
 
 use std::collections::HashMap;
 
@@ -29,7 +30,7 @@ impl Recent {
     /// Begins with the tables of which nothing is known. They show this version.
     pub fn watch(&mut self, tables: &Tables, version: Version) {
         if !std::mem::replace(&mut self.knows_all, true) {
-            for table in tables.iter().filter(|table| table.key_is_rowid) {
+            for table in tables.iter() {
                 self.tables.entry(table.name.clone()).or_insert(Changed { since: version, keys: Vec::new() });
             }
         }

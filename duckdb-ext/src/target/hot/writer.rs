@@ -1,10 +1,12 @@
 //! Writes batches into the native half of a tiered mirror, and moves rows between it and the lake.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use maniac_base::Version;
 
+use super::marks;
 use super::merged::Merged;
 use super::recent::Recent;
 use crate::error::{Error, Result};
@@ -15,7 +17,7 @@ use crate::target::native::NativeWriter;
 use crate::target::netting::NetTable;
 use crate::target::ranges::{Ranges, rowid};
 use crate::target::state::Moved;
-use crate::target::tiering::{LakeTable, Link, Reads, Survey};
+use crate::target::tiering::{Axis, LakeTable, Link, Reads, Survey};
 use crate::target::upsert::Outcome;
 use crate::target::{Batch, Connection, Costs, Damage, Fork, Prepared, Writer, delta};
 
@@ -35,6 +37,8 @@ pub struct HotWriter {
     due: VecDeque<String>,
     /// Merged tables whose hot parts may keep much room for rows that are gone.
     bloated: HashSet<String>,
+    /// Tables that stay hot for their keys, until they are copied anew.
+    unmarkable: HashSet<String>,
     /// Where queries are counted, by the numbers of merged tables.
     reads: HashMap<i64, Loan>,
 }
@@ -52,6 +56,7 @@ impl HotWriter {
             survey: None,
             due: VecDeque::new(),
             bloated: HashSet::new(),
+            unmarkable: HashSet::new(),
             reads: HashMap::new(),
         };
         writer.tell_snapshots();
@@ -76,10 +81,11 @@ impl HotWriter {
     /// Writes a merged table down, and makes its view. Its queries are counted if its name in the source is given.
     fn show(&mut self, name: &str, source: Option<&str>, merged: Merged) -> Result<()> {
         let connection = self.native.connection();
-        let reads = source.filter(|_| self.link.thermometer.is_some()).map(|source| {
-            let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
-            connection.session.lend(Arc::new(Reads { link, table, columns: merged.column_names() }))
-        });
+        let reads =
+            source.filter(|_| self.link.thermometer.is_some() && merged.axis() == Some(Axis::Rowid)).map(|source| {
+                let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
+                connection.session.lend(Arc::new(Reads { link, table, columns: merged.column_names() }))
+            });
         merged.show(connection, &self.link.lake, name, reads.as_ref().map(|reads| reads.number))?;
         self.reads.extend(reads.map(|reads| (merged.number(), reads)));
         Arc::make_mut(&mut self.merged).insert(name.to_string(), merged);
@@ -95,16 +101,25 @@ impl HotWriter {
         Ok(Some(merged.hot()))
     }
 
-    fn begin_merged(&self, table: &MirrorTable) -> Result<Merged> {
+    /// `None` if the table's keys, as the source has them at the mirror's version, don't allow it.
+    fn begin_merged(&mut self, table: &MirrorTable, source: &dyn Source, at: Version) -> Result<Option<Merged>> {
+        if self.unmarkable.contains(&table.name) || !marks::has_plain_keys(source, table, at)? {
+            self.unmarkable.insert(table.name.clone());
+            return Ok(None);
+        }
         // A table of the source may be called anything, but hardly by the time.
         let number = self.merged.values().map(|merged| merged.number() + 1).fold(now_ms(), i64::max);
-        Merged::begin(self.native.connection(), table, number)
+        Merged::begin(self.native.connection(), table, number).map(Some)
     }
 
-    /// The lake's table, if it can stand in for rows of the mirror's. A history would read it in every batch.
-    fn in_lake<'s>(&self, survey: &'s Survey, table: &MirrorTable) -> Option<&'s LakeTable> {
+    /// The lake's table, if it can stand in for rows of the mirror's, and what their ranges are of. A history would read it in every
+    /// batch. For another axis all rows have to come back first.
+    fn in_lake<'s>(&self, survey: &'s Survey, table: &MirrorTable) -> Option<(&'s LakeTable, Axis)> {
         let lake = survey.table(&table.source).filter(|lake| has_same_rows(table, &lake.table))?;
-        (table.history().is_none() && !self.native.is_shared(&table.name)).then_some(lake)
+        let reading = self.merged.get(&table.name).filter(|merged| !merged.ranges.is_empty());
+        let axis = Axis::of(&self.link.rules, table).or_else(|| reading?.axis())?;
+        let keeps_axis = reading.is_none_or(|merged| merged.axis() == Some(axis));
+        (keeps_axis && table.history().is_none() && !self.native.is_shared(&table.name)).then_some((lake, axis))
     }
 
     /// A newer survey than the one that is acted on, if the mirror shows its version or a later one.
@@ -114,28 +129,36 @@ impl HotWriter {
     }
 
     /// Brings a table a slice nearer to what the survey wants, in the transaction. Returns whether there may be more to do.
-    fn step(&mut self, survey: &Survey, table: &MirrorTable) -> Result<bool> {
+    fn step(&mut self, survey: &Survey, table: &MirrorTable, source: &dyn Source, at: Version) -> Result<bool> {
         let known = self.merged.get(&table.name).cloned();
         let Some(changed) = self.recent.behind(&table.name, survey.version) else { return self.shrink(table) };
         let lake = self.in_lake(survey, table);
         let as_it_is = || known.as_ref().map(|known| known.ranges.clone());
-        let wanted = lake.and_then(|lake| lake.old.clone().or_else(as_it_is)).unwrap_or_default();
-        let stays_merged = !wanted.is_empty() || lake.is_some() && self.link.thermometer.is_some();
+        let wanted = lake.and_then(|(lake, _)| lake.old.clone().or_else(as_it_is)).unwrap_or_default();
+        let stays_merged =
+            !wanted.is_empty() || matches!(lake, Some((_, Axis::Rowid))) && self.link.thermometer.is_some();
         let mut merged = match &known {
             Some(known) => known.clone(),
             None if !stays_merged => return Ok(false),
             None => {
-                let merged = self.begin_merged(table)?;
+                let Some(merged) = self.begin_merged(table, source, at)? else { return Ok(false) };
                 self.native.alter(&Step::RenameTable { from: table.name.clone(), to: merged.hot() })?;
                 merged
             }
         };
         let connection = self.native.connection();
         // Of one that has read nothing from it, the lake may be another one with such a snapshot.
-        if let Some(lake) = lake.filter(|_| merged.ranges.is_empty() || merged.snapshot != survey.snapshot) {
-            merged.pin(connection, table, (survey, lake), &changed)?;
+        if let Some((lake, axis)) = lake.filter(|_| merged.ranges.is_empty() || merged.snapshot != survey.snapshot) {
+            merged.pin(connection, table, (survey, lake, axis), &changed)?;
+            self.bloated.extend((axis != Axis::Rowid).then(|| table.name.clone()));
         }
-        let sized = survey.table(&table.source).and_then(|lake| Some((1 << lake.slice_bits(), lake.keys()?)));
+        // Marks begin now. No row can leave before the lake has the changes that are without one.
+        if known.is_none() && !table.key_is_rowid && !changed.is_empty() {
+            self.recent.forget(&table.name);
+            return self.show(&table.name, Some(&table.source), merged).map(|()| false);
+        }
+        let sized = survey.table(&table.source).filter(|_| merged.axis() != Some(Axis::Whole));
+        let sized = sized.and_then(|lake| Some((1 << lake.slice_bits(), lake.span()?)));
         let (keys, counted) = sized.unwrap_or((1, (0, -1)));
         let (evicted, fetched) = (wanted.without(&merged.ranges), merged.ranges.without(&wanted));
         if !evicted.is_empty() {
@@ -145,7 +168,8 @@ impl HotWriter {
             merged.fetch(connection, &self.link.lake, &fetched.beginning(keys, counted))?;
         } else if !stays_merged {
             let hot = self.dissolve(&table.name)?.unwrap_or_default();
-            return self.native.alter(&Step::RenameTable { from: hot, to: table.name.clone() }).map(|()| false);
+            // It may begin again with another axis.
+            return self.native.alter(&Step::RenameTable { from: hot, to: table.name.clone() }).map(|()| true);
         }
         if known.as_ref() == Some(&merged) {
             return self.shrink(table);
@@ -195,7 +219,7 @@ fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
         })
     };
     let are_alike = one.key == other.key && one.types() == other.types() && made_by(one) == made_by(other);
-    one.key_is_rowid && other.key_is_rowid && (are_alike || one.shows_the_same(other))
+    one.key_is_rowid == other.key_is_rowid && (are_alike || one.shows_the_same(other))
 }
 
 impl Writer for HotWriter {
@@ -297,7 +321,7 @@ impl Writer for HotWriter {
         self.native.lay_over(fork, table)
     }
 
-    fn lay_over_lake(&mut self, table: &mut MirrorTable, at: Version) -> Result<Option<u64>> {
+    fn lay_over_lake(&mut self, table: &mut MirrorTable, source: &dyn Source, at: Version) -> Result<Option<u64>> {
         let Some(survey) = self.link.survey().filter(|survey| survey.version == at) else { return Ok(None) };
         let is_of_use = |lake: &&LakeTable| lake.has_old() && !lake.has_rejects;
         let Some(lake) = survey.table(&table.source).filter(is_of_use) else { return Ok(None) };
@@ -306,14 +330,12 @@ impl Writer for HotWriter {
                 (column.column_type, column.narrower) = (there.column_type, there.narrower.clone());
             }
         }
-        if self.in_lake(&survey, table).is_none() {
-            return Ok(None);
-        }
-        let mut merged = self.begin_merged(table)?;
+        let Some((_, axis)) = self.in_lake(&survey, table) else { return Ok(None) };
+        let Some(mut merged) = self.begin_merged(table, source, at)? else { return Ok(None) };
         let (hot, connection) = (merged.hot_table(table), self.native.connection());
         let Connection { session, target, .. } = connection;
         session.run(&target.create_table(&hot, &[]))?;
-        merged.pin(connection, table, (&survey, lake), &[])?;
+        merged.pin(connection, table, (&survey, lake, axis), &[])?;
         merged.ranges = Ranges::default().others();
         let fetched = merged.fetch(connection, &self.link.lake, &lake.old.clone().unwrap_or_default().others())?;
         let there = format!("{} AT (VERSION => {})", self.link.lake.table(&lake.table.name), survey.snapshot);
@@ -326,6 +348,7 @@ impl Writer for HotWriter {
 
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
         self.recent.forget(&table.name);
+        self.unmarkable.remove(&table.name);
         self.native.create_table(table, scan)
     }
 
@@ -337,10 +360,15 @@ impl Writer for HotWriter {
         self.native.filled(table, rows)
     }
 
-    /// Of a merged table only the hot part is made anew, after the batch.
+    /// Of a merged table only the hot part is made anew, after the batch; all of it for a key that no mark can stand for.
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
         let Some(merged) = self.merged.get(&table.name) else { return self.native.is_bloated(table, changes) };
-        if let Some(hot) = merged.ranges.others().part_of(table, changes)
+        let hot = match table.key_is_rowid {
+            true => merged.ranges.others().part_of(table, changes),
+            false if marks::changes_plain_keys(table, changes) => Some(Cow::Borrowed(changes)),
+            false => return Ok(true),
+        };
+        if let Some(hot) = hot
             && self.native.is_bloated(&merged.hot_table(table), &hot)?
             && self.bloated.insert(table.name.clone())
         {
@@ -350,6 +378,11 @@ impl Writer for HotWriter {
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        if !table.key_is_rowid {
+            self.recent.add(&table.name, self.at, std::iter::once(0));
+            let Some(merged) = self.merged.get(&table.name) else { return self.native.write(table, changes) };
+            return marks::write(self.native.connection(), &merged.hot_table(table), &merged.delta(), changes, self.at);
+        }
         let keys = || changes.changes.iter().filter_map(|(key, _)| rowid(key));
         self.recent.add(&table.name, self.at, keys());
         if let Some(thermometer) = &self.link.thermometer {
@@ -375,7 +408,7 @@ impl Writer for HotWriter {
     }
 
     /// A table whose step fails is left as it is until the next survey.
-    fn make_move(&mut self, tables: &Tables, version: Version) -> Result<()> {
+    fn make_move(&mut self, tables: &Tables, source: &dyn Source, version: Version) -> Result<()> {
         self.recent.watch(tables, version);
         if let Some(survey) = self.news(version) {
             self.recent.forget_up_to(survey.version);
@@ -389,10 +422,10 @@ impl Writer for HotWriter {
             }
             self.survey = Some(survey);
         }
-        let place = self.due.pop_front().and_then(|source| tables.place(&source));
+        let place = self.due.pop_front().and_then(|name| tables.place(&name));
         let (Some(place), Some(survey)) = (place, self.survey.clone()) else { return Ok(()) };
         self.begin()?;
-        let stepped = self.step(&survey, &tables[place]);
+        let stepped = self.step(&survey, &tables[place], source, version);
         let ended = self.end(stepped.is_ok());
         if stepped.and_then(|has_more| ended.map(|()| has_more))? {
             self.due.push_back(tables[place].source.clone());

@@ -7,15 +7,18 @@
 //! ```
 //!
 //! - `rules`: what the user has chosen
+//! - `axis`: what the ranges of a table are ranges of
 //! - `link`: what the halves tell each other
 //! - `survey`: the lake's tables at one snapshot
 //! - `temperature`: which slices of tables are in demand
 
+mod axis;
 mod link;
 mod rules;
 mod survey;
 mod temperature;
 
+pub use axis::{Axis, time_column, time_in, time_within};
 pub use link::{Link, READ_FILTER, Reads};
 pub use rules::{Rules, Season};
 pub use survey::{File, LakeTable, Survey};

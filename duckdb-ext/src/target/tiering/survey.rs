@@ -25,7 +25,7 @@ pub struct LakeTable {
     pub table: MirrorTable,
     pub has_rejects: bool,
     pub files: Vec<File>,
-    /// The keys that need not be hot. `None` until that is decided: rows stay where they are.
+    /// What need not be hot, on the table's `Axis`. `None` until that is decided: rows stay where they are.
     pub old: Option<Ranges>,
     pub written: Written,
 }
@@ -83,10 +83,10 @@ impl LakeTable {
         self.old.as_ref().is_some_and(|old| !old.is_empty())
     }
 
-    /// The least and the greatest key of its files.
-    pub fn keys(&self) -> Option<(i64, i64)> {
-        let keys = self.files.iter().filter_map(|file| file.keys);
-        keys.reduce(|(least, greatest), (first, last)| (least.min(first), greatest.max(last)))
+    /// The least and the greatest rowid of its files or, if it has another key, their times.
+    pub fn span(&self) -> Option<(i64, i64)> {
+        let spans = self.files.iter().filter_map(|file| if self.table.key_is_rowid { file.keys } else { file.times });
+        spans.reduce(|(least, greatest), (first, last)| (least.min(first), greatest.max(last)))
     }
 
     pub fn rows(&self) -> u64 {
@@ -95,7 +95,7 @@ impl LakeTable {
 
     /// The keys of a slice differ in so many of their lowest bits. The sparser they are, the more.
     pub fn slice_bits(&self) -> u32 {
-        let span = self.keys().map_or(0, |(least, greatest)| greatest.abs_diff(least));
+        let span = self.span().map_or(0, |(least, greatest)| greatest.abs_diff(least));
         (SLICE_BITS + (span / self.rows().max(1)).max(1).ilog2()).min(i64::BITS - 2)
     }
 }

@@ -1,0 +1,116 @@
+//! Tables of a tiered mirror whose keys are not their rowids, under random changes: their rows leave the hot tier and come back by
+//! their times, which change too. The mirror is flushed, maintained, killed, and attached with other rules. After every step its
+//! tables are those of SQLite.
+//!
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+
+use maniac_sql_tests::dice::Dice;
+use maniac_sql_tests::{Kind, Session, Tools, compare};
+
+/// With the ends of their definitions. Both have the same columns.
+const TABLES: [(&str, &str); 2] = [("texts", "PRIMARY KEY (a))"), ("pairs", "PRIMARY KEY (b, a)) WITHOUT ROWID")];
+const TIMES: [&str; 2] = ["day", "moment"];
+
+/// Mostly around the ages that are asked for.
+fn time(dice: &mut Dice, function: &str) -> String {
+    let days = dice.pick(&[-400, -11, -10, -9, -2, -1, 0, 3]);
+    if dice.chance(10) { "NULL".to_string() } else { format!("{function}('now', '{days} days')") }
+}
+
+fn change(dice: &mut Dice) -> String {
+    let (table, _) = dice.pick(&TABLES);
+    let (a, b, n) = (dice.below(20), dice.below(3), dice.below(7));
+    let (day, moment) = (time(dice, "date"), time(dice, "datetime"));
+    match dice.below(12) {
+        0..=4 => format!("REPLACE INTO {table}(a, b, day, moment, n) VALUES ('k{a}', {b}, {day}, {moment}, {n});"),
+        5 | 6 => format!("UPDATE {table} SET n = n + 1 WHERE n % 7 = {n};"),
+        7 => format!("UPDATE {table} SET day = {day} WHERE a = 'k{a}';"),
+        8 => format!("UPDATE {table} SET moment = {moment} WHERE n % 7 = {n};"),
+        9 => format!("UPDATE OR REPLACE {table} SET a = 'k{a}' WHERE n % 7 = {n};"),
+        _ => format!("DELETE FROM {table} WHERE a = 'k{a}';"),
+    }
+}
+
+fn attach(dice: &mut Dice, tools: &Tools) -> String {
+    let ages = TABLES.iter().filter_map(|(table, _)| {
+        let column = dice.pick(&TIMES);
+        dice.chance(80).then(|| format!("{table}: '{column}'"))
+    });
+    let ages = ages.collect::<Vec<_>>().join(", ");
+    let ages = if ages.is_empty() { ages } else { format!(", age_by := {{{ages}}}") };
+    let season = if dice.chance(20) { ", warm_up := {texts: 'n = 3'}" } else { "" };
+    format!(
+        "LOAD '{}'; SET threads = 1; ATTACH IF NOT EXISTS 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
+         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot := '{} days', flush_rows := {}, \
+         maintain_every_s := {}{ages}{season})",
+        tools.ducklake.display(),
+        dice.pick(&[0, 0, 1, 10, 10, 1000]),
+        dice.pick(&[5, 30, 20_000]),
+        dice.below(2),
+    )
+}
+
+/// Returns how often a table had rows that were not hot.
+fn run(seed: u64, steps: u64) -> u64 {
+    let (mut dice, tools, directory) = (Dice::new("tier_times", seed), Tools::find(), tempfile::tempdir().unwrap());
+    let [mut sqlite, mut duckdb] =
+        [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
+    let changes = |dice: &mut Dice, count: u64| (0..count).map(|_| change(dice)).collect::<String>();
+    sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
+    for (table, key) in TABLES {
+        sqlite.run(&format!("CREATE TABLE {table}(n INT, a TEXT, day DATE, moment DATETIME, b INT, {key}")).unwrap();
+    }
+    sqlite.run(&format!("PRAGMA synchronous = OFF; {}", changes(&mut dice, 100))).unwrap();
+    duckdb.open("olap.db").unwrap();
+    duckdb.run(&attach(&mut dice, &tools)).unwrap();
+    let mut cooled = 0;
+    for step in 0..steps {
+        let mut statements = changes(&mut dice, 6);
+        if dice.chance(8) {
+            let (table, _) = dice.pick(&TABLES);
+            statements += &format!("ALTER TABLE {table} ADD COLUMN more_{step} INT DEFAULT {step};");
+        }
+        sqlite.run(&statements).unwrap();
+        let call = match dice.below(12) {
+            0..=2 => "CALL maniac_flush('shop')".to_string(),
+            3 => "CALL maniac_maintain('shop')".to_string(),
+            4 => format!("CALL maniac_detach('shop'); {}", attach(&mut dice, &tools)),
+            5 => {
+                duckdb.send("CALL maniac_flush('shop')").unwrap();
+                std::thread::sleep(std::time::Duration::from_millis(dice.below(300)));
+                duckdb.kill().unwrap();
+                attach(&mut dice, &tools)
+            }
+            _ => "SELECT 1".to_string(),
+        };
+        println!("{statements}\n-- {call}");
+        // Changes go on beside it.
+        sqlite.send(&changes(&mut dice, 3)).unwrap();
+        duckdb.run(&call).unwrap();
+        sqlite.receive().unwrap();
+        duckdb.run("CALL maniac_wait('shop')").unwrap();
+        for (table, _) in TABLES {
+            let compared = compare::table(&mut sqlite, table, &mut duckdb, &format!("shop.{table}"));
+            compared.unwrap_or_else(|error| panic!("after step {step}: {error}"));
+        }
+        let mut value = |sql: &str| duckdb.run(sql).unwrap()[0][0].to_string();
+        assert_eq!(value("SELECT concat(errors + repaired_tables, last_error) FROM maniac_status()"), "0");
+        let merged = "SELECT count(*) FROM duckdb_views() WHERE schema_name = 'shop' AND sql LIKE '%ANTI JOIN%'";
+        cooled += value(merged).parse::<u64>().unwrap();
+    }
+    duckdb.exit().unwrap();
+    sqlite.exit().unwrap();
+    cooled
+}
+
+fn number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number")))
+}
+
+#[test]
+fn rows_that_move_by_their_times_are_sqlites() {
+    let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 1), number("MANIAC_STEPS", 25));
+    let cooled: u64 = (first..first + cases).map(|seed| run(seed, steps)).sum();
+    println!("{cooled} tables compared that were read from several tiers");
+    assert!(cooled > 0);
+}
