@@ -205,7 +205,7 @@ impl Shadow {
         let changes = net(&commits).into_iter().find(|(table, _)| is_ours(table));
         self.version = commits.last().filter(|_| !has_all).map_or(site.version, |last| last.version);
         if let Some((_, mut changes)) = changes {
-            complete(site.source, &self.table, false, &mut changes, self.version)?;
+            complete(site.source, &self.table, site.writer.is_in_parts(&self.table.name), &mut changes, self.version)?;
             if !self.settle(site, &mut changes)? {
                 return Ok(Stepped::On);
             }

@@ -47,7 +47,7 @@ pub fn create(Connection { session, target, .. }: &Connection, table: &MirrorTab
     delta::create_with(session, target, table, marks, ColumnType::BigInt)
 }
 
-/// Applies the changes of a batch that ends with version `at`. Their keys are plain.
+/// Applies the changes of a batch that ends with version `at`.
 pub fn write(
     connection: &Connection,
     hot: &MirrorTable,
@@ -59,6 +59,9 @@ pub fn write(
     // The source's pages had no row for it.
     if changes.has_patches() {
         return Ok(Outcome::Diverged);
+    }
+    if !changes_plain_keys(hot, changes) {
+        return Ok(Outcome::Clashed);
     }
     delta::add_keys(session, hot, &target.table(marks), &changes.keys(|_| true), &at.to_string(), "")?;
     // Those that are in the lake alone are not found.
