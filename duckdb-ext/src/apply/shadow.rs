@@ -143,7 +143,7 @@ impl Shadow {
             })?;
             if read == 0 || changes.len() >= MOST_ROWS || began.elapsed() >= STEP {
                 self.rows_read += changes.len() as u64;
-                return Ok(NetTable { changes, mapped: None });
+                return Ok(NetTable { changes, ..NetTable::default() });
             }
         }
     }

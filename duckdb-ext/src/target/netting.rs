@@ -38,6 +38,8 @@ pub struct NetTable {
     pub changes: Vec<(Row, Net)>,
     /// For a mapped table: where its new rows come from, to be put behind FROM. The changes have only the keys then.
     pub mapped: Option<String>,
+    /// Keys that came and went within the batch.
+    pub transient: Vec<Row>,
 }
 
 impl NetTable {
@@ -111,7 +113,7 @@ impl<'c> Nets<'c> {
 struct Netting {
     places: HashMap<Key, usize>,
     /// `None` is a key that came and went within the batch.
-    changes: Vec<Option<(Row, Net)>>,
+    changes: Vec<(Row, Option<Net>)>,
 }
 
 impl Netting {
@@ -127,22 +129,28 @@ impl Netting {
                 Entry::Occupied(occupied) => *occupied.get(),
                 Entry::Vacant(vacant) => {
                     vacant.insert(self.changes.len());
-                    self.changes.push(Some((key_values, first(change))));
+                    self.changes.push((key_values, Some(first(change))));
                     continue;
                 }
             };
-            let earlier = self.changes[place].take().map(|(_, net)| net);
-            self.changes[place] = next(earlier, change).map(|net| (key_values, net));
+            let (_, net) = &mut self.changes[place];
+            *net = next(net.take(), change);
         }
     }
 
     fn finish(self) -> NetTable {
-        let mut changes: Vec<(Row, Net)> = self.changes.into_iter().flatten().collect();
+        let (mut changes, mut transient) = (Vec::with_capacity(self.changes.len()), Vec::new());
+        for (key, net) in self.changes {
+            match net {
+                Some(net) => changes.push((key, net)),
+                None => transient.push(key),
+            }
+        }
         let number = |(key, _): &(Row, Net)| key.first().and_then(Value::as_integer);
         if changes.iter().all(|change| change.0.len() == 1 && number(change).is_some()) {
             changes.sort_by_key(number);
         }
-        NetTable { changes, mapped: None }
+        NetTable { changes, mapped: None, transient }
     }
 }
 

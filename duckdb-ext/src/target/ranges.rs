@@ -100,6 +100,7 @@ impl Ranges {
                 Some(Cow::Owned(NetTable {
                     changes: changes.changes.iter().filter(is_ours).cloned().collect(),
                     mapped,
+                    transient: Vec::new(),
                 }))
             }
         }

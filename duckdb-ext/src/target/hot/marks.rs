@@ -39,7 +39,8 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
 
 /// The same of the keys of changes.
 pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
-    let mut parts = changes.changes.iter().flat_map(|(key, _)| key.iter().zip(table.key_columns()));
+    let keys = changes.changes.iter().map(|(key, _)| key).chain(&changes.transient);
+    let mut parts = keys.flat_map(|key| key.iter().zip(table.key_columns()));
     parts.all(|(part, column)| is_plain(part, column.column_type))
 }
 

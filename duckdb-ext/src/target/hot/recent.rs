@@ -5,6 +5,7 @@
 //! changed: each batch counts as the key 0.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use maniac_base::Version;
 
@@ -18,6 +19,8 @@ const MOST_KEYS: usize = 4_000_000;
 pub struct Recent {
     tables: HashMap<String, Changed>,
     knows_all: bool,
+    /// Versions of which only the sum with a later one is known. What was changed and changed back is not in that.
+    skipped: Vec<Range<Version>>,
 }
 
 struct Changed {
@@ -52,8 +55,13 @@ impl Recent {
         }
     }
 
+    pub fn skip(&mut self, versions: Range<Version>) {
+        self.skipped.extend((!versions.is_empty()).then_some(versions));
+    }
+
     /// Nobody is going to ask for an earlier version.
     pub fn forget_up_to(&mut self, version: Version) {
+        self.skipped.retain(|skipped| skipped.end > version);
         for changed in self.tables.values_mut() {
             changed.keys.drain(..changed.keys.partition_point(|(at, _)| *at <= version));
             changed.since = changed.since.max(version);
@@ -62,10 +70,28 @@ impl Recent {
 
     /// The keys of a table that may have changed behind a version; `None` if that is not known.
     pub fn behind(&self, table: &str, version: Version) -> Option<Vec<i64>> {
-        let changed = self.tables.get(table).filter(|changed| changed.since <= version)?;
+        let was_seen = !self.skipped.iter().any(|skipped| skipped.contains(&version));
+        let changed = self.tables.get(table).filter(|changed| was_seen && changed.since <= version)?;
         let mut keys: Vec<i64> = changed.keys.iter().filter(|(at, _)| *at > version).map(|(_, key)| *key).collect();
         keys.sort_unstable();
         keys.dedup();
         Some(keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_known_behind_a_version_within_a_backlog() {
+        let mut recent = Recent::default();
+        recent.tables.insert("t".to_string(), Changed { since: Version(1), keys: Vec::new() });
+        recent.skip(Version(2)..Version(5));
+        recent.add("t", Version(5), [7].into_iter());
+        for (version, keys) in [(1, Some(vec![7])), (2, None), (4, None), (5, Some(Vec::new()))] {
+            recent.forget_up_to(Version(version));
+            assert_eq!(recent.behind("t", Version(version)), keys, "{version}");
+        }
     }
 }

@@ -11,10 +11,10 @@ use super::merged::Merged;
 use super::recent::Recent;
 use crate::error::{Error, Result};
 use crate::host::Loan;
-use crate::schema::{MirrorTable, Step, Tables};
-use crate::source::{Commit, RowChange, Source, TableScan, now_ms};
+use crate::schema::{MirrorTable, Step, Tables, fit};
+use crate::source::{Commit, Row, RowChange, Source, TableScan, now_ms};
 use crate::target::native::NativeWriter;
-use crate::target::netting::NetTable;
+use crate::target::netting::{Net, NetTable};
 use crate::target::ranges::{Ranges, rowid};
 use crate::target::state::Moved;
 use crate::target::tiering::{Axis, LakeTable, Link, Reads, Survey};
@@ -185,6 +185,18 @@ impl HotWriter {
         Ok(false)
     }
 
+    /// Remembers and counts the keys of changes.
+    fn note(&mut self, table: &MirrorTable, changes: &NetTable) {
+        if !table.key_is_rowid {
+            return self.recent.add(&table.name, self.at, changes.changes.iter().take(1).map(|_| 0));
+        }
+        let keys = || changes.changes.iter().filter_map(|(key, _)| rowid(key));
+        self.recent.add(&table.name, self.at, keys());
+        if let Some(thermometer) = &self.link.thermometer {
+            thermometer.lock().count_rows(&table.source.to_ascii_lowercase(), keys(), true, now_ms());
+        }
+    }
+
     fn count_changed_columns(&self, commits: &[Commit], tables: &Tables) {
         let Some(thermometer) = &self.link.thermometer else { return };
         let mut changed = HashSet::new();
@@ -207,6 +219,13 @@ impl HotWriter {
             }
         }
     }
+}
+
+/// Deletions of the keys that came and went, but for those that no table of this form can have.
+fn transient(table: &MirrorTable, changes: &NetTable) -> NetTable {
+    let fits = |key: &&Row| key.iter().zip(table.key_columns()).all(|(part, of)| fit(part, of.column_type).is_some());
+    let changes = changes.transient.iter().filter(fits).map(|key| (key.clone(), Net::Delete));
+    NetTable { changes: changes.collect(), ..NetTable::default() }
 }
 
 /// Whether two tables that show the same version have the same rows, be it under other names. Their mirrors see other versions on
@@ -240,6 +259,7 @@ impl Writer for HotWriter {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
+        batch.commits.iter().for_each(|commit| self.recent.skip(commit.first..commit.version));
         self.count_changed_columns(batch.commits, batch.tables);
         self.native.prepare(&Batch { tables: &self.native_tables(batch.tables), ..*batch })
     }
@@ -378,25 +398,24 @@ impl Writer for HotWriter {
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
-        if !table.key_is_rowid {
-            self.recent.add(&table.name, self.at, std::iter::once(0));
-            let Some(merged) = self.merged.get(&table.name) else { return self.native.write(table, changes) };
-            return marks::write(self.native.connection(), &merged.hot_table(table), &merged.delta(), changes, self.at);
-        }
-        let keys = || changes.changes.iter().filter_map(|(key, _)| rowid(key));
-        self.recent.add(&table.name, self.at, keys());
-        if let Some(thermometer) = &self.link.thermometer {
-            thermometer.lock().count_rows(&table.source.to_ascii_lowercase(), keys(), true, now_ms());
-        }
+        // The lake may show a version within the batch, at which it has rows that came and went.
+        let transient = transient(table, changes);
+        [&transient, changes].into_iter().for_each(|changes| self.note(table, changes));
         let Some(merged) = self.merged.get(&table.name) else { return self.native.write(table, changes) };
-        let Connection { session, target, .. } = self.native.connection();
-        if let Some(others) = merged.ranges.part_of(table, changes)
-            && delta::write(session, target, table, &merged.delta(), &others)? != Outcome::Applied
-        {
-            return Ok(Outcome::Diverged);
+        let (connection, hot, delta) = (self.native.connection(), merged.hot_table(table), merged.delta());
+        let Connection { session, target, .. } = connection;
+        for changes in [&transient, changes] {
+            let outcome = match table.key_is_rowid.then(|| merged.ranges.part_of(table, changes)) {
+                None => marks::write(connection, &hot, &delta, changes, self.at)?,
+                Some(None) => Outcome::Applied,
+                Some(Some(others)) => delta::write(session, target, table, &delta, &others)?,
+            };
+            if outcome != Outcome::Applied {
+                return Ok(outcome);
+            }
         }
-        let hot = merged.ranges.others().part_of(table, changes);
-        hot.map_or(Ok(Outcome::Applied), |hot| self.native.write(&merged.hot_table(table), &hot))
+        let changes = table.key_is_rowid.then(|| merged.ranges.others().part_of(table, changes)).flatten();
+        changes.map_or(Ok(Outcome::Applied), |changes| self.native.write(&hot, &changes))
     }
 
     fn advance(&mut self, moved: Moved, altered: bool) -> Result<()> {
