@@ -142,11 +142,18 @@ fn statement((old, old_rows): (&MirrorTable, &str), (new, new_rows): (&MirrorTab
             "SELECT CASE WHEN EXISTS (FROM {other} WHERE {same}) THEN '{both}' ELSE '{alone}' END AS {change_type}, * FROM {rows}"
         )
     };
+    // A renamed key is in two columns.
+    let is_old = format!("{change_type} IN ('delete', 'update_preimage')");
+    let order = old_key.iter().zip(&new_key).zip(new.key_columns()).map(|((one, other), column)| match one == other {
+        true => one.clone(),
+        false => format!("if({is_old}, TRY_CAST({one} AS {0}), TRY_CAST({other} AS {0}))", column.column_type),
+    });
     format!(
         "WITH _maniac_old AS MATERIALIZED (SELECT t.* FROM {old_rows}), \
-         _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) {} UNION ALL BY NAME {} ORDER BY {}, {change_type} DESC",
+         _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) FROM ({} UNION ALL BY NAME {}) \
+         ORDER BY {}, {change_type} DESC",
         part("_maniac_old AS o", "_maniac_new AS n", "delete", "update_preimage"),
         part("_maniac_new AS n", "_maniac_old AS o", "insert", "update_postimage"),
-        new_key.join(", "),
+        order.collect::<Vec<_>>().join(", "),
     )
 }
