@@ -19,19 +19,21 @@ const MIRRORS: [(&str, &str); 2] = [("copied", ""), ("over", ", over := 'shop'")
 const QUERIES: [(&str, &str); 3] = [
     ("a sum, ms", "SELECT sum(amount) FROM t"),
     ("a sum by group, ms", "SELECT max(total) FROM (SELECT sum(amount) AS total FROM t GROUP BY customer)"),
-    ("a row by its key, ms", "SELECT customer FROM t WHERE id = 4711"),
+    ("a row by its key, ms", "SELECT customer FROM t WHERE id = '4711'"),
 ];
 
 pub fn run() -> Outcome<String> {
-    Ok(format!("## Branches over others\n\n{}{}", measure(false)?, measure(true)?))
+    let [native, lake, texts] = [(false, false), (true, false), (false, true)].map(|(lake, text)| measure(lake, text));
+    Ok(format!("## Branches over others\n\n{}{}{}", native?, lake?, texts?))
 }
 
-fn measure(in_lake: bool) -> Outcome<String> {
+fn measure(in_lake: bool, by_text: bool) -> Outcome<String> {
     let rows = (ROWS / scale()).max(10 * CHANGED);
     let directory = scratch()?;
     let main = Engine::Maniac.open(directory.path(), "shop")?;
+    let key = if by_text { "TEXT" } else { "INTEGER" };
     main.execute_batch(&format!(
-        "CREATE TABLE orders(id INTEGER PRIMARY KEY, customer TEXT, amount INTEGER); \
+        "CREATE TABLE orders(id {key} PRIMARY KEY, customer TEXT, amount INTEGER); \
          INSERT INTO orders WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) \
          SELECT i, 'customer ' || (i % 1000), i % 97 FROM n"
     ))?;
@@ -85,7 +87,7 @@ fn measure(in_lake: bool) -> Outcome<String> {
     }
     duckdb.exit()?;
     Ok(format!(
-        "A {kind} table of {rows} rows, of which a branch has changed {CHANGED}, spread over the table. \
+        "A {kind} table of {rows} rows whose key is {key}, of which a branch has changed {CHANGED}, spread over the table. \
          Attach: `maniac_attach` of the branch while `main` is mirrored. A change of `main`: {CHANGED} more rows, from the commit until \
          `maniac_wait` returns. Medians of {ROUNDS}, but for attaching.\n\n{}\n",
         table.finish()
