@@ -127,6 +127,13 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
         proxy.close(is_closed);
         mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, wanted));
     }
+    // One that begins after an outage knows nothing of it.
+    proxy.close(true);
+    mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, "Error|true"));
+    mirrors.iter_mut().for_each(|mirror| mirror.kill().unwrap());
+    proxy.close(false);
+    mirrors[0].text(&format!("CALL maniac_attach('{url}', schema := 'shop')"));
+    assert_eq!(mirrors[0].text(status), "Streaming|false");
 }
 
 #[test]

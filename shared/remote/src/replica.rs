@@ -70,13 +70,14 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     let mut follower = Follower { bucket, path: path.clone(), key: given, lock: None, store: None, known: None };
     // Where the bucket can't be reached, readers have what is here.
     let away = |error: RemoteError| if error.kind() == Kind::Unavailable { Ok(true) } else { Err(error) };
-    if !Store::is_at(&path) || !follower.follow(&|| true).or_else(away)? {
+    if !Store::is_at(&path) || !follower.look(&|| true).or_else(away)? {
         // Nobody has been here, or the store was encrypted anew, or another one has taken its place.
         (follower.lock, follower.store) = (None, None);
         if path.exists() {
             fs::remove_dir_all(&path).map_err(io(&path, "remove"))?;
         }
         make(&follower.bucket, &path, None, WhenToFetch::OnDemand, true, &|_, _| true)?;
+        let _ = fs::remove_file(failure_path(&path));
     }
     let store = Store::open_with(&path, OpenOptions::default(), key)?;
     drop(alone);
@@ -137,19 +138,24 @@ impl Follower {
             }
             passed = Duration::ZERO;
             // What can't be reached now may be there the next time, and until then readers have what is here.
-            let followed = self.follow(&is_read);
-            if self.lock.is_some() && is_read() {
-                // Readers do without it.
-                let _ = match &followed {
-                    Ok(_) => fs::remove_file(failure_path(&self.path)),
-                    Err(error) => fs::write(failure_path(&self.path), error.to_string()),
-                };
-            }
-            if matches!(followed, Ok(false)) {
+            if matches!(self.look(&is_read), Ok(false)) {
                 // If this fails, it is tried again.
                 let _ = lock(&self.path).map(|_alone| is_read().then(|| fs::remove_dir_all(&self.path)));
             }
         }
+    }
+
+    /// Follows, and tells the readers of all processes how that went.
+    fn look(&mut self, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
+        let followed = self.follow(go_on);
+        if self.lock.is_some() && go_on() {
+            // Readers do without it.
+            let _ = match &followed {
+                Ok(_) => fs::remove_file(failure_path(&self.path)),
+                Err(error) => fs::write(failure_path(&self.path), error.to_string()),
+            };
+        }
+        followed
     }
 
     /// Takes in what is new in the bucket, unless another process is at it. False if what is there can't go on what is here.
