@@ -9,10 +9,7 @@ pub struct Dice {
 impl Dice {
     /// From `MANIAC_SEED`, or from the given seed; says which, so that a failure can be run again.
     pub fn new(test: &str, seed: u64) -> Self {
-        let seed = match std::env::var("MANIAC_SEED") {
-            Ok(given) => given.parse().unwrap_or_else(|_| panic!("MANIAC_SEED is no number: {given}")),
-            Err(_) => seed,
-        };
+        let seed = number("MANIAC_SEED", seed);
         println!("{test}: MANIAC_SEED={seed}");
         Self::seeded(seed)
     }
@@ -38,4 +35,10 @@ impl Dice {
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
+}
+
+/// What a variable of the environment says, such as `MANIAC_CASES`.
+pub fn number(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number: {given}")))
 }

@@ -28,6 +28,7 @@ pub mod tools;
 pub mod value;
 pub mod view_queries;
 
+pub use dice::number;
 pub use expect::Expect;
 pub use flag::SetOnDrop;
 pub use session::{Failure, Kind, Session};

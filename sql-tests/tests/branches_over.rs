@@ -12,7 +12,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::content::{self, Source, Terms};
 use maniac_sql_tests::histories::values::Misfits;
 use maniac_sql_tests::histories::{Historian, Log, literal, quote};
-use maniac_sql_tests::{Kind, Session, Tools, Value};
+use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
@@ -293,10 +293,6 @@ fn integer(value: &Value) -> i64 {
         Value::Integer(digits) => digits.parse().unwrap(),
         other => panic!("an integer: {other:?}"),
     }
-}
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
 #[test]

@@ -8,11 +8,7 @@ use std::time::{Duration, Instant};
 use maniac_sql_tests::bucket::{Bucket, write_profile};
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
-use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes};
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
+use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes, number};
 
 /// A watchdog: nothing here takes anywhere near as long.
 const PATIENCE: Duration = Duration::from_secs(80);

@@ -7,11 +7,7 @@ use std::path::Path;
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
-use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, lakes};
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
+use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, lakes, number};
 
 fn one(session: &mut Session, sql: &str) -> Result<i64, String> {
     match &session.run(sql).map_err(|error| error.to_string())?[0][0] {

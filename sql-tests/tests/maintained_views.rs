@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::view_queries::{Relation, TABLES, changes, query, tables};
-use maniac_sql_tests::{Kind, Session, Tools, Value};
+use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
@@ -139,10 +139,6 @@ fn run(seed: u64, steps: u64) {
     assert_eq!(stopped[0][0].to_string(), "0");
     duckdb.exit().unwrap();
     writer.exit().unwrap();
-}
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
 #[test]

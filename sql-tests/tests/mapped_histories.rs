@@ -12,7 +12,7 @@ use std::time::Duration;
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::mapping::{self, Column, Mapping};
 use maniac_sql_tests::histories::{Log, content, literal, quote};
-use maniac_sql_tests::{Failure, Kind, Session, Tools, Value};
+use maniac_sql_tests::{Failure, Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 const TABLES: [&str; 4] = ["orders", "items", "codes", "log"];
@@ -346,10 +346,6 @@ fn integer(rows: &[Vec<Value>]) -> i64 {
         Value::Integer(digits) => digits.parse().unwrap(),
         other => panic!("an integer: {other:?}"),
     }
-}
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare};
+use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 const ACCOUNTS: u64 = 400;
@@ -17,10 +17,6 @@ const EACH: u64 = 1000;
 
 fn rounds(default: u64) -> u64 {
     number("MANIAC_ROUNDS", default)
-}
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
 fn open(tools: &Tools, directory: &Path) -> Session {

@@ -9,11 +9,7 @@ use std::path::{Path, PathBuf};
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::faulty::Proxy;
-use maniac_sql_tests::{Kind, Session, Tools, Value, lakes};
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
+use maniac_sql_tests::{Kind, Session, Tools, Value, lakes, number};
 
 fn rows(session: &mut Session, sql: &str) -> Vec<Vec<Value>> {
     session.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))

@@ -5,7 +5,7 @@
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::{Kind, Session, Tools, compare};
+use maniac_sql_tests::{Kind, Session, Tools, compare, number};
 
 /// With the ends of their definitions. Both have the same columns.
 const TABLES: [(&str, &str); 2] = [("texts", "PRIMARY KEY (a))"), ("pairs", "PRIMARY KEY (b, a)) WITHOUT ROWID")];
@@ -52,7 +52,8 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
 
 /// Returns how often a table had rows that were not hot.
 fn run(seed: u64, steps: u64) -> u64 {
-    let (mut dice, tools, directory) = (Dice::new("tier_times", seed), Tools::find(), tempfile::tempdir().unwrap());
+    println!("tier_times: MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
+    let (mut dice, tools, directory) = (Dice::seeded(seed), Tools::find(), tempfile::tempdir().unwrap());
     let [mut sqlite, mut duckdb] =
         [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     let changes = |dice: &mut Dice, count: u64| (0..count).map(|_| change(dice)).collect::<String>();
@@ -101,10 +102,6 @@ fn run(seed: u64, steps: u64) -> u64 {
     duckdb.exit().unwrap();
     sqlite.exit().unwrap();
     cooled
-}
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
 #[test]
