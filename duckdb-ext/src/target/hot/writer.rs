@@ -260,6 +260,11 @@ impl Writer for HotWriter {
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
         batch.commits.iter().for_each(|commit| self.recent.skip(commit.first..commit.version));
+        // Surveys know tables by their names in the source, which may change without a step here.
+        let changes = batch.commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+        for place in changes.filter_map(|change| batch.tables.place(change.before.as_ref()?)) {
+            self.recent.forget(&batch.tables[place].name);
+        }
         self.count_changed_columns(batch.commits, batch.tables);
         self.native.prepare(&Batch { tables: &self.native_tables(batch.tables), ..*batch })
     }
