@@ -25,9 +25,9 @@ fn int(number: i64) -> Value {
 }
 
 #[test]
-fn a_key_that_comes_and_goes_leaves_nothing() {
+fn a_key_that_comes_and_goes_leaves_no_change() {
     let commits = [commit(vec![RowChange::Insert(vec![int(1), int(5)]), RowChange::Delete(vec![Some(int(1)), None])])];
-    assert_eq!(net(&commits), [("t".to_string(), NetTable::default())]);
+    assert_eq!(net(&commits), [("t".to_string(), NetTable { transient: vec![vec![int(1)]], ..NetTable::default() })]);
 }
 
 #[test]
