@@ -23,8 +23,8 @@ const QUERIES: [(&str, &str); 3] = [
 ];
 
 pub fn run() -> Outcome<String> {
-    let [native, lake, texts] = [(false, false), (true, false), (false, true)].map(|(lake, text)| measure(lake, text));
-    Ok(format!("## Branches over others\n\n{}{}{}", native?, lake?, texts?))
+    let (native, lake, texts) = (measure(false, false)?, measure(true, false)?, measure(false, true)?);
+    Ok(format!("## Branches over others\n\n{native}{lake}{texts}"))
 }
 
 fn measure(in_lake: bool, by_text: bool) -> Outcome<String> {

@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::host::columns;
 use crate::schema::{History, Mapping, MirrorTable, Step, Tables, quote};
 use crate::source::{Commit, Value, now_ms};
-use crate::target::{Connection, state, upsert};
+use crate::target::{Connection, delta, state, upsert};
 
 /// What a history has beside the columns of its table: one with versions, and one for soft deletes.
 const OF_VERSIONS: [(&str, &str); 5] = [
@@ -74,9 +74,8 @@ impl Applier {
         }
         let Connection { session, target, .. } = self.writer.connection();
         let (now, history) = (target.table(&table.name), target.table(name));
-        let names = |columns: &mut dyn Iterator<Item = &str>| columns.map(quote).collect::<Vec<_>>().join(", ");
-        let shown = names(&mut table.shown().into_iter().map(|(name, _)| name));
-        let keys = names(&mut table.key.iter().map(|place| table.columns[*place].name.as_str()));
+        let shown = delta::columns_of(&table);
+        let keys = table.key_list();
         let compare = |now: &str, valid: &str| {
             let (now, valid) = (format!("SELECT {shown} FROM {now}"), format!("SELECT {shown} FROM {valid}"));
             session.run(&format!(
@@ -94,7 +93,7 @@ impl Applier {
                 })
             })?,
         };
-        let same = table.key.iter().map(|place| quote(&table.columns[*place].name));
+        let same = table.key_columns().map(|column| quote(&column.name));
         let same = same.map(|key| format!("t.{key} IS NOT DISTINCT FROM k.{key}")).collect::<Vec<_>>().join(" AND ");
         let time = self.time_of(at)?;
         let new = format!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
@@ -160,7 +159,7 @@ impl Applier {
         let Connection { session, target, .. } = self.writer.connection();
         let Some(found) = columns(session, &target.catalog, &target.schema, history) else { return Ok(()) };
         let has = |name: &str| found.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
-        let keys = |table: &MirrorTable| table.key.iter().map(|at| table.columns[*at].name.clone()).collect::<Vec<_>>();
+        let keys = |table: &MirrorTable| table.key_columns().map(|column| column.name.clone()).collect::<Vec<_>>();
         if keys(table).iter().all(|key| has(key)) {
             return Ok(());
         }

@@ -123,9 +123,8 @@ fn shown(session: &Session, mirror: &Mirror) -> Result<(Version, Tables)> {
 }
 
 fn statement((old, old_rows): (&MirrorTable, &str), (new, new_rows): (&MirrorTable, &str)) -> String {
-    let key_of = |table: &MirrorTable| -> Vec<String> {
-        table.key.iter().map(|place| quote(&table.columns[*place].name)).collect()
-    };
+    let key_of =
+        |table: &MirrorTable| -> Vec<String> { table.key_columns().map(|column| quote(&column.name)).collect() };
     let (old_key, new_key) = (key_of(old), key_of(new));
     let is_text = |table: &MirrorTable, at: usize| table.columns[table.key[at]].column_type == ColumnType::Varchar;
     let same = old_key.iter().zip(&new_key).enumerate().map(|(at, (one, other))| {

@@ -59,7 +59,7 @@ fn complete_by_key(source: &dyn Source, table: &MirrorTable, changes: &mut NetTa
     }
     let all: Vec<usize> = (0..table.columns.len()).collect();
     for (key, net) in partial {
-        let names = table.key.iter().map(|place| table.columns[*place].source.clone());
+        let names = table.key_columns().map(|column| column.source.clone());
         let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
         // A key with a collation of the application's own is not found so.
         let Ok(row) = source.seek(at, &table.source, &key) else { break };

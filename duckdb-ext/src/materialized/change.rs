@@ -45,7 +45,7 @@ impl Changed<'_> {
     /// The condition that a row of the table, under another name, has not changed.
     fn is_untouched(&self, row: &str) -> String {
         let equals = if self.table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
-        let keys = self.table.key.iter().map(|place| quote(&self.table.columns[*place].name));
+        let keys = self.table.key_columns().map(|column| quote(&column.name));
         let same = all(keys.map(|key| format!("_maniac_d.{key} {equals} {row}.{key}")));
         format!("NOT EXISTS (SELECT 1 FROM {} AS _maniac_d WHERE {same})", self.delta)
     }

@@ -21,7 +21,7 @@ pub fn rows_at(target: &Target, table: &MirrorTable, history: &History, at: Vers
             "{name} has come to version {shown}, and not yet {at}: call maniac_wait first"
         )));
     }
-    let keys: Vec<String> = table.key.iter().map(|place| quote(&table.columns[*place].name)).collect();
+    let keys: Vec<String> = table.key_columns().map(|column| quote(&column.name)).collect();
     Ok(format!(
         "(SELECT * REPLACE (CASE WHEN to_version <= {at} THEN valid_to END AS valid_to, \
          CASE WHEN to_version <= {at} THEN to_version END AS to_version, \

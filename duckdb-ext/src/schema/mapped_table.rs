@@ -82,8 +82,7 @@ impl MirrorTable {
 
 /// Rows are found by their keys, and where a condition leaves some out, a key that is like theirs must not be taken for it.
 fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), Complaint> {
-    let mut key = table.key.iter().map(|place| &table.columns[*place]);
-    match key.find(|column| column.declared.trim().is_empty()) {
+    match table.key_columns().find(|column| column.declared.trim().is_empty()) {
         Some(MirrorColumn { source, .. }) if mapping.condition.is_some() && !table.key_is_rowid => {
             let message = format!(
                 "the key's column {source} has no type, so that 1 and '1' are two rows in SQLite and one here: leave where out"

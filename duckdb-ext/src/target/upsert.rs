@@ -193,7 +193,7 @@ pub fn keys_as_rows(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -
 /// Puts keys into the temporary table `KEYS`.
 fn write_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<()> {
     session.run(&format!("CREATE OR REPLACE TEMP TABLE {} ({})", quote(KEYS), key_columns(table).join(", ")))?;
-    let types: Vec<ColumnType> = table.key.iter().map(|place| table.columns[*place].column_type).collect();
+    let types: Vec<ColumnType> = table.key_columns().map(|column| column.column_type).collect();
     let mut writer = TableWriter::open(session, "temp", "main", KEYS)?;
     for key in keys {
         let cells = fitted(table, key.iter().map(Some), &types)?;
@@ -321,14 +321,14 @@ fn listed_value(value: &Value, column: ColumnType) -> Option<String> {
 /// unless they are rowids.
 fn same_key(table: &MirrorTable, other: &str) -> String {
     let equals = if table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
-    let columns = table.key.iter().map(|place| quote(&table.columns[*place].name)).enumerate();
+    let columns = table.key_columns().map(|column| quote(&column.name)).enumerate();
     let conditions = columns.map(|(at, column)| format!("t.{column} {equals} {other}.k{at}"));
     conditions.collect::<Vec<_>>().join(" AND ")
 }
 
 /// The key's columns in a temporary table. They are called by their places in the key, which other columns don't change.
 fn key_columns(table: &MirrorTable) -> Vec<String> {
-    let types = table.key.iter().map(|place| table.columns[*place].column_type);
+    let types = table.key_columns().map(|column| column.column_type);
     types.enumerate().map(|(at, column_type)| format!("k{at} {column_type}")).collect()
 }
 

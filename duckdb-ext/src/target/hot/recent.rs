@@ -55,6 +55,7 @@ impl Recent {
         }
     }
 
+    /// These versions were applied as one difference with the next one.
     pub fn skip(&mut self, versions: Range<Version>) {
         self.skipped.extend((!versions.is_empty()).then_some(versions));
     }

@@ -163,7 +163,7 @@ impl Forked {
         // A new key may be that of an old row too.
         let (with_rows, kept) = (keys(&|net| net.was_there() || table.keys_may_clash()), self.fork.kept());
         if !with_rows.is_empty() {
-            // Columns may have been added to the table since.
+            // Those behind `GONE`. Others may have been added to the table since.
             let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
             let columns: Vec<String> = columns.into_iter().skip(1).map(|(name, _)| quote(&name)).collect();
             let (names, key, kept) = (columns.join(", "), table.key_list(), target.table(&kept));

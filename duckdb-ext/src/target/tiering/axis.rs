@@ -1,11 +1,9 @@
 //! What the ranges of a table are ranges of: its rowids or, if it has another key, the times of its rows.
 
-use super::rules::Rules;
+use super::rules::{DAY_MS, Rules};
 use crate::schema::{MirrorTable, quote};
 use crate::target::delta;
 use crate::target::ranges::Ranges;
-
-const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Axis {
