@@ -128,8 +128,8 @@ impl<'f> Scope<'f> {
         true
     }
 
-    /// The same as `check` for a HAVING. There, a name that the SELECT gives comes before a column of that name, unless the view is
-    /// grouped by that column, or an aggregate reads it. `keys`: the bare trees of what the view is grouped by.
+    /// The same as `check` for a HAVING. There, a name that the SELECT gives comes before a column of that name, unless the
+    /// GROUP BY names that column, or an aggregate reads it. `keys`: the bare trees of what it names.
     pub fn check_having(&self, tree: &mut Json, keys: &[Json]) -> Outcome<()> {
         self.put_names(tree, keys);
         self.check(tree)

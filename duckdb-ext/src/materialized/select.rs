@@ -71,7 +71,9 @@ pub fn read(
     let (filter, filter_tree) = (filter.as_ref().map(|tree| parser.expression(tree)).transpose()?, filter);
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
-        let keys: Vec<Json> = keys.iter().map(|at| bare(&listed[*at].tree)).collect();
+        // What GROUP BY ALL groups by is not known yet when DuckDB reads the HAVING.
+        let named = keys.iter().filter(|_| !groups_by_all(node));
+        let keys: Vec<Json> = named.map(|at| bare(&listed[*at].tree)).collect();
         reader.scope.check_having(having, &keys)?;
     }
     // Texts that are equal by a collation would be one row, or one group, in some statements and not in others.
@@ -80,6 +82,10 @@ pub fn read(
     }
     let (from, from_tree) = (parser.tables(&from)?, from);
     Ok(Select { sources: reader.scope.sources, from, filter, from_tree, filter_tree, items: listed, grouping, having })
+}
+
+fn groups_by_all(node: &Json) -> bool {
+    text(node, "aggregate_handling") == "FORCE_AGGREGATES"
 }
 
 struct Reader<'r> {
@@ -213,7 +219,7 @@ impl Reader<'_> {
 
     fn grouping(&self, node: &Json, listed: &[Item], having: bool, distinct: bool) -> Outcome<Grouping> {
         let expressions = items(node, "group_expressions");
-        let all = text(node, "aggregate_handling") == "FORCE_AGGREGATES";
+        let all = groups_by_all(node);
         let has_aggregate = listed.iter().any(|item| item.is_aggregate);
         let is_grouped = all || having || !items(node, "group_sets").is_empty() || has_aggregate;
         if distinct && is_grouped {
