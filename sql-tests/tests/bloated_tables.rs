@@ -12,11 +12,14 @@ fn a_table_whose_rows_change_again_and_again_is_copied_anew() {
     let tools = Tools::find();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
+    // A row whose JSON changes is deleted and inserted; one whose text does stays where it is.
     let tables = format!(
-        "PRAGMA synchronous = OFF; CREATE TABLE keyed(id INTEGER PRIMARY KEY, n INTEGER); \
-         CREATE TABLE own(rowid TEXT, id INTEGER PRIMARY KEY, n INTEGER); \
+        "PRAGMA synchronous = OFF; CREATE TABLE keyed(id INTEGER PRIMARY KEY, n JSON); \
+         CREATE TABLE own(rowid TEXT, id INTEGER PRIMARY KEY, n JSON); \
+         CREATE TABLE short(id INTEGER PRIMARY KEY, v TEXT); CREATE TABLE long(id INTEGER PRIMARY KEY, v TEXT); \
          INSERT INTO keyed WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {ROWS}) SELECT i, 0 FROM s; \
-         INSERT INTO own SELECT 'row ' || id, id * 1000, 0 FROM keyed"
+         INSERT INTO own SELECT 'row ' || id, id * 1000, 0 FROM keyed; \
+         INSERT INTO short SELECT id, '' FROM keyed; INSERT INTO long SELECT id, '' FROM keyed"
     );
     writer.run(&tables).unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
@@ -27,11 +30,17 @@ fn a_table_whose_rows_change_again_and_again_is_copied_anew() {
         Value::Integer(digits) => digits.parse::<i64>().unwrap(),
         other => panic!("{sql}: {other:?}"),
     };
-    let mut places = Vec::new();
+    let made = |duckdb: &mut Session| {
+        ["short", "long"]
+            .map(|t| number(duckdb, &format!("SELECT table_oid FROM duckdb_tables() WHERE table_name = '{t}'")))
+    };
+    let texts = |round| format!("UPDATE short SET v = 'round {round}'; UPDATE long SET v = 'this is round {round}'");
+    duckdb.run("CALL maniac_wait('shop')").unwrap();
+    let (mut places, first) = (Vec::new(), made(&mut duckdb));
     for round in 1..=TOLERATED / ROWS + 1 {
-        writer.run("UPDATE keyed SET n = n + 1; UPDATE own SET n = n + 1").unwrap();
+        writer.run(&format!("UPDATE keyed SET n = n + 1; UPDATE own SET n = n + 1; {}", texts(round))).unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();
-        assert_eq!(number(&mut duckdb, "SELECT sum(n)::BIGINT FROM shop.keyed"), round * ROWS);
+        assert_eq!(number(&mut duckdb, "SELECT sum(n::INT)::BIGINT FROM shop.keyed"), round * ROWS);
         places.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
     }
     // Rows are where they were written, behind those that are gone.
@@ -42,10 +51,13 @@ fn a_table_whose_rows_change_again_and_again_is_copied_anew() {
     duckdb.run("CHECKPOINT").unwrap();
     assert_eq!(number(&mut duckdb, groups), 1, "though it hides where its rows are");
     assert_eq!(number(&mut duckdb, "SELECT repaired_tables + errors FROM maniac_status()"), 0);
+    assert_eq!(made(&mut duckdb), first);
 
-    writer.run("UPDATE keyed SET n = 7 WHERE id = 9; DELETE FROM own WHERE id > 5000").unwrap();
+    writer.run(&format!("UPDATE keyed SET n = 7 WHERE id = 9; DELETE FROM own WHERE id > 5000; {}", texts(0))).unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
-    assert_eq!(number(&mut duckdb, "SELECT n FROM shop.keyed WHERE id = 9"), 7);
+    let [short, long] = made(&mut duckdb);
+    assert!(short == first[0] && long != first[1], "only long texts keep their room");
+    assert_eq!(number(&mut duckdb, "SELECT n::INT FROM shop.keyed WHERE id = 9"), 7);
     assert_eq!(number(&mut duckdb, "SELECT count(*) FROM shop.own"), 5);
     duckdb.exit().unwrap();
     writer.exit().unwrap();

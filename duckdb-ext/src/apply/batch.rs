@@ -155,6 +155,10 @@ impl Applier {
             Settled::Widen(columns) => return Ok(Outcome::Misfits(columns)),
             Settled::Fitting { rounded, rejected } => (rounded, rejected),
         };
+        // Then a value that the source has kept may be another one here.
+        if !keeps_schema || self.rejects.may_have(&table.name) {
+            changes.unchanged.clear();
+        }
         let for_views = keeps_schema && self.maintained.follow_any(&table.name);
         let known =
             for_views.then(|| changed_rows::lend(session, &*self.source, table, changes, self.version)).flatten();

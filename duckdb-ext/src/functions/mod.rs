@@ -31,7 +31,7 @@ use std::sync::Arc;
 use crate::error::Result;
 use crate::host::{
     Kind, Parameter, ScanFunction, Session, bind_hold, register, register_filter, register_lookup, register_number,
-    register_query, register_scan,
+    register_query, register_scan, register_texts,
 };
 use crate::instance::Instance;
 use crate::materialized::AVERAGE;
@@ -88,6 +88,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_query(session, &branches::ALL_BRANCHES, instance)?;
     register_lookup(session, &past::AT, instance)?;
     register_number(session, &AVERAGE)?;
+    register_texts(session)?;
     register_filter(session, &READ_FILTER)?;
     register_filter(session, &KEY_FILTER)
 }

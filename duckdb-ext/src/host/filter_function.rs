@@ -10,7 +10,8 @@ use libduckdb_sys as ffi;
 use super::Session;
 use super::exit::watch;
 use super::loans::Loans;
-use super::table_function::{Kind, c_string, contain, destroy, with_type};
+use super::scalar_function::register_scalar;
+use super::table_function::{Kind, contain};
 use crate::error::{Error, Result};
 
 /// `name(number, set)`.
@@ -33,27 +34,9 @@ pub trait NumberSet: Send + Sync {
 
 /// Registers a filter.
 pub fn register_filter(session: &Session, function: &'static FilterFunction) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies name and types, and owns the extra info from `set_extra_info`
-    // on, which it frees by the given function; the callback takes it for what is given here.
-    let state = unsafe {
-        let mut scalar = ffi::duckdb_create_scalar_function();
-        let text = c_string(function.name);
-        ffi::duckdb_scalar_function_set_name(scalar, text.as_ptr());
-        for _ in 0..2 {
-            with_type(Kind::Integer, |t| ffi::duckdb_scalar_function_add_parameter(scalar, t));
-        }
-        with_type(Kind::Boolean, |t| ffi::duckdb_scalar_function_set_return_type(scalar, t));
-        let extra = Box::into_raw(Box::new(Registered { function, loans: session.loans().clone() })).cast();
-        ffi::duckdb_scalar_function_set_extra_info(scalar, extra, Some(destroy::<Registered>));
-        ffi::duckdb_scalar_function_set_function(scalar, Some(decide));
-        let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
-        ffi::duckdb_destroy_scalar_function(&mut scalar);
-        state
-    };
-    match state {
-        ffi::duckdb_state_DuckDBSuccess => Ok(()),
-        _ => Err(Error::input(format!("DuckDB refused the function {}", function.name))),
-    }
+    let extra = Registered { function, loans: session.loans().clone() };
+    // SAFETY: the callback takes its extra info and its vectors for what is given here.
+    unsafe { register_scalar(session, function.name, ([Kind::Integer; 2], Kind::Boolean), extra, decide) }
 }
 
 unsafe extern "C" fn decide(

@@ -12,6 +12,7 @@
 //! - `lookup_function`: scalar functions that look a number up
 //! - `number_function`: scalar functions that compute one
 //! - `filter_function`: conditions on whole numbers that SQL calls
+//! - `text_function`: a text for each of some numbers; `scalar_function` registers these three
 //! - `loans`: what our own statements name by number
 //! - `hold`, `hold_function`: keep DuckDB's workers out of a statement
 //! - `caller`: keeps a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
@@ -35,9 +36,11 @@ mod priority;
 mod python;
 mod query_function;
 mod result_columns;
+mod scalar_function;
 mod scan_function;
 mod session;
 mod table_function;
+mod text_function;
 mod vector;
 mod vector_copy;
 
@@ -57,3 +60,4 @@ pub use query_function::{Answer, QueryFunction, Question, Wanted, register_query
 pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, register_scan};
 pub use session::{Prepared, Session, TextRow};
 pub use table_function::{Args, Field, Function, Kind, Parameter, Rows, register};
+pub use text_function::{Texts, register_texts};

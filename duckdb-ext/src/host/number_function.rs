@@ -6,9 +6,10 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::exit::watch;
+use super::scalar_function::register_scalar;
 use super::session::text_of;
-use super::table_function::{Kind, c_string, contain, with_type};
-use crate::error::{Error, Result};
+use super::table_function::{Kind, contain};
+use crate::error::Result;
 
 /// `name(text, number)`. It is NULL where one of these is.
 pub struct NumberFunction {
@@ -18,23 +19,8 @@ pub struct NumberFunction {
 }
 
 pub fn register_number(session: &Session, function: &'static NumberFunction) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies name and types. The extra info is a static, which DuckDB neither
-    // changes nor frees.
-    let state = unsafe {
-        let mut scalar = ffi::duckdb_create_scalar_function();
-        ffi::duckdb_scalar_function_set_name(scalar, c_string(function.name).as_ptr());
-        for kind in [Kind::Text, Kind::Integer] {
-            with_type(kind, |t| ffi::duckdb_scalar_function_add_parameter(scalar, t));
-        }
-        with_type(Kind::Double, |t| ffi::duckdb_scalar_function_set_return_type(scalar, t));
-        ffi::duckdb_scalar_function_set_extra_info(scalar, std::ptr::from_ref(function).cast_mut().cast(), None);
-        ffi::duckdb_scalar_function_set_function(scalar, Some(compute));
-        let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
-        ffi::duckdb_destroy_scalar_function(&mut scalar);
-        state
-    };
-    let is_registered = state == ffi::duckdb_state_DuckDBSuccess;
-    is_registered.then_some(()).ok_or_else(|| Error::input(format!("DuckDB refused the function {}", function.name)))
+    // SAFETY: the callback takes its extra info and its vectors for what is given here.
+    unsafe { register_scalar(session, function.name, ([Kind::Text, Kind::Integer], Kind::Double), function, compute) }
 }
 
 unsafe extern "C" fn compute(
@@ -47,7 +33,7 @@ unsafe extern "C" fn compute(
         // SAFETY: the extra info is what registration left; DuckDB passes a chunk of a flat VARCHAR and a flat BIGINT vector, and
         // a DOUBLE vector with room for as many rows. All are alive during the call. What is NULL is not looked at.
         || unsafe {
-            let function = &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<NumberFunction>();
+            let function = *ffi::duckdb_scalar_function_get_extra_info(info).cast::<&NumberFunction>();
             let vectors = [0, 1].map(|place| ffi::duckdb_data_chunk_get_vector(input, place));
             let [texts, numbers] = vectors.map(|vector| ffi::duckdb_vector_get_data(vector));
             let masks = vectors.map(|vector| ffi::duckdb_vector_get_validity(vector));

@@ -207,12 +207,7 @@ fn misfits(table: &MirrorTable, changes: &NetTable) -> Vec<(usize, usize)> {
 }
 
 fn value_of(net: &Net, column: usize) -> &Value {
-    const NULL: &Value = &Value::Null;
-    match net {
-        Net::Insert(row) | Net::Replace(row) => row.get(column).unwrap_or(NULL),
-        Net::Patch(values) => values.get(column).and_then(Option::as_ref).unwrap_or(NULL),
-        Net::Delete => NULL,
-    }
+    net.value(column).unwrap_or(&Value::Null)
 }
 
 fn value_in(net: &mut Net, column: usize) -> Option<&mut Value> {

@@ -148,16 +148,24 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
 
 /// The value as an SQL literal of the column's type; `None` if it does not fit.
 pub fn literal(value: &Value<'_>, column: ColumnType) -> Option<String> {
+    match value {
+        Value::Null => Some("NULL".to_string()),
+        value => Some(format!("CAST({} AS {column})", quote_text(&cast_text(value, column)?))),
+    }
+}
+
+/// The text from which DuckDB casts the value to the column's type; `None` if it is NULL or does not fit.
+pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
     let fitted = fit(value, column)?;
-    let text = match (fitted.cell(), value) {
-        (Cell::Null, _) => return Some("NULL".to_string()),
+    Some(match (fitted.cell(), value) {
+        (Cell::Null, _) => return None,
         (Cell::Bool(value), _) => value.to_string(),
         (Cell::Double(number), _) => format!("{number:?}"),
         (Cell::Bytes(bytes), _) => match column {
             ColumnType::Blob => blob_text(bytes),
             _ => String::from_utf8_lossy(bytes).into_owned(),
         },
-        (Cell::Wide(bits), Value::Blob(_)) if column == ColumnType::Uuid => format!("{bits:032x}"),
+        (Cell::Wide(bits), _) if column == ColumnType::Uuid => format!("{bits:032x}"),
         // DuckDB reads past the offset in a text for TIMESTAMP.
         (Cell::Integer(micros), _) if column == ColumnType::Timestamp => time::timestamp_text(micros)?,
         (Cell::Integer(days), _) if column == ColumnType::Date => time::date_text(days)?,
@@ -168,8 +176,7 @@ pub fn literal(value: &Value<'_>, column: ColumnType) -> Option<String> {
             (ColumnType::HugeInt, Cell::Wide(number)) => number.to_string(),
             _ => number_text(number)?,
         },
-    };
-    Some(format!("CAST({} AS {column})", quote_text(&text)))
+    })
 }
 
 /// The value for a message, cut if it is long.

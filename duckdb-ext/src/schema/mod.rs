@@ -19,7 +19,7 @@ mod types;
 mod widen;
 
 pub use crate::literals::{quote_text, quote_texts};
-pub use convert::{Cell, Fitted, Store, fit, fit_into, is_exact, is_plain, is_utf8, literal, show};
+pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, literal, show};
 pub use decimal::{SHOWN, has_short_text};
 pub use mapped_table::map_table;
 pub use mapping::{Complaint, History, Mapping, Mappings, Pairs};

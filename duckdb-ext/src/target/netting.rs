@@ -22,6 +22,15 @@ impl Net {
         !matches!(self, Net::Insert(_))
     }
 
+    /// The new value of a column, if it is known.
+    pub fn value(&self, place: usize) -> Option<&Value> {
+        match self {
+            Net::Insert(row) | Net::Replace(row) => row.get(place),
+            Net::Patch(values) => values.get(place)?.as_ref(),
+            Net::Delete => None,
+        }
+    }
+
     /// The new row, if all of it is known.
     pub fn row(&self) -> Option<&Row> {
         match self {
@@ -40,12 +49,19 @@ pub struct NetTable {
     pub mapped: Option<String>,
     /// Keys that came and went within the batch.
     pub transient: Vec<Row>,
+    /// Places of columns that are known to stay as they are in each row that stays, also when its other values have been added.
+    pub unchanged: Vec<usize>,
 }
 
 impl NetTable {
     /// The keys of some of the changes.
     pub fn keys(&self, wanted: impl Fn(&Net) -> bool) -> Vec<&[Value]> {
         self.changes.iter().filter(|(_, net)| wanted(net)).map(|(key, _)| key.as_slice()).collect()
+    }
+
+    /// The new rows of which all is known.
+    pub fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.changes.iter().filter_map(|(_, net)| net.row())
     }
 
     pub fn has_patches(&self) -> bool {
@@ -150,8 +166,22 @@ impl Netting {
         if changes.iter().all(|change| change.0.len() == 1 && number(change).is_some()) {
             changes.sort_by_key(number);
         }
-        NetTable { changes, mapped: None, transient }
+        NetTable { unchanged: unchanged(&changes), changes, mapped: None, transient }
     }
+}
+
+fn unchanged(changes: &[(Row, Net)]) -> Vec<usize> {
+    let mut unchanged: Option<Vec<usize>> = None;
+    for (_, net) in changes {
+        match net {
+            Net::Replace(_) => return Vec::new(),
+            Net::Patch(values) => unchanged
+                .get_or_insert_with(|| (0..values.len()).collect())
+                .retain(|place| values.get(*place) == Some(&None)),
+            Net::Insert(_) | Net::Delete => {}
+        }
+    }
+    unchanged.unwrap_or_default()
 }
 
 fn pick<'a>(key: &[usize], value: impl Fn(usize) -> Option<&'a Value>) -> Row {

@@ -101,6 +101,7 @@ impl Ranges {
                     changes: changes.changes.iter().filter(is_ours).cloned().collect(),
                     mapped,
                     transient: Vec::new(),
+                    unchanged: changes.unchanged.clone(),
                 }))
             }
         }

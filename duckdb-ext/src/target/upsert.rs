@@ -9,7 +9,7 @@ use super::netting::{Net, NetTable};
 use crate::error::{Error, Result};
 use crate::host::{Session, TableWriter, columns};
 use crate::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, fit, literal, quote, quote_text};
-use crate::source::Value;
+use crate::source::{Row, Value};
 
 /// Up to here a list of the keys goes into the statement, where an index or the statistics of a table's parts answer it;
 /// above, a condition that is tried on each row is faster, unless the table is large and has an index. DuckDB uses an index
@@ -41,14 +41,49 @@ impl Outcome {
     }
 }
 
-/// Applies a table's changes, all of which fit, inside the session's transaction. `by_index`: however many rows there are to
-/// be found, the table's index finds them best. `insert` runs the statement that inserts the completed rows of a temporary
+/// How the rows of some keys are found best.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Search {
+    /// By lists, however many keys there are: the table has an index.
+    Index,
+    /// By a list if they are few, for which statistics rule parts of the table out.
+    Statistics,
+    /// By a look at each row's key: the table is small.
+    Scan,
+}
+
+impl Search {
+    /// The keys that one statement looks for.
+    pub fn parts<'k, K>(self, keys: &'k [K]) -> impl Iterator<Item = &'k [K]> {
+        keys.chunks(if self == Search::Index { LISTED_KEYS } else { keys.len().max(1) })
+    }
+
+    /// The condition that a row `t` has one of the keys, and what has to be there while it is tried. `None` if only a join can tell.
+    pub fn condition(
+        self,
+        session: &Session,
+        table: &MirrorTable,
+        keys: &[&[Value]],
+    ) -> Option<(String, Option<KeyFilter>)> {
+        let by_list = || Some((listed(table, keys, "t.").filter(|_| table.key.len() == 1)?, None));
+        let by_filter = || {
+            let (filter, column) = key_filter(session, table, keys)?;
+            Some((filter.condition(&format!("t.{column}")), Some(filter)))
+        };
+        match self {
+            Search::Scan if keys.len() > 1 => by_filter().or_else(by_list),
+            _ => by_list().or_else(by_filter),
+        }
+    }
+}
+
+/// Applies a table's changes, all of which fit, inside the session's transaction. `insert` runs the statement that inserts the completed rows of a temporary
 /// table, whose name comes first and which has the columns `c0`, `c1` and so on.
 pub fn apply(
     session: &Session,
     target: &Target,
     table: &MirrorTable,
-    by_index: bool,
+    search: Search,
     changes: &NetTable,
     insert: &mut dyn FnMut(&str, &str) -> Result<()>,
 ) -> Result<Outcome> {
@@ -68,14 +103,7 @@ pub fn apply(
     if completed != patches.len() as u64 {
         return Ok(Outcome::of_count(table, completed, patches.len()));
     }
-    let part = match by_index {
-        true => LISTED_KEYS,
-        false => gone.len().max(1),
-    };
-    let mut found = 0;
-    for keys in gone.chunks(part) {
-        found += delete(session, target, table, keys)?;
-    }
+    let found = delete_by(session, target, table, search, &gone)?;
     // A mapping may leave rows out.
     let all_there = table.projection.as_ref().is_none_or(|projection| projection.condition.is_none());
     if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
@@ -85,7 +113,7 @@ pub fn apply(
         insert(rows, &format!("INSERT INTO {} FROM {rows}", target.table(&table.name)))?;
         return Ok(Outcome::Applied);
     }
-    append(session, target, table, changes)?;
+    append(session, target, table, changes.rows())?;
     if !patches.is_empty() {
         let completed = temporary(PATCHED);
         insert(&completed, &format!("INSERT INTO {} FROM {completed}", target.table(&table.name)))?;
@@ -93,11 +121,16 @@ pub fn apply(
     Ok(Outcome::Applied)
 }
 
-/// Adds the whole rows of changes that no mapping has taken.
-pub fn append(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+/// Adds rows that no mapping has taken.
+pub fn append<'r>(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    rows: impl Iterator<Item = &'r Row>,
+) -> Result<()> {
     let types = table.types();
     let mut writer = None;
-    for row in changes.changes.iter().filter_map(|(_, net)| net.row()) {
+    for row in rows {
         let cells = fitted(table, row.iter().map(Some), &types)?;
         if writer.is_none() {
             writer = Some(TableWriter::open(session, &target.catalog, &target.schema, &table.name)?);
@@ -111,19 +144,29 @@ pub fn append(session: &Session, target: &Target, table: &MirrorTable, changes: 
 
 /// Deletes the rows of the keys and returns how many there were.
 pub fn delete(session: &Session, target: &Target, table: &MirrorTable, keys: &[&[Value]]) -> Result<u64> {
+    delete_by(session, target, table, Search::Statistics, keys)
+}
+
+/// The same by another search.
+pub fn delete_by(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    search: Search,
+    keys: &[&[Value]],
+) -> Result<u64> {
     let name = target.table(&table.name);
-    let condition = listed(table, keys, "t.");
-    if let (Some(condition), [_]) = (&condition, table.key.as_slice()) {
-        return target.change(session, &format!("DELETE FROM {name} AS t WHERE {condition}"));
-    }
-    if let Some((filter, column)) = key_filter(session, table, keys) {
-        return target
-            .change(session, &format!("DELETE FROM {name} AS t WHERE {}", filter.condition(&format!("t.{column}"))));
-    }
-    write_keys(session, table, keys)?;
-    let condition = condition.map_or(String::new(), |condition| format!(" AND {condition}"));
-    let same = same_key(table, "k");
-    target.change(session, &format!("DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}", temporary(KEYS)))
+    let delete = |keys| {
+        if let Some((condition, _filter)) = search.condition(session, table, keys) {
+            return target.change(session, &format!("DELETE FROM {name} AS t WHERE {condition}"));
+        }
+        write_keys(session, table, keys)?;
+        let condition = listed(table, keys, "t.").map_or(String::new(), |condition| format!(" AND {condition}"));
+        let same = same_key(table, "k");
+        target
+            .change(session, &format!("DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}", temporary(KEYS)))
+    };
+    search.parts(keys).map(delete).sum()
 }
 
 /// Whether the mirror's table is there, with the columns that the mirror gave it.
@@ -173,12 +216,8 @@ pub fn of_keys<T>(
     read: impl FnOnce(&str) -> Result<T>,
 ) -> Result<T> {
     let name = target.table(&table.name);
-    if let Some(condition) = listed(table, keys, "t.").filter(|_| table.key.len() == 1) {
+    if let Some((condition, _filter)) = Search::Statistics.condition(session, table, keys) {
         return read(&format!("{name} AS t WHERE {condition}"));
-    }
-    // The filter has to be there while it is read.
-    if let Some((filter, column)) = key_filter(session, table, keys) {
-        return read(&format!("{name} AS t WHERE {}", filter.condition(&format!("t.{column}"))));
     }
     write_keys(session, table, keys)?;
     read(&format!("{name} AS t SEMI JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))

@@ -72,7 +72,7 @@ pub fn write(
     }
     match &changes.mapped {
         Some(rows) => drop(session.run(&format!("INSERT INTO {} FROM {rows}", target.table(&hot.name)))?),
-        None => upsert::append(session, target, hot, changes)?,
+        None => upsert::append(session, target, hot, changes.rows())?,
     }
     Ok(Outcome::Applied)
 }

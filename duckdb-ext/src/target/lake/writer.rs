@@ -21,7 +21,7 @@ use crate::target::ranges::{Ranges, rowid};
 use crate::target::shared::SharedTables;
 use crate::target::state::{self, Moved};
 use crate::target::tiering::Link;
-use crate::target::upsert::{self, Outcome};
+use crate::target::upsert::{self, Outcome, Search};
 use crate::target::{
     Batch, Committed, Connection, Costs, Damage, Done, Fork, LAKE, Order, Prepared, Target, Writer, versions,
 };
@@ -82,7 +82,7 @@ impl LakeWriter {
     fn upsert(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         let Connection { session, target, .. } = &self.lake.connection;
         let (inlining, faults) = (&mut self.inlining, self.lake.faults);
-        upsert::apply(session, target, table, false, changes, &mut |completed, statement| {
+        upsert::apply(session, target, table, Search::Statistics, changes, &mut |completed, statement| {
             if inlining.is_on() && are_for_files(faults, session, table, completed)? {
                 inlining.set(session, false)?;
             }

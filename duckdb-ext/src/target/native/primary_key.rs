@@ -14,7 +14,7 @@ use crate::host::Session;
 use crate::schema::{MirrorColumn, MirrorTable, quote};
 use crate::source::{RowChange, Value};
 use crate::target::netting::{Net, NetTable};
-use crate::target::upsert;
+use crate::target::upsert::{self, Search};
 use crate::target::{Batch, Target};
 
 /// Up to so many rows the key comes with the copy: it takes milliseconds.
@@ -30,6 +30,8 @@ const READS_PER_INDEX: u64 = 32;
 /// From so many rows a key that is changed, lists of the keys, each row found by the index, cost less than a condition on the
 /// key of every row (8 us a key, and 0.006 us a row).
 const ROWS_PER_LISTED_KEY: u64 = 1_000;
+/// To begin with the index costs as much as to find so many keys by it.
+const KEYS_PER_LIST: u64 = 100;
 
 /// How it stands with the keys of a mirror's native tables, by their names in the mirror.
 #[derive(Clone, Debug)]
@@ -104,10 +106,14 @@ impl PrimaryKeys {
         }
     }
 
-    /// Whether the index of a table of so many rows should find those of so many keys, rather than a look at every row.
-    pub fn by_index(&self, table: &MirrorTable, rows: u64, keys: usize) -> bool {
+    /// How the rows of so many keys are to be found in a table of so many rows.
+    pub fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
         let has_key = key_column(table).is_some() && !self.missing.contains_key(&table.name);
-        has_key && rows / ROWS_PER_LISTED_KEY > keys as u64
+        match rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST {
+            true => Search::Scan,
+            false if has_key => Search::Index,
+            false => Search::Statistics,
+        }
     }
 
     /// Gives tables the keys that pay by now, with what the commits will look for. To be called before a transaction: in one that

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::bloat::Bloat;
 use super::compression::fsst_columns;
+use super::in_place::Update;
 use super::primary_key::PrimaryKeys;
 use crate::error::Result;
 use crate::schema::{MirrorTable, Step, Tables};
@@ -180,9 +181,14 @@ impl Writer for NativeWriter {
         if let Some(outcome) = shared.write(&self.connection, table, changes)? {
             return Ok(outcome);
         }
-        let by_index = keys.by_index(table, self.bloat.rows(&table.name), changes.deleted());
+        let rows = self.bloat.rows(&table.name);
+        let search = keys.search(table, rows, changes.deleted());
+        if let Some(update) = Update::of(table, rows, changes) {
+            self.bloat.overwrite(&table.name, update.leaving_texts());
+            return update.apply(session, target, search);
+        }
         let mut insert = |_: &str, statement: &str| session.run(statement).map(drop);
-        upsert::apply(session, target, table, by_index, changes, &mut insert)
+        upsert::apply(session, target, table, search, changes, &mut insert)
     }
 
     fn advance(&mut self, moved: Moved, _: bool) -> Result<()> {
