@@ -32,7 +32,14 @@ use crate::target::{self, Connection, MaintenanceChange, MaintenanceSettings, Ow
 pub(super) type Progress<'a> = &'a dyn Fn(&str, Arc<Tally>);
 
 /// The version of a first copy, unless that is the newest, and what it need not copy.
-type Start<'a> = (Option<Version>, Option<&'a Over>);
+#[derive(Clone, Copy)]
+struct Start<'a> {
+    /// The newest version, unless it is this one.
+    at: Option<Version>,
+    over: Option<&'a Over>,
+    /// The caller has given the mappings, and can mend them. Otherwise they are another mirror's.
+    has_own_mappings: bool,
+}
 
 /// What the caller wants of the mirror. What is not given stays as it is stored with it.
 pub struct Choices {
@@ -138,6 +145,8 @@ impl Applier {
                 }
             }
             None => {
+                let has_own_mappings =
+                    as_in_hot.is_none() && choices.config.as_ref().is_some_and(|config| !config.tables.is_empty());
                 let in_lake = flushed.as_ref().filter(|_| choices.config.is_none());
                 let as_in_lake = in_lake.map(|lake| Config { tables: lake.mappings.clone(), ..Config::default() });
                 let config = choices.config.or(as_in_lake).unwrap_or_default();
@@ -154,7 +163,8 @@ impl Applier {
                 };
                 // What differs from another mirror is known of one version, and so is what the lake has.
                 let at = over.as_ref().map(Over::at).or(flushed.map(|flushed| flushed.version));
-                let copied = applier.copy_first(schema_exists || made, (at, over.as_ref()), turn, progress);
+                let start = Start { at, over: over.as_ref(), has_own_mappings };
+                let copied = applier.copy_first(schema_exists || made, start, turn, progress);
                 if copied.is_err() && made {
                     let _turn = turn.map(Mutex::lock);
                     applier.drop_schema();
@@ -203,10 +213,10 @@ impl Applier {
         Ok(copied)
     }
 
-    fn first_copy(&mut self, schema_exists: bool, (at, over): Start<'_>, progress: Progress) -> Result<Vec<Attached>> {
-        let at = at.map_or_else(|| self.source.head(), Ok)?;
+    fn first_copy(&mut self, schema_exists: bool, start: Start<'_>, progress: Progress) -> Result<Vec<Attached>> {
+        let at = start.at.map_or_else(|| self.source.head(), Ok)?;
         let failed = self.stopped_before_copy();
-        let tables = self.fresh_tables(at, &failed)?;
+        let tables = self.fresh_tables(at, &failed, start.has_own_mappings)?;
         if tables.is_empty() {
             self.refuse_empty_choice(at)?;
         }
@@ -223,7 +233,7 @@ impl Applier {
         if *self.config() != Config::default() {
             self.write_config()?;
         }
-        self.copy_all(tables, at, over, progress)
+        self.copy_all(tables, at, start.over, progress)
     }
 
     /// Mappings that were taken over from another mirror, and don't fit.
@@ -245,7 +255,13 @@ impl Applier {
     }
 
     /// The source's tables that the mirror has, as it makes them. Mapped tables whose mappings fail stop, unless the mirror is new.
-    pub(super) fn fresh_tables(&mut self, at: Version, failed: &FailedMappings) -> Result<Tables> {
+    /// Of two tables with one name, one gets a number, unless `refuses_clashes`.
+    pub(super) fn fresh_tables(
+        &mut self,
+        at: Version,
+        failed: &FailedMappings,
+        refuses_clashes: bool,
+    ) -> Result<Tables> {
         self.source.check_readable(at, self.wanted())?;
         let (reserved, is_new) = (self.writer.connection().target.reserved_names(), self.version == Version(0));
         let (mut forms, mut others) = (Vec::new(), Vec::new());
@@ -270,7 +286,7 @@ impl Applier {
         for form in forms {
             let is_taken = others.iter().any(|other| other.name.eq_ignore_ascii_case(&form.name));
             let name = tables.names().claim(&form.name);
-            if is_new && (is_taken || name != form.name) {
+            if refuses_clashes && (is_taken || name != form.name) {
                 return Err(name_taken(form));
             }
             tables.add(MirrorTable { name, ..form });

@@ -158,7 +158,7 @@ impl Applier {
         self.views.clear(session, target)?;
         self.maintained.clear(&mut *self.writer)?;
         state::settle(self.writer.connection(), at, false)?;
-        let tables = self.fresh_tables(at, failed)?;
+        let tables = self.fresh_tables(at, failed, false)?;
         for table in tables.iter() {
             self.drop_stopped(&table.source)?;
         }
