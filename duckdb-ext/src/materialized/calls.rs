@@ -41,7 +41,9 @@ impl<'f> Calls<'f> {
                 return Ok(named(format!("a{}", self.call(tree, plain)?)));
             }
             let is_unnamed = |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
-            if text(tree, "function_name").starts_with("struct_") && arguments(tree).iter().any(is_unnamed) {
+            let has_fields =
+                ["struct_", "union_value"].iter().any(|name| text(tree, "function_name").starts_with(name));
+            if has_fields && arguments(tree).iter().any(is_unnamed) {
                 return Err("a field of a struct has the name of a column".to_string());
             }
             if matches!(class, "COLUMN_REF" | "LAMBDA") {
@@ -69,6 +71,9 @@ impl<'f> Calls<'f> {
         let values = arguments(tree);
         if tree["distinct"] == json!(true) && !matches!(name.as_str(), "min" | "max") {
             return Err(format!("{name}(DISTINCT ...) can't be added up"));
+        }
+        if tree["export_state"] == json!(true) {
+            return Err(format!("the state of {name} can't be added up"));
         }
         let what = match (name.as_str(), values.len()) {
             ("count" | "count_star", 0) => What::Rows,

@@ -12,6 +12,8 @@ use crate::host::Session;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum FunctionKind {
     Scalar,
+    /// A scalar one whose argument in this place is a lambda.
+    WithLambda(usize),
     Aggregate,
     /// It gives another value at another time, or in another session.
     Volatile,
@@ -38,17 +40,17 @@ impl Functions {
         let rows = session.query(
             "SELECT lower(function_name), CASE WHEN bool_or(function_type = 'aggregate') THEN 'aggregate' \
              WHEN bool_or(function_type = 'scalar' AND stability = 'CONSISTENT') THEN 'scalar' \
-             WHEN bool_or(function_type IN ('scalar', 'table')) THEN 'volatile' ELSE 'macro' END \
-             FROM duckdb_functions() WHERE function_type <> 'pragma' GROUP BY 1",
+             WHEN bool_or(function_type IN ('scalar', 'table')) THEN 'volatile' ELSE 'macro' END, \
+             (max(list_position(parameter_types, 'LAMBDA')) - 1)::VARCHAR FROM duckdb_functions() WHERE function_type <> 'pragma' GROUP BY 1",
         )?;
-        let known = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
-            Ok([Some(name), Some(kind)]) => {
+        let known = rows.into_iter().filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
+            Ok([Some(name), Some(kind), lambda]) => {
                 let kind = match kind.as_str() {
                     "aggregate" => FunctionKind::Aggregate,
                     "macro" if !SHORT_FORMS.contains(&name.as_str()) => FunctionKind::Macro,
                     "volatile" if !OF_ITS_ARGUMENTS.contains(&name.as_str()) => FunctionKind::Volatile,
                     _ if OF_THE_SESSION.contains(&name.as_str()) => FunctionKind::Volatile,
-                    _ => FunctionKind::Scalar,
+                    _ => lambda.and_then(|at| at.parse().ok()).map_or(FunctionKind::Scalar, FunctionKind::WithLambda),
                 };
                 Some((name, kind))
             }
@@ -66,6 +68,13 @@ impl Functions {
             return Some(FunctionKind::Volatile);
         }
         self.0.get(&name).copied()
+    }
+
+    pub fn place_of_lambda(&self, name: &str) -> Option<usize> {
+        match self.kind(name, 0)? {
+            FunctionKind::WithLambda(at) => Some(at),
+            _ => None,
+        }
     }
 
     pub fn is_aggregate(&self, name: &str) -> bool {

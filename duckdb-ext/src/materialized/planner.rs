@@ -105,8 +105,8 @@ impl Planner<'_> {
     /// Reads a SELECT. The keys of its LEFT JOINs get the type that the join compares, by which '1' and '01' are one number.
     fn select(&self, parser: &Parser<'_>, node: &Json, columns: &[Column]) -> Outcome<Select> {
         let mut select = select::read(parser, self.functions, &|name| self.relation(name), node)?;
-        if select.items.len() != columns.len() {
-            return Err(Refusal::new("an expression that makes several columns is not followed: name each", node));
+        if select.items.len() != columns.len() || self.unnests_fields(parser, &select)? {
+            return Err(Refusal::new("an expression that makes columns of its own is not followed: name each", node));
         }
         let links = select.sources.iter().filter_map(|source| source.link.as_ref());
         let sides = links.flat_map(|link| &link.keys).flat_map(|(outer, inner)| [outer, inner]).cloned();
@@ -126,6 +126,18 @@ impl Planner<'_> {
             }
         }
         Ok(select)
+    }
+
+    /// Whether `unnest` makes a column of a struct's one field, which keeps its name whatever AS says.
+    fn unnests_fields(&self, parser: &Parser<'_>, select: &Select) -> Outcome<bool> {
+        let plain = select.items.iter().filter(|item| !item.is_aggregate).map(|item| &item.tree);
+        let joined =
+            joined_of(select, expressions(parser, &mut plain.filter(|tree| text(tree, "function_name") == "unnest"))?);
+        if joined.row.is_empty() {
+            return Ok(false);
+        }
+        let columns = self.describe_joined(&joined)?;
+        Ok(columns.iter().take(joined.row.len()).enumerate().any(|(at, column)| column.name != format!("r{at}")))
     }
 
     fn relation(&self, name: &str) -> Option<Relation> {

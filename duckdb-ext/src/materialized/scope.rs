@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use super::functions::{Functions, calls};
 use super::source::{Relation, Source};
-use super::tree::{Outcome, Refusal, bare, column, columns, items, text};
+use super::tree::{Outcome, Refusal, argument_mut, bare, column, columns, items, text, undot};
 
 pub struct Scope<'f> {
     functions: &'f Functions,
@@ -19,28 +19,49 @@ pub struct Scope<'f> {
     aliases: HashMap<String, Json>,
 }
 
+/// Where in a SELECT a name stands.
+#[derive(Clone, Default)]
+struct Place<'p> {
+    /// In an ON: the first source of its join. Those before it are looked at last.
+    first: usize,
+    /// Of the lambdas around it.
+    parameters: Vec<String>,
+    /// In a HAVING, outside its aggregates.
+    groups: Option<&'p Groups>,
+}
+
+/// What a SELECT is grouped by.
+pub struct Groups {
+    /// Their bare trees.
+    pub keys: Vec<Json>,
+    /// It says GROUP BY ALL.
+    pub by_all: bool,
+}
+
 impl<'f> Scope<'f> {
     pub fn new(functions: &'f Functions) -> Scope<'f> {
         Scope { functions, sources: Vec::new(), tables: Vec::new(), merged: Vec::new(), aliases: HashMap::new() }
     }
 
-    /// Takes in a column of the SELECT's, which may have a name. The first of several has it.
+    /// Takes in a column of the SELECT's, which may have a name. The last of several has it.
     pub fn name(&mut self, tree: &Json) {
-        let alias = text(tree, "alias").to_lowercase();
+        let alias = text(tree, "alias").to_ascii_lowercase();
         if !alias.is_empty() {
-            self.aliases.entry(alias).or_insert_with(|| tree.clone());
+            self.aliases.insert(alias, tree.clone());
         }
     }
 
-    /// The source whose columns an expression reads, if it is one.
-    pub fn only_source(&self, tree: &Json) -> Option<usize> {
+    /// The sources of the columns that a checked expression reads. Other names in it are parameters of lambdas.
+    pub fn sources_of(&self, tree: &Json) -> Vec<usize> {
         let mut found = Vec::new();
-        columns(tree, &mut |column| {
-            let alias = items(column, "column_names").first().and_then(Json::as_str);
-            found.push(alias.and_then(|alias| self.named(alias)));
-        });
-        let first = *found.first()?;
-        found.iter().all(|source| *source == first).then_some(first)?
+        columns(tree, &mut |column| found.extend(names_of(column).first().and_then(|alias| self.named(alias))));
+        found
+    }
+
+    /// The source whose columns it reads, if it is one.
+    pub fn only_source(&self, tree: &Json) -> Option<usize> {
+        let found = self.sources_of(tree);
+        found.first().copied().filter(|first| found.iter().all(|source| source == first))
     }
 
     fn named(&self, alias: &str) -> Option<usize> {
@@ -49,7 +70,7 @@ impl<'f> Scope<'f> {
 
     /// The sources that a USING has joined by a column.
     fn merges(&self, name: &str) -> impl Iterator<Item = (usize, usize)> {
-        let name = name.to_lowercase();
+        let name = name.to_ascii_lowercase();
         self.merged.iter().filter(move |(merged, ..)| *merged == name).map(|(_, left, right)| (*left, *right))
     }
 
@@ -74,88 +95,122 @@ impl<'f> Scope<'f> {
 
     /// Refuses what can't be followed in an expression, and gives its columns the names of their sources.
     pub fn check(&self, tree: &mut Json) -> Outcome<()> {
-        self.check_part(tree, false)
+        self.check_part(tree, &Place::default())
     }
 
-    /// A lambda has names of its own. JSON's `->` is parsed as one, too.
-    fn check_part(&self, tree: &mut Json, in_lambda: bool) -> Outcome<()> {
-        let in_lambda = in_lambda || text(tree, "class") == "LAMBDA";
+    /// The same for the condition of a join that begins with the source `first`.
+    pub fn check_on(&self, tree: &mut Json, first: usize) -> Outcome<()> {
+        self.check_part(tree, &Place { first, ..Place::default() })
+    }
+
+    /// The same for a HAVING.
+    pub fn check_having(&self, tree: &mut Json, groups: &Groups) -> Outcome<()> {
+        self.check_part(tree, &Place { groups: Some(groups), ..Place::default() })
+    }
+
+    fn check_part(&self, tree: &mut Json, place: &Place<'_>) -> Outcome<()> {
         match text(tree, "class") {
-            "WINDOW" => return Err(Refusal::new("a window function looks at rows of all groups", tree)),
-            "SUBQUERY" => {
-                return Err(Refusal::new("a subquery is not followed: make a view of it, and join that", tree));
+            "WINDOW" => Err(Refusal::new("a window function looks at rows of all groups", tree)),
+            "SUBQUERY" => Err(Refusal::new("a subquery is not followed: make a view of it, and join that", tree)),
+            "STAR" => Err(Refusal::new("name the columns: a star is followed by itself only", tree)),
+            "POSITIONAL_REFERENCE" => Err(Refusal::new("name the column: its number is not followed", tree)),
+            "PARAMETER" => Err(Refusal::last("a view has no parameters", tree)),
+            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => {
+                Err(Refusal::new("GROUPING is not followed: with one set of groups it is 0", tree))
             }
-            "STAR" => return Err(Refusal::new("name the columns: a star is followed by itself only", tree)),
-            "POSITIONAL_REFERENCE" => return Err(Refusal::new("name the column: its number is not followed", tree)),
-            "PARAMETER" => return Err(Refusal::last("a view has no parameters", tree)),
-            "COLUMN_REF" if !in_lambda => return self.resolve(tree),
-            _ => {}
+            "COLUMN_REF" => self.resolve(tree, place),
+            "FUNCTION" => self.check_call(tree, place.clone()),
+            _ => self.check_within(tree, place),
         }
+    }
+
+    fn check_within(&self, tree: &mut Json, place: &Place<'_>) -> Outcome<()> {
         match tree {
-            Json::Array(items) => items.iter_mut().try_for_each(|item| self.check_part(item, in_lambda)),
-            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.check_part(field, in_lambda)),
+            Json::Array(items) => items.iter_mut().try_for_each(|item| self.check_part(item, place)),
+            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.check_part(field, place)),
             _ => Ok(()),
         }
     }
 
-    fn resolve(&self, tree: &mut Json) -> Outcome<()> {
-        let names: Vec<String> =
-            items(tree, "column_names").iter().filter_map(Json::as_str).map(str::to_string).collect();
-        let Some(first) = names.first() else { return Ok(()) };
-        // A changed row is read from a table of its own, which has no more columns than these: no `rowid` that would mean anything.
-        if names.get(1).is_some_and(|name| self.named(first).is_some_and(|at| self.tables[at].has(name))) {
+    /// JSON's `->` is parsed as a lambda too. Only the function that is given it tells them apart.
+    fn check_call(&self, call: &mut Json, mut place: Place<'_>) -> Outcome<()> {
+        undot(call);
+        let name = text(call, "function_name");
+        place.groups = place.groups.filter(|_| !self.functions.is_aggregate(name));
+        let at = self.functions.place_of_lambda(name);
+        let lambda = at.and_then(|at| argument_mut(call, at)).filter(|given| text(given, "class") == "LAMBDA");
+        let lambda = lambda.map(Json::take);
+        self.check_within(call, &place)?;
+        let (Some(mut lambda), Some(given)) = (lambda, at.and_then(|at| argument_mut(call, at))) else { return Ok(()) };
+        columns(&lambda["lhs"], &mut |parameter| place.parameters.extend(names_of(parameter)));
+        if let Some(name) = place.parameters.iter().find(|name| self.named(name).is_some()) {
+            return Err(Refusal::new(
+                format!("{name} is a table too: give the parameter another name"),
+                &lambda["lhs"],
+            ));
+        }
+        self.check_part(&mut lambda["expr"], &place)?;
+        *given = lambda;
+        Ok(())
+    }
+
+    /// A lambda's parameter comes first, then a column, then what the SELECT gives a name to. In a HAVING the last two change
+    /// places, unless the GROUP BY names the column.
+    fn resolve(&self, tree: &mut Json, place: &Place<'_>) -> Outcome<()> {
+        let names = names_of(tree);
+        if names.first().is_none_or(|first| place.parameters.iter().any(|name| name.eq_ignore_ascii_case(first))) {
             return Ok(());
         }
-        let merged = self.merges(first).next().map(|(left, _)| left);
-        match merged.or_else(|| self.tables.iter().position(|table| table.has(first))) {
-            Some(at) => {
-                let names = std::iter::once(&self.sources[at].alias).chain(&names).cloned();
-                tree["column_names"] = names.collect::<Vec<_>>().into();
-                Ok(())
+        let Some(qualified) = self.qualified(&names, place.first) else {
+            let missing = Refusal::last(format!("there is no column {}", names.join(".")), tree);
+            return self.put_meant(tree).then_some(()).ok_or(missing);
+        };
+        let mut found = tree.clone();
+        found["column_names"] = qualified.into();
+        if let Some(Groups { keys, by_all }) = place.groups {
+            let is_key = keys.contains(&bare(&found));
+            if (*by_all || !is_key) && self.put_meant(tree) {
+                return Ok(());
             }
-            None if self.put_meant(tree) => Ok(()),
-            None => Err(Refusal::last(format!("there is no column {}", names.join(".")), tree)),
+            // DuckDB 1.5 groups by it too, and 2.0 does not.
+            if *by_all && !is_key {
+                let why = "after GROUP BY ALL, a column in HAVING has to be among the view's: select it too";
+                return Err(Refusal::new(why, tree));
+            }
         }
+        *tree = found;
+        Ok(())
+    }
+
+    /// The names with that of their source in front, spelt as source and column are. A changed row is read from a table of its
+    /// own, which has no more columns than these: no `rowid` that would mean anything.
+    fn qualified(&self, names: &[String], first: usize) -> Option<Vec<String>> {
+        let of_source = |at: usize, names: &[String]| {
+            let (name, fields) = names.split_first()?;
+            let column = self.tables[at].columns.iter().find(|column| column.eq_ignore_ascii_case(name))?;
+            Some([&self.sources[at].alias, column].into_iter().chain(fields).cloned().collect())
+        };
+        let (name, rest) = names.split_first()?;
+        let merged = self.merges(name).map(|(left, _)| left).filter(|left| *left >= first);
+        let mut sources = merged.chain(first..self.tables.len()).chain(0..first);
+        self.named(name).and_then(|at| of_source(at, rest)).or_else(|| sources.find_map(|at| of_source(at, names)))
     }
 
     /// Puts what the SELECT gives a name to in the place of that name. False if it is no such name.
     fn put_meant(&self, tree: &mut Json) -> bool {
         let [Json::String(name)] = items(tree, "column_names") else { return false };
-        let Some(meant) = self.aliases.get(&name.to_lowercase()) else { return false };
+        let Some(meant) = self.aliases.get(&name.to_ascii_lowercase()) else { return false };
         let alias = tree["alias"].take();
         *tree = meant.clone();
         tree["alias"] = alias;
         true
     }
 
-    /// The same as `check` for a HAVING. There, a name that the SELECT gives comes before a column of that name, unless the
-    /// GROUP BY names that column, or an aggregate reads it. `keys`: the bare trees of what it names.
-    pub fn check_having(&self, tree: &mut Json, keys: &[Json]) -> Outcome<()> {
-        self.put_names(tree, keys);
-        self.check(tree)
-    }
-
-    fn put_names(&self, tree: &mut Json, keys: &[Json]) {
-        match text(tree, "class") {
-            "COLUMN_REF" => {
-                let mut column = tree.clone();
-                if self.resolve(&mut column).is_err() || !keys.contains(&bare(&column)) {
-                    self.put_meant(tree);
-                }
-                return;
-            }
-            "FUNCTION" if self.functions.is_aggregate(text(tree, "function_name")) => return,
-            "LAMBDA" => return,
-            _ => {}
-        }
-        match tree {
-            Json::Array(items) => items.iter_mut().for_each(|item| self.put_names(item, keys)),
-            Json::Object(fields) => fields.values_mut().for_each(|field| self.put_names(field, keys)),
-            _ => {}
-        }
-    }
-
     pub fn has_aggregate(&self, tree: &Json) -> bool {
         calls(tree).any(|call| self.functions.is_aggregate(text(call, "function_name")))
     }
+}
+
+fn names_of(column: &Json) -> Vec<String> {
+    items(column, "column_names").iter().filter_map(Json::as_str).map(str::to_string).collect()
 }

@@ -11,9 +11,9 @@
 use serde_json::Value as Json;
 
 use super::functions::Functions;
-use super::scope::Scope;
+use super::scope::{Groups, Scope};
 use super::source::{Link, Relation, Source};
-use super::tree::{Outcome, Parser, Refusal, bare, column, columns, items, rename_tables, text};
+use super::tree::{Outcome, Parser, Refusal, bare, column, items, rename_tables, text};
 
 /// What the tables of a FROM clause are called in `Select::from`, with their numbers behind it.
 pub const TOKEN: &str = "_maniac_source_";
@@ -71,10 +71,8 @@ pub fn read(
     let (filter, filter_tree) = (filter.as_ref().map(|tree| parser.expression(tree)).transpose()?, filter);
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
-        // What GROUP BY ALL groups by is not known yet when DuckDB reads the HAVING.
-        let named = keys.iter().filter(|_| !groups_by_all(node));
-        let keys: Vec<Json> = named.map(|at| bare(&listed[*at].tree)).collect();
-        reader.scope.check_having(having, &keys)?;
+        let keys = keys.iter().map(|at| bare(&listed[*at].tree)).collect();
+        reader.scope.check_having(having, &Groups { keys, by_all: groups_by_all(node) })?;
     }
     // Texts that are equal by a collation would be one row, or one group, in some statements and not in others.
     if let Some(tree) = listed.iter().map(|item| &item.tree).chain(&having).find(|tree| has_collation(tree)) {
@@ -155,11 +153,11 @@ impl Reader<'_> {
                     if let (Some(left), Some(right)) = (find(first, before), find(before, self.scope.tables.len())) {
                         let side = |at: usize| column(&[&self.scope.sources[at].alias, name]);
                         keys.push((left, side(left), side(right)));
-                        self.scope.merged.push((name.to_lowercase(), left, right));
+                        self.scope.merged.push((name.to_ascii_lowercase(), left, right));
                     }
                 }
                 if let Some(condition) = node.get_mut("condition").filter(|tree| !tree.is_null()) {
-                    self.scope.check(condition)?;
+                    self.scope.check_on(condition, first)?;
                     self.equalities(condition, before, &mut keys);
                 }
                 if left_join {
@@ -232,13 +230,8 @@ impl Reader<'_> {
             return Ok(Grouping::By((0..listed.len()).collect()));
         }
         if all {
-            let reads_columns = |tree: &Json| {
-                let mut found = false;
-                columns(tree, &mut |_| found = true);
-                found
-            };
             // By constants alone there is one group, also without any rows.
-            let is_key = |at: &usize| !listed[*at].is_aggregate && reads_columns(&listed[*at].tree);
+            let is_key = |at: &usize| !listed[*at].is_aggregate && !self.scope.sources_of(&listed[*at].tree).is_empty();
             let keys: Vec<usize> = (0..listed.len()).filter(is_key).collect();
             if keys.is_empty() && !has_aggregate {
                 return Err(Refusal::new("GROUP BY ALL of constants alone is not followed: write DISTINCT", node));
@@ -281,10 +274,10 @@ fn has_collation(tree: &Json) -> bool {
 
 /// The number of a `GROUP BY 1`.
 fn ordinal(expression: &Json) -> Option<usize> {
-    let number = match text(expression, "class") {
-        "CONSTANT" => expression.get("value").and_then(|value| value.get("value")?.as_u64()),
+    let (value, literal) = (&expression["value"], &expression["literal"]);
+    match text(expression, "class") {
+        "CONSTANT" if value["type"]["id"] == "INTEGER" => usize::try_from(value["value"].as_u64()?).ok(),
+        "CONSTANT" if literal["kind"] == "INTEGER" => text(literal, "text").parse().ok(),
         _ => None,
-    };
-    let literal = || expression.get("literal").and_then(|literal| text(literal, "text").parse().ok());
-    number.and_then(|number| usize::try_from(number).ok()).or_else(literal)
+    }
 }

@@ -78,6 +78,33 @@ pub fn arguments(node: &Json) -> Vec<&Json> {
     }
 }
 
+/// One of them, to be changed.
+pub fn argument_mut(call: &mut Json, at: usize) -> Option<&mut Json> {
+    match call.get("children") {
+        Some(_) => call.get_mut("children")?.get_mut(at),
+        None => call.get_mut("arguments")?.get_mut(at)?.get_mut("expression"),
+    }
+}
+
+/// Makes `abs(x)` of `x.abs()`, where the parser has taken `x` for a schema.
+pub fn undot(call: &mut Json) {
+    let names: Vec<&str> =
+        [text(call, "catalog"), text(call, "schema")].into_iter().filter(|name| !name.is_empty()).collect();
+    let has_functions = |name: &&str| ["system", "main", "pg_catalog"].iter().any(|own| own.eq_ignore_ascii_case(name));
+    if names.iter().all(has_functions) {
+        return;
+    }
+    let mut value = column(&names);
+    value["query_location"] = call["query_location"].clone();
+    (call["catalog"], call["schema"]) = (Json::from(""), Json::from(""));
+    if let Some(Json::Array(children)) = call.get_mut("children") {
+        children.insert(0, value);
+    } else if let Some(Json::Array(arguments)) = call.get_mut("arguments") {
+        arguments.insert(0, json!({"name": "", "expression": value}));
+        call["qualified_name"] = json!({"path": [call["function_name"]]});
+    }
+}
+
 /// A column by its name.
 pub fn column(names: &[&str]) -> Json {
     json!({"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "query_location": 0, "column_names": names})
@@ -158,6 +185,11 @@ impl<'s> Parser<'s> {
 
     /// The tree of a query.
     pub fn read(&self, sql: &str) -> Outcome<Json> {
+        let mut statement = self.parse(sql)?;
+        self.cast_numbers(&mut statement).map(|()| statement)
+    }
+
+    fn parse(&self, sql: &str) -> Outcome<Json> {
         let tree = self.session.value(&format!("SELECT json_serialize_sql({})::VARCHAR", quote_text(sql)))?;
         let mut tree: Json = serde_json::from_str(&tree.unwrap_or_default()).map_err(|error| Refusal {
             why: error.to_string(),
@@ -169,10 +201,7 @@ impl<'s> Parser<'s> {
             return Err(Refusal { why: text(&tree, "error_message").to_string(), at, is_final: true });
         }
         match tree.get_mut("statements").and_then(Json::as_array_mut).map(std::mem::take).unwrap_or_default() {
-            statements if statements.len() == 1 => {
-                let mut statement = statements.into_iter().next().unwrap_or_default();
-                self.cast_doubles(&mut statement).map(|()| statement)
-            }
+            statements if statements.len() == 1 => Ok(statements.into_iter().next().unwrap_or_default()),
             statements => Err(Refusal {
                 why: format!("one query makes a view, not {}", statements.len()),
                 at: None,
@@ -181,18 +210,30 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// DuckDB would print 1e-1 as 0.1, which is a DECIMAL.
-    fn cast_doubles(&self, tree: &mut Json) -> Outcome<()> {
-        if text(tree, "class") == "CONSTANT" && tree["value"]["type"]["id"] == "DOUBLE" {
-            let cast = self.read(&format!("SELECT CAST('{}' AS DOUBLE)", tree["value"]["value"]))?;
+    /// Gives numbers a cast that DuckDB would print as those of another type: 1e-1 as 0.1, which is a DECIMAL, and 100. as 100.
+    fn cast_numbers(&self, tree: &mut Json) -> Outcome<()> {
+        let first =
+            |sql: String| Ok::<_, Refusal>(self.parse(&format!("SELECT {sql}"))?["node"]["select_list"][0].take());
+        let kind = tree.pointer("/value/type").filter(|_| text(tree, "class") == "CONSTANT").unwrap_or(&Json::Null);
+        let cast = match text(kind, "id") {
+            "DOUBLE" => Some(format!("CAST('{}' AS DOUBLE)", tree["value"]["value"])),
+            "DECIMAL" => {
+                let printed = self.expression(tree)?;
+                let (width, scale) = (&kind["type_info"]["width"], &kind["type_info"]["scale"]);
+                let is_another = first(printed.clone())?["value"]["type"] != *kind;
+                is_another.then(|| format!("CAST('{printed}' AS DECIMAL({width}, {scale}))"))
+            }
+            _ => None,
+        };
+        if let Some(cast) = cast {
             let alias = tree["alias"].take();
-            *tree = cast["node"]["select_list"][0].clone();
+            *tree = first(cast)?;
             tree["alias"] = alias;
             return Ok(());
         }
         match tree {
-            Json::Array(items) => items.iter_mut().try_for_each(|item| self.cast_doubles(item)),
-            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.cast_doubles(field)),
+            Json::Array(items) => items.iter_mut().try_for_each(|item| self.cast_numbers(item)),
+            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.cast_numbers(field)),
             _ => Ok(()),
         }
     }

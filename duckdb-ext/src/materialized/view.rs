@@ -171,8 +171,9 @@ impl ViewTable<'_> {
             Shape::Groups { columns, having, .. } => {
                 let current = |at: usize| self.target.table(&joined.sources[at].table);
                 // A number would name a column.
-                let keys = joined.row.iter().filter(|text| text.parse::<i128>().is_err());
-                let keys = keys.cloned().collect::<Vec<_>>().join(", ");
+                let cast =
+                    |text: &String| text.parse::<i128>().map_or(text.clone(), |_| format!("CAST({text} AS VARCHAR)"));
+                let keys = joined.row.iter().map(cast).collect::<Vec<_>>().join(", ");
                 let having = having.as_ref().map_or(String::new(), |having| format!(" HAVING {having}"));
                 let groups = joined.select(&columns.join(", "), &current, Some(&condition));
                 format!("{groups} GROUP BY {keys}{having}")
