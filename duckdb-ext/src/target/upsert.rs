@@ -54,7 +54,7 @@ pub enum Search {
 
 impl Search {
     /// The keys that one statement looks for.
-    pub fn parts<'k, K>(self, keys: &'k [K]) -> impl Iterator<Item = &'k [K]> {
+    pub fn parts<K>(self, keys: &[K]) -> impl Iterator<Item = &[K]> {
         keys.chunks(if self == Search::Index { LISTED_KEYS } else { keys.len().max(1) })
     }
 
