@@ -67,11 +67,11 @@ impl Finder {
             Json::Object(fields) => {
                 let in_sight = self.local.len();
                 // One that is recursive sees itself, and each those before it.
-                self.local.extend(fields.get("cte_name").and_then(Json::as_str).map(str::to_lowercase));
+                self.local.extend(fields.get("cte_name").and_then(Json::as_str).map(str::to_ascii_lowercase));
                 let locals = fields.get("cte_map").and_then(|map| map.get("map")).and_then(Json::as_array);
                 for local in locals.into_iter().flatten() {
                     local.get("value").into_iter().for_each(|query| self.walk(query));
-                    self.local.extend(local.get("key").and_then(Json::as_str).map(str::to_lowercase));
+                    self.local.extend(local.get("key").and_then(Json::as_str).map(str::to_ascii_lowercase));
                 }
                 self.found.extend(self.reference(fields));
                 fields.iter().filter(|(name, _)| *name != "cte_map").for_each(|(_, field)| self.walk(field));
@@ -84,7 +84,7 @@ impl Finder {
     fn reference(&self, fields: &serde_json::Map<String, Json>) -> Option<Reference> {
         let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default().to_string();
         let (catalog, schema, table) = (text("catalog_name"), text("schema_name"), text("table_name"));
-        let is_local = schema.is_empty() && self.local.contains(&table.to_lowercase());
+        let is_local = schema.is_empty() && self.local.contains(&table.to_ascii_lowercase());
         if text("type") != "BASE_TABLE" || is_local {
             return None;
         }

@@ -16,7 +16,7 @@ const CHANGES: [&str; 5] = [
     "BEGIN; UPDATE t SET x = x + 1, k = (k + 1) % 4; UPDATE u SET z = -z; INSERT INTO u VALUES (8, 1, 1), (9, 2, 2); COMMIT",
 ];
 
-const FOLLOWED: [&str; 21] = [
+const FOLLOWED: [&str; 23] = [
     // In a HAVING, a column that GROUP BY names comes before what the SELECT calls so, in whichever case.
     "SELECT k AS g, sum(x) AS k FROM t GROUP BY k HAVING K > 1",
     "SELECT T.K AS g, median(x) AS k FROM t GROUP BY 1 HAVING k > 1",
@@ -34,6 +34,8 @@ const FOLLOWED: [&str; 21] = [
     "SELECT id, x + 1 AS r0, [e + r0 + y FOR e IN [1, 2]] AS b FROM t",
     "SELECT id, x + 1 AS a, [x + a FOR x IN [1, 2] IF x > y] AS b FROM t",
     "SELECT k, median(x) AS m FROM t GROUP BY k HAVING len(list_filter([1, 2], lambda e: e < m)) > 0",
+    "SELECT id, [t + 1 FOR t IN [x, y]] AS r FROM t",
+    "SELECT t.id, z FROM t LEFT JOIN u ON [u + 1 FOR u IN [t.k]][1] = u.k AND t.id = u.id",
     // Before the dot of a call.
     "SELECT k, y.abs() AS a, median(x) AS m FROM t GROUP BY ALL",
     "SELECT x + 1 AS a, a.abs() AS b FROM t WHERE a.abs() > 1",

@@ -40,7 +40,7 @@ impl Applier {
             reasons.clear();
             for view in &wanted {
                 if let Err(reason) = self.offer(view) {
-                    self.drop_view(&view.name.to_lowercase());
+                    self.drop_view(&view.name.to_ascii_lowercase());
                     reasons.insert(view.name.clone(), reason);
                 }
             }
@@ -58,7 +58,7 @@ impl Applier {
 
     /// Makes the view, unless it is there and well; or says why that can't be.
     fn offer(&mut self, view: &SourceView) -> std::result::Result<(), String> {
-        let key = view.name.to_lowercase();
+        let key = view.name.to_ascii_lowercase();
         let made = self.views.made.contains_key(&key);
         let Connection { session, target, .. } = self.writer.connection();
         let shown = target.table(&view.name);
@@ -122,7 +122,7 @@ impl Applier {
     fn drop_view(&mut self, key: &str) {
         let Some((name, _)) = self.views.made.remove(key) else { return };
         // A table has its name now.
-        if !self.tables.iter().any(|table| table.name.to_lowercase() == *key) {
+        if !self.tables.iter().any(|table| table.name.to_ascii_lowercase() == *key) {
             // One that stays is dropped when the mirror is attached anew.
             let statement = Views::drop_statement(&self.writer.connection().target, &name);
             drop(self.change_view(&format!("drop view {name}"), &[statement]));

@@ -55,7 +55,7 @@ impl Views {
             quote_text(&target.schema)
         ))?;
         let made = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
-            Ok([Some(name), Some(sql)]) => Some((name.to_lowercase(), (name, sql))),
+            Ok([Some(name), Some(sql)]) => Some((name.to_ascii_lowercase(), (name, sql))),
             _ => None,
         });
         let aliases = session.query(&format!(
@@ -80,7 +80,7 @@ impl Views {
 
     /// Makes room for a table, in its transaction: what was a view may be a table now.
     pub fn make_room(&self, session: &Session, target: &Target, table: &str) -> Result<()> {
-        match self.made.get(&table.to_lowercase()) {
+        match self.made.get(&table.to_ascii_lowercase()) {
             Some((name, _)) => session.run(&Views::drop_statement(target, name)).map(drop),
             None => Ok(()),
         }
@@ -129,19 +129,19 @@ impl Reads {
                 }
                 self.takes_any_column |= text("class") == "STAR" || text("ref_type") == "NATURAL";
                 if text("type") == "TABLE_FUNCTION" {
-                    let name = tree["function"]["function_name"].as_str().unwrap_or_default().to_lowercase();
+                    let name = tree["function"]["function_name"].as_str().unwrap_or_default().to_ascii_lowercase();
                     self.foreign = self.foreign.take().or((!TABLE_FUNCTIONS.contains(&name.as_str())).then_some(name));
                 }
                 // DuckDB 1.5 and 2.0.
                 let arguments = fields.get("children").or_else(|| fields.get("arguments"));
                 let arguments = arguments.and_then(Json::as_array).map_or(0, Vec::len);
-                let function = text("function_name").to_lowercase();
+                let function = text("function_name").to_ascii_lowercase();
                 if arguments > 1 && ["max", "min"].contains(&function.as_str()) {
                     self.extreme = Some(function);
                 }
                 let locals = fields.get("cte_map").and_then(|map| map.get("map")).and_then(Json::as_array);
                 let names = locals.into_iter().flatten().filter_map(|local| local.get("key")?.as_str());
-                self.local.extend(names.map(str::to_lowercase));
+                self.local.extend(names.map(str::to_ascii_lowercase));
                 fields.values().for_each(|field| self.walk(field));
             }
             _ => {}
@@ -162,16 +162,16 @@ impl Reads {
             if !place.is_empty() {
                 return Some(format!("it reads {place}.{name}, and DuckDB has no such schema of the source"));
             }
-            let key = name.to_lowercase();
+            let key = name.to_ascii_lowercase();
             if self.local.contains(&key) || is_view(&key) {
                 return None;
             }
             let own = [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE].contains(&key.as_str());
-            match tables.iter().find(|table| table.source.to_lowercase() == key) {
+            match tables.iter().find(|table| table.source.to_ascii_lowercase() == key) {
                 Some(table) if table.projection.is_some() => {
                     Some(format!("it reads {name}, which the mirror shows as its mapping says"))
                 }
-                Some(table) if table.name.to_lowercase() == key && !own => None,
+                Some(table) if table.name.to_ascii_lowercase() == key && !own => None,
                 Some(table) => Some(format!("it reads {name}, which is {} in the mirror", table.name)),
                 None => Some(format!("it reads {name}, which the mirror does not have")),
             }

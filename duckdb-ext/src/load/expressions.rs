@@ -41,7 +41,7 @@ const OF_THE_MOMENT: [&str; 16] = [
 /// What an expression uses, in lower case.
 #[derive(Default)]
 struct Uses {
-    /// Columns, and functions that are written without parentheses.
+    /// Columns, and functions that are written without parentheses. Only the letters of ASCII have no case in them.
     names: BTreeSet<String>,
     functions: BTreeSet<String>,
     /// Types that DuckDB looks up by their names.
@@ -229,14 +229,19 @@ impl Uses {
         }
         match text("class") {
             "SUBQUERY" | "WINDOW" => return Err("it asks for other rows, and a mapping has one at a time".to_string()),
-            "STAR" => return Err("name the columns one by one".to_string()),
+            "STAR" | "POSITIONAL_REFERENCE" => return Err("name the columns one by one".to_string()),
             "PARAMETER" => return Err("it has a parameter: write the value in its place".to_string()),
             "COLUMN_REF" => {
                 let names = fields.get("column_names").and_then(Json::as_array).into_iter().flatten();
-                self.names.extend(names.filter_map(Json::as_str).map(str::to_lowercase));
+                self.names.extend(names.filter_map(Json::as_str).map(str::to_ascii_lowercase));
             }
             "TYPE" => drop(self.types.insert(text("type_name").to_lowercase())),
-            "FUNCTION" => drop(self.functions.insert(text("function_name").to_lowercase())),
+            "FUNCTION" => {
+                self.functions.insert(text("function_name").to_lowercase());
+                // The parser takes the column in `x.abs()` for a schema.
+                let before_dot = [text("catalog"), text("schema")].into_iter().filter(|name| !name.is_empty());
+                self.names.extend(before_dot.map(str::to_ascii_lowercase));
+            }
             _ => {}
         }
         fields.values().try_for_each(|field| self.walk(field))

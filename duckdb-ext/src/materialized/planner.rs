@@ -155,10 +155,11 @@ impl Planner<'_> {
         locals_of(statement, &mut locals);
         let mut reads = Vec::new();
         let mut named = statement.clone();
-        let own = [self.target.schema.to_lowercase(), self.target.shown().to_lowercase()];
+        let own = [self.target.schema.to_ascii_lowercase(), self.target.shown().to_ascii_lowercase()];
         rename_tables(&mut named, &mut |place, name, node| {
-            let is_local = place.is_empty() && locals.contains(&name.to_lowercase());
-            let relation = self.relation(name).filter(|_| place.is_empty() || own.contains(&place.to_lowercase()));
+            let is_local = place.is_empty() && locals.contains(&name.to_ascii_lowercase());
+            let relation =
+                self.relation(name).filter(|_| place.is_empty() || own.contains(&place.to_ascii_lowercase()));
             match relation {
                 Some(_) if is_local => {
                     Err(Refusal::last(format!("{name} is a table too: give the query in WITH another name"), node))
@@ -259,7 +260,7 @@ fn locals_of(tree: &Json, found: &mut Vec<String>) {
         Json::Array(items) => items.iter().for_each(|item| locals_of(item, found)),
         Json::Object(fields) => {
             let locals = fields.get("cte_map").map_or(&[][..], |map| items(map, "map"));
-            found.extend(locals.iter().map(|local| text(local, "key").to_lowercase()));
+            found.extend(locals.iter().map(|local| text(local, "key").to_ascii_lowercase()));
             fields.values().for_each(|field| locals_of(field, found));
         }
         _ => {}

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use super::functions::{Functions, calls};
 use super::source::{Relation, Source};
-use super::tree::{Outcome, Refusal, argument_mut, bare, column, columns, items, text, undot};
+use super::tree::{Outcome, Refusal, argument_mut, bare, column, columns, items, qualifier, text, undot};
 
 pub struct Scope<'f> {
     functions: &'f Functions,
@@ -54,7 +54,7 @@ impl<'f> Scope<'f> {
     /// The sources of the columns that a checked expression reads. Other names in it are parameters of lambdas.
     pub fn sources_of(&self, tree: &Json) -> Vec<usize> {
         let mut found = Vec::new();
-        columns(tree, &mut |column| found.extend(names_of(column).first().and_then(|alias| self.named(alias))));
+        columns(tree, &mut |column| found.extend(qualifier(column).and_then(|alias| self.named(alias))));
         found
     }
 
@@ -143,13 +143,13 @@ impl<'f> Scope<'f> {
         self.check_within(call, &place)?;
         let (Some(mut lambda), Some(given)) = (lambda, at.and_then(|at| argument_mut(call, at))) else { return Ok(()) };
         columns(&lambda["lhs"], &mut |parameter| place.parameters.extend(names_of(parameter)));
-        if let Some(name) = place.parameters.iter().find(|name| self.named(name).is_some()) {
-            return Err(Refusal::new(
-                format!("{name} is a table too: give the parameter another name"),
-                &lambda["lhs"],
-            ));
-        }
         self.check_part(&mut lambda["expr"], &place)?;
+        // The parameter would hide the table by whose name a column is called now.
+        let read = self.sources_of(&lambda["expr"]);
+        if let Some(name) = place.parameters.iter().find(|name| self.named(name).is_some_and(|at| read.contains(&at))) {
+            let why = format!("{name} is a table too: give the parameter another name");
+            return Err(Refusal::new(why, &lambda["lhs"]));
+        }
         *given = lambda;
         Ok(())
     }

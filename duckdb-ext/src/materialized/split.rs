@@ -14,7 +14,7 @@ use super::plan::Joined;
 use super::select::Select;
 use super::source::Source;
 use super::sums::{Sums, What};
-use super::tree::{Outcome, Parser, arguments, columns, items, text};
+use super::tree::{Outcome, Parser, arguments, columns, qualifier, text};
 
 /// The two parts, if the last join is such a one. `row` are the trees of the joined row's columns, and `kinds` their types.
 pub fn split(
@@ -59,5 +59,5 @@ fn is_null_without(tree: &Json, source: &Source) -> bool {
 }
 
 fn is_of(column: &Json, source: &Source) -> bool {
-    matches!(items(column, "column_names"), [Json::String(alias), _, ..] if alias.eq_ignore_ascii_case(&source.alias))
+    qualifier(column).is_some_and(|alias| alias.eq_ignore_ascii_case(&source.alias))
 }

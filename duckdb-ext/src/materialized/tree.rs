@@ -110,6 +110,12 @@ pub fn column(names: &[&str]) -> Json {
     json!({"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "query_location": 0, "column_names": names})
 }
 
+/// The first of a column's names, if it has several.
+pub fn qualifier(column: &Json) -> Option<&str> {
+    let [first, _, ..] = items(column, "column_names") else { return None };
+    first.as_str()
+}
+
 /// Shows the columns that a tree reads.
 pub fn columns<'t>(tree: &'t Json, each: &mut dyn FnMut(&'t Json)) {
     if text(tree, "class") == "COLUMN_REF" {
