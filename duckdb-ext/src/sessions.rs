@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -23,10 +23,21 @@ pub struct Sessions {
     settled: Condvar,
     /// By the lower-case names of the lakes that have had a mirror; see `lake`.
     lakes: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    /// By the names of the databases that have had a mirror; see `checkpoints`.
+    checkpoints: Mutex<BTreeMap<String, Arc<Mutex<Checkpoints>>>>,
     /// Held for reading by each transaction of a mirror.
     quiet: RwLock<()>,
     /// Transactions of mirrors that are open now.
     open: AtomicU32,
+}
+
+/// What the mirrors of a database have tried about its write-ahead log.
+#[derive(Default)]
+pub struct Checkpoints {
+    pub looked: Option<Instant>,
+    /// Rests that were in vain since the log was last emptied, and its size in bytes at the last of them.
+    pub failures: u32,
+    pub size: u64,
 }
 
 /// Idle connections.
@@ -59,6 +70,7 @@ impl Sessions {
             idle: Mutex::new(Idle::Open(sessions)),
             settled: Condvar::new(),
             lakes: Mutex::default(),
+            checkpoints: Mutex::default(),
             quiet: RwLock::new(()),
             open: AtomicU32::new(0),
         }
@@ -90,9 +102,15 @@ impl Sessions {
     }
 
     /// Held by the one mirror that is at work in the lake of that name: mirrors take turns in it, since a compaction fails when
-    /// others commit meanwhile (design note 034). To be locked before anything else that is waited for.
+    /// others commit meanwhile (design note 034). To be locked before anything else that is waited for at work.
     pub fn lake(&self, name: &str) -> Arc<Mutex<()>> {
         self.lakes.lock().entry(name.to_lowercase()).or_default().clone()
+    }
+
+    /// Held by the mirror that waits for a checkpoint of that database; the others wait for it between two batches. To be locked
+    /// before `lake`.
+    pub fn checkpoints(&self, database: &str) -> Arc<Mutex<Checkpoints>> {
+        self.checkpoints.lock().entry(database.to_string()).or_default().clone()
     }
 
     /// To be held around a mirror's transaction; `None` when the process is ending.

@@ -125,6 +125,10 @@ impl Applier {
         self.version
     }
 
+    pub fn connection(&self) -> &Connection {
+        self.writer.connection()
+    }
+
     /// What was chosen for the mirror.
     pub fn terms(&self) -> &Terms {
         &self.terms

@@ -1,5 +1,6 @@
 //! A mirror at work: its settings and status, seen by SQL, and the thread that applies commits as they come.
 
+mod checkpoints;
 mod report;
 mod status;
 mod worker;

@@ -149,12 +149,17 @@ impl Report {
 
     /// Reports a failure, and when there is another try.
     pub fn failed(&mut self, error: &Error, retry: Option<Retry>) {
-        self.errors += 1;
-        self.last_error = Some(error.to_string());
+        self.note(error);
         self.retry = retry;
         self.failed_try = self.tries;
         self.stuck = None;
         self.state = State::Error;
+    }
+
+    /// Reports an error after which batches go on.
+    pub fn note(&mut self, error: &Error) {
+        self.errors += 1;
+        self.last_error = Some(error.to_string());
     }
 
     /// Reports that nothing is wrong now.

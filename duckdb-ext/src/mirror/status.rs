@@ -1,7 +1,8 @@
 //! What SQL sees and asks of a mirror: shared between its thread and the functions.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use super::report::{Report, State};
 use crate::apply::Applier;
 use crate::error::{Error, Result};
 use crate::load::copy::Tally;
+use crate::sessions::Sessions;
 use crate::source::{Identity, Source};
 use crate::target::Target;
 use crate::target::tiering::Link;
@@ -128,6 +130,18 @@ impl Mirror {
 
     pub fn wish(&self) -> Wish {
         self.inner.lock().wish
+    }
+
+    /// Does what needs DuckDB; breaks instead when the process is ending.
+    pub fn at_work<T>(
+        &self,
+        sessions: &Weak<Sessions>,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<ControlFlow<(), T>> {
+        let _turn = self.turn.as_ref().map(|turn| turn.lock());
+        let Some(sessions) = sessions.upgrade() else { return Ok(ControlFlow::Break(())) };
+        let Some(_work) = sessions.work() else { return Ok(ControlFlow::Break(())) };
+        work().map(ControlFlow::Continue)
     }
 
     pub fn is_urgent(&self) -> bool {

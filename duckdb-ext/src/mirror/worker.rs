@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
+use super::checkpoints;
 use super::report::{Report, Retry, State};
 use super::status::{Half, Mirror, Wish};
 use crate::apply::{Applier, Occasion};
@@ -16,6 +17,7 @@ use crate::host::{busy, give_way};
 use crate::sessions::Sessions;
 use crate::source::Coalesce;
 use crate::source::{Commit, now_ms};
+use crate::target::Wal;
 
 /// Bytes of changes in memory that a batch may hold; a single larger transaction is applied alone.
 const BATCH_MEMORY: usize = 96 << 20;
@@ -34,6 +36,7 @@ pub const LONGEST_SLEEP: Duration = Duration::from_secs(5);
 
 /// Starts the thread of a mirror that was just attached.
 pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, applier: Applier) -> Result<()> {
+    let wal = Wal::find(applier.connection())?;
     let at = applier.version();
     let beginning = mirror.beginning(at);
     let (tables, direct_writes, views) = (tables_of(&applier), applier.direct_writes(), applier.views());
@@ -51,7 +54,7 @@ pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, applier: Applier) -
     let thread = thread::Builder::new()
         .name(format!("maniac {}", mirror.name))
         .spawn(move || {
-            let outcome = catch_unwind(AssertUnwindSafe(|| run(&weak, &worker, applier)));
+            let outcome = catch_unwind(AssertUnwindSafe(|| run(&weak, &worker, applier, wal)));
             worker.update(|report| {
                 report.state = State::Detached;
                 if outcome.is_err() {
@@ -71,7 +74,7 @@ pub fn tables_of(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     move |report| (report.differing, report.stopped, report.mappings) = (differing, stopped, mappings)
 }
 
-fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
+fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier, wal: Option<Wal>) {
     // Whatever the store's head is, the first look does not wait for it to move.
     let mut seen = Version(0);
     let mut last_batch: Option<Instant> = None;
@@ -81,7 +84,7 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
     }
     loop {
         if let Some(errand) = mirror.errand() {
-            let done = at_work(sessions, mirror, || {
+            let done = mirror.at_work(sessions, || {
                 errand(&mut applier);
                 Ok(())
             });
@@ -112,6 +115,7 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
             break;
         }
         mirror.begin();
+        let before = applier.version();
         let outcome = match schedule.is_due() {
             true => scheduled(sessions, mirror, &mut applier, &mut schedule),
             false => step(sessions, mirror, &mut applier, &mut seen, &mut last_batch),
@@ -124,7 +128,13 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier) {
             outcome => outcome,
         };
         match outcome {
-            Ok(ControlFlow::Continue(())) => {}
+            Ok(ControlFlow::Continue(())) => {
+                if let Some(wal) = wal.as_ref().filter(|_| applier.version() != before)
+                    && let Err(error) = checkpoints::tend(sessions, mirror, &applier.connection().session, wal)
+                {
+                    mirror.update(|report| report.note(&error));
+                }
+            }
             Ok(ControlFlow::Break(())) => break,
             // Only another commit can change that, for which the next step waits.
             Err(error @ Error::Unreadable { .. }) => mirror.update(|report| {
@@ -163,16 +173,13 @@ fn tend_tiers(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier)
         }
         Some(_) => {}
     }
-    match at_work(sessions, mirror, || applier.tend_tiers()) {
+    match mirror.at_work(sessions, || applier.tend_tiers()) {
         Ok(ControlFlow::Break(())) => return ControlFlow::Break(()),
         // The hot half is to look at what the lake has told.
         Ok(_) if mirror.target.lake => mirror.source.interrupt(),
         Ok(_) => {}
         Err(error) => {
-            mirror.update(|report| {
-                report.errors += 1;
-                report.last_error = Some(error.to_string());
-            });
+            mirror.update(|report| report.note(&error));
             if mirror.target.lake {
                 mirror.rest(Instant::now() + LAKE_REST);
             }
@@ -194,7 +201,7 @@ fn rests_until_flush(mirror: &Mirror) -> bool {
 
 /// One step of an evolution, between two batches.
 fn evolve(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> Result<ControlFlow<()>> {
-    let stepped = at_work(sessions, mirror, || Ok(applier.step_evolution()?.then(|| applier.refresh_views())))?;
+    let stepped = mirror.at_work(sessions, || Ok(applier.step_evolution()?.then(|| applier.refresh_views())))?;
     let ControlFlow::Continue(Some(views)) = stepped else { return Ok(stepped.map_continue(drop)) };
     let tables = tables_of(applier);
     mirror.update(|report| {
@@ -207,7 +214,7 @@ fn evolve(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> 
 
 /// Copies the tables anew, since the store does not keep what follows the version that they show.
 fn catch_up(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> Result<ControlFlow<()>> {
-    let copied = at_work(sessions, mirror, || applier.catch_up_by_copy())?;
+    let copied = mirror.at_work(sessions, || applier.catch_up_by_copy())?;
     let (version, tables) = (applier.version(), tables_of(applier));
     mirror.update(|report| {
         tables(report);
@@ -278,16 +285,16 @@ fn step(
         }
     }
     // After a failure, so that the batch follows on what the mirror really shows.
-    if at_work(sessions, mirror, || applier.make_sure())?.is_break() {
+    if mirror.at_work(sessions, || applier.make_sure())?.is_break() {
         return Ok(ControlFlow::Break(()));
     }
     if applier.next_refresh() == Some(Duration::ZERO) {
-        if at_work(sessions, mirror, || applier.refresh_maintained())?.is_break() {
+        if mirror.at_work(sessions, || applier.refresh_maintained())?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
         tell_views(mirror, applier);
     }
-    let ControlFlow::Continue(repaired) = at_work(sessions, mirror, || applier.repair_damage())? else {
+    let ControlFlow::Continue(repaired) = mirror.at_work(sessions, || applier.repair_damage())? else {
         return Ok(ControlFlow::Break(()));
     };
     if repaired > 0 {
@@ -316,7 +323,7 @@ fn step(
             arrive();
         }
         if applier.is_open() && last_batch.is_none_or(|last| last.elapsed() >= QUIET) {
-            let settled = at_work(sessions, mirror, || applier.settle())?;
+            let settled = mirror.at_work(sessions, || applier.settle())?;
             if settled.is_break() {
                 return Ok(settled);
             }
@@ -327,7 +334,7 @@ fn step(
         return Ok(ControlFlow::Continue(()));
     }
     *last_batch = Some(Instant::now());
-    let outcome = at_work(sessions, mirror, || applier.apply(&batch));
+    let outcome = mirror.at_work(sessions, || applier.apply(&batch));
     let joined = batch.iter().find(|commit| commit.transactions > 1).map(|commit| commit.version);
     if let (Err(_), Some(joined)) = (&outcome, joined) {
         applier.read_each(joined);
@@ -352,7 +359,7 @@ fn step(
     // While there is more to apply, views come last.
     let mut views = None;
     if !more {
-        match at_work(sessions, mirror, || Ok(applier.refresh_views()))? {
+        match mirror.at_work(sessions, || Ok(applier.refresh_views()))? {
             ControlFlow::Continue(refreshed) => views = refreshed,
             ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
         }
@@ -412,7 +419,7 @@ fn scheduled(
     schedule: &mut Schedule,
 ) -> Result<ControlFlow<()>> {
     let Some(order) = applier.due() else { return Ok(ControlFlow::Continue(())) };
-    let outcome = at_work(sessions, mirror, || {
+    let outcome = mirror.at_work(sessions, || {
         let maintained = applier.maintain(&order);
         let surveyed = applier.survey(Occasion::Maintenance);
         Ok(maintained.and(surveyed))
@@ -426,24 +433,11 @@ fn scheduled(
         }),
         ControlFlow::Continue(Err(error)) if error.is_final() => return Err(error),
         ControlFlow::Continue(Err(error)) => mirror.update(|report| {
-            report.errors += 1;
-            report.last_error = Some(error.to_string());
+            report.note(&error);
             report.unmaintained = Some(now_ms() + schedule.every.as_millis() as i64);
         }),
     }
     Ok(ControlFlow::Continue(()))
-}
-
-/// Does what needs DuckDB; breaks instead when the process is ending.
-fn at_work<T>(
-    sessions: &Weak<Sessions>,
-    mirror: &Mirror,
-    work: impl FnOnce() -> Result<T>,
-) -> Result<ControlFlow<(), T>> {
-    let _turn = mirror.turn.as_ref().map(|turn| turn.lock());
-    let Some(sessions) = sessions.upgrade() else { return Ok(ControlFlow::Break(())) };
-    let Some(_work) = sessions.work() else { return Ok(ControlFlow::Break(())) };
-    work().map(ControlFlow::Continue)
 }
 
 /// The next batch, and whether there is more behind it. Commits that can't

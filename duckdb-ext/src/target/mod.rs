@@ -6,6 +6,7 @@
 //!   state       the row that says which version is shown and who applies (owner); the columns
 //!   netting     a batch as one change per key
 //!   upsert      netted changes as statements; key_filter finds the rows of many keys
+//!   wal         DuckDB's write-ahead log of the file that is committed to
 //!   ranges      sets of rowids or of times
 //!   delta       tables of rows that differ from another table's
 //!   fork        a table of a mirror as it stays for another branch's
@@ -36,6 +37,7 @@ mod shared;
 pub mod state;
 pub mod tiering;
 pub mod upsert;
+mod wal;
 mod writer;
 
 pub use connection::Connection;
@@ -49,4 +51,5 @@ pub use open::open;
 pub use owner::{Owner, is_alive, may_live, new_owner};
 pub use place::Target;
 pub use ranges::Ranges;
+pub use wal::Wal;
 pub use writer::{Batch, Committed, Damage, Prepared, Writer, versions};

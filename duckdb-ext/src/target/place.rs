@@ -95,6 +95,11 @@ impl Target {
         format!("{}.main.{name}", quote(&self.catalog))
     }
 
+    /// The name under which DuckLake attaches the lake's catalog, unless it is told another.
+    pub fn metadata_database(&self) -> String {
+        format!("__ducklake_metadata_{}", self.catalog)
+    }
+
     pub fn schema_name(&self) -> String {
         format!("{}.{}", quote(&self.catalog), quote(&self.schema))
     }

@@ -215,7 +215,7 @@ pub fn history(session: &Session, target: &Target) -> String {
 
 /// Where the tables of the lake's catalog are, if they can be read. They are asked for: DuckDB lists them nowhere.
 pub fn metadata(session: &Session, target: &Target) -> Option<String> {
-    let place = quote(&format!("__ducklake_metadata_{}", target.catalog));
+    let place = quote(&target.metadata_database());
     session
         .query(&format!("SELECT commit_extra_info FROM {place}.ducklake_snapshot_changes LIMIT 0"))
         .ok()

@@ -66,7 +66,7 @@ pub fn find(session: &Session, target: &Target) -> std::result::Result<Place, St
     if !duckdb.starts_with(DUCKDB) {
         return Err(format!("DuckDB is {duckdb}, not {DUCKDB}x"));
     }
-    let place = Place { catalog: format!("__ducklake_metadata_{}", target.catalog), schema: "main".to_string() };
+    let place = Place { catalog: target.metadata_database(), schema: "main".to_string() };
     // Fails for a catalog that was attached under another name or is in another schema: DuckDB does not list it, so that
     // there is no asking.
     let format = asked(&format!("SELECT ({})", place.format())).map_err(|_| {
