@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use libduckdb_sys as ffi;
 
-use super::{Loans, Session, exit, python};
+use super::{Loans, Session, exit, python, room};
 use crate::error::Result;
 
 /// The stable C API that the binary is built against; the footer of the file names the same.
@@ -73,6 +73,8 @@ unsafe fn try_load(
         let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
         check_host(&version)?;
         ffi::duckdb_rs_extension_api_init(info, access, "v1.2.0").map_err(str::to_string)?;
+        room::learn((*api).duckdb_vector_assign_string_element_len, (*api).duckdb_list_vector_reserve)
+            .ok_or("maniac: this DuckDB lacks a part of the C extension API")?;
 
         let database = *get_database(info);
         let loans = Arc::new(Loans::default());

@@ -17,6 +17,7 @@
 //! - `hold`, `hold_function`: keep DuckDB's workers out of a statement
 //! - `caller`: keeps a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
 //! - `vector`: one column of a chunk
+//! - `room`: the calls on vectors that may find no memory
 //! - `priority`: lets other threads go first
 //! - `exit`, `python`: hold our threads still when the process, or Python in it, ends
 
@@ -36,6 +37,7 @@ mod priority;
 mod python;
 mod query_function;
 mod result_columns;
+mod room;
 mod scalar_function;
 mod scan_function;
 mod session;

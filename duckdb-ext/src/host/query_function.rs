@@ -162,6 +162,16 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     );
 }
 
+/// A chunk of a result, or null at its end.
+struct Fetched(ffi::duckdb_data_chunk);
+
+impl Drop for Fetched {
+    fn drop(&mut self) {
+        // SAFETY: the chunk is its own; DuckDB accepts null.
+        unsafe { ffi::duckdb_destroy_data_chunk(&mut self.0) }
+    }
+}
+
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
     contain(
@@ -171,7 +181,8 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             let answer = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<Answer>>();
             let mut answer = answer.lock();
             let result = answer.result.raw();
-            let mut chunk = ffi::duckdb_fetch_chunk(*result);
+            let fetched = Fetched(ffi::duckdb_fetch_chunk(*result));
+            let chunk = fetched.0;
             if chunk.is_null() {
                 ffi::duckdb_data_chunk_set_size(output, 0);
                 return Ok(());
@@ -181,7 +192,6 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
                 let vector = |chunk| ffi::duckdb_data_chunk_get_vector(chunk, *column);
                 !copy_vector(vector(chunk), vector(output), rows as usize)
             });
-            ffi::duckdb_destroy_data_chunk(&mut chunk);
             if let Some(column) = unknown {
                 let name = CStr::from_ptr(ffi::duckdb_column_name(result, column)).to_string_lossy();
                 return Err(Error::input(format!(

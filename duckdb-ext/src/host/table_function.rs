@@ -17,6 +17,7 @@ use super::Session;
 use super::any_value::values_of;
 use super::caller::{Context, hold_workers};
 use super::exit::watch;
+use super::room::{NoRoom, assign_string};
 use crate::error::{Error, Result};
 use crate::source::Value;
 
@@ -369,10 +370,7 @@ unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field)
             (Kind::Boolean, Field::Boolean(value)) => {
                 ffi::duckdb_vector_get_data(vector).cast::<bool>().add(row).write(*value);
             }
-            (Kind::Text, Field::Text(text)) => {
-                let (bytes, length) = (text.as_ptr().cast(), text.len() as u64);
-                ffi::duckdb_vector_assign_string_element_len(vector, row as u64, bytes, length);
-            }
+            (Kind::Text, Field::Text(text)) => assign_string(vector, row, text.as_bytes()),
             _ => panic!("a column of the kind {kind:?} is given {field:?}"),
         }
     }
@@ -446,6 +444,7 @@ pub(super) fn contain(callback: impl FnOnce() -> Result<()>, set_error: impl FnO
     let message = match catch_unwind(AssertUnwindSafe(callback)) {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),
+        Err(ref panic) if let Some(NoRoom(message)) = panic.downcast_ref() => message.clone(),
         Err(panic) => {
             let reason = panic.downcast_ref::<&str>().map(|s| s.to_string());
             let reason = reason.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();

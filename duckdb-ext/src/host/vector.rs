@@ -7,6 +7,7 @@ use std::{ptr, slice};
 
 use libduckdb_sys as ffi;
 
+use super::room::assign_string;
 use crate::schema::{Cell, ColumnType};
 
 /// How a column's vector stores its values.
@@ -133,7 +134,7 @@ impl ColumnVector {
                 }
                 (Storage::Text, Cell::Bytes(bytes)) => match Inlined::new(bytes) {
                     Some(inlined) => data.cast::<Inlined>().add(row).write(inlined),
-                    None => self.write_text(row, bytes),
+                    None => assign_string(self.vector, row, bytes),
                 },
                 _ => return false,
             }
@@ -154,16 +155,6 @@ impl ColumnVector {
         }
     }
 
-    /// # Safety
-    /// As for `write`, and the vector is of strings.
-    unsafe fn write_text(&self, row: usize, text: &[u8]) {
-        // SAFETY: by the caller; DuckDB copies the bytes.
-        unsafe {
-            let (bytes, length) = (text.as_ptr().cast(), text.len() as u64);
-            ffi::duckdb_vector_assign_string_element_len(self.vector, row as u64, bytes, length);
-        }
-    }
-
     /// Writes strings that lie one behind the other in `joined`, by their rows and lengths, with one call of DuckDB's: what
     /// it copies into the vector's heap for the first row is all of them. False if one is short, if they are not all of
     /// `joined`, or if that is longer than a string can be.
@@ -180,7 +171,7 @@ impl ColumnVector {
         // vector's content, and each string is a part of it since their lengths add up to `joined`'s.
         unsafe {
             let strings = self.data.cast::<Pointed>();
-            self.write_text(*first, joined);
+            assign_string(self.vector, *first, joined);
             let heap = strings.add(*first).read().bytes;
             let mut start = 0;
             for (row, length) in rows {

@@ -2,9 +2,11 @@
 
 #![allow(unsafe_code)]
 
-use std::ptr;
+use std::{ptr, slice};
 
 use libduckdb_sys as ffi;
+
+use super::room::{assign_string, reserve_list};
 
 /// How a vector holds its rows.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,7 +48,7 @@ pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vecto
                     if validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row as u64) {
                         let text = source.cast::<ffi::duckdb_string_t>().add(row);
                         let (bytes, length) = (ffi::duckdb_string_t_data(text), ffi::duckdb_string_t_length(*text));
-                        ffi::duckdb_vector_assign_string_element_len(to, row as u64, bytes, length.into());
+                        assign_string(to, row, slice::from_raw_parts(bytes.cast(), length as usize));
                     }
                 }
                 true
@@ -55,7 +57,7 @@ pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vecto
                 let entries = source.cast::<ffi::duckdb_list_entry>();
                 ptr::copy_nonoverlapping(entries, place.cast::<ffi::duckdb_list_entry>(), rows);
                 let values = ffi::duckdb_list_vector_get_size(from);
-                ffi::duckdb_list_vector_reserve(to, values);
+                reserve_list(to, values);
                 ffi::duckdb_list_vector_set_size(to, values);
                 let children = (ffi::duckdb_list_vector_get_child(from), ffi::duckdb_list_vector_get_child(to));
                 copy_vector(children.0, children.1, values as usize)
