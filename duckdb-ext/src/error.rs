@@ -20,6 +20,9 @@ pub enum Error {
     /// A statement of ours failed in DuckDB.
     #[error("{message} (in: {statement})")]
     Database { message: String, statement: String },
+    /// A mirror's table, by its name in the source, has a key already that a batch brings: it is copied anew.
+    #[error("table {table} is not what the mirror has made it: {message}")]
+    KeyTaken { table: String, message: String },
     /// Another process took this mirror over, so that going on would apply transactions twice.
     #[error("{0}")]
     Overtaken(String),
@@ -67,6 +70,16 @@ impl Error {
     /// Whether the mirror stops at a value, as its policy wants it.
     pub fn is_about_a_value(&self) -> bool {
         matches!(self, Error::Misfit { .. } | Error::Transform { .. })
+    }
+
+    /// The same of a statement that has written rows of a table.
+    pub fn of_rows(self, table: &str) -> Error {
+        match self {
+            Error::Database { message, .. } if message.contains("violates primary key constraint") => {
+                Error::KeyTaken { table: table.to_string(), message }
+            }
+            other => other,
+        }
     }
 
     pub fn source(message: impl ToString) -> Error {

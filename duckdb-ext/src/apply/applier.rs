@@ -286,6 +286,11 @@ impl Applier {
                         views = self.maintained.clone();
                         continue;
                     }
+                    if let Error::KeyTaken { table, .. } = &error
+                        && learnt.damaged.insert(table.clone())
+                    {
+                        continue;
+                    }
                     let is_whole = !changes_schema || commits.len() == 1;
                     if let Error::Mapping { table, .. } = &error
                         && is_whole

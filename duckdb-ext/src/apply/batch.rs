@@ -167,7 +167,7 @@ impl Applier {
         }
         let mapped = transform(session, target, table, &mut self.rejects, changes, on_mismatch, at)?;
         applied.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
-        let outcome = self.writer.write(table, changes)?;
+        let outcome = self.writer.write(table, changes).map_err(|error| error.of_rows(&table.source))?;
         if outcome == Outcome::Applied {
             match &known {
                 Some([(_, old), (_, new)]) => {
