@@ -207,6 +207,7 @@ impl Deref for Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let (Some(session), Some(sessions)) = (self.session.take(), self.sessions.upgrade()) {
+            session.forget_plans();
             sessions.keep(session);
         }
     }

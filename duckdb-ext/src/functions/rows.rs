@@ -1,22 +1,31 @@
-//! `_maniac_rows`, by which the rows of a batch come into a mapping's statements.
+//! `_maniac_rows`, by which the rows of a batch come into statements.
 
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use crate::instance::Instance;
-use crate::load::transform::RowsJob;
 use crate::schema::{Cell, fit};
+use crate::target::RowsJob;
 
 pub static ROWS: ScanFunction<Instance> =
     ScanFunction { name: "_maniac_rows", parameters: &[Parameter::Positional(Kind::Integer)], bind: rows };
 
 fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let job = args.integer_at(0).and_then(|number| instance.loans.get::<RowsJob>(number));
-    let job = job.ok_or_else(|| Error::input("_maniac_rows is the extension's own"))?;
-    let columns = job.table.scanned();
+    let (number, loans) = (args.integer_at(0), instance.loans.clone());
+    let job = move || {
+        let job = number.and_then(|number| loans.get::<RowsJob>(number));
+        job.ok_or_else(|| Error::input("_maniac_rows is the extension's own"))
+    };
+    let columns = job()?.table.scanned();
+    let bound = columns.clone();
+    // A statement whose plan is kept finds other rows in each run.
     let start = move |places: &[usize]| -> Result<Box<dyn Scan>> {
-        Ok(Box::new(Given { job: job.clone(), places: places.to_vec() }))
+        let job = job()?;
+        match job.table.scanned() == bound {
+            true => Ok(Box::new(Given { job, places: places.to_vec() })),
+            false => Err(Error::input(format!("table {} has other columns than its plan", job.table.name))),
+        }
     };
     Ok(ScanPlan { columns, start: Box::new(start) })
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::RwLock;
 
-/// The loans of one database instance. A number is never used twice.
+/// The loans of one database instance. A number is given out once, and only who has it can use it again.
 #[derive(Default)]
 pub struct Loans {
     last: AtomicI64,
@@ -33,8 +33,18 @@ pub struct Loan {
 
 impl Loan {
     pub fn new(loans: &Arc<Loans>, thing: Arc<dyn Any + Send + Sync>) -> Loan {
-        let number = loans.last.fetch_add(1, Ordering::Relaxed) + 1;
-        loans.lent.write().insert(number, thing);
+        Loan::again(loans, &mut Vec::new(), thing)
+    }
+
+    /// Takes the first of `numbers` that is not in use, and adds a new one if there is none.
+    pub(super) fn again(loans: &Arc<Loans>, numbers: &mut Vec<i64>, thing: Arc<dyn Any + Send + Sync>) -> Loan {
+        let mut lent = loans.lent.write();
+        let number = numbers.iter().copied().find(|number| !lent.contains_key(number)).unwrap_or_else(|| {
+            let new = loans.last.fetch_add(1, Ordering::Relaxed) + 1;
+            numbers.push(new);
+            new
+        });
+        lent.insert(number, thing);
         Loan { number, loans: loans.clone() }
     }
 }
@@ -64,5 +74,19 @@ mod tests {
         drop(loan);
         assert!(here.get::<i32>(number).is_none());
         assert_ne!(Loan::new(&here, Arc::new(8_i32)).number, number);
+    }
+
+    #[test]
+    fn a_number_comes_back_to_who_had_it_and_to_nobody_else() {
+        let (loans, mut numbers) = (Arc::new(Loans::default()), Vec::new());
+        let mut lend = |thing: i32| Loan::again(&loans, &mut numbers, Arc::new(thing));
+        let (first, second) = (lend(1), lend(2));
+        let number = first.number;
+        assert_ne!(number, second.number);
+        drop(first);
+        assert_ne!(Loan::new(&loans, Arc::new(0)).number, number);
+        let third = lend(3);
+        assert_eq!((third.number, loans.get::<i32>(number).as_deref()), (number, Some(&3)));
+        assert_eq!(loans.get::<i32>(second.number).as_deref(), Some(&2));
     }
 }

@@ -3,6 +3,8 @@
 #![allow(unsafe_code)]
 
 use std::any::Any;
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -24,10 +26,20 @@ const ROLLBACK: &str = "ROLLBACK";
 /// Between two looks at a task that another thread does.
 const TASK_PAUSE: Duration = Duration::from_micros(20);
 
+/// Plans that a session keeps at most.
+const PLANS: usize = 256;
+/// A plan is made anew after so many runs. Once anything in its database has been made or dropped, DuckDB plans the statement for
+/// each run, and forgets that plan again.
+const RUNS_PER_PLAN: u32 = 100;
+
 /// A connection of the extension's own. Used by one thread at a time.
 pub struct Session {
     connection: ffi::duckdb_connection,
     loans: Arc<Loans>,
+    /// Of `lend_briefly`.
+    numbers: RefCell<Vec<i64>>,
+    /// Of `run_recurring`, by their texts, with how often they have run.
+    plans: RefCell<HashMap<String, (Statement, u32)>>,
 }
 
 // SAFETY: DuckDB's connections may move between threads; `Session` is not `Sync`, so that two never use one at once.
@@ -37,12 +49,17 @@ impl Session {
     /// # Safety
     /// `connection` must be open and owned by nobody else; the session closes it.
     pub unsafe fn adopt(connection: ffi::duckdb_connection, loans: Arc<Loans>) -> Session {
-        Session { connection, loans }
+        Session { connection, loans, numbers: RefCell::default(), plans: RefCell::default() }
     }
 
     /// Gives a thing a number for statements of this instance.
     pub fn lend(&self, thing: Arc<dyn Any + Send + Sync>) -> Loan {
         Loan::new(&self.loans, thing)
+    }
+
+    /// The same for statements of this session that are over when the loan is. Its number comes again, and so do their texts.
+    pub fn lend_briefly(&self, thing: Arc<dyn Any + Send + Sync>) -> Loan {
+        Loan::again(&self.loans, &mut self.numbers.borrow_mut(), thing)
     }
 
     /// The loans of the session's instance.
@@ -60,7 +77,34 @@ impl Session {
         Ok(self.execute(sql)?.rows_changed())
     }
 
-    /// The same for a statement that reads files. DuckDB would plan it when it is prepared, and again when it runs. One with a
+    /// The same for a statement on native tables that comes in many batches: its plan is kept.
+    ///
+    /// A plan has the statistics of the moment when it was made, and DuckDB leaves out whatever they decide. So the statement must
+    /// read columns only through functions of the extension's, of which DuckDB knows nothing (design note 068).
+    pub fn run_recurring(&self, sql: &str) -> Result<u64> {
+        refuse_at_exit(sql)?;
+        let kept = self.plans.borrow_mut().remove_entry(sql);
+        let (text, (statement, runs)) = match kept {
+            Some(kept) => kept,
+            None => (sql.to_string(), (self.prepare(sql)?, 0)),
+        };
+        let pending = Pending { query: statement.start(sql)?, _statement: None, connection: Some(self.connection) };
+        let changed = pending.finish(sql)?.rows_changed();
+        if self.plans.borrow().len() == PLANS {
+            self.forget_plans();
+        }
+        if runs + 1 < RUNS_PER_PLAN {
+            self.plans.borrow_mut().insert(text, (statement, runs + 1));
+        }
+        Ok(changed)
+    }
+
+    /// Gives up what `run_recurring` has kept.
+    pub fn forget_plans(&self) {
+        self.plans.take();
+    }
+
+    /// `run` for a statement that reads files. DuckDB would plan it when it is prepared, and again when it runs. One with a
     /// parameter is only bound at first.
     pub fn run_on_files(&self, sql: &str) -> Result<u64> {
         let prepare = || {
@@ -103,8 +147,8 @@ impl Session {
 
     fn start_with(&self, sql: &str, prepare: impl FnOnce() -> Result<Statement>) -> Result<Pending> {
         let ends_work = sql == ROLLBACK;
-        if !ends_work && exit::is_awaited() {
-            return Err(failed(sql, "the process is ending"));
+        if !ends_work {
+            refuse_at_exit(sql)?;
         }
         let statement = prepare()?;
         let connection = (!ends_work).then_some(self.connection);
@@ -139,6 +183,10 @@ impl Prepared<'_> {
         let pending = Pending { query: self.statement.start(self.sql)?, _statement: None, connection: None };
         pending.finish(self.sql)?.rows(self.sql).map(only_value)
     }
+}
+
+fn refuse_at_exit(sql: &str) -> Result<()> {
+    if exit::is_awaited() { Err(failed(sql, "the process is ending")) } else { Ok(()) }
 }
 
 fn only_value(rows: Vec<TextRow>) -> Option<String> {

@@ -26,7 +26,7 @@ pub struct Texts(Loan);
 
 impl Texts {
     pub fn lend(session: &Session, texts: ByNumber) -> Texts {
-        Texts(session.lend(Arc::new(texts)))
+        Texts(session.lend_briefly(Arc::new(texts)))
     }
 
     /// The expression for the text of a BIGINT column's value.

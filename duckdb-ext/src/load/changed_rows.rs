@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 
-use super::transform::RowsJob;
 use crate::host::{Loan, Session};
 use crate::schema::{MirrorTable, fit};
 use crate::source::{Row, Source};
+use crate::target::RowsJob;
 use crate::target::netting::{Net, NetTable};
 
 /// What to select the old and the new rows from, as long as the loans are there. The table has the columns that it had at the

@@ -1,40 +1,13 @@
 //! The rows of a batch on their way through a mapping's expressions, and what these fail on.
 
-use std::sync::Arc;
-
 use maniac_base::Version;
 
 use super::rejects::Rejects;
 use crate::error::{Error, Result};
 use crate::host::{Loan, Session};
 use crate::schema::{MirrorTable, OnMismatch, REJECTS_TABLE, quote_text};
-use crate::source::Row;
-use crate::target::Target;
-use crate::target::netting::{Net, NetTable};
-
-/// Rows of the source, as `_maniac_rows` gives them to a statement.
-pub struct RowsJob {
-    pub table: MirrorTable,
-    pub rows: Vec<Row>,
-}
-
-impl RowsJob {
-    /// Takes the whole rows out of changes.
-    pub fn take(table: &MirrorTable, changes: &mut NetTable) -> Arc<RowsJob> {
-        let rows = changes.changes.iter_mut().filter_map(|(_, net)| match net {
-            Net::Insert(row) | Net::Replace(row) => Some(std::mem::take(row)),
-            Net::Patch(_) | Net::Delete => None,
-        });
-        Arc::new(RowsJob { rows: rows.collect(), table: table.clone() })
-    }
-
-    /// What one statement reads them from, as long as the loan is there.
-    pub fn lend(self: &Arc<Self>, session: &Session) -> (Loan, String) {
-        let lent = session.lend(self.clone());
-        let from = format!("_maniac_rows({})", lent.number);
-        (lent, from)
-    }
-}
+use crate::target::netting::NetTable;
+use crate::target::{RowsJob, Target};
 
 /// Where the rows come from that expressions are tried on: anew for each statement.
 pub type Rows<'a> = &'a dyn Fn() -> Result<(Loan, String)>;

@@ -98,8 +98,14 @@ fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Term
     groups
 }
 
-/// The sum of terms as an expression; nothing if all have gone as often as they have come.
+/// The sum of terms as an expression; nothing if they are known to add nothing.
 fn total(terms: &Terms<'_>, kind: &str) -> Option<String> {
+    // To bind a `+` takes DuckDB longer than to update the row.
+    let add =
+        |sum: i64, (value, times): (&&str, &i64)| sum.checked_add(value.parse::<i64>().ok()?.checked_mul(*times)?);
+    if let Some(sum) = terms.iter().try_fold(0, add) {
+        return (sum != 0).then(|| sum.to_string());
+    }
     let term = |(value, times): (&&str, &i64)| {
         format!(" {} {}", if *times < 0 { '-' } else { '+' }, literal(value, kind))
             .repeat(times.unsigned_abs() as usize)

@@ -12,6 +12,8 @@ use crate::schema::quote_text;
 const LISTED: usize = 1_000;
 /// So many rows are read as they are: for those, DuckDB takes longer to set up groups.
 const FEW: usize = 100;
+/// Integers that are no further apart on average are asked for by their range, which costs less than a list of them.
+const CLOSE: u64 = 2_000;
 /// Types whose text is read back as the same value.
 const READ_BACK: [&str; 18] = [
     "BOOLEAN",
@@ -101,12 +103,17 @@ impl Touched {
 
     /// A condition that all of them meet, and perhaps others, on expressions for the columns.
     pub fn pruning(&self, texts: &[String]) -> String {
+        self.by_columns(texts, &|values| range(values).unwrap_or_else(|| list(values)))
+    }
+
+    /// `among` gives the end of a condition that some values meet.
+    fn by_columns(&self, texts: &[String], among: &dyn Fn(&[String]) -> String) -> String {
         let Some(lists) = &self.lists else { return "true".to_string() };
         let conditions =
             texts.iter().zip(lists).map(|(text, (values, has_null))| match (values.as_slice(), has_null) {
                 ([], _) => format!("{text} IS NULL"),
-                (values, false) => format!("{text} IN ({})", values.join(", ")),
-                (values, true) => format!("({text} IN ({}) OR {text} IS NULL)", values.join(", ")),
+                (values, false) => format!("{text} {}", among(values)),
+                (values, true) => format!("({text} {} OR {text} IS NULL)", among(values)),
             });
         all(conditions)
     }
@@ -114,7 +121,7 @@ impl Touched {
     /// A condition that all of them meet, and perhaps others: always the same ones, whatever has the columns.
     pub fn condition(&self, texts: &[String]) -> String {
         if self.lists.is_some() {
-            return self.pruning(texts);
+            return self.by_columns(texts, &list);
         }
         // A name without its table, as in a lambda, must not find one of the relation's columns.
         let names: Vec<String> = self.columns.iter().map(|column| format!("_maniac_{}", column.name)).collect();
@@ -122,6 +129,18 @@ impl Touched {
         let rows = format!("SELECT 1 AS _maniac_one{} FROM {}", renamed.collect::<String>(), self.relation);
         format!("EXISTS (SELECT 1 FROM ({rows}) WHERE {})", same(&names, texts))
     }
+}
+
+fn list(values: &[String]) -> String {
+    format!("IN ({})", values.join(", "))
+}
+
+/// `None` unless they are integers that lie close together.
+fn range(values: &[String]) -> Option<String> {
+    let numbers: Vec<i64> = values.iter().map(|value| value.parse().ok()).collect::<Option<_>>()?;
+    let (least, greatest) = (*numbers.iter().min()?, *numbers.iter().max()?);
+    let are_close = least.abs_diff(greatest) < (numbers.len() as u64 - 1) * CLOSE;
+    are_close.then(|| format!("BETWEEN {least} AND {greatest}"))
 }
 
 /// What selects the columns as texts.

@@ -19,12 +19,12 @@ pub struct Connection {
 
 impl Connection {
     pub fn begin(&self) -> Result<()> {
-        self.session.run("BEGIN").map(drop)
+        self.session.run_recurring("BEGIN").map(drop)
     }
 
     /// Commits the transaction, or rolls it back. When a commit fails, it may have been made nevertheless.
     pub fn end(&self, commit: bool) -> Result<()> {
-        let ended = if commit { self.session.run("COMMIT").map(drop) } else { Ok(()) };
+        let ended = if commit { self.session.run_recurring("COMMIT").map(drop) } else { Ok(()) };
         if !commit || ended.is_err() {
             // Fails when there is no transaction any more, which is what is wanted.
             drop(self.session.run("ROLLBACK"));

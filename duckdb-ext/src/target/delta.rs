@@ -1,13 +1,14 @@
 //! Tables of rows that differ from another table's: `GONE`, then the columns of that one. Each row hides those of its key below.
 
+use std::iter::once;
+
 use super::Target;
-use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
-use super::upsert::{self, Outcome, fitted};
+use super::upsert::{self, Outcome, Search};
 use crate::error::Result;
-use crate::host::{Session, TableWriter};
-use crate::schema::{Cell, ColumnType, Fitted, MirrorTable, quote};
-use crate::source::Value;
+use crate::host::Session;
+use crate::schema::{ColumnType, MirrorColumn, MirrorTable, quote};
+use crate::source::{Row, Value};
 
 /// The row only hides others.
 pub const GONE: &str = "_maniac_gone";
@@ -35,29 +36,44 @@ pub fn create_with(
 
 /// Adds a row for each key that only hides others.
 pub fn hide(session: &Session, target: &Target, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
-    add_keys(session, table, &target.table(name), keys, "true", "")
+    add_keys(session, target, table, name, keys, (ColumnType::Boolean, 1), "")
 }
 
 /// The same for those of the keys that have no row yet.
 pub fn hide_new(session: &Session, target: &Target, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
-    let name = target.table(name);
-    add_keys(session, table, &name, keys, "true", &format!("ANTI JOIN {name} USING ({})", table.key_list()))
+    let join = format!("ANTI JOIN {} USING ({})", target.table(name), table.key_list());
+    add_keys(session, target, table, name, keys, (ColumnType::Boolean, 1), &join)
 }
 
-/// Adds a row with a value for `GONE` for each key that a join leaves. `into` is the table's whole name.
+/// Adds a row with a value for `GONE` for each key that a join leaves.
 pub fn add_keys(
     session: &Session,
+    target: &Target,
     table: &MirrorTable,
-    into: &str,
+    name: &str,
     keys: &[&[Value]],
-    gone: &str,
+    (kind, gone): (ColumnType, i64),
     join: &str,
 ) -> Result<()> {
     if keys.is_empty() {
         return Ok(());
     }
-    let (key, keys) = (table.key_list(), upsert::keys_as_rows(session, table, keys)?);
-    session.run(&format!("INSERT INTO {into} ({GONE}, {key}) SELECT {gone}, {key} FROM {keys} {join}")).map(drop)
+    let rows = keys.iter().map(|key| once(Value::Integer(gone)).chain(key.iter().cloned()).collect()).collect();
+    let (_lent, from) = upsert::lend(session, behind_gone(table, name, kind, table.key_columns()), rows)?;
+    let insert = format!("INSERT INTO {} ({GONE}, {}) FROM {from} {join}", target.table(name), table.key_list());
+    if target.lake || !join.is_empty() { session.run(&insert) } else { session.run_recurring(&insert) }.map(drop)
+}
+
+/// The table `name`, which has `GONE` and some columns of another one, and no key.
+fn behind_gone<'t>(
+    table: &MirrorTable,
+    name: &str,
+    column_type: ColumnType,
+    columns: impl Iterator<Item = &'t MirrorColumn>,
+) -> MirrorTable {
+    let gone = MirrorColumn { name: GONE.to_string(), column_type, ..MirrorColumn::default() };
+    let (source, columns) = (table.source.clone(), once(gone).chain(columns.cloned()).collect());
+    MirrorTable { source, name: name.to_string(), columns, key: Vec::new(), key_is_rowid: false, projection: None }
 }
 
 /// Whether a key that the source has may have no row in the table.
@@ -75,6 +91,7 @@ pub fn write(
     target: &Target,
     table: &MirrorTable,
     name: &str,
+    search: Search,
     changes: &NetTable,
 ) -> Result<Outcome> {
     // The source's pages had no row for it.
@@ -85,12 +102,7 @@ pub fn write(
     if keys.is_empty() {
         return Ok(Outcome::Applied);
     }
-    match table.key_is_rowid.then(|| KeyFilter::new(session, &keys)).flatten() {
-        Some(filter) => {
-            session.run(&format!("DELETE FROM {} WHERE {}", target.table(name), filter.condition(&table.key_list())))?
-        }
-        None => upsert::delete(session, target, &MirrorTable { name: name.to_string(), ..table.clone() }, &keys)?,
-    };
+    upsert::delete_by(session, target, &MirrorTable { name: name.to_string(), ..table.clone() }, search, &keys)?;
     if table.projection.is_none() {
         return append(session, target, table, name, changes).map(|()| Outcome::Applied);
     }
@@ -103,15 +115,14 @@ pub fn write(
 
 /// Adds the rows of changes, or their keys if they have none.
 fn append(session: &Session, target: &Target, table: &MirrorTable, name: &str, changes: &NetTable) -> Result<()> {
-    let types: Vec<ColumnType> = table.types();
-    let mut writer = TableWriter::open(session, &target.catalog, &target.schema, name)?;
-    for (key, net) in &changes.changes {
+    let row = |(key, net): &(Row, Net)| -> Row {
         let value = |place: usize| match net.row() {
             Some(row) => row.get(place),
             None => key.get(table.key.iter().position(|part| *part == place)?),
         };
-        let cells = fitted(table, (0..types.len()).map(value), &types)?;
-        writer.push(std::iter::once(Cell::Bool(net.row().is_none())).chain(cells.iter().map(Fitted::cell)))?;
-    }
-    writer.finish()
+        let values = (0..table.columns.len()).map(|place| value(place).cloned().unwrap_or(Value::Null));
+        once(Value::Integer(net.row().is_none().into())).chain(values).collect()
+    };
+    let rows: Vec<Row> = changes.changes.iter().map(row).collect();
+    upsert::append(session, target, &behind_gone(table, name, ColumnType::Boolean, table.columns.iter()), rows.iter())
 }

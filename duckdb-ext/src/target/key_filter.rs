@@ -22,14 +22,18 @@ impl KeyFilter {
     pub fn new(session: &Session, keys: &[&[Value]]) -> Option<KeyFilter> {
         let set = Numbers::of_keys(keys)?;
         let (least, greatest) = (*set.sorted.first()?, *set.sorted.last()?);
-        Some(KeyFilter { set: session.lend(Arc::new(set)), least, greatest })
+        Some(KeyFilter { set: session.lend_briefly(Arc::new(set)), least, greatest })
     }
 
     /// The condition that a BIGINT column's value is one of the keys. Their range comes first, by which parts of the table are
     /// passed over.
     pub fn condition(&self, column: &str) -> String {
-        let KeyFilter { set, least, greatest } = self;
-        format!("{column} BETWEEN {least} AND {greatest} AND {}({column}, {})", KEY_FILTER.name, set.number)
+        format!("{column} BETWEEN {} AND {} AND {}", self.least, self.greatest, self.recurring(column))
+    }
+
+    /// The same without the range, for `Session::run_recurring`.
+    pub fn recurring(&self, column: &str) -> String {
+        format!("{}({column}, {})", KEY_FILTER.name, self.set.number)
     }
 }
 

@@ -6,6 +6,7 @@
 //!   state       the row that says which version is shown and who applies (owner); the columns
 //!   netting     a batch as one change per key
 //!   upsert      netted changes as statements; key_filter finds the rows of many keys
+//!   rows_job    the rows of a batch as a table that statements read
 //!   wal         DuckDB's write-ahead log of the file that is committed to
 //!   ranges      sets of rowids or of times
 //!   delta       tables of rows that differ from another table's
@@ -33,6 +34,7 @@ mod open;
 mod owner;
 mod place;
 mod ranges;
+mod rows_job;
 mod shared;
 pub mod state;
 pub mod tiering;
@@ -51,5 +53,6 @@ pub use open::open;
 pub use owner::{Owner, is_alive, may_live, new_owner};
 pub use place::Target;
 pub use ranges::Ranges;
+pub use rows_job::RowsJob;
 pub use wal::Wal;
 pub use writer::{Batch, Committed, Damage, Prepared, Writer, versions};

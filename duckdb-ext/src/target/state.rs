@@ -11,7 +11,7 @@ use maniac_base::Version;
 
 use super::{Connection, MaintenanceSettings, Owner, Target};
 use crate::error::{Error, Result};
-use crate::host::{Session, TableWriter, columns};
+use crate::host::{Session, TableWriter, Texts, columns};
 use crate::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,
     Tables, quote_text,
@@ -232,20 +232,30 @@ fn committed(connection: &Connection, version: Version) -> String {
     connection.source.time_of(version).map_or("NULL".into(), |time| format!("epoch_ms({time})"))
 }
 
-/// Moves the state from one version to the next. Fails with `Overtaken` if it is not where it was left.
+/// Moves the state of a native mirror from one version to the next. Fails with `Overtaken` if it is not where it was left.
 pub fn advance(session: &Session, target: &Target, owner: &Owner, moved: Moved) -> Result<()> {
-    move_row(session, target, owner, &format!("{}, open_since = NULL", moved.assignments()), "version =", moved.from)
+    let from = moved.from.0 as i64;
+    let values = [moved.to.to_string(), moved.time_ms.saturating_mul(1000).to_string(), owner.token()];
+    let lent = values.map(|value| Texts::lend(session, [(from, value)].into()));
+    // Each of them is NULL for another version.
+    let [to, time, token] = lent.each_ref().map(|value| value.of("version"));
+    let moved = session.run_recurring(&format!(
+        "UPDATE {} SET version = {to}::BIGINT, committed = make_timestamp({time}::BIGINT), open_since = NULL \
+         WHERE owner = {token}",
+        target.table(STATE_TABLE)
+    ))?;
+    if moved == 1 { Ok(()) } else { Err(overtaken(target)) }
 }
 
 /// Moves the state of a mirror in a lake, which may be behind, and notes that snapshots after `since` tell more.
 pub fn open(session: &Session, target: &Target, owner: &Owner, moved: Moved, since: i64) -> Result<()> {
     let set = format!("{}, open_since = {since}", moved.assignments());
-    move_row(session, target, owner, &set, "version <=", moved.from)
+    move_row(session, target, owner, &set, moved.from)
 }
 
 /// Moves the state of a mirror in a lake, which may be behind, so that it tells the version alone.
 pub fn close(session: &Session, target: &Target, owner: &Owner, moved: Moved) -> Result<()> {
-    move_row(session, target, owner, &format!("{}, open_since = NULL", moved.assignments()), "version <=", moved.from)
+    move_row(session, target, owner, &format!("{}, open_since = NULL", moved.assignments()), moved.from)
 }
 
 /// Writes the version of a mirror in a lake, so that no snapshot is needed to know it.
@@ -253,19 +263,13 @@ pub fn settle(connection: &Connection, version: Version, compacting: bool) -> Re
     let (Connection { session, target, owner, .. }, committed) = (connection, committed(connection, version));
     let compacting = if compacting { "epoch(now())::BIGINT" } else { "NULL" };
     let set = format!("version = {version}, committed = {committed}, open_since = NULL, compacting = {compacting}");
-    move_row(session, target, owner, &set, "version <=", version)
+    move_row(session, target, owner, &set, version)
 }
 
-fn move_row(
-    session: &Session,
-    target: &Target,
-    owner: &Owner,
-    set: &str,
-    comparison: &str,
-    version: Version,
-) -> Result<()> {
+/// Changes the row of a mirror in a lake, if it is not ahead of `version`.
+fn move_row(session: &Session, target: &Target, owner: &Owner, set: &str, version: Version) -> Result<()> {
     let moved = session.run(&format!(
-        "UPDATE {} SET {set} WHERE {comparison} {version} AND owner = {}",
+        "UPDATE {} SET {set} WHERE version <= {version} AND owner = {}",
         target.table(STATE_TABLE),
         quote_text(&owner.token()),
     ))?;

@@ -3,11 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::Target;
 use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
+use super::{RowsJob, Target};
 use crate::error::{Error, Result};
-use crate::host::{Session, TableWriter, columns};
+use crate::host::{Loan, Session, TableWriter, columns};
 use crate::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, fit, literal, quote, quote_text};
 use crate::source::{Row, Value};
 
@@ -16,6 +16,14 @@ use crate::source::{Row, Value};
 /// for lists of up to 2,048 keys.
 const LISTED_KEYS: usize = 2_000;
 const LISTED_BYTES: usize = 1 << 20;
+/// DuckLake takes as long for a key in a list (0.25 ms) as to read the keys of so many rows.
+const LAKE_ROWS_PER_KEY: u64 = 32_000;
+
+/// Up to so many values go into a native table by a statement whose plan is kept. DuckDB's appender makes a plan each time, and
+/// takes less for each value.
+const FEW_VALUES: usize = 4_000;
+/// More bytes of texts and blobs are not copied once more for that.
+const FEW_BYTES: usize = 1 << 20;
 
 /// Temporary tables of the session, made anew for each use.
 const KEYS: &str = "_maniac_keys";
@@ -50,6 +58,8 @@ pub enum Search {
     Statistics,
     /// By a look at each row's key: the table is small.
     Scan,
+    /// The same by a statement whose plan is kept: the table is native, and to read all of it costs less than a plan.
+    Recurring,
 }
 
 impl Search {
@@ -58,11 +68,30 @@ impl Search {
         keys.chunks(if self == Search::Index { LISTED_KEYS } else { keys.len().max(1) })
     }
 
-    /// The condition that a row `t` has one of the keys, and what has to be there while it is tried. `None` if only a join can tell.
-    pub fn condition(
+    /// Runs a DELETE or UPDATE of a table `t`, which lacks its WHERE, for the rows of the keys, and returns how many these were.
+    /// `None` if only a join can find them.
+    pub fn change(
         self,
         session: &Session,
-        table: &MirrorTable,
+        (target, table): (&Target, &MirrorTable),
+        statement: &str,
+        keys: &[&[Value]],
+    ) -> Option<Result<u64>> {
+        if self == Search::Recurring
+            && let Some((filter, column)) = key_filter(session, table, keys)
+        {
+            let condition = filter.recurring(&format!("t.{column}"));
+            return Some(session.run_recurring(&format!("{statement} WHERE {condition}")));
+        }
+        let (condition, _filter) = self.condition(session, (target, table), keys)?;
+        Some(target.change(session, &format!("{statement} WHERE {condition}")))
+    }
+
+    /// The condition that a row `t` has one of the keys, and what has to be there while it is tried. `None` if only a join can tell.
+    fn condition(
+        self,
+        session: &Session,
+        (target, table): (&Target, &MirrorTable),
         keys: &[&[Value]],
     ) -> Option<(String, Option<KeyFilter>)> {
         let by_list = || Some((listed(table, keys, "t.").filter(|_| table.key.len() == 1)?, None));
@@ -70,11 +99,19 @@ impl Search {
             let (filter, column) = key_filter(session, table, keys)?;
             Some((filter.condition(&format!("t.{column}")), Some(filter)))
         };
-        match self {
-            Search::Scan if keys.len() > 1 => by_filter().or_else(by_list),
-            _ => by_list().or_else(by_filter),
+        let scans = if target.lake { lie_close(keys) } else { self == Search::Scan };
+        match scans && keys.len() > 1 {
+            true => by_filter().or_else(by_list),
+            false => by_list().or_else(by_filter),
         }
     }
+}
+
+/// Whether a lake reads all rows from the least of the keys to the greatest sooner than a list of them.
+fn lie_close(keys: &[&[Value]]) -> bool {
+    let numbers = || keys.iter().filter_map(|key| key.first()?.as_integer());
+    let range = numbers().min().zip(numbers().max());
+    range.is_some_and(|(least, greatest)| least.abs_diff(greatest) < keys.len() as u64 * LAKE_ROWS_PER_KEY)
 }
 
 /// Applies a table's changes, all of which fit, inside the session's transaction. `insert` runs the statement that inserts the completed rows of a temporary
@@ -129,17 +166,20 @@ pub fn append<'r>(
     rows: impl Iterator<Item = &'r Row>,
 ) -> Result<()> {
     let types = table.types();
-    let mut writer = None;
-    for row in rows {
-        let cells = fitted(table, row.iter().map(Some), &types)?;
-        if writer.is_none() {
-            writer = Some(TableWriter::open(session, &target.catalog, &target.schema, &table.name)?);
-        }
-        if let Some(writer) = &mut writer {
-            writer.push(cells.iter().map(Fitted::cell))?;
-        }
+    let rows: Vec<&Row> = rows.collect();
+    if rows.is_empty() {
+        return Ok(());
     }
-    writer.map_or(Ok(()), TableWriter::finish)
+    let bytes = || rows.iter().copied().flatten().map(Value::bytes).sum::<usize>();
+    if !target.lake && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
+        let (_lent, from) = lend(session, table.clone(), rows.into_iter().cloned().collect())?;
+        return session.run_recurring(&format!("INSERT INTO {} FROM {from}", target.table(&table.name))).map(drop);
+    }
+    let mut writer = TableWriter::open(session, &target.catalog, &target.schema, &table.name)?;
+    for row in rows {
+        writer.push(fitted(table, row.iter().map(Some), &types)?.iter().map(Fitted::cell))?;
+    }
+    writer.finish()
 }
 
 /// Deletes the rows of the keys and returns how many there were.
@@ -157,8 +197,8 @@ pub fn delete_by(
 ) -> Result<u64> {
     let name = target.table(&table.name);
     let delete = |keys| {
-        if let Some((condition, _filter)) = search.condition(session, table, keys) {
-            return target.change(session, &format!("DELETE FROM {name} AS t WHERE {condition}"));
+        if let Some(deleted) = search.change(session, (target, table), &format!("DELETE FROM {name} AS t"), keys) {
+            return deleted;
         }
         write_keys(session, table, keys)?;
         let condition = listed(table, keys, "t.").map_or(String::new(), |condition| format!(" AND {condition}"));
@@ -216,17 +256,18 @@ pub fn of_keys<T>(
     read: impl FnOnce(&str) -> Result<T>,
 ) -> Result<T> {
     let name = target.table(&table.name);
-    if let Some((condition, _filter)) = Search::Statistics.condition(session, table, keys) {
+    if let Some((condition, _filter)) = Search::Statistics.condition(session, (target, table), keys) {
         return read(&format!("{name} AS t WHERE {condition}"));
     }
     write_keys(session, table, keys)?;
     read(&format!("{name} AS t SEMI JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))
 }
 
-/// What to select keys from, under the names of their columns, until the next call of a function here.
-pub fn keys_as_rows(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<String> {
-    write_keys(session, table, keys)?;
-    Ok(format!("{} AS keys({})", temporary(KEYS), table.key_list()))
+/// What to select rows from, as long as the loan is there. Fails for a value that does not fit.
+pub fn lend(session: &Session, table: MirrorTable, rows: Vec<Row>) -> Result<(Loan, String)> {
+    let types = table.types();
+    rows.iter().try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
+    Ok(Arc::new(RowsJob { table, rows }).lend(session))
 }
 
 /// Puts keys into the temporary table `KEYS`.

@@ -64,7 +64,7 @@ pub fn write(
     if !changes_plain_keys(hot, changes) {
         return Ok(Outcome::Clashed);
     }
-    delta::add_keys(session, hot, &target.table(marks), &changes.keys(|_| true), &at.to_string(), "")?;
+    delta::add_keys(session, target, hot, marks, &changes.keys(|_| true), (ColumnType::BigInt, at.0 as i64), "")?;
     // Those that are in the lake alone are not found.
     let gone = changes.keys(Net::was_there);
     if !gone.is_empty() {

@@ -18,7 +18,7 @@ use crate::target::netting::{Net, NetTable};
 use crate::target::ranges::{Ranges, rowid};
 use crate::target::state::Moved;
 use crate::target::tiering::{Axis, LakeTable, Link, Reads, Survey};
-use crate::target::upsert::Outcome;
+use crate::target::upsert::{Outcome, Search};
 use crate::target::{Batch, Connection, Costs, Damage, Fork, Prepared, Writer, delta};
 
 pub struct HotWriter {
@@ -413,7 +413,7 @@ impl Writer for HotWriter {
             let outcome = match table.key_is_rowid.then(|| merged.ranges.part_of(table, changes)) {
                 None => marks::write(connection, &hot, &delta, changes, self.at)?,
                 Some(None) => Outcome::Applied,
-                Some(Some(others)) => delta::write(session, target, table, &delta, &others)?,
+                Some(Some(others)) => delta::write(session, target, table, &delta, Search::Recurring, &others)?,
             };
             if outcome != Outcome::Applied {
                 return Ok(outcome);
@@ -451,6 +451,8 @@ impl Writer for HotWriter {
         self.begin()?;
         let stepped = self.step(&survey, &tables[place], source, version);
         let ended = self.end(stepped.is_ok());
+        // A move makes tables and views, after which DuckDB has no use for older plans.
+        self.connection().session.forget_plans();
         if stepped.and_then(|has_more| ended.map(|()| has_more))? {
             self.due.push_back(tables[place].source.clone());
         }

@@ -84,15 +84,14 @@ impl<'c> Update<'c> {
             let given = (column.keys.len() < keys.len()).then(|| KeyFilter::new(session, &column.keys)).flatten();
             let value = format!("CAST({} AS {kind})", texts.of(&key));
             assignments.push(match &given {
-                Some(given) => format!("{name} = CASE WHEN {} THEN {value} ELSE t.{name} END", given.condition(&key)),
+                Some(given) => format!("{name} = CASE WHEN {} THEN {value} ELSE t.{name} END", given.recurring(&key)),
                 None => format!("{name} = {value}"),
             });
             lent.push((texts, given));
         }
-        let (name, assignments) = (target.table(&table.name), assignments.join(", "));
+        let update = format!("UPDATE {} AS t SET {}", target.table(&table.name), assignments.join(", "));
         for part in search.parts(&keys) {
-            let Some((condition, _filter)) = search.condition(session, table, part) else { continue };
-            found += session.run(&format!("UPDATE {name} AS t SET {assignments} WHERE {condition}"))?;
+            found += search.change(session, (target, table), &update, part).unwrap_or(Ok(0))?;
         }
         if found != changes.deleted() as u64 {
             return Ok(Outcome::Diverged);

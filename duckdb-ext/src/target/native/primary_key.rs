@@ -32,6 +32,8 @@ const READS_PER_INDEX: u64 = 32;
 const ROWS_PER_LISTED_KEY: u64 = 1_000;
 /// To begin with the index costs as much as to find so many keys by it.
 const KEYS_PER_LIST: u64 = 100;
+/// To read the keys of so many rows costs as much as to plan a statement.
+const ROWS_PER_PLAN: u64 = 50_000;
 
 /// How it stands with the keys of a mirror's native tables, by their names in the mirror.
 #[derive(Clone, Debug)]
@@ -106,10 +108,11 @@ impl PrimaryKeys {
         }
     }
 
-    /// How the rows of so many keys are to be found in a table of so many rows.
+    /// How the rows of so many keys are to be found in a table of so many rows; 0 if they were not counted.
     pub fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
         let has_key = key_column(table).is_some() && !self.missing.contains_key(&table.name);
         match rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST {
+            _ if (1..=ROWS_PER_PLAN).contains(&rows) => Search::Recurring,
             true => Search::Scan,
             false if has_key => Search::Index,
             false => Search::Statistics,

@@ -17,7 +17,7 @@ use crate::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE, quote_text};
 use crate::target::delta::{self, GONE};
 use crate::target::fork::Fork;
 use crate::target::netting::{Net, NetTable};
-use crate::target::upsert::Outcome;
+use crate::target::upsert::{Outcome, Search};
 use crate::target::{Target, upsert};
 
 /// So many rows of a table may differ, whatever its size.
@@ -120,7 +120,7 @@ pub fn write(
 ) -> Result<Outcome> {
     match table.keys_may_clash() && hides_others(session, target, table, changes)? {
         true => Ok(Outcome::Clashed),
-        false => delta::write(session, target, table, &fork.own(), changes),
+        false => delta::write(session, target, table, &fork.own(), Search::Scan, changes),
     }
 }
 
