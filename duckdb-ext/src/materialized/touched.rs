@@ -7,6 +7,7 @@ use super::column::Column;
 use crate::error::Result;
 use crate::host::{Session, TextRow};
 use crate::schema::quote_text;
+use crate::target::KeyFilter;
 
 /// More are found by a join.
 const LISTED: usize = 1_000;
@@ -37,12 +38,13 @@ const READ_BACK: [&str; 18] = [
 ];
 
 /// The values of some columns in a relation.
-#[derive(Debug)]
 pub struct Touched {
     relation: String,
     columns: Vec<Column>,
     /// By column, with whether NULL is among them; `None` if they are too many, or can't be written.
     lists: Option<Vec<(Vec<String>, bool)>>,
+    /// In the place of the lists, for `pruning`: the values of the first column.
+    filter: Option<KeyFilter>,
     /// Whether more rows of one of them may have gone than come, if that is known.
     pub has_shrunk: Option<bool>,
 }
@@ -50,7 +52,7 @@ pub struct Touched {
 impl Touched {
     /// Those that a join finds.
     pub fn joined(relation: &str, columns: Vec<Column>) -> Touched {
-        Touched { relation: relation.to_string(), columns, lists: None, has_shrunk: None }
+        Touched { relation: relation.to_string(), columns, lists: None, filter: None, has_shrunk: None }
     }
 
     /// `None` if there are none.
@@ -101,9 +103,22 @@ impl Touched {
         self
     }
 
+    /// With a condition that a lake takes into its scan, where that pays.
+    pub fn for_lake(self, session: &Session) -> Touched {
+        let filter = || {
+            let (values, has_null) = self.lists.as_ref()?.first()?;
+            let numbers = numbers(values).filter(|_| self.columns[0].kind == "BIGINT" && !has_null)?;
+            KeyFilter::pays_in_lake(numbers.iter().copied()).then(|| KeyFilter::of_numbers(session, numbers))?
+        };
+        Touched { filter: filter(), ..self }
+    }
+
     /// A condition that all of them meet, and perhaps others, on expressions for the columns.
     pub fn pruning(&self, texts: &[String]) -> String {
-        self.by_columns(texts, &|values| range(values).unwrap_or_else(|| list(values)))
+        match self.filter.as_ref().zip(texts.first()) {
+            Some((filter, first)) => filter.condition(first),
+            None => self.by_columns(texts, &|values| range(values).unwrap_or_else(|| list(values))),
+        }
     }
 
     /// `among` gives the end of a condition that some values meet.
@@ -135,9 +150,13 @@ fn list(values: &[String]) -> String {
     format!("IN ({})", values.join(", "))
 }
 
+fn numbers(values: &[String]) -> Option<Vec<i64>> {
+    values.iter().map(|value| value.parse().ok()).collect()
+}
+
 /// `None` unless they are integers that lie close together.
 fn range(values: &[String]) -> Option<String> {
-    let numbers: Vec<i64> = values.iter().map(|value| value.parse().ok()).collect::<Option<_>>()?;
+    let numbers = numbers(values)?;
     let (least, greatest) = (*numbers.iter().min()?, *numbers.iter().max()?);
     let are_close = least.abs_diff(greatest) < (numbers.len() as u64 - 1) * CLOSE;
     are_close.then(|| format!("BETWEEN {least} AND {greatest}"))

@@ -95,6 +95,7 @@ impl ViewTable<'_> {
             _ => changes,
         };
         let Some(touched) = Touched::find_changed(self.session, changes, self.keys())? else { return Ok(false) };
+        let touched = if self.target.lake { touched.for_lake(self.session) } else { touched };
         let shown = self.shown_rows(&touched);
         run(if is_followed { vec![keep(&shown, -1, true)] } else { Vec::new() })?;
         match &self.plan.shape {

@@ -2,6 +2,7 @@
 //! condition is cheaper than a join with a temporary table: DuckDB takes it into the scan, which then reads, or makes up, the
 //! other columns only for rows that meet it.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::host::{FilterFunction, Loan, NumberSet, Session};
@@ -9,6 +10,11 @@ use crate::source::Value;
 
 pub static KEY_FILTER: FilterFunction =
     FilterFunction { name: "_maniac_among", set: |loans, number| Some(loans.get::<Numbers>(number)?) };
+
+/// The rows in one of DuckLake's row groups.
+const ROW_GROUP: u64 = 122_880;
+/// DuckLake takes as long for a key in a list (0.25 ms) as to read the keys of so many rows.
+const ROWS_PER_LISTED_KEY: u64 = 32_000;
 
 /// Keys that a condition can name, until it is dropped.
 pub struct KeyFilter {
@@ -20,9 +26,26 @@ pub struct KeyFilter {
 impl KeyFilter {
     /// `None` unless each key is one integer.
     pub fn new(session: &Session, keys: &[&[Value]]) -> Option<KeyFilter> {
-        let set = Numbers::of_keys(keys)?;
+        KeyFilter::of_set(session, Numbers::of_keys(keys)?)
+    }
+
+    /// `None` without any.
+    pub fn of_numbers(session: &Session, numbers: Vec<i64>) -> Option<KeyFilter> {
+        KeyFilter::of_set(session, Numbers::new(numbers))
+    }
+
+    fn of_set(session: &Session, set: Numbers) -> Option<KeyFilter> {
         let (least, greatest) = (*set.sorted.first()?, *set.sorted.last()?);
         Some(KeyFilter { set: session.lend_briefly(Arc::new(set)), least, greatest })
+    }
+
+    /// Whether a lake finds the rows of these keys sooner so than by a list. This reads all keys from the least to the greatest; a
+    /// list only the row groups that have one of them, at twice the cost (design note 068).
+    pub fn pays_in_lake(keys: impl Iterator<Item = i64> + Clone) -> bool {
+        let Some((least, greatest)) = keys.clone().min().zip(keys.clone().max()) else { return false };
+        let groups: HashSet<u64> = keys.clone().map(|key| key.abs_diff(least) / ROW_GROUP).collect();
+        let by_list = keys.count() as u64 * ROWS_PER_LISTED_KEY + groups.len() as u64 * 2 * ROW_GROUP;
+        least < greatest && least.abs_diff(greatest) < by_list
     }
 
     /// The condition that a BIGINT column's value is one of the keys. Their range comes first, by which parts of the table are
@@ -101,8 +124,6 @@ fn hash(number: i64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
-
     use super::*;
 
     #[test]
@@ -121,6 +142,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_lake_gets_a_list_where_that_rules_row_groups_out() {
+        let spread = |keys: i64, rows: i64| KeyFilter::pays_in_lake((0..keys).map(|key| key * (rows / keys)));
+        assert!(spread(10, 5_000) && spread(10, 1_000_000) && spread(300, 20_000_000));
+        assert!(!spread(1, 5_000) && !spread(30, 20_000_000));
+        assert!(!KeyFilter::pays_in_lake((0..150).chain(20_000_000..20_000_150)), "two row groups");
+        assert!(!KeyFilter::pays_in_lake([i64::MIN, i64::MAX].into_iter()));
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub use connection::Connection;
 pub use costs::{Costs, LAKE, NATIVE};
 pub use fork::Fork;
 pub use hot::PROBE;
-pub use key_filter::KEY_FILTER;
+pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake::{Catalogued, history, marked_by, shown_time, shown_version, snapshot_showing};
 pub use maintenance::{Done, MaintenanceChange, MaintenanceSettings, MaintenanceStep, Order};
 pub use open::open;

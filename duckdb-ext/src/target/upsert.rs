@@ -16,8 +16,6 @@ use crate::source::{Row, Value};
 /// for lists of up to 2,048 keys.
 const LISTED_KEYS: usize = 2_000;
 const LISTED_BYTES: usize = 1 << 20;
-/// DuckLake takes as long for a key in a list (0.25 ms) as to read the keys of so many rows.
-const LAKE_ROWS_PER_KEY: u64 = 32_000;
 
 /// Up to so many values go into a native table by a statement whose plan is kept. DuckDB's appender makes a plan each time, and
 /// takes less for each value.
@@ -99,19 +97,13 @@ impl Search {
             let (filter, column) = key_filter(session, table, keys)?;
             Some((filter.condition(&format!("t.{column}")), Some(filter)))
         };
-        let scans = if target.lake { lie_close(keys) } else { self == Search::Scan };
-        match scans && keys.len() > 1 {
+        let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
+        let scans = if target.lake { KeyFilter::pays_in_lake(numbers) } else { self == Search::Scan && keys.len() > 1 };
+        match scans {
             true => by_filter().or_else(by_list),
             false => by_list().or_else(by_filter),
         }
     }
-}
-
-/// Whether a lake reads all rows from the least of the keys to the greatest sooner than a list of them.
-fn lie_close(keys: &[&[Value]]) -> bool {
-    let numbers = || keys.iter().filter_map(|key| key.first()?.as_integer());
-    let range = numbers().min().zip(numbers().max());
-    range.is_some_and(|(least, greatest)| least.abs_diff(greatest) < keys.len() as u64 * LAKE_ROWS_PER_KEY)
 }
 
 /// Applies a table's changes, all of which fit, inside the session's transaction. `insert` runs the statement that inserts the completed rows of a temporary
