@@ -84,12 +84,15 @@ impl<'c> Update<'c> {
             let given = (column.keys.len() < keys.len()).then(|| KeyFilter::new(session, &column.keys)).flatten();
             let value = format!("CAST({} AS {kind})", texts.of(&key));
             assignments.push(match &given {
-                Some(given) => format!("{name} = CASE WHEN {} THEN {value} ELSE t.{name} END", given.recurring(&key)),
+                Some(given) => format!("{name} = CASE WHEN {} THEN {value} ELSE t.{name} END", given.condition(&key)),
                 None => format!("{name} = {value}"),
             });
             lent.push((texts, given));
         }
         let update = format!("UPDATE {} AS t SET {}", target.table(&table.name), assignments.join(", "));
+        // A statement that reads a column itself must not keep its plan.
+        let reads = lent.iter().any(|(_, given)| given.is_some());
+        let search = if reads && search == Search::Recurring { Search::Scan } else { search };
         for part in search.parts(&keys) {
             found += search.change(session, (target, table), &update, part).unwrap_or(Ok(0))?;
         }
