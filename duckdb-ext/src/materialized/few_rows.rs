@@ -100,7 +100,7 @@ fn groups(rows: &[TextRow], keys: usize) -> BTreeMap<&[Option<String>], Vec<Term
 
 /// The sum of terms as an expression; nothing if they are known to add nothing.
 fn total(terms: &Terms<'_>, kind: &str) -> Option<String> {
-    // To bind a `+` takes DuckDB longer than to update the row.
+    // Added here, they leave DuckDB fewer operators to bind.
     let add =
         |sum: i64, (value, times): (&&str, &i64)| sum.checked_add(value.parse::<i64>().ok()?.checked_mul(*times)?);
     if let Some(sum) = terms.iter().try_fold(0, add) {

@@ -98,7 +98,10 @@ impl Search {
             Some((filter.condition(&format!("t.{column}")), Some(filter)))
         };
         let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
-        let scans = if target.lake { KeyFilter::pays_in_lake(numbers) } else { self == Search::Scan && keys.len() > 1 };
+        let scans = match target.lake {
+            true => keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers),
+            false => self == Search::Scan && keys.len() > 1,
+        };
         match scans {
             true => by_filter().or_else(by_list),
             false => by_list().or_else(by_filter),
