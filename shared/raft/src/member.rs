@@ -272,8 +272,9 @@ pub fn stop(store: &Store) -> Result<bool, StoreError> {
 
 /// Gives up a node that has failed, as where the disk is full, so that it is run on when that works again.
 async fn heal(raft: Raft, member: Weak<Member>) {
-    let mut metrics = raft.metrics();
-    while metrics.borrow_watched().running_state.is_ok() && metrics.changed().await.is_ok() {}
+    // These end with Raft, like the others, and don't change with every commit.
+    let mut metrics = raft.server_metrics();
+    while metrics.changed().await.is_ok() {}
     // The threads of the node end with it.
     let anew = move || {
         let Some(member) = member.upgrade() else { return };
