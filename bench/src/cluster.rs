@@ -12,10 +12,11 @@ use maniac_sql_tests::cluster::{Node, PAUSE, STEADY, cluster_of, number as one_n
 use maniac_sql_tests::port::Port;
 use maniac_sql_tests::{Kind, Session, Tools};
 use rusqlite::Connection;
+use rustix::time::ClockId;
 
 use crate::engine::{Engine, scratch};
 use crate::etcd::Etcd;
-use crate::figures::{Table, median, number, percentile};
+use crate::figures::{Table, median, number, percentile, processor_seconds};
 use crate::{Outcome, Write, scale};
 
 const ROUNDS: usize = 3;
@@ -24,23 +25,39 @@ const WRITERS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const COMMITS: usize = 200;
-/// How many DuckDBs follow, and whether they get only the time that is left over.
-const FOLLOWERS: [(usize, bool); 4] = [(0, false), (1, false), (4, false), (4, true)];
+/// How many DuckDBs there are, and what they do.
+const DUCKDBS: [(usize, Work); 6] =
+    [(0, Work::Mirror), (1, Work::Mirror), (4, Work::Mirror), (4, Work::Receive), (4, Work::Idle), (4, Work::Other)];
 const LEVELS: [&str; 3] = ["FULL", "NORMAL", "OFF"];
 
 /// How many write, and to how many branches, or keys.
 const SETUPS: [(&str, usize, usize); 3] =
     [("1 writer", 1, 1), ("16 writers, one branch", WRITERS, 1), ("16 writers, 16 branches", WRITERS, WRITERS)];
 
-/// The microseconds of each commit, and all of them in a second.
+#[derive(Clone, Copy, PartialEq)]
+enum Work {
+    Mirror,
+    /// The mirror is paused, and its copy of the store goes on.
+    Receive,
+    /// It mirrors in the time that is left over.
+    Idle,
+    /// It has nothing to do with the cluster.
+    Other,
+}
+
 struct Figures {
+    /// The microseconds of each commit.
     times: Vec<f64>,
+    /// Commits a second.
     rate: f64,
+    /// This process's microseconds on a processor, for one commit.
+    cost: f64,
 }
 
 const P50: fn(&Figures) -> f64 = |figures| percentile(&figures.times, 50.0);
 const P99: fn(&Figures) -> f64 = |figures| percentile(&figures.times, 99.0);
 const RATE: fn(&Figures) -> f64 = |figures| figures.rate;
+const COST: fn(&Figures) -> f64 = |figures| figures.cost;
 
 pub fn run() -> Outcome<String> {
     let directory = scratch()?;
@@ -84,8 +101,8 @@ pub fn run() -> Outcome<String> {
          majority; the writers are threads of the leader's process, and etcd's clients speak gRPC to its first node. {:.1} s \
          a round; medians of {ROUNDS} rounds, all three in each.\n\n{}\nOne writer on three nodes, by `PRAGMA synchronous`:\n\n\
          {levels}\nOne writer, while DuckDBs follow the second node, each with a copy of its own. They share the cores with \
-         the nodes; those that are idle (`SCHED_IDLE`) get only the time that is left over, as if they had a machine of their \
-         own:\n\n{followed}\n\
+         the nodes. Paused mirrors still get every commit; idle ones (`SCHED_IDLE`) get only the time that is left over. The \
+         last four have nothing to do with the cluster, and insert into tables of their own:\n\n{followed}\n\
          The leader is killed {} times while another node writes without pause. The third one has its next commit after {} ms \
          (least, quartiles and most).\n\nThe process that runs a node is killed as often. Another one on its machine has its \
          next commit after {} ms at a follower, and after {} ms at the leader.\n",
@@ -119,31 +136,55 @@ fn levels(cluster: &Path) -> Outcome<String> {
 }
 
 fn followed(directory: &Path, alone: &Leader, cluster: &Leader, address: &str) -> Outcome<String> {
-    let mut table =
-        Table::new(&["DuckDBs that follow", "p50 us", "by one node", "commits/s", "ms until one shows a commit"]);
+    let mut table = Table::new(&[
+        "DuckDBs",
+        "p50 us",
+        "by one node",
+        "commits/s",
+        "the leader's processor time, us a commit",
+        "ms until one shows a commit",
+    ]);
     let (mut mirrors, stores) = (Vec::new(), [&alone.directory, &cluster.directory]);
-    for (count, is_idle) in FOLLOWERS {
-        while mirrors.len() < count {
+    for (count, work) in DUCKDBS {
+        if work == Work::Other {
+            mirrors.clear();
+        }
+        while work != Work::Other && mirrors.len() < count {
             mirrors.push(mirror(directory, address, mirrors.len())?);
         }
-        for process in mirrors.iter().filter_map(Session::process_id).filter(|_| is_idle) {
+        for process in mirrors.iter().filter_map(Session::process_id).filter(|_| work == Work::Idle) {
             let idle = ["--all-tasks", "--idle", "--pid", "0", &process.to_string()];
             Command::new("chrt").args(idle).status()?.success().then_some(()).ok_or("chrt has failed")?;
         }
         let (mut one, mut three) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
+            let others = (0..count).filter(|_| work == Work::Other).map(|_| inserter(directory));
+            let others = others.collect::<Outcome<Vec<Session>>>()?;
+            for mirror in mirrors.iter_mut().filter(|_| work == Work::Receive) {
+                mirror.run("CALL maniac_pause('shop')")?;
+            }
             three.push(measure(1, |n| writer(stores[1], n))?);
+            for mut other in others {
+                other.kill()?;
+            }
             for mirror in &mut mirrors {
-                mirror.run("CALL maniac_wait('shop')")?;
+                mirror.run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")?;
             }
             one.push(measure(1, |n| writer(stores[0], n))?);
         }
-        let shown = mirrors.first_mut().filter(|_| !is_idle).map(|mirror| delay(cluster, mirror));
+        let shown = mirrors.first_mut().filter(|_| work == Work::Mirror).map(|mirror| delay(cluster, mirror));
+        let what = match work {
+            Work::Mirror => "",
+            Work::Receive => ", paused",
+            Work::Idle => ", idle",
+            Work::Other => " others",
+        };
         table.row(&[
-            &format!("{count}{}", if is_idle { ", idle" } else { "" }),
+            &format!("{count}{what}"),
             &number(middle(&three, P50)),
             &format!("{:.1}x", middle(&three, P50) / middle(&one, P50)),
             &number(middle(&three, RATE)),
+            &number(middle(&three, COST)),
             &shown.transpose()?.unwrap_or_default(),
         ]);
     }
@@ -176,13 +217,14 @@ fn measure(writers: usize, writer: impl Fn(usize) -> Outcome<Write> + Sync) -> O
         }
         Ok(times)
     };
-    let run = &run;
+    let (run, before) = (&run, processor_seconds(ClockId::ProcessCPUTime));
     let times = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..writers).map(|n| scope.spawn(move || run(n))).collect();
         writers.into_iter().map(|writer| writer.join().expect("no panic")).collect::<Result<Vec<_>, _>>()
     })?;
-    let times = times.concat();
-    Ok(Figures { rate: times.len() as f64 / length.as_secs_f64(), times })
+    let (times, used) = (times.concat(), processor_seconds(ClockId::ProcessCPUTime) - before);
+    let commits = times.len() as f64;
+    Ok(Figures { times, rate: commits / length.as_secs_f64(), cost: used * 1e6 / commits })
 }
 
 /// A store of this process.
@@ -240,6 +282,18 @@ fn mirror(directory: &Path, address: &str, n: usize) -> Outcome<Session> {
     let attach =
         format!("CALL maniac_attach('maniac://{address}/main?cache=copy{n}', schema := 'shop', mode := 'streaming')");
     duckdb.run(&attach).map_err(|error| error.to_string())?;
+    Ok(duckdb)
+}
+
+/// A DuckDB that commits a few rows at a time to a table of its own, as a mirror does, until it is killed.
+fn inserter(directory: &Path) -> Outcome<Session> {
+    let script = directory.join("inserts.sql");
+    if !script.exists() {
+        std::fs::write(script, "INSERT INTO t SELECT i, 1 FROM range(10) AS r(i);\n".repeat(200_000))?;
+    }
+    let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory);
+    duckdb.run("CREATE TABLE t(id BIGINT, v BIGINT)")?;
+    duckdb.send(".read inserts.sql")?;
     Ok(duckdb)
 }
 

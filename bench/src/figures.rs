@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use rustix::time::{ClockId, clock_gettime};
+
 /// The middle value; of an even number of values the lower middle one.
 pub fn median(values: &[f64]) -> f64 {
     percentile(values, 50.0)
@@ -55,6 +57,12 @@ impl Table {
     pub fn finish(self) -> String {
         self.text
     }
+}
+
+/// How long this thread, or this process, has been on a processor.
+pub fn processor_seconds(of: ClockId) -> f64 {
+    let time = clock_gettime(of);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 /// With thousands separators, or decimals where the number is small.

@@ -4,10 +4,10 @@
 
 use maniac_sql_tests::dice::Dice;
 use rusqlite::{Connection, params};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::ClockId;
 
 use crate::engine::{Engine, scratch};
-use crate::figures::{Table, median, number};
+use crate::figures::{Table, median, number, processor_seconds};
 use crate::sizes::checkpoint;
 use crate::{Outcome, scale};
 
@@ -93,9 +93,9 @@ pub fn run() -> Outcome<String> {
             for turn in 0..TURNS {
                 // The order changes from turn to turn.
                 for side in (0..sides.len()).map(|n| (n + turn as usize) % SIDES.len()) {
-                    let start = processor_seconds();
+                    let start = processor_seconds(ClockId::ThreadCPUTime);
                     done[side].0 += work(&mut works[side], turn)?;
-                    done[side].1 += processor_seconds() - start;
+                    done[side].1 += processor_seconds(ClockId::ThreadCPUTime) - start;
                 }
             }
             sides
@@ -126,12 +126,6 @@ pub fn run() -> Outcome<String> {
         table.finish(),
         sizes.finish()
     ))
-}
-
-/// How long this thread has been on a processor.
-fn processor_seconds() -> f64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 fn fill(connection: &Connection, table: &str, rows: u64) -> Outcome<()> {
