@@ -42,7 +42,7 @@ pub fn replace(sql: &str, mut sources: Vec<(Reference, String)>) -> Result<Strin
         let parts = [&reference.catalog, &reference.schema].iter().filter(|part| !part.is_empty()).count() + 1;
         let name = name_at(sql, reference.at, parts).filter(|(last, _)| *last == reference.table);
         let (_, behind) = name.ok_or_else(|| Error::input(format!("the name {} is hard to read", reference.table)))?;
-        replaced.push_str(&sql[end..reference.at]);
+        replaced.push_str(&before_source(&sql[end..reference.at]));
         replaced.push_str(source);
         if !reference.has_alias {
             replaced.push_str(&format!(" AS {}", quote(&reference.table)));
@@ -51,6 +51,24 @@ pub fn replace(sql: &str, mut sources: Vec<(Reference, String)>) -> Result<Strin
     }
     replaced.push_str(&sql[end..]);
     Ok(replaced)
+}
+
+/// The text in front of a table's name, as it has to be in front of any source: `TABLE t` and
+/// `DESCRIBE t` take names only.
+fn before_source(text: &str) -> String {
+    let words = text.trim_end();
+    let (front, last) = words.split_at(words.trim_end_matches(is_letter).len());
+    let is_comment = front.rsplit('\n').next().is_some_and(|line| line.contains("--"));
+    match last.to_ascii_uppercase().as_str() {
+        "TABLE" if !is_comment => format!("{front}FROM "),
+        "DESCRIBE" | "DESC" | "SHOW" | "SUMMARIZE" if !is_comment => format!("{words} FROM "),
+        _ => text.to_string(),
+    }
+}
+
+/// Whether it can be part of a name without quotes.
+fn is_letter(letter: char) -> bool {
+    letter.is_alphanumeric() || "_$".contains(letter) || !letter.is_ascii()
 }
 
 #[derive(Default)]
@@ -116,7 +134,6 @@ fn name_at(sql: &str, at: usize, parts: usize) -> Option<(String, usize)> {
                 (name, start + end + 2)
             }
             None => {
-                let is_letter = |letter: char| letter.is_alphanumeric() || "_$".contains(letter) || !letter.is_ascii();
                 let length = rest.find(|letter| !is_letter(letter)).unwrap_or(rest.len());
                 (rest[..length].to_string(), start + length)
             }
