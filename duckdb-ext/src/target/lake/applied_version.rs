@@ -222,6 +222,16 @@ pub fn metadata(session: &Session, target: &Target) -> Option<String> {
         .map(|_| place)
 }
 
+/// The lake's newest snapshot, if it has this extra info.
+pub fn newest_if_marked(session: &Session, target: &Target, extra: &str) -> Option<i64> {
+    let (changes, extra) = (format!("{}.ducklake_snapshot_changes", metadata(session, target)?), quote_text(extra));
+    let newest = session.value(&format!(
+        "SELECT snapshot_id::VARCHAR FROM {changes} WHERE snapshot_id = (SELECT max(snapshot_id) FROM {changes}) \
+         AND commit_extra_info = {extra}"
+    ));
+    newest.ok()??.parse().ok()
+}
+
 /// The condition that a snapshot was made by a mirror of this branch in this schema; `info` is its extra info as JSON.
 pub fn marked_by(target: &Target, of: &Identity, info: &str) -> String {
     format!(

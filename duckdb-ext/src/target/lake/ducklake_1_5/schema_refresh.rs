@@ -25,6 +25,7 @@ use maniac_base::Version;
 use super::SchemaPin;
 use crate::error::{Error, Result};
 use crate::schema::{STATE_TABLE, quote, quote_text, quote_texts};
+use crate::target::Connection;
 use crate::target::lake::applied_version;
 use crate::target::lake::connection::LakeConnection;
 
@@ -64,15 +65,17 @@ pub fn refresh_schema(lake: &mut LakeConnection, version: Version) -> Result<()>
 
 /// The same past DuckLake, if that can be done: right after the applier's own last snapshot.
 fn refresh_directly(lake: &mut LakeConnection, what: &str, version: Version) -> bool {
-    let Some(base) = lake.applied.last() else { return false };
-    let (message, extra) = lake.labels(what, Some(version));
+    let ((message, extra), last) = (lake.labels(what, Some(version)), lake.applied.last());
+    // Only the snapshots of batches are counted. Others are known by what they say.
+    let Connection { session, target, .. } = &lake.connection;
+    let Some(base) = last.or_else(|| applied_version::newest_if_marked(session, target, &extra)) else { return false };
     let renewed = lake.transaction(|lake| {
         let (session, target) = (&lake.connection.session, &lake.connection.target);
         lake.direct.renew(session, target, base, &message, &extra)
     });
     match renewed {
-        Ok(true) => lake.applied.added(base),
-        Ok(false) => {}
+        Ok(true) if last.is_some() => lake.applied.added(base),
+        Ok(_) => {}
         // Somebody else has made a snapshot meanwhile, or this one was made and its commit failed afterwards.
         Err(_) => lake.applied.lost_count(),
     }
