@@ -1,7 +1,7 @@
 //! Views that maintain themselves: random queries within what is claimed, over tables that change at random. After each batch a
 //! view shows what its query does, as DuckDB computes it from the mirror's tables: `EXCEPT ALL` both ways.
 //!
-//! Some views read others. Between batches mirrors are paused, detached and killed, and tables altered. Views evolve
+//! Some views read others, or histories. Between batches mirrors are paused, detached and killed, and tables altered. Views evolve
 //! meanwhile, to the query that they have: so they must show the same at whatever step that is.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how many batches each has.
@@ -9,7 +9,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::view_queries::{Relation, TABLES, changes, query, tables};
+use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, query, tables};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -62,6 +62,16 @@ fn run(seed: u64, steps: u64) {
     // Some cases change more rows than are listed in statements, for which joins have to be few.
     let large = dice.chance(15);
     let (mut relations, mut checks) = (tables(), Vec::new());
+    // Histories only grow, so large cases have none.
+    for (table, option) in [("customers", "history"), ("items", "soft_deletes")] {
+        if !large && dice.chance(50) {
+            duckdb.run(&format!("CALL maniac_map('shop', '{table}', {option} := 'all_{table}')")).unwrap();
+            let mut columns = relations.iter().find(|relation| relation.name == table).unwrap().columns.clone();
+            let ended = if option == "history" { "to_version" } else { "deleted_version" };
+            columns.push((ended.to_string(), Fill::Number));
+            relations.push(Relation { name: format!("all_{table}"), columns });
+        }
+    }
     for view in 0..6 {
         let (query, columns) = query(&mut dice, &relations, if large { 1 } else { 3 });
         let quoted = query.replace('\'', "''");

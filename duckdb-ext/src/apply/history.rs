@@ -116,7 +116,11 @@ impl Applier {
                 format!("INSERT INTO {history} ({shown}) SELECT t.* {new}"),
             ],
         };
-        statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
+        let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
+        match changed {
+            Some(keys) => self.maintained.around_history(self.writer.connection(), &table, keys, write)?,
+            None => write().map(|()| self.maintained.copied(name))?,
+        }
         self.writer.choose_view_storage(false)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::change::{Changed, DELTA};
+use super::histories::with_histories;
 use super::kept::{Asked, Standing, View};
 use super::maintained::{MaintainedViews, changes_of};
 use super::plan::{Class, Plan};
@@ -96,7 +97,8 @@ impl MaintainedViews {
         };
         let mut statements = named("made", rows.creation());
         let views = self.list.iter().filter_map(|view| Some(Arc::new(view.plan.as_ref()?.as_table(&view.name))));
-        for table in tables.iter().cloned().chain(views).filter(|table| plan.reads(&table.name)) {
+        for table in with_histories(connection, tables).into_iter().chain(views).filter(|table| plan.reads(&table.name))
+        {
             let followed = rows.follow(&Changed { target, table: &table, delta: DELTA }, &changes_of(0), true);
             statements.extend(named(&format!("{} changes", table.name), followed));
         }

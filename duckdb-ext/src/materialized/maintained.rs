@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::change::{Changed, DELTA, both, keep_both, keep_rows, keys};
 use super::few_rows::MOST_CHANGED;
 use super::functions::Functions;
+use super::histories::{history_of, with_histories};
 use super::kept::{ALWAYS, Asked, Standing, View};
 use super::plan::{Class, Plan, Shape, fill};
 use super::planner::Planner;
@@ -18,6 +19,7 @@ use super::tree::{Outcome, Refusal, said};
 use super::view::ViewTable;
 use crate::error::{Error, Result};
 use crate::schema::{MirrorTable, Tables, VIEWS_TABLE, quote};
+use crate::source::Value;
 use crate::target::netting::{Net, NetTable};
 use crate::target::{Connection, Target, Writer};
 
@@ -95,7 +97,7 @@ impl MaintainedViews {
             columns: table.shown().into_iter().map(|(name, _)| name.to_string()).collect(),
             from: Some(target.table(&table.name)),
         };
-        let mut relations: Vec<Relation> = tables.iter().map(of_table).collect();
+        let mut relations: Vec<Relation> = with_histories(connection, tables).iter().map(of_table).collect();
         for view in views {
             let plan = view.plan.as_ref().filter(|_| matches!(view.standing, Standing::Live | Standing::Due));
             let from = |plan: &Arc<Plan>| {
@@ -238,6 +240,23 @@ impl MaintainedViews {
             connection.session.run(&keep_both(&delta))?;
         }
         self.follow(connection, table, &left, changes.deleted() > 0)
+    }
+
+    /// Has views follow what `change` does to the rows of some keys in a table's history.
+    pub fn around_history(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        keys: &[&[Value]],
+        change: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let followers = table.history().map_or(Vec::new(), |history| self.followers(&history.name));
+        let history = (!followers.is_empty()).then(|| history_of(connection, table)).flatten();
+        let Some(history) = history else { return change() };
+        keep_rows(connection, &history, keys, -1, true)?;
+        change()?;
+        keep_rows(connection, &history, keys, 1, false)?;
+        self.follow(connection, &history, &followers, true)
     }
 
     /// Notes that a table, or a view, has changed.

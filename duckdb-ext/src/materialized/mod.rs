@@ -15,6 +15,7 @@
 //! - `view`: one view's rows, which `few_rows` changes by a short way; `kept`: how it stands with them
 //! - `maintained`: all views of a mirror in a batch; `asked`: what calls ask of them
 //! - `shadows`: views that are to take the place of others, and are filled in `slices`
+//! - `histories`: those of mapped tables, which views read like tables
 //! - `store`: what a mirror remembers of its views
 //!
 //! Nothing here knows an applier, or the source.
@@ -26,6 +27,7 @@ mod change;
 mod column;
 mod few_rows;
 mod functions;
+mod histories;
 mod index;
 mod kept;
 mod maintained;

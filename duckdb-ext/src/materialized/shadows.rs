@@ -1,5 +1,6 @@
 //! Views that stand beside others, and are to take their place: filled, checked, exchanged.
 
+use super::histories::with_histories;
 use super::kept::{Standing, View};
 use super::maintained::{MaintainedViews, changes_of};
 use super::plan::{Class, Plan, Shape};
@@ -42,6 +43,7 @@ impl MaintainedViews {
             return Ok(());
         };
         if !slices.has_begun() {
+            let tables = with_histories(connection, tables);
             slices = Slices::cut(connection, &plan, &|name| {
                 let view = || Some(self.list[self.place(name).ok()?].plan.as_ref()?.as_table(name));
                 tables.iter().find(|table| table.name == name).map(|table| (**table).clone()).or_else(view)
