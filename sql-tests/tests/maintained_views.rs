@@ -1,8 +1,9 @@
 //! Views that maintain themselves: random queries within what is claimed, over tables that change at random. After each batch a
 //! view shows what its query does, as DuckDB computes it from the mirror's tables: `EXCEPT ALL` both ways.
 //!
-//! Some views read others, or histories. Between batches mirrors are paused, detached and killed, and tables altered. Views evolve
-//! meanwhile, to the query that they have: so they must show the same at whatever step that is.
+//! Some views read others, or histories. Between batches mirrors are paused, detached and killed,
+//! and tables altered. Views evolve meanwhile, to the query that they have: so they must show the
+//! same at whatever step that is.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how many batches each has.
 

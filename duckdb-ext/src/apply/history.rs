@@ -119,7 +119,7 @@ impl Applier {
         let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
         match changed {
             Some(keys) => self.maintained.around_history(self.writer.connection(), &table, keys, write)?,
-            None => write().map(|()| self.maintained.copied(name))?,
+            None => write().map(|()| self.maintained.copied_history(name))?,
         }
         self.writer.choose_view_storage(false)
     }

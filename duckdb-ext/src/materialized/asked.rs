@@ -97,8 +97,8 @@ impl MaintainedViews {
         };
         let mut statements = named("made", rows.creation());
         let views = self.list.iter().filter_map(|view| Some(Arc::new(view.plan.as_ref()?.as_table(&view.name))));
-        for table in with_histories(connection, tables).into_iter().chain(views).filter(|table| plan.reads(&table.name))
-        {
+        let tables = with_histories(connection, tables).into_iter().chain(views);
+        for table in tables.filter(|table| plan.reads(&table.name)) {
             let followed = rows.follow(&Changed { target, table: &table, delta: DELTA }, &changes_of(0), true);
             statements.extend(named(&format!("{} changes", table.name), followed));
         }

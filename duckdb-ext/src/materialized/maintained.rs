@@ -33,6 +33,8 @@ pub struct MaintainedViews {
     functions: Arc<Functions>,
     /// The view whose statement runs.
     running: Option<String>,
+    /// A history may have other columns than the plans know, though its table has not.
+    has_old_plans: bool,
 }
 
 impl MaintainedViews {
@@ -47,7 +49,7 @@ impl MaintainedViews {
         for due in self.list.iter().filter(|view| view.standing == Standing::Due) {
             list.iter_mut().filter(|view| view.is_named(&due.name)).for_each(|view| view.standing = Standing::Due);
         }
-        let mut views = MaintainedViews { list, functions: self.functions.clone(), running: None };
+        let mut views = MaintainedViews { list, functions: self.functions.clone(), ..MaintainedViews::default() };
         views.claim(tables);
         views.plan(connection, tables);
         Ok(views)
@@ -63,7 +65,7 @@ impl MaintainedViews {
             (query.sql, query.refresh) = (sql, Some(ALWAYS));
             query
         });
-        MaintainedViews { list: list.collect(), functions: self.functions.clone(), running: None }
+        MaintainedViews { list: list.collect(), functions: self.functions.clone(), ..MaintainedViews::default() }
     }
 
     /// Writes down those that a new mirror begins with.
@@ -203,6 +205,12 @@ impl MaintainedViews {
         }
     }
 
+    /// The same of a history.
+    pub fn copied_history(&mut self, history: &str) {
+        self.copied(history);
+        self.has_old_plans = true;
+    }
+
     /// To be called before a table's changes are written: keeps its rows as they are.
     pub fn before(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
         let keys = keys(changes, &|net| !matches!(net, Net::Insert(_)));
@@ -323,7 +331,7 @@ impl MaintainedViews {
     /// To be called when all tables of a transaction are written. `altered`: some are not as they were. Returns whether tables of
     /// views were made or dropped.
     pub fn finish(&mut self, writer: &mut dyn Writer, tables: &Tables, altered: bool) -> Result<bool> {
-        if altered {
+        if std::mem::take(&mut self.has_old_plans) || altered {
             self.plan(writer.connection(), tables);
         }
         let mut changed = false;

@@ -272,7 +272,7 @@ pub fn stop(store: &Store) -> Result<bool, StoreError> {
 
 /// Gives up a node that has failed, as where the disk is full, so that it is run on when that works again.
 async fn heal(raft: Raft, member: Weak<Member>) {
-    // These end with Raft, like the others, and don't change with every commit.
+    // They end when Raft does. Its other metrics would wake this task at every commit.
     let mut metrics = raft.server_metrics();
     while metrics.changed().await.is_ok() {}
     // The threads of the node end with it.
