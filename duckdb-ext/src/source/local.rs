@@ -65,7 +65,7 @@ impl Source for LocalSource {
     }
 
     fn commits(&self, after: Version, wanted: Wanted) -> Result<Box<dyn Commits>> {
-        let follower = self.stream().catch_up(after).map_err(|error| self.of_history(error))?;
+        let follower = self.stream().go_on(after).map_err(|error| self.of_history(error))?;
         Ok(Box::new(LocalCommits::new(self.clone(), follower, wanted)))
     }
 
@@ -164,6 +164,10 @@ impl Source for LocalSource {
         let found = schema.table(table).ok_or_else(missing)?;
         let layout = layout_of(&database, found);
         let read = |rowids| self.rows_of(&database, found, &layout, at, rowids);
+        // To ask for the number of processors reads several files, which takes longer than a few rows do.
+        if rowids.len() <= ROWS_PER_THREAD {
+            return read(rowids);
+        }
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
         let share = rowids.len().div_ceil(threads).max(ROWS_PER_THREAD);
         let mut shares = rowids.chunks(share);

@@ -262,7 +262,7 @@ pub trait Source: Send + Sync {
     fn interrupt(&self);
 
     /// Commits of the branch with a version above `after`, up to the newest. They have the changes of all tables, but are
-    /// unreadable only if one of the tables asked for is.
+    /// unreadable only if one of the tables asked for is. Those have to be readable at `after`.
     fn commits(&self, after: Version, wanted: Wanted) -> Result<Box<dyn Commits>>;
 
     /// What leads from a version of another branch of the store to one of this branch, as one commit; `None` if more than so

@@ -70,6 +70,11 @@ impl Entries {
         Entries { leaps: true, ..self }
     }
 
+    /// Does not look what the entry in front of them left open, which may take as long as to tell it.
+    pub(crate) fn behind_whole(self) -> Entries {
+        Entries { started: true, ..self }
+    }
+
     fn leap(&mut self) -> Result<Entry, HistoryError> {
         let head = self.store.branch_by_id(self.branch)?.head;
         let (before, after) = (self.store.snapshot(self.branch, self.after)?, self.store.snapshot(self.branch, head)?);

@@ -49,6 +49,13 @@ impl Stream {
         Ok(Follower { stream: self.clone(), entries, told: after, leaps: true, failed: false })
     }
 
+    /// The same for somebody who has read all that it wants of that version. Others are told of tables that the version has left
+    /// unreadable, for which a large transaction is compared once more.
+    pub fn go_on(&self, after: Version) -> Result<Follower, HistoryError> {
+        let follower = self.catch_up(after)?;
+        Ok(Follower { entries: follower.entries.behind_whole(), ..follower })
+    }
+
     /// The version of the branch's newest transaction.
     pub fn head(&self) -> Result<Version, HistoryError> {
         Ok(self.store.branch_head(self.branch)?)
