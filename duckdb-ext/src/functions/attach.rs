@@ -60,7 +60,6 @@ pub static ATTACH: Function<Instance> = Function {
 
 const DEFAULT_BRANCH: &str = "main";
 const DEFAULT_BATCH_SIZE: i64 = 1000;
-const DEFAULT_BATCH_TIMEOUT_MS: i64 = 100;
 
 fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let location = args.text_at(0, "the store to mirror")?;
@@ -97,7 +96,7 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let identity = source.identity();
     let over = args.text("over").map(|over| fork_of(instance, over, &identity, &target));
     let direct_writes = args.boolean("direct_writes");
-    let low_lag = settings.batch_timeout < Duration::from_millis(DEFAULT_BATCH_TIMEOUT_MS as u64);
+    let low_lag = settings.wants_low_lag();
     let mut choices =
         Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone(), hot: None };
     if let Some(mirror) = attached::find(instance, &schema) {
@@ -197,15 +196,17 @@ impl Drop for Taken<'_> {
 }
 
 fn settings_of(args: &Args) -> Result<Settings> {
-    let number = |name: &str, default: i64, least: i64| match args.integer(name).unwrap_or(default) {
-        number if number >= least => Ok(number),
-        number => Err(Error::input(format!("{name} := {number} is too small: give {least} or more"))),
+    let number = |name: &str, least: i64| match args.integer(name) {
+        Some(number) if number < least => {
+            Err(Error::input(format!("{name} := {number} is too small: give {least} or more")))
+        }
+        number => Ok(number),
     };
-    let batch_size = number("batch_size", DEFAULT_BATCH_SIZE, 1)? as usize;
-    let timeout = number("batch_timeout_ms", DEFAULT_BATCH_TIMEOUT_MS, 0)? as u64;
+    let batch_size = number("batch_size", 1)?.unwrap_or(DEFAULT_BATCH_SIZE) as usize;
+    let timeout = number("batch_timeout_ms", 0)?;
     let batch_timeout = match args.text("mode").as_deref() {
-        None | Some("micro_batch") => Duration::from_millis(timeout),
-        Some("streaming") => Duration::ZERO,
+        None | Some("micro_batch") => timeout.map(|timeout| Duration::from_millis(timeout as u64)),
+        Some("streaming") => Some(Duration::ZERO),
         Some(other) => {
             return Err(Error::input(format!("mode := '{other}' is not known: give 'micro_batch' or 'streaming'")));
         }

@@ -92,9 +92,10 @@ fn differences(settings: Settings, shown: &Current, args: &Args, asked: &Asked<'
         }
     };
     if args.text("mode").is_some() || args.integer("batch_timeout_ms").is_some() {
-        let told = |settings: Settings| match settings.batch_timeout.as_millis() {
-            0 => "'streaming'".to_string(),
-            timeout => format!("'micro_batch', batch_timeout_ms := {timeout}"),
+        let told = |settings: Settings| match settings.batch_timeout.map(|timeout| timeout.as_millis()) {
+            None => "'micro_batch'".to_string(),
+            Some(0) => "'streaming'".to_string(),
+            Some(timeout) => format!("'micro_batch', batch_timeout_ms := {timeout}"),
         };
         differs("mode :=", told(settings), told(asked.settings));
     }

@@ -65,12 +65,11 @@ fn ingestion(config: &mut Config, settings: Settings) {
     let ingestion = &mut config.ingestion;
     let number = |number: u128| u32::try_from(number).unwrap_or(u32::MAX);
     ingestion.batch_size = now(ingestion.batch_size.take(), number(settings.batch_size as u128));
-    let mode = if settings.batch_timeout.is_zero() { Mode::Streaming } else { Mode::MicroBatch };
+    let mode = if settings.is_streaming() { Mode::Streaming } else { Mode::MicroBatch };
     ingestion.mode = now(ingestion.mode.take(), mode);
-    ingestion.batch_timeout_ms = match settings.batch_timeout.is_zero() {
-        true => None,
-        false => now(ingestion.batch_timeout_ms.take(), number(settings.batch_timeout.as_millis())),
-    };
+    let timeout = settings.batch_timeout.filter(|_| !settings.is_streaming());
+    ingestion.batch_timeout_ms =
+        timeout.and_then(|timeout| now(ingestion.batch_timeout_ms.take(), number(timeout.as_millis())));
 }
 
 fn all_now(name: &str, written: Vec<Written<String>>, now: Vec<String>) -> Vec<Written<String>> {

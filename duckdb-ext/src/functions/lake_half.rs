@@ -15,7 +15,8 @@ use crate::target::tiering::Link;
 use crate::target::{Target, new_owner};
 
 /// A flush takes whatever there is, as far as memory goes.
-pub const SETTINGS: Settings = Settings { batch_size: 1_000_000, batch_timeout: Duration::ZERO, direct_writes: false };
+pub const SETTINGS: Settings =
+    Settings { batch_size: 1_000_000, batch_timeout: Some(Duration::ZERO), direct_writes: false };
 
 /// It is detached again unless it is started.
 pub struct LakeHalf {

@@ -1,6 +1,7 @@
 //! A mirror at work: its settings and status, seen by SQL, and the thread that applies commits as they come.
 
 mod checkpoints;
+mod pace;
 mod report;
 mod status;
 mod worker;

@@ -18,14 +18,29 @@ use crate::source::{Identity, Source};
 use crate::target::Target;
 use crate::target::tiering::Link;
 
+/// The longest time between two batches that a mirror chooses by itself.
+pub const LONGEST_PERIOD: Duration = Duration::from_millis(100);
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Settings {
     /// Commits that one batch may hold while the mirror keeps up.
     pub batch_size: usize,
-    /// The least time between two batches, in which commits gather; zero applies each commit at once.
-    pub batch_timeout: Duration,
+    /// The least time between two batches, in which commits gather; zero applies each commit at once. `None` leaves it to
+    /// the mirror.
+    pub batch_timeout: Option<Duration>,
     /// Whether small batches may go past DuckLake into a lake's catalog.
     pub direct_writes: bool,
+}
+
+impl Settings {
+    pub fn is_streaming(&self) -> bool {
+        self.batch_timeout == Some(Duration::ZERO)
+    }
+
+    /// Whether the user has asked for less lag than a mirror may have by itself.
+    pub fn wants_low_lag(&self) -> bool {
+        self.batch_timeout.is_some_and(|timeout| timeout < LONGEST_PERIOD)
+    }
 }
 
 /// What the user wants of the thread.
@@ -70,6 +85,16 @@ struct Inner {
     /// Those that calls wait for.
     errands: VecDeque<Errand>,
     thread: Option<JoinHandle<()>>,
+}
+
+impl Inner {
+    fn is_urgent(&self) -> bool {
+        self.urgent > self.report.complete
+    }
+
+    fn is_called(&self) -> bool {
+        self.wish != Wish::Run || !self.errands.is_empty()
+    }
 }
 
 impl Mirror {
@@ -145,8 +170,7 @@ impl Mirror {
     }
 
     pub fn is_urgent(&self) -> bool {
-        let inner = self.inner.lock();
-        inner.urgent > inner.report.complete
+        self.inner.lock().is_urgent()
     }
 
     /// The thread begins to apply what is there.
@@ -340,19 +364,20 @@ impl Mirror {
 
     /// Whether the thread has to look up from waiting for commits.
     pub fn is_called(&self) -> bool {
-        let inner = self.inner.lock();
-        inner.wish != Wish::Run || !inner.errands.is_empty()
+        self.inner.lock().is_called()
     }
 
     /// Sleeps until `deadline`, or until somebody waits or wishes something else.
     pub fn rest(&self, deadline: Instant) {
         let mut inner = self.inner.lock();
-        while inner.wish == Wish::Run
-            && inner.errands.is_empty()
-            && !inner.hurry
-            && !self.changed.wait_until(&mut inner, deadline).timed_out()
-        {}
+        while !inner.is_called() && !inner.hurry && !self.changed.wait_until(&mut inner, deadline).timed_out() {}
         inner.hurry = false;
+    }
+
+    /// Sleeps until `deadline`, or until it is called or urgent. Commits don't wake it.
+    pub fn doze(&self, deadline: Instant) {
+        let mut inner = self.inner.lock();
+        while !inner.is_called() && !inner.is_urgent() && !self.changed.wait_until(&mut inner, deadline).timed_out() {}
     }
 
     /// Reports the pause and sleeps for as long as it is wished.

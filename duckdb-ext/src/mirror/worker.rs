@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 
 use super::checkpoints;
+use super::pace::{Pace, wait_for_company};
 use super::report::{Report, Retry, State};
 use super::status::{Half, Mirror, Wish};
 use crate::apply::{Applier, Occasion};
@@ -77,7 +78,7 @@ pub fn tables_of(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
 fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier, wal: Option<Wal>) {
     // Whatever the store's head is, the first look does not wait for it to move.
     let mut seen = Version(0);
-    let mut last_batch: Option<Instant> = None;
+    let mut pace = Pace::default();
     let mut schedule = Schedule::new(&applier);
     if matches!(mirror.half, Some(Half::Lake(_))) {
         give_way();
@@ -118,7 +119,7 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier, wal: Op
         let before = applier.version();
         let outcome = match schedule.is_due() {
             true => scheduled(sessions, mirror, &mut applier, &mut schedule),
-            false => step(sessions, mirror, &mut applier, &mut seen, &mut last_batch),
+            false => step(sessions, mirror, &mut applier, &mut seen, &mut pace),
         };
         let outcome = match outcome {
             Err(Error::Forgotten(_)) => catch_up(sessions, mirror, &mut applier),
@@ -252,7 +253,7 @@ fn step(
     mirror: &Mirror,
     applier: &mut Applier,
     seen: &mut Version,
-    last_batch: &mut Option<Instant>,
+    pace: &mut Pace,
 ) -> Result<ControlFlow<()>> {
     if rests_until_flush(mirror) {
         return Ok(ControlFlow::Continue(()));
@@ -271,15 +272,12 @@ fn step(
     }
     let behind = mirror.report().state == State::CatchingUp;
     // Let company gather, unless the last batch is long past, a whole batch is there, or somebody waits.
-    let due = last_batch.map(|last| last + mirror.settings().batch_timeout);
-    let left = due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
-    if !behind && !left.is_zero() {
+    if let Some(due) = pace.due(mirror).filter(|_| !behind) {
         // An evolution has use for that time, and so have moves between tiers.
         if (applier.due_evolution().is_some() || applier.has_move()) && !mirror.is_urgent() {
             return Ok(ControlFlow::Continue(()));
         }
-        let whole = Version(applier.version().0 + mirror.settings().batch_size as u64 - 1);
-        source.wait(whole, left, &|| mirror.is_called() || mirror.is_urgent())?;
+        wait_for_company(mirror, applier.version(), due)?;
         if mirror.is_called() {
             return Ok(ControlFlow::Continue(()));
         }
@@ -322,7 +320,7 @@ fn step(
         if !failed {
             arrive();
         }
-        if applier.is_open() && last_batch.is_none_or(|last| last.elapsed() >= QUIET) {
+        if applier.is_open() && pace.is_quiet(QUIET) {
             let settled = mirror.at_work(sessions, || applier.settle())?;
             if settled.is_break() {
                 return Ok(settled);
@@ -333,8 +331,7 @@ fn step(
         }
         return Ok(ControlFlow::Continue(()));
     }
-    *last_batch = Some(Instant::now());
-    let outcome = mirror.at_work(sessions, || applier.apply(&batch));
+    let outcome = pace.batch(|| mirror.at_work(sessions, || applier.apply(&batch)));
     let joined = batch.iter().find(|commit| commit.transactions > 1).map(|commit| commit.version);
     if let (Err(_), Some(joined)) = (&outcome, joined) {
         applier.read_each(joined);
