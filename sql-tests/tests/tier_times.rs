@@ -1,5 +1,5 @@
 //! Tables of a tiered mirror whose keys are not their rowids, under random changes: their rows leave the hot tier and come back by
-//! their times, which change too. The mirror is flushed, maintained, killed, and attached with other rules. After every step its
+//! their times, which change too, and by their temperature. The mirror is flushed, maintained, killed, and attached with other rules. After every step its
 //! tables are those of SQLite.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
@@ -39,10 +39,11 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
     let ages = ages.collect::<Vec<_>>().join(", ");
     let ages = if ages.is_empty() { ages } else { format!(", age_by := {{{ages}}}") };
     let season = if dice.chance(20) { ", warm_up := {texts: 'n = 3'}" } else { "" };
+    let temperature = if dice.chance(30) { ", temperature := '2 seconds'" } else { "" };
     format!(
         "LOAD '{}'; SET threads = 1; ATTACH IF NOT EXISTS 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
          CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot := '{} days', flush_rows := {}, \
-         maintain_every_s := {}{ages}{season})",
+         maintain_every_s := {}{ages}{season}{temperature})",
         tools.ducklake.display(),
         dice.pick(&[0, 0, 1, 10, 10, 1000]),
         dice.pick(&[5, 30, 20_000]),

@@ -45,9 +45,8 @@ impl Placement {
         }
         if let Some(thermometer) = &link.thermometer {
             let mut thermometer = thermometer.lock();
-            let bytes = |lake: &LakeTable| lake.files.iter().map(|file| file.bytes).sum();
-            let counted = tables.iter().filter(|(_, lake)| lake.table.key_is_rowid);
-            thermometer.learn(counted.map(|(name, lake)| (name.clone(), lake.slice_bits(), lake.rows(), bytes(lake))));
+            let slices = |lake: &LakeTable| Axis::of(&link.rules, &lake.table).map(|axis| lake.slices(axis));
+            thermometer.learn(tables.iter().filter_map(|(name, lake)| Some((name.clone(), slices(lake)?))));
             let has_some = |old: &Ranges, keys| old.without(&Ranges::from_iter([keys])) != *old;
             thermometer.look(|name, keys| tables[name].old.as_ref().is_some_and(|old| has_some(old, keys)), now_ms());
             for (name, lake) in tables {

@@ -12,7 +12,7 @@ use crate::instance::Instance;
 use crate::mirror::Mirror;
 use crate::schema::{ColumnType, MirrorTable, quote};
 use crate::source::now_ms;
-use crate::target::tiering::{File, LakeTable, Link, Reading, Reads};
+use crate::target::tiering::{Axis, File, LakeTable, Link, Reading, Reads};
 use crate::target::{PROBE, Target};
 
 /// A flush may copy a large table.
@@ -59,6 +59,8 @@ pub static TEMPERATURE: Function<Instance> = Function {
         ("last_used", Kind::Timestamp),
         ("temperature", Kind::Double),
         ("kept_hot", Kind::Boolean),
+        ("oldest", Kind::Timestamp),
+        ("newest", Kind::Timestamp),
     ],
     is_long: |_, _| false,
     start: temperature,
@@ -193,8 +195,15 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     };
     let (readings, survey) = (thermometer.lock().readings(now_ms()), link.survey());
     let rows = readings.into_iter().map(
-        move |Reading { table, column, keys, reads, changes, last_ms, temperature, is_hot }| {
+        move |Reading { table, column, slice, reads, changes, last_ms, temperature, is_hot }| {
             let name = survey.as_ref().and_then(|survey| survey.table(&table)).map(|lake| lake.table.name.clone());
+            let (keys, times) = match slice {
+                Some((Axis::Rowid, keys)) => (Some(keys), None),
+                Some((Axis::Time(_), (oldest, newest))) => {
+                    (None, oldest.checked_mul(1000).zip(newest.checked_mul(1000)))
+                }
+                Some((Axis::Whole, _)) | None => (None, None),
+            };
             Ok(vec![
                 Field::text(name.unwrap_or(table)),
                 Field::optional(column),
@@ -204,7 +213,9 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 Field::Integer(changes as i64),
                 Field::Integer(last_ms * 1000),
                 Field::Double(temperature),
-                keys.map_or(Field::Null, |_| Field::Boolean(is_hot)),
+                slice.map_or(Field::Null, |_| Field::Boolean(is_hot)),
+                times.map_or(Field::Null, |(oldest, _)| Field::Integer(oldest)),
+                times.map_or(Field::Null, |(_, newest)| Field::Integer(newest)),
             ])
         },
     );
@@ -219,7 +230,7 @@ fn probe(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let count = count.ok_or_else(|| Error::input(format!("{PROBE} is the extension's own")))?;
     let reads = args.integer_at(0).and_then(|number| instance.loans.get::<Reads>(number)).unwrap_or_default();
     let start = move |places: &[usize]| -> Result<Box<dyn Scan>> {
-        reads.count_columns(places);
+        reads.count_query(places);
         Ok(Box::new(NoRows))
     };
     Ok(ScanPlan {

@@ -23,7 +23,7 @@ use crate::source::Value;
 use crate::target::delta::{self, GONE};
 use crate::target::key_filter::KeyFilter;
 use crate::target::ranges::Ranges;
-use crate::target::tiering::{Axis, LakeTable, READ_FILTER, Survey, time_within};
+use crate::target::tiering::{Axis, LakeTable, READ_FILTER, Survey, time_position, time_within};
 use crate::target::{Connection, Target};
 
 /// `_maniac_probe(number, columns)` has no rows, and counts which of its columns a query asks for.
@@ -235,8 +235,8 @@ impl Merged {
     /// Writes it down, and makes its view. `reads`: the number by which queries are counted, if they are.
     pub fn show(&self, connection: &Connection, lake: &Target, name: &str, reads: Option<i64>) -> Result<()> {
         let Connection { session, target, .. } = connection;
-        let counted =
-            reads.map_or("true".to_string(), |reads| format!("{}({}, {reads})", READ_FILTER.name, quote(&self.key)));
+        let counted = reads.zip(self.position()).map(|(reads, at)| format!("{}({at}, {reads})", READ_FILTER.name));
+        let counted = counted.unwrap_or_else(|| "true".to_string());
         let mut parts =
             vec![format!("SELECT {} FROM {} WHERE {counted}", self.listed(), target.table_in_view(&self.hot()))];
         parts.extend((!self.ranges.is_empty()).then(|| self.not_hot(target, lake, &self.ranges, &counted)));
@@ -252,6 +252,15 @@ impl Merged {
             session.run(&format!("INSERT INTO {list} VALUES ({name}, {parts})"))?;
         }
         Ok(())
+    }
+
+    /// Where a row is on its axis, if that differs from row to row.
+    fn position(&self) -> Option<String> {
+        match self.axis()? {
+            Axis::Rowid => Some(quote(&self.key)),
+            Axis::Time(place) => Some(time_position(&quote(&self.columns[place].name), &self.columns[place].data_type)),
+            Axis::Whole => None,
+        }
     }
 
     /// Takes back what `show` has done.
@@ -272,7 +281,7 @@ impl Merged {
             let within = marked.within(ranges, |time| format!("there.{}", time.in_lake));
             let key = marked.key.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ");
             let rows = format!("SELECT {there} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}");
-            return format!("SELECT {names} FROM ({rows}) ANTI JOIN {delta} USING ({key})");
+            return format!("SELECT {names} FROM (FROM ({rows}) WHERE {counted}) ANTI JOIN {delta} USING ({key})");
         }
         let within = ranges.condition(&key);
         format!(

@@ -81,11 +81,11 @@ impl HotWriter {
     /// Writes a merged table down, and makes its view. Its queries are counted if its name in the source is given.
     fn show(&mut self, name: &str, source: Option<&str>, merged: Merged) -> Result<()> {
         let connection = self.native.connection();
-        let reads =
-            source.filter(|_| self.link.thermometer.is_some() && merged.axis() == Some(Axis::Rowid)).map(|source| {
-                let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
-                connection.session.lend(Arc::new(Reads { link, table, columns: merged.column_names() }))
-            });
+        let reads = source.filter(|_| self.link.thermometer.is_some()).map(|source| {
+            let (link, table) = (Arc::downgrade(&self.link), source.to_ascii_lowercase());
+            let (columns, is_whole) = (merged.column_names(), merged.axis() == Some(Axis::Whole));
+            connection.session.lend(Arc::new(Reads { link, table, columns, is_whole }))
+        });
         merged.show(connection, &self.link.lake, name, reads.as_ref().map(|reads| reads.number))?;
         self.reads.extend(reads.map(|reads| (merged.number(), reads)));
         Arc::make_mut(&mut self.merged).insert(name.to_string(), merged);
@@ -135,8 +135,7 @@ impl HotWriter {
         let lake = self.in_lake(survey, table);
         let as_it_is = || known.as_ref().map(|known| known.ranges.clone());
         let wanted = lake.and_then(|(lake, _)| lake.old.clone().or_else(as_it_is)).unwrap_or_default();
-        let stays_merged =
-            !wanted.is_empty() || matches!(lake, Some((_, Axis::Rowid))) && self.link.thermometer.is_some();
+        let stays_merged = !wanted.is_empty() || lake.is_some() && self.link.thermometer.is_some();
         let mut merged = match &known {
             Some(known) => known.clone(),
             None if !stays_merged => return Ok(false),
@@ -185,15 +184,18 @@ impl HotWriter {
         Ok(false)
     }
 
-    /// Remembers and counts the keys of changes.
+    /// Remembers the keys of changes, and counts their rows.
     fn note(&mut self, table: &MirrorTable, changes: &NetTable) {
-        if !table.key_is_rowid {
-            return self.recent.add(&table.name, self.at, changes.changes.iter().take(1).map(|_| 0));
+        let changes = changes.changes.iter();
+        match table.key_is_rowid {
+            true => self.recent.add(&table.name, self.at, changes.clone().filter_map(|(key, _)| rowid(key))),
+            false => self.recent.add(&table.name, self.at, changes.clone().take(1).map(|_| 0)),
         }
-        let keys = || changes.changes.iter().filter_map(|(key, _)| rowid(key));
-        self.recent.add(&table.name, self.at, keys());
-        if let Some(thermometer) = &self.link.thermometer {
-            thermometer.lock().count_rows(&table.source.to_ascii_lowercase(), keys(), true, now_ms());
+        if let Some(thermometer) = &self.link.thermometer
+            && let Some(axis) = Axis::of(&self.link.rules, table)
+        {
+            let positions = changes.filter_map(|change| axis.position_of(table, change));
+            thermometer.lock().count_rows(&table.source.to_ascii_lowercase(), positions, true, now_ms());
         }
     }
 

@@ -1,4 +1,4 @@
-//! Targeted compaction of a table whose key is its rowid, in the lake of a tiered mirror.
+//! Targeted compaction in the lake of a tiered mirror.
 //!
 //! ```text
 //!   keys     1 ...................................................... 9,000
@@ -9,6 +9,9 @@
 //!
 //! DuckLake's own rewrite drops deleted rows, but leaves their successors in the deltas. Here a range is deleted and inserted again
 //! in order, in an ordinary transaction. A file of which every row is deleted leaves the table.
+//!
+//! The catalog's bounds tell base files from deltas only where the key is a rowid. With another key, a file's range is asked of its
+//! rows, and much smaller files count as its deltas.
 
 use std::cmp::Reverse;
 
@@ -16,9 +19,8 @@ use maniac_base::Version;
 
 use super::connection::LakeConnection;
 use crate::error::{Error, Result};
-use crate::schema::{MirrorTable, quote_texts};
-use crate::target::Connection;
-use crate::target::tiering::File;
+use crate::schema::{MirrorTable, quote, quote_texts};
+use crate::target::tiering::{Axis, File, Rules};
 
 /// What a base file is to have.
 pub const FILE_BYTES: u64 = 256_000_000;
@@ -33,11 +35,41 @@ pub enum Fold {
     Keys((i64, i64), usize),
     /// Those of files, by their paths. If their keys are known, the table's other files need not be opened.
     Files(Vec<String>, Option<(i64, i64)>),
+    /// Those of a file, and those of its deltas that lie between them in the table's `order`. Both are given by their paths.
+    Around(String, Vec<String>),
 }
 
-/// Whether a table's files are folded by their keys. Others are left to DuckLake, as long as none of them is cold.
-pub fn is_folded(table: &MirrorTable) -> bool {
-    table.key_is_rowid && table.projection.as_ref().is_none_or(|projection| projection.lake_layout().is_empty())
+/// Whether a mapping has chosen the table's partitions or its order.
+pub fn has_layout(table: &MirrorTable) -> bool {
+    table.projection.as_ref().is_some_and(|projection| !projection.lake_layout().is_empty())
+}
+
+/// Whether a table's files are folded by ranges of rowids.
+pub fn is_by_rowids(table: &MirrorTable) -> bool {
+    table.key_is_rowid && !has_layout(table)
+}
+
+/// Whether rows can be found by their files. A column may hide DuckLake's `filename`.
+pub fn shows_files(table: &MirrorTable) -> bool {
+    !table.shown().iter().any(|(name, _)| name.eq_ignore_ascii_case("filename"))
+}
+
+/// The columns that a table's files are sorted by, as places among those that are shown: its key, after its times if its rows move
+/// by those. None for a table with a layout.
+fn order(rules: &Rules, table: &MirrorTable) -> Vec<usize> {
+    if has_layout(table) {
+        return Vec::new();
+    }
+    let time = if let Some(Axis::Time(place)) = Axis::of(rules, table) { Some(place) } else { None };
+    let shown = table.shown();
+    let key = table.key_columns().filter_map(|column| shown.iter().position(|(name, _)| *name == column.name));
+    time.into_iter().chain(key).collect()
+}
+
+/// The clause that brings whole rows into that order, with a space in front.
+pub fn order_by(rules: &Rules, table: &MirrorTable) -> String {
+    let numbers: Vec<String> = order(rules, table).iter().map(|place| (place + 1).to_string()).collect();
+    if numbers.is_empty() { String::new() } else { format!(" ORDER BY {}", numbers.join(", ")) }
 }
 
 /// The base files of which more than a part of the rows is deleted.
@@ -46,7 +78,16 @@ pub fn dirty(files: &[File], ratio: f64) -> Vec<Fold> {
     dirty.filter_map(|file| Some(Fold::Keys(file.keys?, 1))).collect()
 }
 
-/// The same of a table that is not folded by its keys: each such file by itself.
+/// The same of a table with another key, the largest first. A file's deltas are the files of which it has more than twice the rows.
+pub fn dirty_around(files: &[File], ratio: f64) -> Vec<Fold> {
+    let mut dirty: Vec<&File> = files.iter().filter(|file| is_dirty(file, ratio)).collect();
+    dirty.sort_by_key(|file| Reverse(file.rows));
+    let deltas =
+        |base: &File| files.iter().filter(|file| file.rows * 2 < base.rows).map(|file| file.path.clone()).collect();
+    dirty.into_iter().map(|base| Fold::Around(base.path.clone(), deltas(base))).collect()
+}
+
+/// The same of a table with a layout: each such file by itself.
 pub fn dirty_files(files: &[File], ratio: f64) -> Vec<Fold> {
     files.iter().filter(|file| is_dirty(file, ratio)).map(|file| Fold::of(&[file])).collect()
 }
@@ -73,7 +114,7 @@ pub fn small(files: &[File]) -> Vec<Fold> {
     of_deltas.chain(of_bases).collect()
 }
 
-/// The same of a table that is not folded by its keys: small files of one partition and tier.
+/// The same of a table that is not folded by rowids: small files of one partition and tier.
 pub fn small_files(files: &[File]) -> Vec<Fold> {
     let place = |file: &File| (file.is_cold(), file.partition.clone());
     let mut files: Vec<&File> = files.iter().collect();
@@ -127,37 +168,51 @@ impl Fold {
         Fold::Files(files.iter().map(|file| file.path.clone()).collect(), keys_of(files))
     }
 
-    /// Rows can't be found by their files where a column hides DuckLake's `filename`.
     pub fn is_possible(&self, table: &MirrorTable) -> bool {
-        matches!(self, Fold::Keys(..)) || !table.shown().iter().any(|(name, _)| name.eq_ignore_ascii_case("filename"))
+        matches!(self, Fold::Keys(..)) || shows_files(table)
     }
 
     pub fn files(&self) -> u64 {
         match self {
             Fold::Keys(_, files) => *files as u64,
             Fold::Files(paths, _) => paths.len() as u64,
+            Fold::Around(..) => 1,
+        }
+    }
+
+    /// What its rows meet. `name` is the table's in the lake.
+    fn condition(&self, rules: &Rules, table: &MirrorTable, name: &str) -> String {
+        let between = |(first, last): (i64, i64)| format!("{} BETWEEN {first} AND {last}", table.key_list());
+        let is_in = |paths: &[String]| {
+            let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default().to_string());
+            format!("parse_filename(filename) IN ({})", quote_texts(&names.collect::<Vec<_>>()))
+        };
+        match self {
+            Fold::Keys(keys, _) => between(*keys),
+            Fold::Files(paths, keys) => {
+                format!("{} AND {}", keys.map_or_else(|| "true".to_string(), between), is_in(paths))
+            }
+            Fold::Around(base, deltas) => {
+                let base = std::slice::from_ref(base);
+                let (in_base, in_any) = (is_in(base), is_in(&[base, deltas].concat()));
+                let Some(&first) = order(rules, table).first().filter(|_| !deltas.is_empty()) else { return in_base };
+                let column = quote(table.shown()[first].0);
+                let [least, greatest] =
+                    ["min", "max"].map(|end| format!("(SELECT {end}({column}) FROM {name} WHERE {in_base})"));
+                format!("{in_any} AND ({in_base} OR {column} BETWEEN {least} AND {greatest})")
+            }
         }
     }
 
     /// Does it in a transaction of its own. The mirror shows `version`.
-    pub fn run(&self, lake: &mut LakeConnection, table: &MirrorTable, version: Version) -> Result<()> {
-        let key = table.key_list();
-        let between = |(first, last): (i64, i64)| format!("{key} BETWEEN {first} AND {last}");
-        let condition = match self {
-            Fold::Keys(keys, _) => between(*keys),
-            Fold::Files(paths, keys) => {
-                let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default().to_string());
-                let near = keys.map_or_else(|| "true".to_string(), between);
-                format!("{near} AND parse_filename(filename) IN ({})", quote_texts(&names.collect::<Vec<_>>()))
-            }
-        };
-        let order = if is_folded(table) { format!(" ORDER BY {key}") } else { String::new() };
+    pub fn run(&self, lake: &mut LakeConnection, rules: &Rules, table: &MirrorTable, version: Version) -> Result<()> {
+        let name = lake.connection.target.table(&table.name);
+        let (condition, order) = (self.condition(rules, table, &name), order_by(rules, table));
         lake.applied.lost_count();
         lake.prepare_inserts()?;
         lake.transaction(|lake| {
             lake.check_owner()?;
-            let Connection { session, target, .. } = &lake.connection;
-            let name = target.table(&table.name);
+            let session = &lake.connection.session;
             session.run(&format!("CREATE OR REPLACE TEMP TABLE {FOLDED} AS FROM {name} WHERE {condition}"))?;
             let deleted = session.run(&format!("DELETE FROM {name} WHERE {condition}"))?;
             let inserted = session.run(&format!("INSERT INTO {name} FROM {FOLDED}{order}"))?;

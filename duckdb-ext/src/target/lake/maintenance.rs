@@ -27,7 +27,7 @@ use super::ducklake_1_5::{
     start_over, was_stale,
 };
 use super::files::Catalogued;
-use super::fold::{self, Fold, is_folded};
+use super::fold::{self, Fold};
 use crate::error::{Error, Result};
 use crate::host::TextRow;
 use crate::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables, quote_text};
@@ -267,13 +267,14 @@ impl Run<'_> {
         let mut left = Vec::new();
         for table in self.tables.iter() {
             let files = catalogued.remove(&table.name).unwrap_or_default();
-            let Some(folds) = self.link.and_then(|link| folds(step, &link.rules, table, &files)) else {
+            let rules = self.link.map(|link| &link.rules);
+            let Some((rules, folds)) = rules.and_then(|rules| Some((rules, folds(step, rules, table, &files)?))) else {
                 left.push(table.name.clone());
                 continue;
             };
             for fold in folds.into_iter().filter(|fold| fold.is_possible(table)) {
                 if !self.order.dry_run {
-                    fold.run(self.lake, table, self.version)?;
+                    fold.run(self.lake, rules, table, self.version)?;
                 }
                 self.done.push(Done { step, name: table.name.clone(), count: fold.files(), unit: "files" });
             }
@@ -431,12 +432,16 @@ impl Run<'_> {
 /// What a step has to fold of a table of a tiered mirror; `None` if that is DuckLake's to do. It can't with cold files, whose
 /// paths don't name their partitions.
 fn folds(step: MaintenanceStep, rules: &Rules, table: &MirrorTable, files: &[File]) -> Option<Vec<Fold>> {
-    match (step, is_folded(table)) {
-        (MaintenanceStep::Rewrite, true) => Some(fold::dirty(files, rules.dirty_ratio)),
-        (_, true) => Some(fold::small(files)),
+    let (rewrites, ratio) = (step == MaintenanceStep::Rewrite, rules.dirty_ratio);
+    if fold::is_by_rowids(table) {
+        return Some(if rewrites { fold::dirty(files, ratio) } else { fold::small(files) });
+    }
+    let is_sorted_here = !fold::has_layout(table) && fold::shows_files(table);
+    match (rewrites, is_sorted_here) {
         (_, false) if !files.iter().any(File::is_cold) => None,
-        (MaintenanceStep::Rewrite, false) => Some(fold::dirty_files(files, rules.dirty_ratio)),
-        (_, false) => Some(fold::small_files(files)),
+        (true, true) => Some(fold::dirty_around(files, ratio)),
+        (true, false) => Some(fold::dirty_files(files, ratio)),
+        (false, _) => Some(fold::small_files(files)),
     }
 }
 

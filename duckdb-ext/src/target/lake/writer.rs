@@ -9,7 +9,7 @@ use super::applied_version::{self, AppliedVersion};
 use super::catalog_writer::{CatalogWriter, Insertions, insertions};
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{Faults, FlushCheck, SchemaPin, may_round, put_tables_back, refresh_schema, was_stale};
-use super::fold::{FILE_BYTES, is_folded};
+use super::fold::{FILE_BYTES, has_layout, is_by_rowids, order_by};
 use super::inlining::{Inlining, are_for_files, is_for_file, is_for_files};
 use super::maintenance::{self, Upkeep};
 use crate::error::{Error, Result};
@@ -318,8 +318,8 @@ impl Writer for LakeWriter {
 
     fn fill(&mut self, table: &MirrorTable, source: &dyn Source, at: Version, statement: &str) -> Result<u64> {
         let session = &self.lake.connection.session;
-        if self.is_tiered() && is_folded(table) {
-            return session.run(&format!("{statement} ORDER BY {}", table.shown_key() + 1));
+        if let Some(link) = self.upkeep.link.as_ref().filter(|_| !has_layout(table)) {
+            return session.run(&format!("{statement}{}", order_by(&link.rules, table)));
         }
         // What a mapping computes is not known before.
         let is_for_file = table.projection.is_some() || is_for_file(self.lake.faults, source, at, table)?;
@@ -350,7 +350,7 @@ impl Writer for LakeWriter {
             }
             inlining.set(session, inlines)?;
         }
-        if !self.is_tiered() || !is_folded(table) {
+        if !self.is_tiered() || !is_by_rowids(table) {
             return self.upsert(table, changes);
         }
         // New keys make a base file of their own, and changed rows a delta.

@@ -1,9 +1,11 @@
 //! What the ranges of a table are ranges of: its rowids or, if it has another key, the times of its rows.
 
 use super::rules::{DAY_MS, Rules};
-use crate::schema::{MirrorTable, quote};
+use crate::schema::{Cell, ColumnType, MirrorTable, fit, quote};
+use crate::source::Row;
 use crate::target::delta;
-use crate::target::ranges::Ranges;
+use crate::target::netting::Net;
+use crate::target::ranges::{Ranges, rowid};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Axis {
@@ -34,6 +36,31 @@ impl Axis {
             Axis::Whole => "0::BIGINT".to_string(),
         }
     }
+
+    /// Where a changed row is. A time is not known of a row that is deleted, nor before a mapping has made the row.
+    pub fn position_of(self, table: &MirrorTable, (key, net): &(Row, Net)) -> Option<i64> {
+        match self {
+            Axis::Rowid => rowid(key),
+            Axis::Time(_) if table.projection.is_some() => None,
+            Axis::Time(place) => {
+                let column = table.columns.get(place)?.column_type;
+                match (column, fit(net.value(place)?, column)?.cell()) {
+                    (ColumnType::Date, Cell::Integer(days)) => days.checked_mul(DAY_MS),
+                    (ColumnType::Timestamp, Cell::Integer(micros)) => Some(micros.div_euclid(1000)),
+                    _ => None,
+                }
+            }
+            Axis::Whole => Some(0),
+        }
+    }
+}
+
+/// The position of rows without a time.
+pub const TIMELESS: i64 = i64::MAX;
+
+/// Where a row is by a column of times. It is never NULL.
+pub fn time_position(column: &str, data_type: &str) -> String {
+    format!("coalesce(epoch_ms({}), {TIMELESS})", time_of(column, data_type))
 }
 
 /// The place of a column of times among those that are shown. It may have been widened to hold other values too.

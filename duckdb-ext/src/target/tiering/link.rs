@@ -137,7 +137,7 @@ impl Link {
     }
 }
 
-/// `_maniac_read(key, number)` is true, and counts the keys as read. A view outlives the process that has made it: then there is
+/// `_maniac_read(position, number)` is true, and counts the rows as read. A view outlives the process that has made it: then there is
 /// nobody to count.
 pub static READ_FILTER: FilterFunction =
     FilterFunction { name: "_maniac_read", set: |loans, number| Some(loans.get::<Reads>(number).unwrap_or_default()) };
@@ -149,6 +149,8 @@ pub struct Reads {
     /// Its name in the source, in lower case.
     pub table: String,
     pub columns: Vec<String>,
+    /// All rows have one position, so that no filter has to look at them.
+    pub is_whole: bool,
 }
 
 impl Reads {
@@ -158,10 +160,13 @@ impl Reads {
         }
     }
 
-    /// Counts columns by their places.
-    pub fn count_columns(&self, places: &[usize]) {
+    /// Counts a query that asks for the columns at these places.
+    pub fn count_query(&self, places: &[usize]) {
         let columns = places.iter().filter_map(|place| self.columns.get(*place));
-        self.count(|counts| columns.for_each(|column| counts.count_column(&self.table, column, false, now_ms())));
+        self.count(|counts| {
+            columns.for_each(|column| counts.count_column(&self.table, column, false, now_ms()));
+            counts.count_rows(&self.table, self.is_whole.then_some(0).into_iter(), false, now_ms());
+        });
     }
 }
 

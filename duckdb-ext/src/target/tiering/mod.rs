@@ -18,7 +18,7 @@ mod rules;
 mod survey;
 mod temperature;
 
-pub use axis::{Axis, time_column, time_in, time_within};
+pub use axis::{Axis, time_column, time_in, time_position, time_within};
 pub use link::{Link, READ_FILTER, Reads};
 pub use rules::{Rules, Season};
 pub use survey::{File, LakeTable, Survey};

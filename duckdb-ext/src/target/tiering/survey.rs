@@ -4,11 +4,16 @@ use std::collections::HashMap;
 
 use maniac_base::Version;
 
+use super::axis::Axis;
+use super::rules::DAY_MS;
+use super::temperature::Slices;
 use crate::schema::{Mappings, MirrorTable};
 use crate::target::ranges::Ranges;
 
 /// A slice of a table has about so many rows: a row group of DuckDB's. It is what moves in one step, and has a temperature.
 const SLICE_BITS: u32 = 17;
+/// A slice of times has a thousand years at most, so that its ends are times too.
+const MOST_TIME_BITS: u32 = 45;
 
 #[derive(Debug)]
 pub struct Survey {
@@ -96,6 +101,21 @@ impl LakeTable {
     /// The keys of a slice differ in so many of their lowest bits. The sparser they are, the more.
     pub fn slice_bits(&self) -> u32 {
         let span = self.span().map_or(0, |(least, greatest)| greatest.abs_diff(least));
-        (SLICE_BITS + (span / self.rows().max(1)).max(1).ilog2()).min(i64::BITS - 2)
+        let most = if self.table.key_is_rowid { i64::BITS - 2 } else { MOST_TIME_BITS };
+        (SLICE_BITS + (span / self.rows().max(1)).max(1).ilog2()).min(most)
+    }
+
+    pub fn slices(&self, axis: Axis) -> Slices {
+        let (all, bytes) = (self.rows().max(1), self.files.iter().map(|file| file.bytes).sum::<u64>());
+        // Rows at one position can't be parted.
+        let together = match (axis, self.span()) {
+            (Axis::Whole, _) => all,
+            (Axis::Time(place), Some((oldest, newest))) if self.table.shown()[place].1 == "DATE" => {
+                all / (newest.abs_diff(oldest) / DAY_MS.unsigned_abs() + 1)
+            }
+            _ => 1,
+        };
+        let rows = all.min(1 << SLICE_BITS).max(together);
+        Slices { axis, bits: self.slice_bits(), rows, bytes: bytes as f64 * rows as f64 / all as f64 }
     }
 }

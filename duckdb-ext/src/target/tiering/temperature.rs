@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use super::axis::{Axis, TIMELESS};
 use crate::target::ranges::Ranges;
 
 /// A slice comes when two looks in a row find it above the first, and may go when it is below the second.
@@ -88,28 +89,48 @@ impl Heat {
     }
 }
 
-#[derive(Debug, Default)]
-struct Table {
-    /// A slice's number is any of its keys without so many bits.
-    bits: u32,
+/// How a table is cut into slices.
+#[derive(Clone, Copy, Debug)]
+pub struct Slices {
+    pub axis: Axis,
+    /// A slice's number is any of its positions without so many bits.
+    pub bits: u32,
     /// Of each slice, about.
-    rows: u64,
-    bytes: f64,
-    slices: BTreeMap<i64, Heat>,
-    columns: BTreeMap<String, Heat>,
+    pub rows: u64,
+    pub bytes: f64,
 }
 
-impl Table {
-    fn keys(&self, slice: i64) -> (i64, i64) {
-        (slice << self.bits, slice << self.bits | ((1 << self.bits) - 1))
+impl Slices {
+    /// `None` for rows that are hot anyway.
+    fn number(&self, position: i64) -> Option<i64> {
+        match self.axis {
+            Axis::Whole => Some(0),
+            Axis::Time(_) if position == TIMELESS => None,
+            Axis::Time(_) | Axis::Rowid => Some(position >> self.bits),
+        }
     }
+
+    fn range(&self, number: i64) -> (i64, i64) {
+        match self.axis {
+            Axis::Whole => (i64::MIN, i64::MAX),
+            Axis::Time(_) | Axis::Rowid => (number << self.bits, number << self.bits | ((1 << self.bits) - 1)),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Table {
+    cut: Slices,
+    slices: BTreeMap<i64, Heat>,
+    columns: BTreeMap<String, Heat>,
 }
 
 /// What is told of a slice, or of a column.
 pub struct Reading {
     pub table: String,
     pub column: Option<String>,
-    pub keys: Option<(i64, i64)>,
+    /// Its first and its last position.
+    pub slice: Option<(Axis, (i64, i64))>,
     pub reads: u64,
     pub changes: u64,
     pub last_ms: i64,
@@ -129,23 +150,26 @@ impl Thermometer {
         Thermometer { policy, tables: BTreeMap::new() }
     }
 
-    /// Learns which tables there are: the bits of their slices, their rows and their bytes. Of others nothing is counted.
-    pub fn learn(&mut self, tables: impl Iterator<Item = (String, u32, u64, u64)>) {
+    /// Learns which tables there are. Of others nothing is counted.
+    pub fn learn(&mut self, tables: impl Iterator<Item = (String, Slices)>) {
         let mut known = std::mem::take(&mut self.tables);
-        for (name, bits, rows, bytes) in tables {
-            // Keys that are a bit sparser or denser than before are no reason to begin anew.
-            let table = known.remove(&name).filter(|table| table.bits.abs_diff(bits) < 2);
-            let mut table = table.unwrap_or(Table { bits, ..Table::default() });
-            table.rows = rows.clamp(1, 1 << 17);
-            table.bytes = bytes as f64 * table.rows as f64 / rows.max(1) as f64;
+        for (name, cut) in tables {
+            // Rows that are a bit sparser or denser than before are no reason to begin anew.
+            let is_near = |bits: u32| cut.axis == Axis::Whole || bits.abs_diff(cut.bits) < 2;
+            let table = match known.remove(&name).filter(|table| table.cut.axis == cut.axis && is_near(table.cut.bits))
+            {
+                Some(table) => Table { cut: Slices { bits: table.cut.bits, ..cut }, ..table },
+                None => Table { cut, slices: BTreeMap::new(), columns: BTreeMap::new() },
+            };
             self.tables.insert(name, table);
         }
     }
 
-    pub fn count_rows(&mut self, table: &str, keys: impl Iterator<Item = i64>, is_change: bool, now_ms: i64) {
+    pub fn count_rows(&mut self, table: &str, positions: impl Iterator<Item = i64>, is_change: bool, now_ms: i64) {
         let Some(table) = self.tables.get_mut(table) else { return };
-        let mut last = None;
-        for slice in keys.map(|key| key >> table.bits).filter(|slice| last.replace(*slice) != Some(*slice)) {
+        let (cut, mut last) = (table.cut, None);
+        let slices = positions.filter_map(|position| cut.number(position));
+        for slice in slices.filter(|slice| last.replace(*slice) != Some(*slice)) {
             table.slices.entry(slice).or_default().count(is_change).add(&self.policy, now_ms);
         }
     }
@@ -161,9 +185,9 @@ impl Thermometer {
         let policy = self.policy;
         let mut wanted: Vec<(f64, u64, &mut Heat, i64)> = Vec::new();
         for (name, table) in &mut self.tables {
-            let old: Vec<bool> = table.slices.keys().map(|slice| is_old(name, table.keys(*slice))).collect();
+            let old: Vec<bool> = table.slices.keys().map(|slice| is_old(name, table.cut.range(*slice))).collect();
             for (heat, is_old) in table.slices.values_mut().zip(old) {
-                let temperature = heat.temperature(&policy, table.bytes, now_ms);
+                let temperature = heat.temperature(&policy, table.cut.bytes, now_ms);
                 let was_above = std::mem::replace(&mut heat.was_above, temperature > COMES);
                 let rank = match heat.hot_since_ms.take() {
                     _ if !is_old => None,
@@ -171,7 +195,7 @@ impl Thermometer {
                     Some(since) => (temperature >= GOES).then_some((temperature + MARGIN, since)),
                     None => (was_above && temperature > COMES).then_some((temperature, now_ms)),
                 };
-                wanted.extend(rank.map(|(rank, since)| (rank, table.rows, heat, since)));
+                wanted.extend(rank.map(|(rank, since)| (rank, table.cut.rows, heat, since)));
             }
         }
         wanted.sort_by(|one, other| other.0.total_cmp(&one.0));
@@ -183,25 +207,28 @@ impl Thermometer {
         }
     }
 
-    /// The keys of a table that the last look has found hot.
+    /// The ranges of a table that the last look has found hot.
     pub fn hot(&self, table: &str) -> Ranges {
         let Some(table) = self.tables.get(table) else { return Ranges::default() };
         table
             .slices
             .iter()
             .filter(|(_, heat)| heat.hot_since_ms.is_some())
-            .map(|(slice, _)| table.keys(*slice))
+            .map(|(slice, _)| table.cut.range(*slice))
             .collect()
     }
 
     pub fn readings(&self, now_ms: i64) -> Vec<Reading> {
         let of_table = |(name, table): (&String, &Table)| {
-            let slices = table.slices.iter().map(|(slice, heat)| (None, Some(table.keys(*slice)), table.bytes, heat));
+            let slices = table
+                .slices
+                .iter()
+                .map(|(slice, heat)| (None, Some((table.cut.axis, table.cut.range(*slice))), table.cut.bytes, heat));
             let columns = table.columns.iter().map(|(column, heat)| (Some(column.clone()), None, 0.0, heat));
-            let readings = slices.chain(columns).map(|(column, keys, bytes, heat)| Reading {
+            let readings = slices.chain(columns).map(|(column, slice, bytes, heat)| Reading {
                 table: name.clone(),
                 column,
-                keys,
+                slice,
                 reads: heat.reads.all,
                 changes: heat.changes.all,
                 last_ms: heat.last_ms(),

@@ -9,7 +9,8 @@ const BITS: u32 = 17;
 /// One table of many slices, of which so many may be hot.
 fn thermometer(room: u64) -> Thermometer {
     let mut thermometer = Thermometer::new(Policy { half_life_ms: HOUR, weights: [6.0, 4.0, 1.0], rows: room << BITS });
-    thermometer.learn([("t".to_string(), BITS, 1 << 30, 1 << 34)].into_iter());
+    let slices = Slices { axis: Axis::Rowid, bits: BITS, rows: 1 << 17, bytes: f64::from(1 << 21) };
+    thermometer.learn([("t".to_string(), slices)].into_iter());
     thermometer
 }
 
