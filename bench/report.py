@@ -47,11 +47,9 @@ def series(cells, pattern):
 
 
 def frontier(area, axes):
-    for name, cells in rows(area, "1 : 1"):
-        points = []
-        for clients, cell in list(cells.items())[1:]:
-            figures = iter(cell["numbers"])
-            points.append(tuple(next(figures) if count else 0 for count in numbers(clients)))
+    for (name, writing), (_, asking) in zip(rows(area, "transactions/s"), rows(area, "queries/s")):
+        clients = [column for column in writing | asking if " : " in column]
+        points = [tuple(cells[at]["numbers"][0] if at in cells else 0 for cells in (writing, asking)) for at in clients]
         best = [one for one in points if not any(other != one and other[0] >= one[0] and other[1] >= one[1] for other in points)]
         axes.plot(*zip(*sorted(best)), marker="o", label=name)
     axes.set(title="HATtrick: the frontier", xlabel="transactions a second", ylabel="queries a second")
@@ -115,6 +113,8 @@ CHARTS = {
 def draw(chart, area, directory):
     """Returns the Markdown that shows it."""
     figure, axes = pyplot.subplots(figsize=(10, 4.5), layout="constrained")
+    # There are ten colours, and some charts have more lines.
+    axes.set_prop_cycle(pyplot.cycler(linestyle=["-", "--"]) * pyplot.rcParams["axes.prop_cycle"])
     chart(area, axes)
     if not axes.has_data():
         sys.exit(f"report.py: the results have nothing for the chart {chart.__name__}")
@@ -130,7 +130,7 @@ def main(directory):
     for page in sorted((directory / "results").glob("*.md")):
         # Its links are relative to its folder.
         text = re.sub(r"\]\((?!\w+:|#)", "](results/", page.read_text())
-        commands = re.findall(r"^Command: (.*)", text, re.MULTILINE)
+        commands = [" ".join(lines.split()) for lines in re.findall(r"^Command: ((?:.+\n)+)", text, re.MULTILINE)]
         areas[page.stem] = area = {"measured": commands, "tables": list(tables(text))}
         sections += [text, *(draw(chart, area, directory) for chart in CHARTS.get(page.stem, []))]
     losses = (pathlib.Path(__file__).parent / "losses.md").read_text()

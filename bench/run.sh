@@ -39,9 +39,10 @@ for what in ${*:-sqlite store life writers capture delay backlog sustained mixed
         echo "$report"
         echo
         echo "Command: \`${MANIAC_BENCH_SCALE:+MANIAC_BENCH_SCALE=$MANIAC_BENCH_SCALE }bench/run.sh $what\`; commit $(git rev-parse --short HEAD 2>/dev/null || echo unknown)," \
-            "$(date -u +%Y-%m-%d); $(nproc) cores (${cpu:-unknown}), Linux $(uname -r)," \
-            "SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $(.venv/tools/duckdb --version | cut -d' ' -f1)." \
-            "Load average before (1 and 5 minutes): $load. It took $(($(date +%s) - began)) s."
+            "$(date -u +%Y-%m-%d)."
+        echo "$(nproc) cores (${cpu:-unknown}), Linux $(uname -r)," \
+            "SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $(.venv/tools/duckdb --version | cut -d' ' -f1)."
+        echo "Load average before (1 and 5 minutes): $load. It took $(($(date +%s) - began)) s."
     } | tee "$out/results/${what%=*}.md"
     echo
 done

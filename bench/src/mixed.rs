@@ -16,6 +16,7 @@ const MILLISECONDS: u64 = 12_000;
 const ROUNDS: usize = 3;
 const QUESTION: &str = "SELECT c % 10 AS g, count(*), sum(a), avg(d) FROM orders GROUP BY 1 ORDER BY 3 DESC";
 const QUICK: &str = ", batch_timeout_ms := 20";
+const SLOW: &str = ", batch_timeout_ms := 100";
 const LAKE: &str = ", lake := 'lake'";
 
 /// Their names, DuckDB's threads (0 for the writer alone), and the parameters of `maniac_attach`.
@@ -24,10 +25,10 @@ const MIRRORS: [(&str, u32, &[&str]); 9] = [
     ("native", 1, &[]),
     ("native, 2 threads", 2, &[]),
     ("native, batches of 20 ms", 1, &[QUICK]),
+    ("native, batches of 100 ms", 1, &[SLOW]),
     ("tiered, all rows hot", 1, &[LAKE, ", hot := '24 hours'"]),
     ("tiered, all rows hot, batches of 20 ms", 1, &[LAKE, ", hot := '24 hours'", QUICK]),
     ("tiered, no row hot", 1, &[LAKE, ", hot := '0 seconds'"]),
-    ("tiered, no row hot, batches of 20 ms", 1, &[LAKE, ", hot := '0 seconds'", QUICK]),
     ("DuckLake", 1, &[LAKE]),
 ];
 

@@ -15,23 +15,42 @@ const FLUSHES: u64 = 50;
 /// As many as make a flush due.
 const ROWS_OF_FLUSH: u64 = 20_000;
 const FLUSHES_OF_MAINTENANCE: u64 = 10;
+const ROWID: &str = "INTEGER PRIMARY KEY";
+const TEXT: &str = "TEXT PRIMARY KEY DEFAULT (hex(randomblob(8)))";
+
+struct Case {
+    changes: &'static str,
+    /// The declaration of the key.
+    key: &'static str,
+    updates: bool,
+    /// Only cold files are in S3.
+    is_cold: bool,
+}
+
+const CASES: [Case; 5] = [
+    Case { changes: "new rows", key: ROWID, updates: false, is_cold: false },
+    Case { changes: "new rows", key: ROWID, updates: false, is_cold: true },
+    Case { changes: "random updates", key: ROWID, updates: true, is_cold: false },
+    Case { changes: "random updates", key: ROWID, updates: true, is_cold: true },
+    Case { changes: "random updates, a text as the key", key: TEXT, updates: true, is_cold: false },
+];
 
 pub fn run() -> Outcome<String> {
     let (rows, flushes) = (ROWS / scale(), FLUSHES / scale().min(5));
     let head =
         ["changes", "in S3", "s", "flushed, MB", "compacted, MB", "amplification", "files", "PUT, POST", "GET, HEAD"];
     let mut table = Table::new(&head);
-    for (changes, updates) in [("new rows", false), ("random updates", true)] {
-        for (place, is_cold) in [("the whole lake", false), ("files that maintenance finds", true)] {
-            eprintln!("tiers: {changes}, {place}");
-            let figures = measure(rows, flushes, updates, is_cold)?;
-            table.add([changes.to_string(), place.to_string()].into_iter().chain(figures.map(number)));
-        }
+    for (folder, case) in CASES.iter().enumerate() {
+        let place = if case.is_cold { "files that maintenance finds" } else { "the whole lake" };
+        eprintln!("tiers: {}, {place}", case.changes);
+        let figures = measure(rows, flushes, case, folder)?;
+        table.add([case.changes.to_string(), place.to_string()].into_iter().chain(figures.map(number)));
     }
     Ok(format!(
-        "## The lake of a tiered mirror\n\nA table of {} rows, of which none is hot, and {} changes: a flush after each {}, and \
-         maintenance after each {FLUSHES_OF_MAINTENANCE} flushes. Amplification is all bytes that are written by those that flushes \
-         write. The S3 server is on the same machine. Files are those of rows at the end.\n\n{}",
+        "## The lake of a tiered mirror\n\nA table of {} rows, of which none is hot, and {} changes.\n\
+         A flush comes after each {}, and maintenance after each {FLUSHES_OF_MAINTENANCE} flushes.\n\
+         Amplification is all bytes that are written by those that flushes write.\n\
+         The S3 server is on the same machine. Files are those of rows at the end.\n\n{}",
         number(rows as f64),
         number((flushes * ROWS_OF_FLUSH) as f64),
         number(ROWS_OF_FLUSH as f64),
@@ -39,7 +58,8 @@ pub fn run() -> Outcome<String> {
     ))
 }
 
-fn measure(rows: u64, flushes: u64, updates: bool, is_cold: bool) -> Outcome<[f64; 7]> {
+fn measure(rows: u64, flushes: u64, case: &Case, folder: usize) -> Outcome<[f64; 7]> {
+    let Case { key, updates, is_cold, .. } = *case;
     let (directory, tools, (server, bucket)) = (scratch()?, Tools::find(), lakes::s3()?);
     let proxy = Proxy::before(server, 0)?;
     let writer = Engine::Maniac.open(directory.path(), "shop")?;
@@ -49,10 +69,11 @@ fn measure(rows: u64, flushes: u64, updates: bool, is_cold: bool) -> Outcome<[f6
              SELECT abs(random() % 1000), hex(randomblob(8)) FROM s"
         )
     };
-    writer
-        .execute_batch("PRAGMA synchronous = OFF; CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, payload TEXT)")?;
+    writer.execute_batch(&format!(
+        "PRAGMA synchronous = OFF; PRAGMA cache_size = -500000; CREATE TABLE t(id {key}, n INTEGER, payload TEXT)"
+    ))?;
     writer.execute_batch(&insert(rows))?;
-    let url = format!("s3://{bucket}/tiers-{updates}-{is_cold}");
+    let url = format!("s3://{bucket}/tiers-{folder}");
     let (data, cold) =
         if is_cold { ("files", format!(", warm := '0 seconds', cold := '{url}'")) } else { (&*url, String::new()) };
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
@@ -69,7 +90,7 @@ fn measure(rows: u64, flushes: u64, updates: bool, is_cold: bool) -> Outcome<[f6
     ))?;
     drop(proxy.requests());
     let (mut dice, mut took) = (Dice::seeded(1), Duration::ZERO);
-    let mut update = writer.prepare("UPDATE t SET n = n + 1 WHERE id = ?1")?;
+    let mut update = writer.prepare("UPDATE t SET n = n + 1 WHERE rowid = ?1")?;
     for flush in 1..=flushes {
         writer.execute_batch("BEGIN")?;
         match updates {

@@ -1,6 +1,6 @@
 """Clients that ask, as threads of one process, in SQLite or DuckDB. Each line of standard input is a command; what it prints
 ends with the line "done"."""
-import sys, threading, time
+import itertools, sys, threading, time
 
 engine, file = sys.argv[1:]
 if engine == 'sqlite':
@@ -14,21 +14,24 @@ else:
     connect = main.cursor
 
 queries, opening, before, repeated = [], [], [], []
+# The queries take turns, also from one `ask` to the next.
+turns = itertools.count()
 
 
-def client(number, until):
+def text(row):
+    return '|'.join(map(str, row))
+
+
+def client(until, answers):
     connection = connect()
     for sql in opening:
         connection.execute(sql)
-    place = number * 5
     while time.time() < until:
-        start = time.time_ns()
+        start, place = time.time_ns(), next(turns) % len(queries)
         for sql in before:
             connection.execute(sql)
-        rows = connection.execute(queries[place % len(queries)]).fetchall()
-        # In one piece, so that the threads' lines stay whole.
-        print(' '.join(map(str, [start, time.time_ns() - began, *rows[0][:writers]])) + '\n', end='', flush=True)
-        place += 1
+        rows = connection.execute(queries[place]).fetchall()
+        answers.append((start, time.time_ns() - began, place, rows))
 
 
 def repeat(seconds, sql, until):
@@ -54,15 +57,18 @@ for line in sys.stdin:
         queries.append(rest)
     elif command == 'answer':
         for row in main.execute(rest).fetchall():
-            print(*row, sep='|')
+            print(text(row))
         print('done', flush=True)
     elif command == 'ask':
-        clients, milliseconds, writers = map(int, rest.split())
+        clients, milliseconds = map(int, rest.split())
         began, until = time.time_ns(), time.time() + milliseconds / 1000
-        threads = [threading.Thread(target=client, args=(n, until)) for n in range(clients)]
+        answers = []
+        threads = [threading.Thread(target=client, args=(until, answers)) for _ in range(clients)]
         threads += [threading.Thread(target=repeat, args=(seconds, sql, until)) for seconds, sql in repeated if clients]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
+        for *numbers, rows in answers:
+            print(*numbers, *map(text, rows), sep='\t')
         print('done', flush=True)

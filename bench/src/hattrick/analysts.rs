@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use maniac_sql_tests::python::WITH_DUCKLAKE;
 use maniac_sql_tests::tools::{python, workspace_root};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::data::WRITERS;
 use crate::Outcome;
@@ -25,6 +26,10 @@ pub struct Answer {
     pub after: Duration,
     /// The last transaction of each writer that it shows.
     pub seen: Vec<u64>,
+    /// Which of the queries it was.
+    pub query: usize,
+    /// With `|` between their values.
+    pub rows: Vec<String>,
 }
 
 impl Analysts {
@@ -67,17 +72,31 @@ impl Analysts {
     /// Lets so many clients ask without pause.
     pub fn work(&mut self, clients: usize, time: Duration) -> Outcome<Vec<Answer>> {
         let answer = |line: &String| -> Outcome<Answer> {
-            let mut numbers = line.split(' ').map(str::parse);
-            let start = numbers.next().ok_or("an empty line")??;
-            let after = Duration::from_nanos(numbers.next().ok_or("a short line")??);
-            Ok(Answer { start, after, seen: numbers.collect::<Result<_, _>>()? })
+            let fields: Vec<&str> = line.split('\t').collect();
+            let [start, after, query, first, ..] = fields[..] else {
+                return Err(format!("a short line: {line}").into());
+            };
+            Ok(Answer {
+                start: start.parse()?,
+                after: Duration::from_nanos(after.parse()?),
+                seen: first.split('|').take(WRITERS).map(str::parse).collect::<Result<_, _>>()?,
+                query: query.parse()?,
+                rows: fields[3..].iter().map(|row| row.to_string()).collect(),
+            })
         };
-        self.ask(&format!("ask {clients} {} {WRITERS}", time.as_millis()))?.iter().map(answer).collect()
+        self.ask(&format!("ask {clients} {}", time.as_millis()))?.iter().map(answer).collect()
     }
 
-    pub fn end(mut self) -> Outcome<()> {
-        drop(self.commands);
-        self.process.wait()?;
-        Ok(())
+    /// Stops the process or lets it go on, so that what a system does in the background falls into its own turns.
+    pub fn set_stopped(&self, stopped: bool) -> Outcome<()> {
+        Ok(kill_process(Pid::from_child(&self.process), if stopped { Signal::STOP } else { Signal::CONT })?)
+    }
+}
+
+impl Drop for Analysts {
+    /// One that is stopped would never see the end of its input.
+    fn drop(&mut self) {
+        _ = self.process.kill();
+        _ = self.process.wait();
     }
 }

@@ -6,8 +6,8 @@ use std::thread;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::analysts::Analysts;
-use super::queries::queries;
+use super::analysts::{Analysts, Answer};
+use super::queries::{queries, with_freshness};
 use super::systems::System;
 use crate::Outcome;
 use crate::engine::Engine;
@@ -40,6 +40,28 @@ impl Answers {
         }
         Ok(())
     }
+}
+
+/// Fails unless SQLite gives each answer too, at the version of the store that has just the transactions which it shows. `filled` is
+/// the version before the first of them.
+pub fn check_at_their_versions(system: &System, directory: &Path, filled: u64, answers: &[&Answer]) -> Outcome<()> {
+    let check = |answer: &&Answer| -> Outcome<()> {
+        let version = filled + answer.seen.iter().sum::<u64>();
+        let connection = Engine::Maniac.open_with(directory, "shop", &format!("&at={version}"))?;
+        connection.pragma_update(None, "cache_size", -1_000_000)?;
+        let query = with_freshness(&queries()[answer.query]);
+        // The join with the writers' numbers need not keep the order.
+        let [mut found, mut wanted] = [answer.rows.clone(), rows(&connection, &query)?];
+        found.sort();
+        wanted.sort();
+        match found == wanted {
+            true => Ok(()),
+            false => {
+                Err(format!("{} at version {version}: {query}: {found:?}, and not {wanted:?}", system.name).into())
+            }
+        }
+    };
+    side_by_side([0, 1], |half| answers.iter().skip(half).step_by(2).try_for_each(check)).map(drop)
 }
 
 fn rows(connection: &Connection, query: &str) -> Outcome<Vec<String>> {

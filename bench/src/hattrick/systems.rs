@@ -12,7 +12,7 @@ pub struct System {
     pub engine: (&'static str, &'static str),
     /// Its commands before the first question.
     pub commands: Vec<String>,
-    /// Brings what is asked up to date, once nobody writes.
+    /// Brings what is asked up to date, while nobody writes.
     pub settle: String,
 }
 
@@ -42,7 +42,6 @@ pub fn systems() -> Vec<System> {
             format!("opening USE {schema}"),
         ]
     };
-    let tiered = |hot: &str| lake(&format!(", hot := '{hot}'{STREAMING}"), "shop");
     let with = |mut commands: Vec<String>, more: &[String]| {
         commands.extend_from_slice(more);
         commands
@@ -50,6 +49,7 @@ pub fn systems() -> Vec<System> {
     let duckdb = ("duckdb", "olap.db");
     let system =
         |name, store, engine, commands, settle: &str| System { name, store, engine, commands, settle: settle.into() };
+    let mirror = |name, commands, settle: &str| system(name, Engine::Maniac, duckdb, commands, settle);
     vec![
         system("SQLite for both", Engine::Stock, ("sqlite", "shop.db"), Vec::new(), "SELECT 1"),
         system("sqlite_scanner", Engine::Stock, duckdb, with(live(), &["opening USE live".into()]), "SELECT 1"),
@@ -60,17 +60,21 @@ pub fn systems() -> Vec<System> {
             with(live(), &[format!("run {copy}"), format!("every 5 {copy}")]),
             &copy,
         ),
-        system("native mirror", Engine::Maniac, duckdb, native(""), WAIT),
-        system("native mirror, streaming", Engine::Maniac, duckdb, native(STREAMING), WAIT),
-        system(
-            "native mirror, after `maniac_wait`",
-            Engine::Maniac,
-            duckdb,
-            with(native(STREAMING), &[format!("before {WAIT}")]),
+        mirror(
+            "native mirror, paused",
+            native(""),
+            &format!("CALL maniac_resume('shop'); {WAIT}; CALL maniac_pause('shop')"),
+        ),
+        mirror("native mirror, batches of 100 ms", native(", batch_timeout_ms := 100"), WAIT),
+        mirror("native mirror", native(""), WAIT),
+        mirror("native mirror, streaming", native(STREAMING), WAIT),
+        mirror(
+            "native mirror, batches of 100 ms and `maniac_wait`",
+            with(native(", batch_timeout_ms := 100"), &[format!("before {WAIT}")]),
             WAIT,
         ),
-        system("DuckLake mirror", Engine::Maniac, duckdb, lake("", "lake.shop"), WAIT),
-        system("tiered mirror, streaming, all rows hot", Engine::Maniac, duckdb, tiered("24 hours"), WAIT),
-        system("tiered mirror, streaming, no row hot", Engine::Maniac, duckdb, tiered("0 seconds"), WAIT),
+        mirror("DuckLake mirror", lake("", "lake.shop"), WAIT),
+        mirror("tiered mirror, all rows hot", lake(", hot := '24 hours'", "shop"), WAIT),
+        mirror("tiered mirror, streaming, no row hot", lake(&format!(", hot := '0 seconds'{STREAMING}"), "shop"), WAIT),
     ]
 }
