@@ -29,6 +29,8 @@ const ROUNDS: usize = 3;
 const MILLISECONDS: u64 = 2_500;
 /// The balanced point takes so many times as long, since its ages make percentiles.
 const LONGER: u32 = 3;
+/// And so many times as long a writer works in front of each turn, unmeasured.
+const WARM_UP: u32 = 2;
 
 /// Clients that write, and that ask.
 const POINTS: [(usize, usize); 8] = [(0, 1), (0, 2), (1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (2, 2)];
@@ -73,7 +75,7 @@ pub fn run(orders: Option<u64>) -> Outcome<String> {
     for round in 1..=ROUNDS {
         for (trial, figures) in trials.iter_mut().zip(&mut all) {
             eprintln!("hattrick: {}, round {round} of {ROUNDS}", figures.name);
-            figures.rounds.push(trial.turn(&points)?);
+            figures.rounds.push(trial.turn(time * WARM_UP, &points)?);
         }
     }
     let checked = trials.into_iter().map(Trial::end).sum::<Outcome<usize>>()?;
@@ -81,6 +83,7 @@ pub fn run(orders: Option<u64>) -> Outcome<String> {
         "## HATtrick\n\n\
          {} orders (scale factor {:.2}), synchronous FULL, one thread of DuckDB's.\n\
          The systems take turns for {ROUNDS} rounds, of {time:?} at each point and {:?} at 1 : 1.\n\
+         Each turn begins with {:?} of writing that don't count.\n\
          Figures are medians of the rounds, with the least and the greatest.\n\
          The paused mirror is a control: DuckDB asks tables that rest, beside writers of a store.\n\n\
          By clients that write and clients that ask:\n\n{}\n{}\n\
@@ -95,6 +98,7 @@ pub fn run(orders: Option<u64>) -> Outcome<String> {
         number(size.orders as f64),
         size.orders as f64 / ORDERS as f64,
         time * LONGER,
+        time * WARM_UP,
         rates(&all, "transactions/s", |(writing, _)| writing > 0, |at| at.transactions),
         rates(&all, "queries/s", |(_, asking)| asking > 0, |at| at.queries),
         balanced(&all),

@@ -79,13 +79,15 @@ impl Trial {
         Ok(Trial { system, analysts, writers, orders, version, under_load, directory })
     }
 
-    /// Measures each point for its time: so many clients that write, and so many that ask. The system is up to date afterwards.
-    pub fn turn(&mut self, points: &[((usize, usize), Duration)]) -> Outcome<Vec<Measured>> {
+    /// Measures each point for its time: so many clients that write, and so many that ask.
+    pub fn turn(&mut self, warm_up: Duration, points: &[((usize, usize), Duration)]) -> Outcome<Vec<Measured>> {
         // What others have written does not go to the disk beside the first commits.
         rustix::fs::sync();
         self.analysts.set_stopped(false)?;
-        let measured = points.iter().map(|(clients, time)| self.measure(*clients, *time)).collect::<Outcome<_>>()?;
+        // After the rest since its last turn, the first seconds of a writer are slow.
+        self.measure((1, 0), warm_up)?;
         self.analysts.ask(&format!("answer {}", self.system.settle))?;
+        let measured = points.iter().map(|(clients, time)| self.measure(*clients, *time)).collect::<Outcome<_>>()?;
         self.analysts.set_stopped(true)?;
         Ok(measured)
     }
