@@ -20,6 +20,6 @@ mod temperature;
 
 pub use axis::{Axis, time_column, time_in, time_position, time_within};
 pub use link::{Link, READ_FILTER, Reads};
-pub use rules::{Rules, Season};
+pub use rules::{Policy, Rules, Season};
 pub use survey::{File, LakeTable, Survey};
-pub use temperature::{Policy, Reading};
+pub use temperature::Reading;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::temperature::Policy;
 use crate::config::Tiers;
 use crate::schema::Pairs;
 use crate::schema::time::date_text;
@@ -25,6 +24,16 @@ pub struct Rules {
     /// A file is written anew when more than this part of its rows is deleted.
     pub dirty_ratio: f64,
     pub temperature: Option<Policy>,
+}
+
+/// How temperatures are computed, and how far they count.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Policy {
+    pub half_life_ms: i64,
+    /// Of frequency, recency and size.
+    pub weights: [f64; 3],
+    /// At most so many rows are hot by their temperature.
+    pub rows: u64,
 }
 
 /// `every January: year(d) = year(now()) - 1`, or a condition alone, which holds all the time.

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::axis::{Axis, TIMELESS};
+use super::rules::Policy;
 use crate::target::ranges::Ranges;
 
 /// A slice comes when two looks in a row find it above the first, and may go when it is below the second.
@@ -26,15 +27,6 @@ const MARGIN: f64 = 0.1;
 const TICK_MS: i64 = 100;
 const HALF_FREQUENCY: f64 = 4.0;
 const HALF_SIZE: f64 = (16 << 20) as f64;
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Policy {
-    pub half_life_ms: i64,
-    /// Of frequency, recency and size.
-    pub weights: [f64; 3],
-    /// At most so many rows are hot by their temperature.
-    pub rows: u64,
-}
 
 /// How often something was read or changed.
 #[derive(Clone, Copy, Debug, Default)]
