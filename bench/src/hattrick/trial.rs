@@ -122,11 +122,21 @@ impl Trial {
     /// many were of the first kind.
     pub fn end(mut self) -> Outcome<usize> {
         let (system, directory) = (&self.system, self.directory.path());
+        self.analysts.set_stopped(false)?;
         if let Some(version) = self.version {
+            // A mirror that has stopped would give right answers too, of an old version.
+            self.analysts.ask(&format!("answer {}", system.settle))?;
+            let shown = self.analysts.ask("answer SELECT txn FROM freshness ORDER BY client")?;
+            let committed: Vec<String> = self.writers.iter().map(|writer| writer.commits.len().to_string()).collect();
+            if shown != committed {
+                return Err(format!("{}: shows {shown:?} transactions, and not {committed:?}", system.name).into());
+            }
+            if self.under_load.is_empty() {
+                return Err(format!("{}: gave no answer under load", system.name).into());
+            }
             let answers: Vec<&Answer> = self.under_load.values().collect();
             return check_at_their_versions(system, directory, version, &answers).map(|()| answers.len());
         }
-        self.analysts.set_stopped(false)?;
         Answers::of(system.store, directory)?.check(system, &mut self.analysts).map(|()| 0)
     }
 }
