@@ -1,63 +1,61 @@
 #!/bin/sh
-# Runs every suite, also after one failed, and ends with one line per suite. Arguments: the Python of the virtual
-# environment, then the Cargo.toml of each workspace.
+# Runs tests against dist/. The Makefile calls it after the setup and the build.
+#
+#   test.sh slt FILE    one .slt file, by its path or as folder/name
+#   test.sh fast        the unit tests, and the .slt files in the default configuration
+#   test.sh all [TEXT]  all workspaces, even after a failure; with TEXT, only tests whose names contain it
 set -u
-cd "$(dirname "$0")/.."
-python=$1
-shift
+cd "$(dirname "$0")/.." || exit
+root=$PWD
 
-# Like all other random tests, these have the same cases each day. `make torture` draws new ones.
-export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
+# A test takes two of these slots, or one if it mostly waits for servers (.config/nextest.toml).
+export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 3))}"
 
+# `--workspace` keeps the features of `make build`. With `-p`, Cargo would compile crates again.
+nextest() { cargo nextest run --locked --workspace --config-file "$root/.config/nextest.toml" "$@"; }
+
+case $1 in
+slt)
+    name=${2##*slt/}
+    name=${name%.slt}
+    [ -f "sql-tests/slt/$name.slt" ] ||
+        { echo "FILE='$2' names no file in sql-tests/slt/. Example: make slt FILE=merge/columns" >&2; exit 2; }
+    nextest --test slt -E "test(=$name)"
+    exit
+    ;;
+fast)
+    # In other configurations, a test's name has three parts: configuration/folder/file.
+    nextest --lib --test slt -E 'not test(/\/.*\//)'
+    exit
+    ;;
+esac
+
+only=${2:-}
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 
-# Runs "$@", and keeps its output and its status under a name. POSIX sh has no pipefail.
-run() {
-    log=$logs/$1
-    shift
-    { "$@" 2>&1; echo $? >"$log.status"; } | tee "$log"
-}
+suite() (
+    case $1 in
+    tools) exec .venv/bin/python -m unittest discover -q -s tools -p 'test_*.py' ;;
+    oracle) cd oracle ;;
+    # The tests preload a library that they do not link.
+    torture) cd torture && cargo build --locked -p maniac-faults ;;
+    esac && nextest ${only:+--no-tests=pass -- "$only"}
+)
 
-# The tests of a workspace, in its own directory, where its .cargo/config.toml counts.
-tests() {
-    niceness=$1 directory=$2
-    shift 2
-    nice -n "$niceness" env -C "$directory" cargo test --locked --workspace --no-fail-fast "$@"
-}
-
-# The root's tests wait much, for processes and servers. Meanwhile the others get the time that is left over. Those of
-# `torture` have processes that wait for each other too, and are only built.
-workspaces=$(dirname "$@")
-for workspace in $workspaces; do
-    case $workspace in
-    .) ;;
-    torture) tests 19 torture --no-run ;;
-    *) run "cargo $workspace" tests 19 "$workspace" ;;
-    esac
-done >/dev/null 2>&1 &
-beside=$!
-
-echo "== tools"
-run tools "$python" -m unittest discover -q -s tools -p 'test_*.py'
-for workspace in $workspaces; do
-    echo "== cargo $workspace"
-    [ "$workspace" = . ] || wait $beside
-    if [ -e "$logs/cargo $workspace" ]; then cat "$logs/cargo $workspace"; else run "cargo $workspace" tests 0 "$workspace"; fi
+suites="root oracle torture"
+[ -n "$only" ] || suites="tools $suites"
+for name in $suites; do
+    echo "== $name"
+    # POSIX sh has no pipefail.
+    { suite "$name" 2>&1 && touch "$logs/$name.ok"; } | tee "$logs/$name.log"
 done
 
-# One line with the counts that cargo's and unittest's own summaries give.
-summary() {
-    if [ "$(cat "$logs/$1.status")" = 0 ]; then verdict=ok; else verdict=FAILED failed=1; fi
-    counts=$(awk '
-        /^test result: / { for (i = 2; i <= NF; i++) { if ($i == "passed;") p += $(i-1); if ($i == "failed;") f += $(i-1); if ($i == "ignored;") g += $(i-1) } }
-        /^Ran [0-9]+ tests? in / { p += $2 }
-        END { printf "%d passed, %d failed, %d ignored", p, f, g }' "$logs/$1")
-    printf '%-8s %-22s %s\n' "$verdict" "$1" "$counts"
-}
-
 echo "== summary"
-failed=0
-summary tools
-for workspace in $workspaces; do summary "cargo $workspace"; done
-exit $failed
+status=0
+for name in $suites; do
+    if [ -e "$logs/$name.ok" ]; then verdict=ok; else verdict=FAILED status=1; fi
+    printf '%-7s %-8s %s\n' $verdict "$name" "$(sed -n 's/^ *Summary //p; /^Ran [0-9]/p' "$logs/$name.log")"
+done
+grep -q 'Summary.* [1-9][0-9]* tests\? run' "$logs"/*.log || { echo "No test ran${only:+ for ONLY=$only}." >&2; exit 1; }
+exit $status

@@ -59,7 +59,7 @@ fn load_extension(tools: &Tools) -> Outcome<()> {
 
 /// A directory on the disk that the build uses: the usual one for temporary files may be in memory.
 pub fn scratch() -> Outcome<tempfile::TempDir> {
-    let place = maniac_sql_tests::tools::workspace_root().join("bench/target");
+    let place = maniac_sql_tests::tools::workspace_root().join("target/bench");
     std::fs::create_dir_all(&place)?;
     Ok(tempfile::Builder::new().prefix("data-").tempdir_in(place)?)
 }

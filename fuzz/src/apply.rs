@@ -3,12 +3,12 @@
 //! An input picks a policy and edits a valid changeset. What is then applied succeeds, or fails with an error and changes
 //! nothing; the database stays whole, and the connection's settings as they were.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use maniac_base::Value;
 use maniac_changeset::{Item, Reader, Record, push_value};
-use rusqlite::{Connection, params};
+use maniac_sql_tests::{Expect, Failure, Kind, Session, Tools};
 
 use crate::edit::Input;
 
@@ -43,108 +43,75 @@ const CHANGES: &str = "
     UPDATE typed SET b = 2.5, t = 'neu' WHERE id = 2; INSERT INTO typed VALUES (3, 3, 'three', NULL);
 ";
 
-struct Place {
+/// A store with the tables above, open in the `sqlite3` command line.
+struct Fixture {
+    session: Session,
     directory: tempfile::TempDir,
-    connection: Connection,
-    /// What the tables hold on `main`.
+    /// A hash of the tables on `main`.
     content: String,
     valid: [Vec<u8>; 2],
 }
 
-static PLACE: LazyLock<Mutex<Place>> = LazyLock::new(|| Mutex::new(Place::new()));
+static FIXTURE: LazyLock<Mutex<Fixture>> = LazyLock::new(|| Mutex::new(Fixture::new()));
 
-/// The built extension, without the suffix.
-fn extension() -> PathBuf {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("dist");
-    std::env::var_os("MANIAC_DIST").map_or(default, PathBuf::from).join("maniac")
+fn open(directory: &Path, branch: &str) -> Session {
+    let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
+    session.open(&format!("file:shop.maniac?vfs=maniac&branch={branch}")).expect("a store");
+    session.text("PRAGMA foreign_keys = ON; PRAGMA synchronous = OFF");
+    session
 }
 
-fn open(directory: &Path, branch: &str) -> Connection {
-    let uri = format!("file:{}?vfs=maniac&branch={branch}", directory.join("shop.maniac").display());
-    let connection = Connection::open(uri).expect("a store");
-    connection.execute_batch("PRAGMA foreign_keys = ON; PRAGMA synchronous = OFF").expect("pragmas");
-    connection
+/// Hashes the types and values of all rows.
+fn content(session: &mut Session) -> String {
+    let queries: String = TABLES.iter().map(|table| format!("SELECT * FROM {table};")).collect();
+    session.text(&format!("SELECT hex(sha3_query('{queries}'))"))
 }
 
-fn content(connection: &Connection) -> String {
-    let mut out = String::new();
-    for table in TABLES {
-        let mut statement = connection.prepare(&format!("SELECT * FROM {table}")).expect("a table");
-        let columns = statement.column_count();
-        let mut rows = statement.query(()).expect("rows");
-        while let Some(row) = rows.next().expect("a row") {
-            let values: Vec<_> = (0..columns).map(|n| row.get_ref(n).expect("a value")).collect();
-            out.push_str(&format!("{table} {values:?}\n"));
-        }
-    }
-    out
-}
-
-fn text(connection: &Connection, sql: &str) -> String {
-    let value = connection.query_row(sql, (), |row| row.get::<_, rusqlite::types::Value>(0));
-    format!("{:?}", value.unwrap_or_else(|error| panic!("{sql}: {error}")))
-}
-
-impl Place {
-    fn new() -> Place {
-        let loader = Connection::open_in_memory().expect("memory");
-        // SAFETY: the extension is ours, built from this checkout.
-        #[allow(unsafe_code)]
-        unsafe {
-            loader.load_extension_enable().expect("a SQLite that loads extensions");
-            loader.load_extension(extension(), None::<&str>).expect("`make build` comes first");
-        }
+impl Fixture {
+    fn new() -> Fixture {
         let directory = tempfile::tempdir().expect("a directory");
-        let main = directory.path().join("shop.maniac");
-        let connection = Connection::open(format!("file:{}?vfs=maniac", main.display())).expect("a store");
-        connection.execute_batch(&format!("BEGIN; {SCHEMA} COMMIT; BEGIN; {CHANGES} COMMIT;")).expect("the tables");
-        let changeset = |from: i64, to: i64| -> Vec<u8> {
-            let sql = "SELECT maniac_changeset(?1, ?2)";
-            connection.query_row(sql, [from, to], |row| row.get(0)).expect("a changeset")
-        };
-        let forth = changeset(1, 2);
+        open(directory.path(), "main")
+            .text(&format!("PRAGMA foreign_keys = OFF; BEGIN; {SCHEMA} COMMIT; BEGIN; {CHANGES} COMMIT;"));
+        let mut session = open(directory.path(), "main");
+        let rows = session.run("SELECT maniac_changeset(1, 2)").expect("a changeset");
+        let maniac_sql_tests::Value::Blob(forth) = rows[0][0].clone() else { panic!("a changeset is a blob") };
         let back = maniac_changeset::invert(&forth).expect("a valid changeset");
-        let connection = open(directory.path(), "main");
-        Place { content: content(&connection), directory, connection, valid: [back, forth] }
+        Fixture { content: content(&mut session), directory, session, valid: [back, forth] }
     }
 
     fn try_one(&mut self, changeset: &[u8], policy: &str, on_branch: bool) {
         if !on_branch {
-            self.connection.execute_batch("BEGIN IMMEDIATE").expect("nobody else writes");
-            run(&self.connection, &self.content, changeset, policy);
-            self.connection.execute_batch("ROLLBACK").expect("a transaction is open");
-            assert!(content(&self.connection) == self.content, "a rollback takes all of it back");
+            self.session.text("BEGIN IMMEDIATE");
+            run(&mut self.session, &self.content, changeset, policy);
+            self.session.text("ROLLBACK");
+            assert!(content(&mut self.session) == self.content, "a rollback takes all of it back");
             return;
         }
         // As a transaction of its own, on a branch of its own.
-        let _: i64 =
-            self.connection.query_row("SELECT maniac_branch_create('tried')", (), |row| row.get(0)).expect("a branch");
-        let tried = open(self.directory.path(), "tried");
-        run(&tried, &self.content, changeset, policy);
-        assert!(tried.is_autocommit(), "a transaction was left open");
-        drop(tried);
-        text(&self.connection, "SELECT maniac_branch_drop('tried')");
+        self.session.text("SELECT maniac_branch_create('tried')");
+        let mut tried = open(self.directory.path(), "tried");
+        run(&mut tried, &self.content, changeset, policy);
+        tried.refuses("ROLLBACK", "no transaction is active");
+        tried.exit().expect("a clean exit");
+        self.session.text("SELECT maniac_branch_drop('tried')");
     }
 }
 
-fn run(connection: &Connection, before: &str, changeset: &[u8], policy: &str) {
-    let head = text(connection, "SELECT maniac_head()");
-    let applied =
-        connection.query_row("SELECT maniac_apply(?1, ?2)", params![changeset, policy], |row| row.get::<_, i64>(0));
-    match applied {
-        Ok(rows) => assert!(rows >= 0),
-        Err(error) => {
-            let error = error.to_string();
-            assert!(!error.contains("panic") && !error.contains("bug"), "{error}");
-            assert!(content(connection) == before, "changed in spite of an error: {error}");
-            assert_eq!(text(connection, "SELECT maniac_head()"), head, "{error}");
+fn run(session: &mut Session, before: &str, changeset: &[u8], policy: &str) {
+    let head = session.text("SELECT maniac_head()");
+    let literal = maniac_sql_tests::Value::Blob(changeset.to_vec());
+    match session.run(&format!("SELECT maniac_apply({literal}, '{policy}') >= 0")) {
+        Ok(rows) => assert_eq!(rows[0][0].to_string(), "1"),
+        Err(Failure::Refused(error)) => {
+            assert!(["panic", "bug", "Parse error"].iter().all(|word| !error.contains(word)), "{error}");
+            assert!(content(session) == before, "changed in spite of an error: {error}");
+            assert_eq!(session.text("SELECT maniac_head()"), head, "{error}");
         }
+        Err(failure) => panic!("{failure}"),
     }
-    let whole = "SELECT group_concat(integrity_check) FROM pragma_integrity_check";
-    assert_eq!(text(connection, whole), "Text(\"ok\")");
-    assert_eq!(text(connection, "PRAGMA foreign_keys"), "Integer(1)");
-    let dangling = "SELECT count(*) FROM pragma_foreign_key_check";
-    assert_eq!(text(connection, dangling), "Integer(0)", "foreign keys were enforced");
+    assert_eq!(session.text("PRAGMA integrity_check"), "ok");
+    assert_eq!(session.text("PRAGMA foreign_keys"), "1");
+    assert_eq!(session.text("SELECT count(*) FROM pragma_foreign_key_check"), "0", "foreign keys were enforced");
 }
 
 /// A well-formed changeset of the same tables: changes left out, there twice, or with other values.
@@ -200,11 +167,11 @@ pub fn apply(data: &[u8]) {
     let mut input = Input(data);
     let how = input.byte();
     let policy = ["abort", "replace", "omit"][usize::from(how) % 3];
-    let mut place = PLACE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut fixture = FIXTURE.lock().unwrap_or_else(PoisonError::into_inner);
     let changeset = if how >= 240 {
         input.0.to_vec()
     } else {
-        let mut changeset = place.valid[usize::from(how / 3) % 2].clone();
+        let mut changeset = fixture.valid[usize::from(how / 3) % 2].clone();
         if input.byte() % 2 == 0 {
             changeset = scramble(&changeset, &mut input);
         } else {
@@ -212,5 +179,5 @@ pub fn apply(data: &[u8]) {
         }
         changeset
     };
-    place.try_one(&changeset, policy, how / 6 % 8 == 0);
+    fixture.try_one(&changeset, policy, how / 6 % 8 == 0);
 }

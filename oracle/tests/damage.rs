@@ -103,6 +103,8 @@ fn tell_what_is_sound(damaged: &dyn PageSource, whole: &dyn PageSource, pages: &
 
 #[test]
 fn damage_is_an_error_or_a_result() {
+    let number = |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
+    let (first, cases) = (number("MANIAC_SEED", 0), number("MANIAC_CASES", 1000));
     for pragma in ["", "PRAGMA auto_vacuum = FULL;", "PRAGMA encoding = 'UTF-16le';"] {
         let mut case = Case::new(&format!(
             "PRAGMA page_size = 512; {pragma} CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT DEFAULT 'x', b REAL); \
@@ -127,7 +129,7 @@ fn damage_is_an_error_or_a_result() {
         let captured = tracker.capture(&before, &case.pages, &dirty).unwrap();
         assert!(told.iter().all(|told| *told == (captured.schema.clone(), captured.changeset.clone())));
         let (mut errors, mut results, mut most) = (0, 0, 0);
-        for seed in 0..4000 {
+        for seed in first..first + cases {
             let mut rng = Rng::new(seed);
             let mut damaged = Damaged::of(&case.pages);
             damaged.hurt(&mut rng);
@@ -147,6 +149,6 @@ fn damage_is_an_error_or_a_result() {
             most = most.max(damaged.reads.into_inner());
         }
         println!("{errors} errors, {results} results, at most {most} reads");
-        assert!(errors > 100 && results > 100);
+        assert!(errors > cases / 40 && results > cases / 40);
     }
 }

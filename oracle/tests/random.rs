@@ -1,4 +1,4 @@
-//! Random histories. A failure names its seed; `MANIAC_SEED=n cargo test --test random` runs that one alone.
+//! Random histories. A failure names its seed; `MANIAC_SEED=n MANIAC_CASES=1` runs that one alone.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,19 +18,14 @@ fn run(seed: u64, steps: u64) -> [usize; 3] {
         (0..steps).for_each(|_| history.step());
         [history.changes, history.spans.0, history.spans.1]
     }));
-    outcome.unwrap_or_else(|_| panic!("seed {seed} failed: MANIAC_SEED={seed} runs it alone"))
+    outcome.unwrap_or_else(|_| panic!("seed {seed} failed: MANIAC_SEED={seed} MANIAC_CASES=1 runs it alone"))
 }
 
 #[test]
 fn what_is_captured_is_what_sqlite_says() {
     let steps = number("MANIAC_STEPS").unwrap_or(30);
-    let seeds = match number("MANIAC_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => {
-            let first = number("MANIAC_FIRST_SEED").unwrap_or(1);
-            first..first + number("MANIAC_SEEDS").unwrap_or(60)
-        }
-    };
+    let first = number("MANIAC_SEED").unwrap_or(1);
+    let seeds = first..first + number("MANIAC_CASES").unwrap_or(60);
     println!("seeds {seeds:?}, {steps} transactions each");
     let next = AtomicU64::new(seeds.start);
     let sum = |[a, b, c]: [usize; 3], [x, y, z]: [usize; 3]| [a + x, b + y, c + z];

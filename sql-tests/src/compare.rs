@@ -2,10 +2,10 @@
 //!
 //! Both sides are brought to one canonical text per value, which names the storage class: `I:5`, `R:0.5`, `T:abc`.
 //! What a value must look like follows from the DuckDB column's type, so an INTEGER that arrived as text, or a REAL
-//! that lost a bit, differs. Rows are sorted on both sides and compared as multisets: neither side promises an order,
+//! that lost a bit, differs. Rows are compared as multisets: neither side promises an order,
 //! and tables without a key may hold equal rows.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use crate::session::{Failure, Session};
 use crate::value::{Value, parse_hex, shown_decimal};
@@ -30,7 +30,7 @@ pub fn table(sqlite: &mut Session, source: &str, duckdb: &mut Session, target: &
     }
     let kinds: Vec<ColumnKind> = mirrored.iter().map(|column| ColumnKind::of(&column.declared)).collect();
 
-    let mut balance: BTreeMap<Vec<String>, i64> = BTreeMap::new();
+    let mut balance: HashMap<Vec<String>, i64> = HashMap::new();
     let selected = columns.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", ");
     let left = sqlite.run(&format!("SELECT {selected} FROM {}", quote(source)))?;
     for row in &left {
@@ -48,8 +48,9 @@ pub fn table(sqlite: &mut Session, source: &str, duckdb: &mut Session, target: &
         return Ok(());
     }
     let side = |sign: i64| {
-        let rows: Vec<&Vec<String>> =
+        let mut rows: Vec<&Vec<String>> =
             balance.iter().filter(|(_, count)| count.signum() == sign).map(|(row, _)| row).collect();
+        rows.sort();
         let shown: String = rows.iter().take(SHOWN).map(|row| format!("\n    {}", row.join(" | "))).collect();
         let more = rows.len().saturating_sub(SHOWN);
         if more > 0 { format!("{shown}\n    and {more} more") } else { shown }

@@ -42,3 +42,9 @@ pub fn number(name: &str, default: u64) -> u64 {
     std::env::var(name)
         .map_or(default, |given| given.parse().unwrap_or_else(|_| panic!("{name} is no number: {given}")))
 }
+
+/// Returns every `MANIAC_STRIDE`th positive number. `offset` and `MANIAC_SEED` select the first.
+pub fn strided(default_stride: u64, offset: u64) -> impl Iterator<Item = u64> {
+    let stride = number("MANIAC_STRIDE", default_stride);
+    (1 + (offset + number("MANIAC_SEED", 0)) % stride..).step_by(stride as usize)
+}

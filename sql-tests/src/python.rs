@@ -43,7 +43,7 @@ def rows(connection):
 ";
 
 /// A watchdog, as `timeout` gives it: an ending process that hangs fails the test.
-const PATIENCE: &str = "60";
+const TIMEOUT_SECONDS: &str = "300";
 
 /// A directory with a store that has a table of 1,000 rows, and its writer.
 pub struct Host {
@@ -82,7 +82,7 @@ impl Host {
     pub fn python(&self, version: &str, script: &str) -> Output {
         let root = workspace_root();
         Command::new("timeout")
-            .args(["--signal=KILL", PATIENCE])
+            .args(["--signal=KILL", TIMEOUT_SECONDS])
             .arg(root.join(".venv/bin/python"))
             .args(["-c", &format!("{CONNECT}{script}")])
             .current_dir(self.directory.path())

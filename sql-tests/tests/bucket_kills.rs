@@ -5,12 +5,9 @@
 
 use std::path::Path;
 
+use maniac_sql_tests::dice::strided;
 use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Kind, Session, Tools, lakes};
-
-fn stride(default: usize) -> usize {
-    std::env::var("MANIAC_STRIDE").map_or(default, |stride| stride.parse().unwrap())
-}
 
 /// The last row's number, or nothing where the process was killed.
 fn number(session: &mut Session, sql: &str) -> Option<i64> {
@@ -63,11 +60,11 @@ impl Place {
     }
 
     /// Restores a store, killed at a piece, and then as a whole. Says whether there was that piece.
-    fn restore(&self, url: &str, name: &str, piece: Option<usize>, shown: i64) -> bool {
+    fn restore(&self, url: &str, name: &str, piece: Option<u64>, shown: i64) -> bool {
         let restore = format!("SELECT maniac_restore('{url}', '{name}', NULL, '{}')", self.options);
         let mut host = self.session(":memory:");
         if let Some(piece) = piece {
-            self.proxy.kill_at(piece as u64, host.process_id().unwrap());
+            self.proxy.kill_at(piece, host.process_id().unwrap());
         }
         let whole = number(&mut host, &restore).is_some();
         let spared = self.proxy.spare();
@@ -94,11 +91,11 @@ fn uploads_go_on_after_a_kill() {
         "INSERT INTO t(x) VALUES ('last')",
         "SELECT maniac_wait_remote()",
     ];
-    for piece in (1..).step_by(stride(41)) {
+    for piece in strided(41, 0) {
         let url = format!("s3://{bucket}/kills/{}-{piece}", std::process::id());
         let connect = format!("SELECT maniac_remote('{url}', '{}')", place.options);
         let mut writer = place.store("shop.maniac");
-        place.proxy.kill_at(piece as u64, writer.process_id().unwrap());
+        place.proxy.kill_at(piece, writer.process_id().unwrap());
         let (mut safe, mut killed) = (0, number(&mut writer, &connect).is_none());
         for step in steps {
             if killed {
@@ -142,6 +139,6 @@ fn restores_go_on_after_a_kill() {
     let mut writer = place.store("shop.maniac");
     writer.run(&format!("SELECT maniac_remote('{url}', '{}'); SELECT maniac_wait_remote()", place.options)).unwrap();
     let shown = number(&mut writer, SHOWN).unwrap();
-    let last = (1..).step_by(stride(41)).find(|piece| !place.restore(&url, "restored.maniac", Some(*piece), shown));
+    let last = strided(41, 0).find(|piece| !place.restore(&url, "restored.maniac", Some(*piece), shown));
     println!("bucket_kills: a restore has {} pieces at most", last.unwrap());
 }

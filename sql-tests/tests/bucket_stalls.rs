@@ -1,5 +1,6 @@
 //! A bucket that takes requests and answers none: who waits for it, for how long, and what is left of their work.
 
+use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -145,11 +146,14 @@ fn a_restore_shows_how_far_it_is_and_goes_on_from_there() {
     terminal.args(["-qec", &format!("'{}' :memory: '.read restore.sql'", tools.sqlite3.display()), "/dev/null"]);
     let terminal = terminal.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::null());
     packs();
-    let terminal = terminal.stdout(Stdio::piped()).spawn().unwrap();
+    let mut terminal = terminal.stdout(Stdio::piped()).spawn().unwrap();
     let first = await_requests(&bucket, ".pack", 1);
-    std::thread::sleep(Duration::from_secs(4));
+    let (mut output, mut shown) = (BufReader::new(terminal.stdout.take().unwrap()), Vec::new());
+    output.read_until(b'%', &mut shown).unwrap();
     bucket.proxy.resume();
-    let shown = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
+    output.read_to_end(&mut shown).unwrap();
+    terminal.wait().unwrap();
+    let shown = String::from_utf8(shown).unwrap();
     assert!(shown.contains("maniac: ") && shown.contains("% restored"), "{shown}");
     assert!(first + packs() < all, "{all} requests without what had arrived");
     assert_eq!(bucket.open("again.maniac", "").text(BYTES), "90000000");

@@ -1,12 +1,8 @@
-//! The test's side of the shim in `faults/`: builds it, starts hosts under it, and says which call is to fail.
+//! The test's side of the shim in `faults/`: starts hosts under it, and says which call is to fail.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::OnceLock;
-
-use maniac_sql_tests::tools::workspace_root;
 
 /// What a failing call does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,22 +113,10 @@ impl Faults {
     }
 }
 
-/// The built shim, beside the worker. A test's own build does not contain it, as it must not be linked into the test.
-fn shim() -> &'static Path {
-    static SHIM: OnceLock<PathBuf> = OnceLock::new();
-    SHIM.get_or_init(|| {
-        let place = crate::host::worker().with_file_name("libmaniac_faults.so");
-        let profile =
-            if place.parent().is_some_and(|directory| directory.ends_with("release")) { "release" } else { "dev" };
-        let manifest = workspace_root().join("torture/Cargo.toml");
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let mut command = Command::new(cargo);
-        command
-            .args(["build", "--quiet", "--locked", "-p", "maniac-faults", "--profile", profile, "--manifest-path"])
-            .arg(manifest);
-        assert!(command.status().is_ok_and(|status| status.success()), "the shim is built");
-        // The dynamic linker goes on without a library that isn't there, and then nothing would ever fail.
-        assert!(place.is_file(), "no shim at {}", place.display());
-        place
-    })
+/// Returns the path of the shim, which is built beside the worker and is not linked into the tests.
+fn shim() -> PathBuf {
+    let path = crate::host::worker().with_file_name("libmaniac_faults.so");
+    // The dynamic linker ignores a missing library, and then no call would ever fail.
+    assert!(path.is_file(), "{} is missing: `make test` builds it", path.display());
+    path
 }

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use maniac_sql_tests::dice::{number, strided};
 use maniac_torture::engine::scratch;
 use maniac_torture::faults::{ALL, EIO, ENOSPC, Fault, Faults, WRITES};
 use maniac_torture::host::{Host, HostKind, Refusal};
@@ -140,12 +141,11 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
 }
 
 /// `first`: with which call to begin, so that the tests don't all pass over the same ones.
-fn every_call(first: usize, encrypted: bool, counted: u64, fault: Fault, level: &str) {
-    let stride = std::env::var("MANIAC_STRIDE").map_or(4, |stride| stride.parse().expect("MANIAC_STRIDE is a number"));
-    let calls = (1 + first % stride..).step_by(stride);
-    let failures = calls.take_while(|n| run(*n as u64, counted, fault, level, encrypted)).count();
+fn every_call(first: u64, encrypted: bool, counted: u64, fault: Fault, level: &str) {
+    const STRIDE: u64 = 4;
+    let failures = strided(STRIDE, first).take_while(|n| run(*n, counted, fault, level, encrypted)).count() as u64;
     println!("{failures} calls failed, one after the other, with {fault:?}");
-    assert!(failures * stride >= 60, "the workload makes more calls than that");
+    assert!(failures * number("MANIAC_STRIDE", STRIDE) >= 60, "the workload makes more calls than that");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 
-use crate::state::{column, query, tables};
+use super::state::{column, query, tables};
 
 /// A connection of an application with habits.
 #[derive(Clone, Copy)]

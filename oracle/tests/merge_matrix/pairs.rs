@@ -5,13 +5,13 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::changes::Change;
-use crate::connections::{HABITS, Habit, lost_triggers, own, triggers};
-use crate::recorded::Recorded;
-use crate::rows::{self, Side, Values, Winner};
-use crate::sound;
-use crate::state::{self, query};
-use crate::worlds::World;
+use super::changes::Change;
+use super::connections::{HABITS, Habit, lost_triggers, own, triggers};
+use super::recorded::Recorded;
+use super::rows::{self, Side, Values, Winner};
+use super::sound;
+use super::state::{self, query};
+use super::worlds::World;
 
 /// The branch of a side after one change.
 struct Branch {
@@ -68,7 +68,7 @@ pub fn run(world: &World) {
     let same: Vec<Branch> =
         world.changes.iter().enumerate().map(|(n, change)| matrix.branch(&format!("s{n}"), change, "l", "1")).collect();
     let mut failures = Vec::new();
-    let mut at = 0;
+    let mut at: usize = setting("MANIAC_SEED").map_or(0, |seed| seed.parse().expect("a number"));
     for (l, left_change) in world.changes.iter().enumerate() {
         for (r, right_change) in world.changes.iter().enumerate() {
             // The other half is the same pairs, and each is merged in both directions.
@@ -78,7 +78,7 @@ pub fn run(world: &World) {
             at += 1;
             let chosen = match &pair {
                 Some(pair) => *pair == format!("{}/{}", left_change.name, right_change.name),
-                None => at % stride == 0,
+                None => at.is_multiple_of(stride),
             };
             if !chosen {
                 continue;

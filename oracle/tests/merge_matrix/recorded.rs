@@ -6,8 +6,8 @@ use rusqlite::Connection;
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
 
-use crate::pairs::differ;
-use crate::state::{self, column, query};
+use super::pairs::differ;
+use super::state::{self, column, query};
 
 /// A merge that is over.
 pub struct Recorded<'m> {

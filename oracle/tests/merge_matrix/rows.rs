@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use crate::state::{rows, tables};
+use super::state::{rows, tables};
 
 /// Who wins where both sides changed the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use maniac_oracle::dump::quote;
 use rusqlite::Connection;
 
-use crate::state::{column, columns, query, tables};
+use super::state::{column, columns, query, tables};
 
 /// What is wrong with the connection's database; the schema changes are undone.
 pub fn faults(db: &Connection) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! The databases, and what is done to each.
 
-use crate::changes::{Change, Table, change, database, replacing};
+use super::changes::{Change, Table, change, database, replacing};
 
 pub struct World {
     pub name: &'static str,
@@ -23,11 +23,11 @@ const PLAIN: Table = Table {
 };
 
 fn of_table(name: &'static str, table: &Table) -> World {
-    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 23 }
+    World { name, base: table.base(), changes: table.changes(), foreign_keys: false, stride: 41 }
 }
 
 pub fn rowid_table() -> World {
-    World { stride: 13, ..of_table("rowid_table", &PLAIN) }
+    World { stride: 23, ..of_table("rowid_table", &PLAIN) }
 }
 
 pub fn keyless_table() -> World {
@@ -126,7 +126,7 @@ pub fn foreign_keys() -> World {
         ),
     ];
     changes.extend(database());
-    World { name: "foreign_keys", base: base.into(), changes, foreign_keys: true, stride: 3 }
+    World { name: "foreign_keys", base: base.into(), changes, foreign_keys: true, stride: 5 }
 }
 
 /// Changes of a full-text index with its own content.

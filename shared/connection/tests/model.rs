@@ -3,14 +3,12 @@
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are. A failure prints its seed.
 
-mod common;
-
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use common::{Tables, changes_of, counter, difference, first_page, read_table, tables_of, write_table};
+use crate::common::{Tables, changes_of, counter, difference, first_page, read_table, tables_of, write_table};
 use maniac_base::{BranchId, Version};
 use maniac_connection::{ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
 use maniac_disk::sim::{Chances, Sim, World, each_seed};
@@ -74,7 +72,7 @@ impl<'w> Model<'w> {
         let target = |branch| Target { branch, at: None, read_only: false };
         let mut first = Database::open(&processes[0], Arc::new(InStore), stores[0].clone(), target(main));
         first.lock(Level::Reserved, None).unwrap();
-        (0..common::TABLES).for_each(|n| write_table(&mut first, n, &Default::default()).unwrap());
+        (0..crate::common::TABLES).for_each(|n| write_table(&mut first, n, &Default::default()).unwrap());
         first.write(&first_page(0), 0).unwrap();
         first.commit(None).unwrap();
         let head = first.version().unwrap();
@@ -149,7 +147,7 @@ impl<'w> Model<'w> {
     }
 
     fn write(&mut self, n: usize) {
-        let (table, key, value) = (self.below(common::TABLES), self.below(12) as i64, self.below(1000) as i64);
+        let (table, key, value) = (self.below(crate::common::TABLES), self.below(12) as i64, self.below(1000) as i64);
         let content = &self.contents[&(self.handles[n].branch, self.handles[n].base)];
         let handle = &mut self.handles[n];
         let before = match &handle.written {
@@ -257,7 +255,7 @@ impl<'w> Model<'w> {
         handle.database.write(&first_page(base.counter), 0).unwrap();
         if !handle.committed && self.world.below(4) == 0 {
             // A page that is not in use may keep anything.
-            handle.database.write(&[7; common::PAGE], 5 * common::PAGE as u64).unwrap();
+            handle.database.write(&[7; crate::common::PAGE], 5 * crate::common::PAGE as u64).unwrap();
         }
         handle.database.commit(None).unwrap();
     }

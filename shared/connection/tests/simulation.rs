@@ -6,15 +6,15 @@
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are. A failure prints its seed.
 
-mod common;
-
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{PAGE, Tables, changes_of, count_change, difference, first_page, read_table, tables_of, write_table};
+use crate::common::{
+    PAGE, Tables, changes_of, count_change, difference, first_page, read_table, tables_of, write_table,
+};
 use maniac_base::{BranchId, Version};
 use maniac_connection::{ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
 use maniac_disk::sim::{Chances, Sim, World, each_seed};
@@ -271,8 +271,8 @@ fn set_up(world: &Arc<World>) {
         let target = Target { branch: store.branch("main").unwrap().id, at: None, read_only: false };
         let mut database = Database::open(&Process::new(|_| ()), Arc::new(InStore), store, target);
         database.lock(Level::Reserved, None).unwrap();
-        for n in 0..common::TABLES {
-            database.write(&common::table_page(&common::Rows::new()), ((1 + n) * PAGE) as u64).unwrap();
+        for n in 0..crate::common::TABLES {
+            database.write(&crate::common::table_page(&crate::common::Rows::new()), ((1 + n) * PAGE) as u64).unwrap();
         }
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();

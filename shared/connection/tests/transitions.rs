@@ -1,13 +1,11 @@
 //! Each state of a connection, and each way from one to another, on a machine in memory.
 
-mod common;
-
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use common::{Rows, count_change, counter, first_page, read_table, table_page, write_table};
+use crate::common::{Rows, count_change, counter, first_page, read_table, table_page, write_table};
 use maniac_base::Version;
 use maniac_connection::{Committer, ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
 use maniac_disk::sim::{Chances, Sim, World};
@@ -55,7 +53,7 @@ impl Host {
     fn filled(self) -> Host {
         let mut database = self.open("main");
         database.lock(Level::Reserved, None).unwrap();
-        (0..common::TABLES).for_each(|n| write_table(&mut database, n, &Rows::new()).unwrap());
+        (0..crate::common::TABLES).for_each(|n| write_table(&mut database, n, &Rows::new()).unwrap());
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
         database.unlock();
@@ -315,7 +313,7 @@ fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
     change(&mut database, 4);
     database.commit(None).unwrap();
     let entry = host.store.entries(host.store.branch("main").unwrap().id, base).unwrap().next().unwrap().unwrap();
-    assert_eq!(common::changes_of(&entry.changeset), [("t0".to_owned(), 1, None, Some(4))]);
+    assert_eq!(crate::common::changes_of(&entry.changeset), [("t0".to_owned(), 1, None, Some(4))]);
 }
 
 #[test]

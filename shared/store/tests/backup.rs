@@ -2,11 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::path::Path;
 
-use common::{at, close, commit, commit_on, last_segment, open, open_at};
+use crate::common::{at, close, commit, commit_on, last_segment, open, open_at};
 use maniac_base::{BranchId, Version};
 use maniac_store::{Commit, Durability, Payload, Store, StoreError, Transaction};
 

@@ -3,14 +3,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use common::{at, commit, commit_on, eventually, fills, open, open_at};
+use crate::common::{at, commit, commit_on, eventually, fills, open, open_at};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{
     Commit, Compression, Durability, EntryKind, Limits, Method, Moment, OpenOptions, Payload, Retention, Snapshot,
@@ -608,7 +606,7 @@ fn pages_differ_from_those_at_the_same_places_in_another_nodes_packs() {
     let dir = tempfile::tempdir().unwrap();
     let node = open(&dir);
     commit(&node, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
-    let other = open_at(&common::copy(node.path(), &dir.path().join("other"), false)).unwrap();
+    let other = open_at(&crate::common::copy(node.path(), &dir.path().join("other"), false)).unwrap();
     commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
     [&node, &other].iter().for_each(|store| assert!(store.checkpoint().unwrap().is_some()));
     let old = node.snapshot(BranchId::MAIN, Version(1)).unwrap();

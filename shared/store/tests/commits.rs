@@ -2,9 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
-use common::{at, close, commit, commit_on, open};
+use crate::common::{at, close, commit, commit_on, open};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{Commit, Durability, Moment, Payload, StoreError, Transaction};
 

@@ -2,12 +2,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::{at, commit, fills};
+use crate::common::{at, commit, fills};
 use maniac_base::{BranchId, Version};
 use maniac_store::{Flaw, KeyChoice, Limits, OpenOptions, Retention, Store, fsck};
 

@@ -2,12 +2,10 @@
 //! unnoticed.
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::{at, commit, copy, fills, last_segment};
+use crate::common::{at, commit, copy, fills, last_segment};
 use maniac_base::{BranchId, Version};
 use maniac_store::{KeyChoice, MasterKey, OpenOptions, Store, StoreError};
 

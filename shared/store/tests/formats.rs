@@ -2,12 +2,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use common::{at, commit, copy, last_segment, open_at};
+use crate::common::{at, commit, copy, last_segment, open_at};
 use maniac_base::{BranchId, Kind, PageNo, PageSource, Version, checksum};
 use maniac_store::{KeyChoice, OpenOptions, Store, fsck};
 

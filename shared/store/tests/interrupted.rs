@@ -79,8 +79,11 @@ fn shown(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
     heads.chain(tags).map(read).collect()
 }
 
-fn stride() -> usize {
-    std::env::var("MANIAC_STRIDE").map_or(9, |stride| stride.parse().expect("MANIAC_STRIDE is a number"))
+/// Returns the calls to interrupt. The seed selects the first one.
+fn calls() -> impl Iterator<Item = u64> {
+    let number = |name, default| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
+    let stride = number("MANIAC_STRIDE", 9);
+    (1 + number("MANIAC_SEED", 0) % stride..).step_by(stride as usize)
 }
 
 /// Interrupts `what` at each of its calls. `before` may change anything but what is shown.
@@ -92,7 +95,7 @@ fn interrupt(
 ) {
     let mut expected = None;
     for last in [Last::OfProcess, Last::OfMachine] {
-        for call in (1..).step_by(stride()) {
+        for call in calls() {
             let world = World::new(7);
             prepare(&world, keys);
             let expected = expected.get_or_insert_with(|| shown(&open(&world, keys).unwrap()));
@@ -128,7 +131,7 @@ fn a_commit_and_the_recovery_behind_it() {
     let mut outcomes = BTreeSet::new();
     for last in [Last::OfProcess, Last::OfMachine] {
         'commits: for call in 1.. {
-            for next_call in (1..).step_by(stride()) {
+            for next_call in calls() {
                 let world = World::new(call + next_call);
                 commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2], 1);
                 let write = || _ = commit(&open(&world, None).unwrap(), BranchId::MAIN, &[1, 2, 3], 2);

@@ -2,9 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
-use common::{at, commit, commit_on, copy, fills, last_segment, open, open_at};
+use crate::common::{at, commit, commit_on, copy, fills, last_segment, open, open_at};
 use maniac_base::{BranchId, Version};
 use maniac_store::{Durability, StoreError};
 

@@ -2,12 +2,10 @@
 //! the old one opens nothing, not even with everything that was there before.
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::{at, commit, eventually, fills};
+use crate::common::{at, commit, eventually, fills};
 use maniac_base::{BranchId, PageSource, Version};
 use maniac_disk::os::Os;
 use maniac_seal::{GivenKey, KeyChoice, MasterKey};

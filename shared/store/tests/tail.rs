@@ -1,13 +1,11 @@
 //! Writers that build on entries of a cluster that are not committed yet.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use common::{commit, fills, open};
+use crate::common::{commit, fills, open};
 use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_log::{EntryCopy, Losses, ReplicaState};
 use maniac_store::{

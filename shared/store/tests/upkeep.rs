@@ -1,12 +1,10 @@
 //! What a store does without being asked: checkpoints by the log's length and by its age, and what goes after them.
 #![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{at, commit, eventually, open};
+use crate::common::{at, commit, eventually, open};
 use maniac_base::{BranchId, Version};
 use maniac_disk::sim::{Sim, World};
 use maniac_store::{Limits, OpenOptions, Retention, Store, StoreError};

@@ -4,7 +4,6 @@
 //!   page 1   header, schema   t0 .. t2
 //!   page 2.. rows of a table  (id INTEGER PRIMARY KEY, v)
 //! ```
-#![allow(dead_code, reason = "each test binary uses its part")]
 
 use std::collections::BTreeMap;
 

@@ -7,9 +7,9 @@ use maniac_base::{BranchId, Kind, PageErrorKind, PageNo, PageSource, Term, Versi
 use maniac_log::EntryCopy;
 use maniac_store::{Base, Commit, Durability, Losses, Payload, Store, StoreError, Transaction, WriteLock};
 
-use crate::ledger::{Ledger, Told};
-use crate::network::{Links, Running};
-use crate::runtime::{below, sleep, spawn_on};
+use super::ledger::{Ledger, Told};
+use super::network::{Links, Running};
+use super::runtime::{below, sleep, spawn_on};
 
 const PAGES: u64 = 6;
 /// Each transaction writes its number there.

@@ -13,10 +13,10 @@ use maniac_store::{Commit, Durability, Limits, OpenOptions, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Config as Settings, ServerState, SnapshotPolicy};
 
-use crate::client::{Client, Written, begin};
-use crate::ledger::{Ledger, Told};
-use crate::network::{Links, Network, Raft, Running};
-use crate::runtime::{self, below, sleep, spawn_on};
+use super::client::{Client, Written, begin};
+use super::ledger::{Ledger, Told};
+use super::network::{Links, Network, Raft, Running};
+use super::runtime::{self, below, sleep, spawn_on};
 
 const PATH: &str = "/s.maniac";
 

@@ -16,7 +16,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
-use crate::runtime::{Simulated, below, sleep, spawn_on};
+use super::runtime::{Simulated, below, sleep, spawn_on};
 
 pub type Config = Types<Simulated>;
 pub type Raft = openraft::Raft<Config, Machine<Simulated>>;

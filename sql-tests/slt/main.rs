@@ -1,15 +1,15 @@
-//! Every .slt file under `slt/`, one test each, named by folder and file: `vfs/transactions`.
+//! Every .slt file in this crate, one test each, named by folder and file: `vfs/transactions`.
 //!
-//! A file of `lake/` runs with the default lake and with one of the three others. With
-//! `MANIAC_STRIDE=1` it runs with all of them.
+//! Every file of `lake/` runs with the default lake. The three other lakes run `OF_CATALOGS` and a
+//! sample of the rest, which `MANIAC_SEED` shifts. With `MANIAC_STRIDE=1` they run all files.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
-use maniac_sql_tests::Tools;
 use maniac_sql_tests::lakes::Lake;
 use maniac_sql_tests::script::{Config, run_file};
+use maniac_sql_tests::{Tools, number};
 
 /// The ways to run the suite, and the folders that each runs (none named: all). The first one's tests carry no prefix.
 const CONFIGS: &[(Config, &[&str])] = &[
@@ -37,20 +37,20 @@ fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Two processes per test and more: a few at once keep a small machine responsive enough for the watchdogs.
     arguments.test_threads.get_or_insert(std::thread::available_parallelism().map_or(2, |cores| cores.get().min(4)));
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("slt");
-    let files = slt_files(&folder);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = slt_files(folder);
     assert!(!files.is_empty(), "no .slt files under {}", folder.display());
     let tools = Tools::find();
     let mut trials = Vec::new();
-    let stride = std::env::var("MANIAC_STRIDE").map_or(3, |stride| stride.parse().expect("MANIAC_STRIDE is a number"));
+    let (stride, seed) = (number("MANIAC_STRIDE", 9) as usize, number("MANIAC_SEED", 0) as usize);
     for (turn, (config, only)) in CONFIGS.iter().enumerate() {
         let wanted = |file: &&PathBuf| only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)));
         let is_due = |(place, file): &(usize, &PathBuf)| {
             let is_of_catalogs = OF_CATALOGS.iter().any(|name| file.file_stem() == Some(name.as_ref()));
-            config.lake == Lake::File || is_of_catalogs || (place + turn).is_multiple_of(stride)
+            config.lake == Lake::File || is_of_catalogs || (place + turn + seed).is_multiple_of(stride)
         };
         let due = files.iter().filter(wanted).enumerate().filter(is_due);
-        trials.extend(due.map(|(_, file)| trial(config, &folder, file, &tools)));
+        trials.extend(due.map(|(_, file)| trial(config, folder, file, &tools)));
     }
     libtest_mimic::run(&arguments, trials).exit_code()
 }

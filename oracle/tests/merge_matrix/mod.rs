@@ -20,8 +20,7 @@
 //! - `pairs` merges.
 //!
 //! `MANIAC_WORLD` chooses one world, `MANIAC_PAIR` (`left/right`) one pair of changes, and
-//! `MANIAC_STRIDE=1` takes all pairs, as `make torture` does. By default a world takes each third
-//! pair, each 13th of a plain table, and each 23rd where only the table's key differs.
+//! `MANIAC_STRIDE=1` takes all pairs. By default a world takes a sample, which `MANIAC_SEED` shifts.
 
 mod changes;
 mod connections;

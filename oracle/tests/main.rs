@@ -1,0 +1,11 @@
+//! The integration tests of this crate, linked into one binary.
+
+mod apply;
+mod damage;
+mod extents;
+mod merge_matrix;
+mod pages;
+mod random;
+mod schema_changes;
+mod tables;
+mod virtual_tables;

@@ -1,0 +1,25 @@
+"""Tests the rules for Cargo manifests in CONTRIBUTING.md."""
+
+import pathlib
+import re
+import unittest
+
+ROOT = pathlib.Path(__file__).parent.parent
+MANIFESTS = [path for depth in ("", "[!.]*/", "[!.]*/*/") for path in ROOT.glob(f"{depth}Cargo.toml")]
+
+
+class Manifests(unittest.TestCase):
+    def test_every_test_file_is_in_the_one_binary_of_its_crate(self):
+        """Cargo silently ignores a file that tests/main.rs does not declare."""
+        self.assertIn(ROOT / "shared/store/Cargo.toml", MANIFESTS)
+        for manifest in MANIFESTS:
+            tests = manifest.parent / "tests"
+            modules = {path.stem for path in tests.glob("*.rs")} | {path.parent.name for path in tests.glob("*/mod.rs")}
+            if len(modules) > 1:
+                self.assertIn("autotests = false", manifest.read_text(), manifest)
+                declared = re.findall(r"^mod (\w+);", (tests / "main.rs").read_text(), re.MULTILINE)
+                self.assertEqual(modules - {"main"}, set(declared), f"declare each file in {tests}/main.rs")
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,197 @@
+"""Runs the random tests with new seeds until a time budget is spent. `make torture` calls it.
+
+The suite that has used the least time runs next. A suite starts at scale 1, which is about its
+length in `make test`, and doubles its scale while its share of the budget allows. No run starts
+after the deadline, and no run is interrupted. Compiling does not count against the budget.
+"""
+
+import argparse
+import concurrent.futures as futures
+import dataclasses
+import os
+import pathlib
+import random
+import subprocess
+import sys
+import time
+
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+LOGS = TARGET / "torture-logs"
+NEXTEST = f"cargo nextest run --locked --workspace --config-file '{ROOT}/.config/nextest.toml' --profile torture"
+
+
+@dataclasses.dataclass
+class Suite:
+    """A shell command that reads MANIAC_SEED, and the variables that set its length."""
+
+    command: str
+    #: Commands that compile what the suite needs.
+    prepare: list
+    #: The values at scale 1. The scale divides MANIAC_STRIDE and multiplies the others.
+    sizes: dict
+    max_scale: int = 64
+
+    def environment(self, seed, scale):
+        values = {name: max(1, size // scale) if name == "STRIDE" else size * scale for name, size in self.sizes.items()}
+        return {f"MANIAC_{name}": str(value) for name, value in {**values, "SEED": seed}.items()}
+
+
+def build(workspace):
+    shim = " && cargo build --locked -p maniac-faults" if workspace == "torture" else ""
+    return f"cd {workspace} && {NEXTEST} --no-run{shim}"
+
+
+def tests(crate, pattern, variables="", prepare=(), max_scale=64, **sizes):
+    """Returns a suite of the tests in a crate whose names start with a regular expression."""
+    workspace = crate if crate in ("oracle", "torture") else "."
+    selection = f"package(/^maniac-({crate})$/) & test(/^({pattern})/)"
+    command = f"cd {workspace} && {variables} {NEXTEST} --test-threads 1 -E '{selection}'"
+    return Suite(command, [build(workspace), *prepare], sizes, max_scale if sizes else 1)
+
+
+def sql(pattern, *arguments, **keywords):
+    return tests("sql-tests", pattern, *arguments, **keywords)
+
+
+LONG = "MANIAC_STEPS=60"
+BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
+S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
+COPY_ALL = (
+    "cargo build --locked --workspace --lib --example header --features maniac-duckdb/copy-all"
+    f" && tools/dist.sh '{TARGET}/debug' '{TARGET}/copy-all'"
+)
+
+SUITES = {
+    "properties": tests("duckdb|chunk|seal|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"),
+    "store_simulation": tests("store", "simulation::", CASES=300),
+    "connection_simulation": tests("connection", "(model|simulation)::", CASES=300),
+    "raft_simulation": tests("raft", "simulation::", CASES=40),
+    "interrupted": tests("store", "interrupted::", STRIDE=9),
+    "fuzz": tests("fuzz", "", INPUTS=1000),
+    "crash": tests("torture", "crash::", ROUNDS=50),
+    "many_stores": tests("torture", "many_stores::", ROUNDS=100),
+    "lost_writes": tests("torture", "lost_writes::", ROUNDS=30),
+    "oracle": tests("torture", "oracle::", "MANIAC_STEPS=500", CASES=20),
+    "past": tests("torture", "past::", CASES=6),
+    "linearizable": tests("torture", "linearizable::", ROUNDS=8),
+    "faults": tests("torture", "faults::", STRIDE=4),
+    "big": Suite(
+        f"'{TARGET}/debug/torture-worker' big $((MANIAC_GIGABYTES + 1))", [build("torture")], {"GIGABYTES": 1}, 4
+    ),
+    "capture": tests("oracle", "random::", CASES=30),
+    "damage": tests("oracle", "damage::", CASES=1000),
+    "apply": tests("oracle", "apply::", CASES=200),
+    "merge_matrix": tests("oracle", "merge_matrix::", STRIDE=37),
+    "schema_merges": sql("schema_merges::", CASES=60),
+    "virtual_merges": sql("virtual_merges::", CASES=40),
+    "buckets": sql(BUCKETS, CASES=2),
+    "bucket_kills": sql("bucket_kills::", STRIDE=41),
+    # A second S3 server, so that no quirk of the first is mistaken for the protocol.
+    "other_s3": sql(
+        f"{BUCKETS}|bucket_(kills|stalls)::", f"MANIAC_S3S_FS='{TARGET}/s3s-fs/bin/s3s-fs'", [S3S_FS], CASES=2
+    ),
+    "mirror_histories": sql("mirror_histories::", LONG, CASES=1),
+    # In this build, the mirror reloads every changed table instead of applying its changes.
+    "mirror_copies": sql("mirror_histories::", f"{LONG} MANIAC_DIST='{TARGET}/copy-all'", [COPY_ALL], CASES=1),
+    "mirror_kills": sql("mirror_kills::.*in_large", "MANIAC_ROUNDS=2", max_scale=32, ROWS=100_000),
+    "mirror_numbers": sql("mirror_numbers::", CASES=1),
+    "mapped_histories": sql("mapped_histories::", LONG, CASES=1),
+    "branches_over": sql("branches_over::", LONG, CASES=1),
+    "maintained_views": sql("maintained_views::", LONG, CASES=1),
+    "tier_times": sql("tier_times::", LONG, CASES=1),
+    "tier_readers": sql("tier_readers::", ROUNDS=40),
+    "lake_flushes": sql("lake_flushes::.*many_shapes", ROUNDS=5),
+    "lakes": tests("slt", r".*\/lake\/", STRIDE=9),
+}
+
+
+@dataclasses.dataclass
+class Progress:
+    """What a suite has done so far. Times are in seconds."""
+
+    runs: int = 0
+    used: float = 0
+    last_duration: float = 0
+    last_scale: int = 1
+    failed: bool = False
+
+    def next_scale(self, suite, share, time_left):
+        """Returns the scale of the next run, or None if no further run fits before the deadline."""
+        if self.failed or self.last_duration >= time_left:
+            return None
+        can_double = self.runs and 2 * self.last_duration <= min(share - self.used, time_left)
+        return min(2 * self.last_scale, suite.max_scale) if can_double else self.last_scale
+
+
+def run(name, suite, seed, scale):
+    """Runs a suite once and prints the result. Returns whether it passed, and its duration."""
+    log, start = LOGS / f"{name}-{seed}.log", time.monotonic()
+    with log.open("w") as output:
+        environment = os.environ | suite.environment(seed, scale)
+        status = subprocess.call(suite.command, shell=True, cwd=ROOT, env=environment, stdout=output, stderr=output)
+    duration = time.monotonic() - start
+    lines = [f"{'FAILED' if status else 'ok':7} {name:22} seed {seed:<10} scale {scale:<3} {duration:5.0f} s"]
+    if status:
+        lines += [f"        output: {log}", f"        replay: make torture SUITES={name} SEED={seed} SCALE={scale}"]
+    else:
+        log.unlink()
+    print("\n".join(lines), flush=True)
+    return status == 0, duration
+
+
+def spend(suites, seconds, jobs):
+    """Shares `seconds` of wall-clock time among the suites. Returns the Progress of each."""
+    deadline, share = time.monotonic() + seconds, seconds * min(1, jobs / len(suites))
+    # The order is random, so that short budgets do not always omit the same suites.
+    progress = {name: Progress() for name in random.sample(list(suites), len(suites))}
+    running = {}
+    with futures.ThreadPoolExecutor(jobs) as pool:
+        while True:
+            for name, state in sorted(progress.items(), key=lambda item: item[1].used):
+                scale = state.next_scale(suites[name], share, deadline - time.monotonic())
+                if scale and len(running) < jobs and name not in running.values():
+                    state.last_scale = scale
+                    running[pool.submit(run, name, suites[name], random.randrange(1, 10**9), scale)] = name
+            if not running:
+                return progress
+            for finished in futures.wait(running, return_when=futures.FIRST_COMPLETED).done:
+                state = progress[running.pop(finished)]
+                passed, state.last_duration = finished.result()
+                state.runs, state.used, state.failed = state.runs + 1, state.used + state.last_duration, not passed
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suites", nargs="*", default=list(SUITES))
+    parser.add_argument("--minutes", type=float, required=True)
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="suites that run at once")
+    parser.add_argument("--seed", type=int, help="run each suite once with this seed")
+    parser.add_argument("--scale", type=int, default=1, help="the scale of the run with --seed")
+    arguments = parser.parse_args()
+    if unknown := set(arguments.suites) - set(SUITES):
+        parser.error(f"unknown suite {', '.join(unknown)}; the suites are {' '.join(SUITES)}")
+    if not all(value > 0 for value in (arguments.minutes, arguments.jobs, arguments.scale)):
+        parser.error("MINUTES, JOBS and SCALE must be greater than 0")
+    suites = {name: SUITES[name] for name in arguments.suites}
+
+    LOGS.mkdir(parents=True, exist_ok=True)
+    for command in dict.fromkeys(command for suite in suites.values() for command in suite.prepare):
+        print(f"torture: {command}", flush=True)
+        if subprocess.call(command, shell=True, cwd=ROOT):
+            return 1
+    if arguments.seed is not None:
+        return not all([run(name, suite, arguments.seed, arguments.scale)[0] for name, suite in suites.items()])
+
+    progress = spend(suites, arguments.minutes * 60, arguments.jobs)
+    print("== summary")
+    for name, state in sorted(progress.items()):
+        verdict = "FAILED" if state.failed else "ok" if state.runs else "NOT RUN"
+        print(f"{verdict:7} {name:22} {state.runs:3} runs {state.used:5.0f} s")
+    if not all(state.runs for state in progress.values()):
+        print("The budget ended before every suite had run. Raise MINUTES, or select some with SUITES.")
+    return any(state.failed for state in progress.values())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
