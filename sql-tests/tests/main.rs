@@ -57,6 +57,7 @@ mod renamed_columns;
 mod runner_detects;
 mod schema_merges;
 mod schema_steps;
+mod shared_files;
 mod tier_readers;
 mod tier_times;
 mod tpch;

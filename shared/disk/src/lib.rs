@@ -14,6 +14,7 @@ mod words;
 
 use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
@@ -65,6 +66,8 @@ pub trait Disk: Send + Sync {
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
     /// A handle of the lock file at `path`, which is made if it isn't there.
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
+    /// Opens a directory for locks. Only shared locks can be taken on it.
+    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
 
     /// Milliseconds since 1970-01-01 UTC. May jump.
     fn now_ms(&self) -> i64;
@@ -77,6 +80,7 @@ pub trait Disk: Send + Sync {
     fn wake(&self, word: &AtomicU32, count: u32);
     fn random(&self) -> io::Result<u128>;
     /// Which run of the machine this is: what was not on disk is gone in the next one.
+    /// Zeroes if it is unknown.
     fn boot(&self) -> [u64; 2];
     /// How often this process, or the ones that it was forked from, forked since the first handle of a lock file was
     /// opened: a child's number differs from its parent's.
@@ -150,6 +154,8 @@ pub trait Locks: Send + Sync {
     /// Takes a lock that several may have at a time, unless somebody has it alone.
     fn share(&self, byte: u64) -> io::Result<()>;
     fn unlock(&self, byte: u64);
-    /// Whether another handle has the lock, in this process or in any other.
-    fn is_held_elsewhere(&self, byte: u64) -> io::Result<bool>;
+    /// Whether another handle has locked any of the bytes, in this process or in any other.
+    fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool>;
+    /// The inode of the open file, which may no longer be the file at its path.
+    fn inode(&self) -> io::Result<u64>;
 }

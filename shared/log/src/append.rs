@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 
+use crate::claims::SharedFile;
 use crate::draft::{Draft, Prepared};
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::head::{LogEnd, Losses};
 use crate::log::Log;
+use crate::recover::has_entry_after;
 use crate::seal::EntrySeal;
 use crate::segment::{self, FORMAT, Segment, TARGET_BYTES};
 
@@ -186,8 +188,18 @@ impl Log {
         start: LogEnd,
         entries: Vec<(Header, Draft<'_>, Option<Box<Prepared>>)>,
     ) -> Result<LogEnd, LogError> {
-        self.head.begin_append();
+        self.begin_append()?;
         self.end_with(self.write_entries(start, entries))
+    }
+
+    /// Marks the start of an append. Fails if `HEAD` was overwritten by an older state of itself,
+    /// because the append would then destroy commits. The caller holds the append lock.
+    pub(crate) fn begin_append(&self) -> Result<(), LogError> {
+        if has_entry_after(&*self.disk, &self.path, &*self.active_segment()?, self.head.end())? {
+            return Err(self.claims.replaced(SharedFile::Head));
+        }
+        self.head.begin_append();
+        Ok(())
     }
 
     /// Ends an append where it says, or without what it has written if it failed.

@@ -22,6 +22,11 @@ pub enum LogError {
         "{path} is in use by another version of Maniac; close it there, or use the same version of both extensions"
     )]
     OtherBuild { path: PathBuf },
+    #[error(
+        "{path} was deleted, replaced or overwritten while the store was open. No commit is lost. Close the store in \
+         every process, then open it again"
+    )]
+    SharedFileReplaced { path: PathBuf },
     /// An fsync has failed, and this version or one that it was built on is not in the log any more.
     #[error(
         "{path}: the disk failed to write version {version}, or one that it builds on. The transaction is not \
@@ -79,7 +84,7 @@ impl LogError {
             | LogError::NotEncrypted { .. }
             | LogError::NoKeyToChange { .. }
             | LogError::NoDataKey { .. } => Kind::Input,
-            LogError::Lost { .. } => Kind::Unavailable,
+            LogError::Lost { .. } | LogError::SharedFileReplaced { .. } => Kind::Unavailable,
             LogError::Replaced { .. } => Kind::Stale,
             LogError::ReadOnly { .. } | LogError::Replica { .. } => Kind::ReadOnly,
             LogError::Forked { .. } => Kind::Misuse,

@@ -13,14 +13,15 @@ use std::time::Duration;
 use maniac_base::{StoreId, Version};
 use maniac_disk::{CUTS, Disk, HEAD_BYTES, HeadWords, Open, SLOTS, Slot, Words};
 
+use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
 /// 2 had entries of format 1 behind it. With 3 and 4, appenders took a lock in `LOCK`. With 5 and 6, nothing told them of a
-/// change of key.
-const FORMAT: u64 = 7;
+/// change of key. With 7 and 9, processes did not claim the file.
+const FORMAT: u64 = 10;
 /// The same words, where the log is a cluster's. Builds that know of no clusters must not write to it.
-const REPLICA_FORMAT: u64 = 9;
+const REPLICA_FORMAT: u64 = 11;
 /// Bytes of a `HEAD` of format 1, whose words come first in format 2.
 const FORMAT_1_BYTES: usize = 112;
 /// Bits of the word `appending`.
@@ -67,8 +68,15 @@ impl Head {
         Head { disk: disk.clone(), words, shared: OnceLock::new(), private: false, writable }
     }
 
-    /// The valid `HEAD` of this store, if there is one.
-    pub fn open(disk: &Arc<dyn Disk>, dir: &Path, store: StoreId, writable: bool) -> Result<Option<Head>, LogError> {
+    /// The valid `HEAD` of this store, if there is one. A file that another process has `in_use` is
+    /// of this boot, whether or not either process can read the boot id.
+    pub fn open(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        store: StoreId,
+        writable: bool,
+        in_use: bool,
+    ) -> Result<Option<Head>, LogError> {
         let path = Head::path(dir);
         let file = match disk.open(&path, if writable { Open::Write } else { Open::Read }) {
             Ok(file) => file,
@@ -82,10 +90,11 @@ impl Head {
         let map = file.words(writable).map_err(LogError::io(&path, "map"))?;
         let words = map.get();
         let is = |word: &AtomicU64, value: u64| word.load(Acquire) == value;
-        let (id, boot) = (store.halves(), disk.boot());
+        let id = store.halves();
         let valid = is(&words.magic, MAGIC)
             && (is(&words.format, FORMAT) || is(&words.format, REPLICA_FORMAT))
-            && (0..2).all(|n| is(&words.store[n], id[n]) && is(&words.boot[n], boot[n]))
+            && (0..2).all(|n| is(&words.store[n], id[n]))
+            && (in_use || is_this_boot(&**disk, &words.boot.each_ref().map(|word| word.load(Acquire))))
             && is(&words.inode, stat.identity.1);
         Ok(valid.then(|| Head::new(disk, map, writable)))
     }
@@ -103,17 +112,16 @@ impl Head {
     /// Whether there is a `HEAD` that was made in this place since the machine started.
     pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
         Head::read(disk, dir)
-            .is_some_and(|(words, inode)| words.len() >= 7 && words[4..6] == disk.boot() && words[6] == inode)
+            .is_some_and(|(words, inode)| words.len() >= 7 && is_this_boot(disk, &words[4..6]) && words[6] == inode)
     }
 
-    /// Whether a build with another form of `HEAD` has made the one of this boot.
+    /// Whether a build with another form of `HEAD` has made the one in this place.
     pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
         Head::read(disk, dir).is_some_and(|(words, inode)| {
             words.len() >= 7
                 && words[0] == MAGIC
                 && ![FORMAT, REPLICA_FORMAT].contains(&words[1])
                 && words[2..4] == store.halves()
-                && words[4..6] == disk.boot()
                 && words[6] == inode
         })
     }
@@ -168,16 +176,22 @@ impl Head {
     }
 
     /// Goes over from a head of this process alone to the shared one, once there is one.
-    pub fn look_for_writer(&self, dir: &Path, store: StoreId) -> Result<(), LogError> {
+    pub(crate) fn look_for_writer(&self, dir: &Path, store: StoreId, claims: &Claims) -> Result<(), LogError> {
         if self.private
             && self.shared.get().is_none()
-            && let Some(found) = Head::open(&self.disk, dir, store, false)?
+            && let Some(found) = Head::open(&self.disk, dir, store, false, claims.is_in_use(SharedFile::Head)?)?
             && found.visible() >= self.visible()
         {
+            found.claim(claims)?;
             // Another thread may have found it first.
             let _ = self.shared.set(found.words);
         }
         Ok(())
+    }
+
+    /// Prevents other processes from opening the store with another `HEAD` than this one.
+    pub(crate) fn claim(&self, claims: &Claims) -> Result<(), LogError> {
+        claims.claim(SharedFile::Head, self.words().inode.load(Acquire))
     }
 
     fn words(&self) -> &HeadWords {
@@ -418,6 +432,10 @@ impl Head {
             words.waiters.fetch_sub(1, SeqCst);
         }
     }
+}
+
+fn is_this_boot(disk: &dyn Disk, boot: &[u64]) -> bool {
+    boot != [0, 0] && boot == disk.boot()
 }
 
 fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogEnd, committed: Option<Version>) {

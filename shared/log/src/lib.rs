@@ -10,6 +10,7 @@
 
 mod append;
 mod append_lock;
+mod claims;
 mod copy;
 mod cursor;
 mod draft;

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use maniac_disk::{Disk, Locks};
 
+use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
+use crate::segment::log_dir;
 
 /// What a byte of the `LOCK` file stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,10 +48,21 @@ pub struct LockFile {
 }
 
 impl LockFile {
+    /// Opens the file, or creates it. Fails if another process still uses a deleted one.
     pub fn open(disk: &dyn Disk, store: &Path) -> Result<LockFile, LogError> {
         let path = store.join("LOCK");
         let locks = disk.locks(&path).map_err(LogError::io(&path, "open the lock file"))?;
-        Ok(LockFile { locks, path })
+        let file = LockFile { locks, path };
+        match Claims::open(disk, &log_dir(store)) {
+            // The store is being created.
+            Err(error) if error.is_missing_file() => (),
+            claims => claims?.check(SharedFile::Lock, file.inode()?)?,
+        }
+        Ok(file)
+    }
+
+    pub(crate) fn inode(&self) -> Result<u64, LogError> {
+        self.locks.inode().map_err(LogError::io(&self.path, "look at"))
     }
 
     /// Takes the lock if nobody has it.
@@ -64,7 +77,7 @@ impl LockFile {
 
     /// Whether another handle holds the lock, in this process or in any other.
     pub fn is_held_elsewhere(&self, name: LockName) -> Result<bool, LogError> {
-        self.locks.is_held_elsewhere(name.byte()).map_err(LogError::io(&self.path, "look at a lock"))
+        self.locks.is_held_elsewhere(name.byte()..name.byte() + 1).map_err(LogError::io(&self.path, "look at a lock"))
     }
 
     /// Waits for the lock.

@@ -9,6 +9,7 @@ use maniac_seal::DataKeys;
 use parking_lot::{Condvar, Mutex};
 
 use crate::append_lock::AppendLock;
+use crate::claims::Claims;
 use crate::error::LogError;
 use crate::head::{Head, Losses};
 use crate::key::{self, Keys};
@@ -33,6 +34,7 @@ pub struct Log {
     /// The segments that somebody in this process has open.
     pub(crate) open: Mutex<Vec<Weak<Segment>>>,
     pub(crate) head: Head,
+    pub(crate) claims: Claims,
     /// What is taken to append; nothing where the log cannot be written.
     pub(crate) appender: Mutex<Option<AppendLock>>,
     pub(crate) syncer: Arc<Syncer>,
@@ -106,7 +108,7 @@ impl Log {
     pub fn visible(&self) -> Version {
         if !self.writable {
             // A head that can't be read now can be read the next time, and until then there is the one from the log.
-            let _ = self.head.look_for_writer(&self.path, self.id);
+            let _ = self.head.look_for_writer(&self.path, self.id, &self.claims);
         }
         self.head.visible()
     }

@@ -9,6 +9,7 @@ use maniac_seal::{DataKey, DataKeys, GivenKey, OpenEnvelope};
 use parking_lot::Mutex;
 
 use crate::append_lock::AppendLock;
+use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
 use crate::head::{Head, LogEnd};
 use crate::key::{self, Keys};
@@ -47,7 +48,9 @@ impl Log {
             Err(LogError::Io { source, .. }) if is_read_only(&source) => None,
             Err(error) => return Err(error),
         };
+        let claims = Claims::open(&*disk, &segment::log_dir(&path))?;
         if let Some(lock) = &lock {
+            claims.claim(SharedFile::Lock, lock.inode()?)?;
             lock.share(LockName::Open)?;
         }
         let given = key.filter(|_| is_encrypted);
@@ -60,7 +63,7 @@ impl Log {
         {
             return Err(LogError::corrupt(&path.join("KEY"), 8, "the file belongs to another store"));
         }
-        let head = open_head(&disk, &path, first.store, lock.as_ref(), data_keys)?;
+        let head = open_head(&disk, &path, first.store, lock.as_ref(), &claims, data_keys)?;
         if lock.is_some() && !head.is_replica() && ReplicaState::is_at(&*disk, &path) {
             // Whoever made it one was killed before it could tell.
             head.set_replica();
@@ -79,6 +82,7 @@ impl Log {
             open: Mutex::default(),
             appender: Mutex::new(lock.map(|lock| AppendLock::new(lock, &head)).transpose()?),
             head,
+            claims,
             syncer: Arc::new(Syncer::default()),
             disk,
         })

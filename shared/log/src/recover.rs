@@ -12,6 +12,7 @@ use maniac_base::{StoreId, Version};
 use maniac_disk::Disk;
 use maniac_seal::DataKeys;
 
+use crate::claims::{Claims, SharedFile};
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::{Head, LogEnd};
@@ -26,30 +27,69 @@ pub fn open_head(
     path: &Path,
     id: StoreId,
     lock: Option<&LockFile>,
+    claims: &Claims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Head, LogError> {
-    if let Some(head) = Head::open(disk, path, id, lock.is_some())? {
-        return Ok(head);
-    }
     let Some(lock) = lock else {
+        if let Some(head) = existing_head(disk, path, id, false, claims, keys)? {
+            return head.claim(claims).map(|()| head);
+        }
         let end = find_end(&**disk, path, id, false, keys)?;
         return Ok(Head::private(disk, id, end, committed(&**disk, path, id)?));
     };
     lock.lock(LockName::Recover)?;
     let opened = (|| {
+        if let Some(head) = existing_head(disk, path, id, true, claims, keys)? {
+            return head.claim(claims).map(|()| head);
+        }
         // Two builds that tell each other different things would write over each other.
         if Head::is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
             return Err(LogError::OtherBuild { path: path.to_owned() });
         }
-        // Another process may have done the work while this one waited for the lock.
-        if let Some(head) = Head::open(disk, path, id, true)? {
-            return Ok(head);
+        if claims.is_in_use(SharedFile::Head)? {
+            return Err(claims.replaced(SharedFile::Head));
         }
         let end = find_end(&**disk, path, id, true, keys)?;
-        Head::create(disk, path, id, end, committed(&**disk, path, id)?)
+        let head = Head::create(disk, path, id, end, committed(&**disk, path, id)?)?;
+        head.claim(claims).map(|()| head)
     })();
     lock.unlock(LockName::Recover);
     opened
+}
+
+/// Opens `HEAD` if it is valid, and not an older state of the file that was put back.
+fn existing_head(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    id: StoreId,
+    writable: bool,
+    claims: &Claims,
+    keys: Option<&dyn DataKeys>,
+) -> Result<Option<Head>, LogError> {
+    let in_use = claims.is_in_use(SharedFile::Head)?;
+    let Some(head) = Head::open(disk, path, id, writable, in_use)? else { return Ok(None) };
+    if in_use || head.append_was_cut_short() {
+        return Ok(Some(head));
+    }
+    let end = head.end();
+    let is_stale = segment::list(&**disk, path)?.last() > Some(&end.segment)
+        || Segment::open(&**disk, path, end.segment, false, keys)
+            .and_then(|segment| has_entry_after(&**disk, path, &segment, end))
+            // Corruption is reported when the log is read.
+            .unwrap_or(false);
+    Ok((!is_stale).then_some(head))
+}
+
+/// Returns true if the log continues after `end`, which lies in `segment`.
+pub(crate) fn has_entry_after(disk: &dyn Disk, path: &Path, segment: &Segment, end: LogEnd) -> Result<bool, LogError> {
+    let mut start = [0; 8];
+    match segment.read(end.position, &mut start) {
+        Ok(()) => Ok(start != [0; 8] && matches!(segment.check(end.position)?, Checked::Whole(_))),
+        Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::UnexpectedEof => {
+            Ok(end.version.next() != end.segment && segment::exists(disk, path, end.version.next()))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// How far a cluster's log is known to count; nothing for any other log, all of which does. Raft tells the rest.

@@ -95,7 +95,7 @@ impl Log {
             if end.position == HEADER || end.position < bytes {
                 return Ok(end);
             }
-            self.head.begin_append();
+            self.begin_append()?;
             let segment = self.active_segment()?;
             let first = end.version.next();
             let ended = self.complete(&segment, end).and_then(|()| {

@@ -128,10 +128,12 @@ fn what_is_in_front_of_a_version_goes_by_segments() {
     assert_eq!(stretch.segment(0).entry(cursor.offset).unwrap().header.version, Version(1));
     assert_eq!(entries(&open(&path)), [(4, 0, 4), (5, 0, 5), (6, 0, 6)]);
     assert_eq!(log.purge(Version(100)).unwrap(), 2);
+    drop((stretch, log));
     let log = without_head(&path);
     assert_eq!((log.start().unwrap(), entries(&log)), (Version(5), vec![(6, 0, 6)]));
     let written = append(&log, 0, 1, 7);
     log.publish(Durability::Full, &written).unwrap();
+    drop(log);
     assert_eq!(entries(&without_head(&path)), [(6, 0, 6), (7, 0, 7)]);
 }
 

@@ -96,6 +96,10 @@ impl OwnFile {
         }
     }
 
+    pub fn metadata(&self) -> io::Result<std::fs::Metadata> {
+        self.file.metadata()
+    }
+
     pub fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }

@@ -1,8 +1,10 @@
 //! Byte-range locks: Linux open-file-description locks, which belong to a handle and not to a process.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::RawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::fork::OwnFile;
@@ -22,6 +24,10 @@ impl LockFile {
     pub fn open(path: &Path) -> io::Result<LockFile> {
         OwnFile::open(|| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path))
             .map(LockFile)
+    }
+
+    pub fn open_directory(path: &Path) -> io::Result<LockFile> {
+        OwnFile::open(|| File::open(path)).map(LockFile)
     }
 }
 
@@ -50,8 +56,13 @@ impl Locks for LockFile {
         let _ = lock_byte(self.0.fd(), byte, Op::Unlock);
     }
 
-    fn is_held_elsewhere(&self, byte: u64) -> io::Result<bool> {
-        is_byte_locked(self.0.fd(), byte)
+    fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool> {
+        // To the kernel, a length of 0 means "to the end of the file".
+        Ok(!bytes.is_empty() && is_locked(self.0.fd(), bytes)?)
+    }
+
+    fn inode(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.ino())
     }
 }
 
@@ -85,9 +96,9 @@ fn unlock_all(fd: RawFd) {
     unsafe { libc::fcntl(fd, libc::F_OFD_SETLK, &all) };
 }
 
-/// Whether anybody holds the byte, this handle apart. Takes nothing, so that no one is refused because of the question.
-fn is_byte_locked(fd: RawFd, byte: u64) -> io::Result<bool> {
-    let mut lock = range(libc::F_WRLCK, byte as i64, 1);
+/// Whether anybody holds a byte, this handle apart. Takes nothing, so that no one is refused because of the question.
+fn is_locked(fd: RawFd, bytes: Range<u64>) -> io::Result<bool> {
+    let mut lock = range(libc::F_WRLCK, bytes.start as i64, (bytes.end - bytes.start) as i64);
     // SAFETY: `lock` is a whole `flock` that outlives the call, which writes to nothing else.
     match unsafe { libc::fcntl(fd, libc::F_OFD_GETLK, &mut lock) } {
         0 => Ok(i32::from(lock.l_type) != libc::F_UNLCK),

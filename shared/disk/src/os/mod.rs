@@ -89,6 +89,10 @@ impl Disk for Os {
         Ok(Box::new(lock::LockFile::open(path)?))
     }
 
+    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
+        Ok(Box::new(lock::LockFile::open_directory(path)?))
+    }
+
     fn now_ms(&self) -> i64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
     }

@@ -17,6 +17,7 @@ mod world;
 
 use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -39,6 +40,12 @@ impl Sim {
     /// A disk for the process that calls; see `World::run`.
     pub fn process(world: &Arc<World>, process: usize) -> Arc<dyn Disk> {
         Arc::new(Sim { world: world.clone(), process })
+    }
+
+    fn open_locks(&self, path: &Path, how: Open) -> io::Result<Box<dyn Locks>> {
+        let inode = self.files(|files| files.open(path, how))?;
+        let handle = self.world.state().new_handle();
+        Ok(Box::new(SimLocks { world: self.world.clone(), process: self.process, file: inode.number, handle }))
     }
 
     fn files<T>(&self, call: impl FnOnce(&mut files::Files) -> io::Result<T>) -> io::Result<T> {
@@ -98,9 +105,11 @@ impl Disk for Sim {
     }
 
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
-        let inode = self.files(|files| files.open(path, Open::Create))?;
-        let handle = self.world.state().new_handle();
-        Ok(Box::new(SimLocks { world: self.world.clone(), process: self.process, file: inode.number, handle }))
+        self.open_locks(path, Open::Create)
+    }
+
+    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
+        self.open_locks(path, Open::Read)
     }
 
     fn now_ms(&self) -> i64 {
@@ -130,7 +139,7 @@ impl Disk for Sim {
     }
 
     fn boot(&self) -> [u64; 2] {
-        [0, self.world.state().boots]
+        [1, self.world.state().boots]
     }
 
     fn forks(&self) -> u64 {
@@ -265,9 +274,13 @@ impl Locks for SimLocks {
         self.world.state().locks.release(self.handle, Some(byte));
     }
 
-    fn is_held_elsewhere(&self, byte: u64) -> io::Result<bool> {
+    fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool> {
         self.world.step(self.process)?;
-        Ok(self.world.state().locks.is_held((self.file, byte), self.handle))
+        Ok(self.world.state().locks.is_held(self.file, bytes, self.handle))
+    }
+
+    fn inode(&self) -> io::Result<u64> {
+        Ok(self.file)
     }
 }
 

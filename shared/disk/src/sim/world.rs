@@ -80,8 +80,9 @@ impl LockTable {
         }
     }
 
-    pub fn is_held(&self, byte: (u64, u64), handle: u64) -> bool {
-        self.0.get(&byte).is_some_and(|(_, holders)| holders.iter().any(|holder| *holder != handle))
+    pub fn is_held(&self, file: u64, bytes: std::ops::Range<u64>, handle: u64) -> bool {
+        let locks = self.0.iter().filter(|((of, byte), _)| *of == file && bytes.contains(byte));
+        locks.flat_map(|(_, (_, holders))| holders).any(|holder| *holder != handle)
     }
 
     /// One byte of a handle, or all.

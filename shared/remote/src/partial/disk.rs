@@ -141,6 +141,10 @@ impl Disk for PartialDisk {
         if self.writable { Os.locks(path) } else { Err(io::ErrorKind::PermissionDenied.into()) }
     }
 
+    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
+        Os.directory_locks(path)
+    }
+
     fn now_ms(&self) -> i64 {
         Os.now_ms()
     }

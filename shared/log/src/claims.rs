@@ -1,0 +1,78 @@
+//! Detects that `LOCK` or `HEAD` was deleted or replaced while a process has the store open.
+//!
+//! Processes coordinate through these two files, so all of them must have the same two open. Each
+//! process therefore claims the inodes of its files, by shared locks on the directory `log`, which
+//! cannot be deleted without the log. A process that finds a claim on another inode is refused.
+//! See docs/design/071-claims-on-lock-and-head.md.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use maniac_disk::{Disk, Locks};
+
+use crate::error::LogError;
+
+/// The number of lock bytes for each file. The byte of a claim is the inode modulo this number.
+const REGION: u64 = 1 << 61;
+
+#[derive(Clone, Copy)]
+pub enum SharedFile {
+    Lock,
+    Head,
+}
+
+impl SharedFile {
+    fn region(self) -> Range<u64> {
+        self as u64 * REGION..(self as u64 + 1) * REGION
+    }
+
+    fn byte(self, inode: u64) -> u64 {
+        self.region().start + inode % REGION
+    }
+}
+
+/// The claims of one open log. They end when it is dropped, or with the process.
+pub struct Claims {
+    locks: Box<dyn Locks>,
+    directory: PathBuf,
+}
+
+impl Claims {
+    /// `directory` is the log directory of the store.
+    pub fn open(disk: &dyn Disk, directory: &Path) -> Result<Claims, LogError> {
+        let locks = disk.directory_locks(directory).map_err(LogError::io(directory, "open"))?;
+        Ok(Claims { locks, directory: directory.to_owned() })
+    }
+
+    /// Claims an inode. Of two processes that claim different inodes at once, at least one fails.
+    pub fn claim(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
+        self.locks.share(file.byte(inode)).map_err(LogError::io(&self.directory, "share a lock"))?;
+        self.check(file, inode).inspect_err(|_| self.locks.unlock(file.byte(inode)))
+    }
+
+    /// Fails if another open log has claimed a different inode.
+    pub fn check(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
+        let (region, byte) = (file.region(), file.byte(inode));
+        match self.is_held(region.start..byte)? || self.is_held(byte + 1..region.end)? {
+            true => Err(self.replaced(file)),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns true if another open log has claimed the file, under any inode.
+    pub fn is_in_use(&self, file: SharedFile) -> Result<bool, LogError> {
+        self.is_held(file.region())
+    }
+
+    pub fn replaced(&self, file: SharedFile) -> LogError {
+        let name = match file {
+            SharedFile::Lock => "LOCK",
+            SharedFile::Head => "HEAD",
+        };
+        LogError::SharedFileReplaced { path: self.directory.with_file_name(name) }
+    }
+
+    fn is_held(&self, bytes: Range<u64>) -> Result<bool, LogError> {
+        self.locks.is_held_elsewhere(bytes).map_err(LogError::io(&self.directory, "look at a lock"))
+    }
+}

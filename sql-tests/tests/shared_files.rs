@@ -1,0 +1,84 @@
+//! No acknowledged commit is lost, whatever happens to `HEAD`, `LOCK` or the boot id.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use maniac_sql_tests::{Expect, Kind, Session, Tools};
+
+const STORE: &str = "file:shop.maniac?vfs=maniac";
+const ROWS: &str = "SELECT x FROM t";
+
+fn session(directory: &Path) -> Session {
+    Session::new(Kind::Sqlite, &Tools::find(), directory)
+}
+
+fn writer(directory: &Path) -> Session {
+    let mut writer = session(directory);
+    writer.open(STORE).unwrap();
+    writer.text("CREATE TABLE t(x INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)");
+    writer
+}
+
+#[test]
+fn an_opener_is_refused_while_a_deleted_or_replaced_file_is_in_use() {
+    for change in ["rm HEAD", "rm LOCK", "rm HEAD LOCK", "cp HEAD new; mv new HEAD", "cp LOCK new; mv new LOCK"] {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut first, mut second) = (writer(directory.path()), session(directory.path()));
+        let store = directory.path().join("shop.maniac");
+        assert!(Command::new("sh").args(["-ec", change]).current_dir(store).status().unwrap().success());
+        let error = second.open(STORE).expect_err(change).to_string();
+        assert!(error.contains("was deleted, replaced or overwritten"), "{change}: {error}");
+        first.text("INSERT INTO t VALUES (2)");
+        first.exit().unwrap();
+        second.open(STORE).unwrap();
+        assert_eq!(second.text(&format!("INSERT INTO t VALUES (3); {ROWS}")), "1|2|3", "{change}");
+    }
+}
+
+#[test]
+fn an_older_head_does_not_let_commits_be_overwritten() {
+    for next_segment in ["", "SELECT maniac_gc();"] {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut first, head) = (writer(directory.path()), directory.path().join("shop.maniac/HEAD"));
+        let mut second = session(directory.path());
+        second.open(STORE).unwrap();
+        let older = fs::read(&head).unwrap();
+        second.text(&format!("{next_segment} INSERT INTO t VALUES (2)"));
+        second.exit().unwrap();
+        std::io::Write::write_all(&mut fs::File::options().write(true).open(&head).unwrap(), &older).unwrap();
+        first.refuses("INSERT INTO t VALUES (9)", "disk I/O error");
+        assert!(first.last_error().contains("HEAD was deleted, replaced or overwritten"), "{}", first.last_error());
+        first.exit().unwrap();
+        assert_eq!(first.text(&format!("INSERT INTO t VALUES (3); {ROWS}")), "1|2|3");
+    }
+}
+
+/// Makes the boot id unreadable, as in a chroot without /proc.
+const HIDE_BOOT_ID: &str = r#"
+#include <fcntl.h>
+#include <string.h>
+int open64(const char *path, int flags, int mode) {
+    return openat(AT_FDCWD, strstr(path, "boot_id") ? "/nonexistent" : path, flags, mode);
+}
+"#;
+
+#[test]
+fn processes_with_and_without_the_boot_id_share_a_store() {
+    for hidden_from in [0, 1] {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        fs::write(directory.join("hide.c"), HIDE_BOOT_ID).unwrap();
+        let compile = ["-shared", "-fPIC", "-o", "hide.so", "hide.c"];
+        assert!(Command::new("cc").args(compile).current_dir(directory).status().unwrap().success());
+        let mut writers = [session(directory), session(directory)];
+        writers[hidden_from].set_variable("LD_PRELOAD", "./hide.so");
+        writers.iter_mut().for_each(|writer| writer.open(STORE).unwrap());
+        let boot_id = fs::read(directory.join("shop.maniac/HEAD")).unwrap()[32..48].to_vec();
+        assert_eq!(boot_id == [0; 16], hidden_from == 0, "the first opener writes HEAD");
+        writers[0].text("CREATE TABLE t(x INTEGER PRIMARY KEY)");
+        (1..=6).for_each(|x| drop(writers[x % 2].text(&format!("INSERT INTO t VALUES ({x})"))));
+        writers.iter_mut().for_each(|writer| writer.exit().unwrap());
+        assert_eq!(writers[hidden_from].text(ROWS), "1|2|3|4|5|6");
+    }
+}
