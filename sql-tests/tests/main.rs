@@ -1,5 +1,6 @@
 //! The integration tests of this crate, linked into one binary.
 
+mod backups;
 mod bloated_tables;
 mod branches_differ;
 mod branches_over;

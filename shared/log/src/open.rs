@@ -38,9 +38,8 @@ impl Log {
 
     fn open_as(disk: Arc<dyn Disk>, path: PathBuf, key: Option<&GivenKey>, how: Open) -> Result<Log, LogError> {
         let is_encrypted = key::open(&*disk, &path, key)?.is_some();
-        let empty = || LogError::NotAStore { path: path.clone(), reason: "its log is empty".into() };
         if segment::list(&*disk, &path)?.is_empty() {
-            return Err(empty());
+            return Err(empty(&path));
         }
         // A file system or directory that this process may not write to can still be read.
         let lock = match matches!(how, Open::Write).then(|| LockFile::open(&*disk, &path)).transpose() {
@@ -55,9 +54,25 @@ impl Log {
         }
         let given = key.filter(|_| is_encrypted);
         let keys = given.map(|given| Keys::begin(&disk, &path, given, lock.is_some()).map(Arc::new)).transpose()?;
+        Log::open_with_keys(disk, path, lock, claims, keys)
+    }
+
+    /// Opens a backup of this log for reading, with this log's keys.
+    pub fn open_backup(&self, path: &Path) -> Result<Log, LogError> {
+        let claims = Claims::open(&*self.disk, &segment::log_dir(path))?;
+        Log::open_with_keys(self.disk.clone(), path.to_owned(), None, claims, self.keys.clone())
+    }
+
+    fn open_with_keys(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        lock: Option<LockFile>,
+        claims: Claims,
+        keys: Option<Arc<Keys>>,
+    ) -> Result<Log, LogError> {
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);
         let open = |first| Segment::open(&*disk, &path, first, lock.is_some(), data_keys);
-        let first = segment::open_first(&*disk, &path, open)?.ok_or_else(empty)?;
+        let first = segment::open_first(&*disk, &path, open)?.ok_or_else(|| empty(&path))?;
         if let Some(keys) = data_keys
             && keys.store() != first.store.0
         {
@@ -191,6 +206,10 @@ fn lock_recovery(disk: &dyn Disk, path: &Path) -> Result<LockFile, LogError> {
 /// Puts down another store's file `KEY`, and gives the key that it seals with.
 fn put_keys(disk: &dyn Disk, path: &Path, keys: Option<(&[u8], OpenEnvelope)>) -> Result<Option<DataKey>, LogError> {
     keys.map(|(file, keys)| key::put(disk, path, file).map(|()| keys.newest().clone())).transpose()
+}
+
+fn empty(path: &Path) -> LogError {
+    LogError::NotAStore { path: path.to_owned(), reason: "its log is empty".into() }
 }
 
 fn is_read_only(error: &std::io::Error) -> bool {

@@ -74,6 +74,8 @@ pub enum StoreError {
     PageSize { store: u32, asked: u32 },
     #[error("{path} cannot take a copy of the store: {reason}")]
     BadTarget { path: PathBuf, reason: String },
+    #[error("the backup of {path} failed its verification and was removed: {reason}. Check the store with maniac_fsck")]
+    BadBackup { path: PathBuf, reason: String },
     /// The rest has been put right.
     #[error(
         "{path} has {places} damaged places that nothing is left to recover from, the first in {first}. SELECT * FROM \
@@ -138,6 +140,7 @@ impl StoreError {
             | StoreError::PageSize { .. }
             | StoreError::BadTarget { .. }
             | StoreError::BadNode { .. } => Kind::Input,
+            StoreError::BadBackup { .. } => Kind::Corrupt,
             StoreError::Busy { .. } | StoreError::NoLeader { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,

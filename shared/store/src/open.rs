@@ -119,7 +119,7 @@ impl Store {
         }
     }
 
-    fn of_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
+    pub(crate) fn of_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
         finish_left_over(&log)?;
         show_checkpoint(&log)?;
         let store = Arc::new(Store {

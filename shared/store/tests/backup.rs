@@ -15,7 +15,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-fn backup(store: &Store, target: &Path) -> Result<Version, StoreError> {
+fn backup(store: &std::sync::Arc<Store>, target: &Path) -> Result<Version, StoreError> {
     store.backup(target, &mut |done, all| {
         assert!(done <= all, "{done} of {all}");
         true

@@ -50,6 +50,15 @@ impl Store {
             return Ok(Vec::new());
         }
         let (retained, landmarks) = (self.base(&checkpoints, copied_ms)?, self.landmarks(&checkpoints, copied_ms)?);
+        if let Some(base) = retained
+            .filter(|base| *base > 0 || self.log.start().is_ok_and(|start| start.next() < checkpoints[0].segment))
+        {
+            // The base and the newest checkpoint are about to become the only source of their pages.
+            for checkpoint in BTreeSet::from([base, checkpoints.len() - 1]).into_iter().map(|n| &checkpoints[n]) {
+                checkpoint.packs(&self.log).check_complete(checkpoint.roots())?;
+                self.log.stretch_at(checkpoint.segment, checkpoint.offset)?;
+            }
+        }
         // Whoever gives a branch or a tag to an older version does so with the same lock, and looks whether that is there.
         let kept = self.log.while_nobody_appends(|| {
             let kept = self.kept(&checkpoints, retained, &landmarks)?;

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_chunk::{Packs, pack_path};
@@ -20,6 +21,7 @@ use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::lock::CHECKPOINT;
 use crate::manifests::catalog;
+use crate::open::OpenOptions;
 use crate::store::Store;
 
 /// Ends the name of a copy that is being made.
@@ -31,9 +33,13 @@ impl Store {
     /// Copies the store as its readers see it now to `target`, which is not there or an empty directory, and gives the
     /// newest version in the copy. It is on disk when this returns; an error leaves nothing at the target.
     ///
-    /// Every byte is checked on its way. `go_on` is asked after each piece, with the bytes that are copied and all there
-    /// are, whether to go on.
-    pub fn backup(&self, target: &Path, go_on: &mut dyn FnMut(u64, u64) -> bool) -> Result<Version, StoreError> {
+    /// Every byte is checked on its way, and the copy is opened and verified before it gets its name.
+    /// `go_on` is called after each piece with the bytes copied and the total; false cancels.
+    pub fn backup(
+        self: &Arc<Self>,
+        target: &Path,
+        go_on: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
         let disk = self.log.disk();
         let (parent, name) = self.place_of_backup(target)?;
         // What is being copied must not go meanwhile.
@@ -52,6 +58,7 @@ impl Store {
             .and_then(|copied| self.copy_log(head, &partial, copied, go_on))
             .and_then(|end| {
                 self.log.seal_copy(&partial, end)?;
+                verify(self, &partial, end.version)?;
                 // An empty directory gives way; whatever has come there meanwhile doesn't.
                 disk.rename(&partial, target).map_err(StoreError::io(target, "put the backup in place"))?;
                 Ok(end.version)
@@ -192,7 +199,16 @@ impl Store {
                 return Err(StoreError::Interrupted { what: "the backup" });
             }
         }
+        let last = copy.from.first;
         copy.finish()?;
+        // A checkpoint of the newest version may continue in a segment that has no entry yet.
+        let next = version.next();
+        let is_checkpointed = catalog::list(&**self.log.disk(), target)?.contains(&version);
+        if is_checkpointed && last < next && self.manifest(version)?.segment == next {
+            let (stretch, cursor) = self.log.stretch_at(next, HEADER)?;
+            self.begin_copy(target, stretch.segment(cursor.segment))?.finish()?;
+            return Ok(LogEnd { version, segment: next, position: HEADER });
+        }
         Ok(LogEnd { version, segment: stretch.segment(cursor.segment).first, position: cursor.offset })
     }
 
@@ -216,6 +232,27 @@ impl Store {
         }
         Ok(total)
     }
+}
+
+/// Opens the backup at `path`, runs fsck on it, and opens each of its branches and tags.
+fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), StoreError> {
+    let failed = |reason| StoreError::BadBackup { path: source.path().to_owned(), reason };
+    let backup = Store::of_log(Arc::new(source.log.open_backup(path)?), OpenOptions::default())?;
+    if let Some(flaw) = backup.examine(version)?.first() {
+        return Err(failed(format!("{}: {}", flaw.file.display(), flaw.reason)));
+    }
+    for branch in backup.branches()? {
+        backup.snapshot(branch.id, version).map_err(|error| failed(format!("branch \"{}\": {error}", branch.name)))?;
+    }
+    for tag in backup.tags()? {
+        // In a cluster, a tag can name a branch that another node dropped at the same time.
+        if let Err(error) = backup.snapshot(tag.branch, tag.version)
+            && source.snapshot(tag.branch, tag.version).is_ok()
+        {
+            return Err(failed(format!("tag \"{}\": {error}", tag.name)));
+        }
+    }
+    Ok(())
 }
 
 /// The copy of a segment.
