@@ -249,7 +249,7 @@ impl Leader {
         let port = Port::reserve()?;
         let address = port.address.to_string();
         let call = |sql: &str| self.connection.query_row(sql, [], |_| Ok(()));
-        call(&format!(r#"SELECT maniac_cluster_start('{{"id": 1, "listen": "{address}"}}')"#))?;
+        call(&format!(r#"SELECT maniac_cluster_create('{{"id": 1, "listen": "{address}"}}')"#))?;
         let mut nodes: Vec<Node> = [2, 3].map(|id| Node::new(&Tools::find(), &self.directory, id)).into();
         for node in &mut nodes {
             node.start(Some(&address));

@@ -63,6 +63,7 @@ impl Consumer {
 
     /// The branch's head.
     pub fn head(&self) -> Result<Version, ConsumerError> {
+        self.store.check_confirmed()?;
         self.store.wait_for_held()?;
         Ok(self.follower.stream().head()?)
     }

@@ -63,11 +63,19 @@ impl Node {
         self.try_start(join, "").unwrap();
     }
 
-    /// `more` settings, each behind a comma.
+    /// Starts the node, or founds a cluster if it has none. `more` settings, each after a comma.
     pub fn try_start(&mut self, join: Option<&str>, more: &str) -> Result<i64, String> {
+        match self.call("maniac_cluster_start", join, more) {
+            Err(error) if error.contains("maniac_cluster_create") => self.call("maniac_cluster_create", join, more),
+            started => started,
+        }
+    }
+
+    /// Calls a function with the node's settings.
+    pub fn call(&mut self, function: &str, join: Option<&str>, more: &str) -> Result<i64, String> {
         let join = join.map_or_else(String::new, |address| format!(", \"join\": \"{address}\""));
         let config = format!("{{\"id\": {}, \"listen\": \"{}\"{join}{more}}}", self.id, self.address);
-        number(&mut self.session, &format!("SELECT maniac_cluster_start('{config}')"))
+        number(&mut self.session, &format!("SELECT {function}('{config}')"))
     }
 
     /// Writes a row that nobody else writes, however often it takes. A write whose end is not known may be there, and then

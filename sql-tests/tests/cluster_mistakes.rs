@@ -151,7 +151,7 @@ fn a_change_of_the_key_is_finished_first() {
     node.session.open("file:sealed.maniac?vfs=maniac&keyfile=old.key").unwrap();
     let fill = "INSERT INTO t VALUES (randomblob(2000000)); SELECT maniac_checkpoint();".repeat(5);
     node.text(&format!("CREATE TABLE t(x); {fill}"));
-    let start = format!(r#"maniac_cluster_start('{{"id": 1, "listen": "{}"}}')"#, node.address);
+    let start = format!(r#"maniac_cluster_create('{{"id": 1, "listen": "{}"}}')"#, node.address);
     node.text(&format!("SELECT maniac_rekey('{new}'), {start}"));
     assert_eq!(node.text("SELECT older_key_bytes FROM maniac_store"), "0");
 }

@@ -19,6 +19,7 @@ mod cluster_losses;
 mod cluster_mirrors;
 mod cluster_mistakes;
 mod cluster_operations;
+mod cluster_recovery;
 mod cluster_synchronous;
 mod cluster_writers;
 mod clusters;

@@ -145,7 +145,9 @@ fn open_store(location: &str, keyfile: Option<&str>) -> Result<Arc<Store>> {
         return maniac_remote::replica(location, &key).map_err(|error| Error::input(error.to_string()));
     }
     let opened = Store::open_with(Path::new(location), OpenOptions::default(), &key);
-    opened.and_then(|store| store.wait_for_held().map(|()| store)).map_err(not_opened)
+    opened
+        .and_then(|store| store.check_confirmed().and_then(|()| store.wait_for_held()).map(|()| store))
+        .map_err(not_opened)
 }
 
 /// Whether a location is that of a bucket or a cluster.

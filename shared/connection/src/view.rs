@@ -70,6 +70,7 @@ impl View {
 
     /// The newest snapshot for a reader that begins, who sees what a dead writer has left behind.
     pub fn pin(&mut self) -> Result<Snapshot, ConnectionError> {
+        self.store.check_confirmed()?;
         if self.fixed.is_none() {
             self.store.publish_left_over(self.branch)?;
             if let Some(newest) = self.store.held_on(self.branch)? {

@@ -20,6 +20,7 @@ pub struct HeadWords {
     /// Newest version that is known to be on disk.
     pub durable: AtomicU64,
     /// The sum of 1 while somebody who holds the append lock changes the log, and 2 while the log's key changes.
+    /// 4 is added while a copy of a node's log has entries that may or may not be committed.
     pub appending: AtomicU32,
     /// Changes whenever a waiter should look again.
     pub bell: AtomicU32,

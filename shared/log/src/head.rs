@@ -27,9 +27,10 @@ const FORMAT_1_BYTES: usize = 112;
 /// Bits of the word `appending`.
 const APPENDING: u32 = 1;
 const REKEYING: u32 = 2;
+const UNCONFIRMED: u32 = 4;
 
 /// Where the log ends: everything in front of it is whole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogEnd {
     pub version: Version,
     /// First version of the segment that the next entry goes into, unless it is full.
@@ -47,6 +48,18 @@ pub struct LeftBehind {
     pub visible: Version,
     /// The file was made elsewhere: the store is a copy, and the log may be older than its `HEAD`.
     pub copied: bool,
+    /// Where the log ended.
+    pub end: LogEnd,
+    /// See `Head::is_unconfirmed`.
+    pub unconfirmed: bool,
+}
+
+/// How much of a cluster's log is known to be committed.
+#[derive(Clone, Copy, Debug)]
+pub struct Committed {
+    pub version: Version,
+    /// See `Head::is_unconfirmed`.
+    pub unconfirmed: bool,
 }
 
 /// How often written entries had been lost when something was looked at.
@@ -133,6 +146,8 @@ impl Head {
             durable: Version(words[11]),
             visible: Version(words[7]),
             copied: words[6] != inode,
+            end: LogEnd { version: Version(words[8]), segment: Version(words[9]), position: words[10] },
+            unconfirmed: words[12] as u32 & UNCONFIRMED != 0,
         })
     }
 
@@ -143,7 +158,7 @@ impl Head {
         dir: &Path,
         store: StoreId,
         end: LogEnd,
-        committed: Option<Version>,
+        committed: Option<Committed>,
     ) -> Result<Head, LogError> {
         let path = Head::path(dir);
         let temporary = dir.join("HEAD.new");
@@ -165,7 +180,7 @@ impl Head {
     }
 
     /// A head of this process alone, for a store that it cannot write to.
-    pub fn private(disk: &Arc<dyn Disk>, store: StoreId, end: LogEnd, committed: Option<Version>) -> Head {
+    pub fn private(disk: &Arc<dyn Disk>, store: StoreId, end: LogEnd, committed: Option<Committed>) -> Head {
         let words = HeadWords::default();
         fill(&words, disk.boot(), store, 0, end, committed);
         Head { private: true, ..Head::new(disk, Box::new(words), false) }
@@ -247,6 +262,19 @@ impl Head {
     /// The caller holds the append lock.
     pub(crate) fn end_rekey(&self) {
         self.writable_words().appending.fetch_and(!REKEYING, SeqCst);
+    }
+
+    /// Returns true if the log is a copy of a node's log that has not run as a node since, and its
+    /// entries after the visible version may have been acknowledged.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.words().appending.load(Acquire) & UNCONFIRMED != 0
+    }
+
+    /// Records that the cluster decides again which entries are committed.
+    pub fn confirm(&self) {
+        if self.is_unconfirmed() {
+            self.writable_words().appending.fetch_and(!UNCONFIRMED, SeqCst);
+        }
     }
 
     /// The entry's bytes are in the file up to `end`.
@@ -438,7 +466,7 @@ fn is_this_boot(disk: &dyn Disk, boot: &[u64]) -> bool {
     boot != [0, 0] && boot == disk.boot()
 }
 
-fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogEnd, committed: Option<Version>) {
+fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogEnd, committed: Option<Committed>) {
     let id = store.halves();
     for n in 0..2 {
         words.store[n].store(id[n], Relaxed);
@@ -451,6 +479,10 @@ fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogE
     for word in [&words.written, &words.durable] {
         word.store(end.version.0, Relaxed);
     }
-    words.visible.store(committed.unwrap_or(end.version).0.min(end.version.0), Relaxed);
+    let visible = committed.map_or(end.version, |committed| committed.version.min(end.version));
+    words.visible.store(visible.0, Relaxed);
+    if visible < end.version && committed.is_some_and(|committed| committed.unconfirmed) {
+        words.appending.store(UNCONFIRMED, Relaxed);
+    }
     words.magic.store(MAGIC, Release);
 }

@@ -15,7 +15,7 @@ use maniac_seal::DataKeys;
 use crate::claims::{Claims, SharedFile};
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
-use crate::head::{Head, LogEnd};
+use crate::head::{Committed, Head, LogEnd};
 use crate::lock::{LockFile, LockName};
 use crate::new_segment::remove_unnamed;
 use crate::replica_state::ReplicaState;
@@ -35,7 +35,7 @@ pub fn open_head(
             return head.claim(claims).map(|()| head);
         }
         let end = find_end(&**disk, path, id, false, keys)?;
-        return Ok(Head::private(disk, id, end, committed(&**disk, path, id)?));
+        return Ok(Head::private(disk, id, end, committed(&**disk, path, id, end)?));
     };
     lock.lock(LockName::Recover)?;
     let opened = (|| {
@@ -50,7 +50,7 @@ pub fn open_head(
             return Err(claims.replaced(SharedFile::Head));
         }
         let end = find_end(&**disk, path, id, true, keys)?;
-        let head = Head::create(disk, path, id, end, committed(&**disk, path, id)?)?;
+        let head = Head::create(disk, path, id, end, committed(&**disk, path, id, end)?)?;
         head.claim(claims).map(|()| head)
     })();
     lock.unlock(LockName::Recover);
@@ -93,13 +93,15 @@ pub(crate) fn has_entry_after(disk: &dyn Disk, path: &Path, segment: &Segment, e
 }
 
 /// How far a cluster's log is known to count; nothing for any other log, all of which does. Raft tells the rest.
-fn committed(disk: &dyn Disk, path: &Path, id: StoreId) -> Result<Option<Version>, LogError> {
+fn committed(disk: &dyn Disk, path: &Path, id: StoreId, end: LogEnd) -> Result<Option<Committed>, LogError> {
     let Some(state) = ReplicaState::read(disk, path, id)? else { return Ok(None) };
-    let left = Head::left_behind(disk, path, id).filter(|left| !left.copied).unwrap_or_default();
+    // The files of a copy may be from different moments, between which a leader replaced entries.
+    let left = Head::left_behind(disk, path, id).filter(|left| !left.copied || left.end == end);
+    let unconfirmed = left.is_none_or(|left| left.copied || left.unconfirmed);
     let purged = state.purged.map_or(Version(0), |purged| purged.version);
     // Only what is committed is ever removed from the beginning.
     let start = segment::list(disk, path)?.first().map_or(Version(0), |first| Version(first.0 - 1));
-    Ok(Some(left.visible.max(purged).max(start)))
+    Ok(Some(Committed { version: left.unwrap_or_default().visible.max(purged).max(start), unconfirmed }))
 }
 
 /// Reads the last segment: the ones before it are complete. With `repair`, cuts off a torn tail and makes sure that the

@@ -93,6 +93,9 @@ impl Log {
     /// Shows what is committed up to a version to readers.
     pub fn publish_committed(&self, version: Version) {
         self.head.publish(version.min(self.head.written()));
+        if version >= self.head.written() {
+            self.head.confirm();
+        }
     }
 
     /// Makes the log one that goes on behind `version` and has nothing in front: what was there is elsewhere.

@@ -46,7 +46,7 @@ pub use intake::Intake;
 pub use location::Location;
 pub use log_store::LogStore;
 pub use machine::{Builder, Checkpointed, Machine};
-pub use member::{GoOn, Member, ready_to_join, running, start, stop};
+pub use member::{GoOn, Member, create, ready_to_join, running, start, stop};
 pub use members::Address;
 pub use net::{MemberState, read_messages};
 pub use node::{Node, safe_settings};

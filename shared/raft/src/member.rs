@@ -142,9 +142,38 @@ fn has_answered(node: &MemberState, since: Instant) -> bool {
     node.is_here || node.silent_ms.is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
 }
 
+/// Founds a cluster whose only node is this store, and runs the node as `start` does.
+///
+/// # Errors
+/// `BadNode` if the store is a node already, or the configuration has `join`.
+pub fn create(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
+    if config.join.is_some() {
+        return Err(misconfigured("a new cluster has no node to \"join\": use maniac_cluster_start to join one"));
+    }
+    if store.log().is_replica() {
+        let path = store.path().display();
+        return Err(misconfigured(format!("{path} is a node already: run it with maniac_cluster_start")));
+    }
+    run_or_stand_by(store, config)
+}
+
 /// Runs a store as a node of a cluster, until `stop` or the end of this process. If another process does that, this one
 /// only looks that it does so with the same settings.
+///
+/// # Errors
+/// `BadNode` if the store is no node and the configuration has no `join`.
 pub fn start(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
+    if config.join.is_none() && !store.log().is_replica() {
+        return Err(misconfigured(format!(
+            "{} is not a node of a cluster. To found a new cluster, call maniac_cluster_create. To replace a node \
+             whose disk was lost, start an empty store with a new \"id\" and \"join\"",
+            store.path().display()
+        )));
+    }
+    run_or_stand_by(store, config)
+}
+
+fn run_or_stand_by(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
     store.check_process()?;
     check_in_place(store)?;
     let until = Instant::now() + config.timeout();

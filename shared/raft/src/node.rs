@@ -62,6 +62,7 @@ impl Node {
         if let Some((point, _)) = node.state().membership {
             log.publish_committed(point.version);
         }
+        log.head().confirm();
         Ok(Arc::new(node))
     }
 

@@ -93,6 +93,11 @@ pub enum StoreError {
     /// Settings of a node that can't be.
     #[error("{reason}")]
     BadNode { reason: String },
+    #[error(
+        "{path} is a node of a cluster, and cannot confirm that version {version} is the newest commit. Start the \
+         node and a majority of the cluster. If the cluster is lost, or this is a copy, use maniac_cluster_recover(path)"
+    )]
+    Unconfirmed { path: PathBuf, version: Version },
     /// The only error after which a transaction may count all the same.
     #[error(
         "the cluster has not answered in time ({reason}): the transaction may be committed, now or later. Look whether it \
@@ -140,6 +145,7 @@ impl StoreError {
             | StoreError::PageSize { .. }
             | StoreError::BadTarget { .. }
             | StoreError::BadNode { .. } => Kind::Input,
+            StoreError::Unconfirmed { .. } => Kind::Unavailable,
             StoreError::BadBackup { .. } => Kind::Corrupt,
             StoreError::Busy { .. } | StoreError::NoLeader { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,

@@ -23,6 +23,14 @@ impl Store {
         Some(head.held().min(head.written())).filter(|held| *held > head.visible())
     }
 
+    /// Fails with `Unconfirmed` if this is a copy of a node that may hide acknowledged commits.
+    pub fn check_confirmed(&self) -> Result<(), StoreError> {
+        match self.log.head().is_unconfirmed() {
+            true => Err(StoreError::Unconfirmed { path: self.path().to_owned(), version: self.head() }),
+            false => Ok(()),
+        }
+    }
+
     /// The newest transaction of a branch up to there, unless it is visible.
     pub fn held_on(&self, branch: BranchId) -> Result<Option<Version>, StoreError> {
         let Some(held) = self.held() else { return Ok(None) };

@@ -1,5 +1,6 @@
 //! `maniac_cluster_start(json)` and the functions that change a cluster, and `maniac_serve()`.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +11,34 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 
 use super::caller::{check_writable, go_on, on_store};
+use super::transfer::Progress;
 
 /// How often a process that serves looks whether it still should.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// Founds a cluster with the store as its only node, and returns the node's number.
+pub fn create(context: &Context<'_>) -> Result<i64> {
+    let config: String = context.get(0)?;
+    check_writable(context, "maniac_cluster_create")?;
+    on_store(context, |database| {
+        let config = Config::parse(&config)?;
+        maniac_raft::create(database.store(), &config)?;
+        database.store().stand_by()?;
+        Ok(config.id as i64)
+    })
+}
+
+/// Writes a plain store with all entries of this node's log, and returns its newest version.
+pub fn recover(context: &Context<'_>) -> Result<i64> {
+    let path: String = context.get(0)?;
+    check_writable(context, "maniac_cluster_recover")?;
+    let (is_wanted, mut progress) = (go_on(context)?, Progress::new("recovered"));
+    let mut report = |copied, total| {
+        progress.tell(copied, total);
+        is_wanted()
+    };
+    on_store(context, |database| Ok(database.store().recover_node(Path::new(&path), &mut report)?.0 as i64))
+}
 
 /// Runs the store as a node, and gives the node's number.
 pub fn start(context: &Context<'_>) -> Result<i64> {

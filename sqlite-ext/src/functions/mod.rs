@@ -160,6 +160,8 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
     functions.add_each(c"maniac_restore", 2..=4, CHANGES, remote::restore)?;
     functions.add(c"maniac_fetch", 0, CHANGES, remote::fetch)?;
     functions.add_each(c"maniac_gc_remote", 0..=1, CHANGES, remote::gc)?;
+    functions.add(c"maniac_cluster_create", 1, CHANGES, cluster::create)?;
+    functions.add(c"maniac_cluster_recover", 1, CHANGES, cluster::recover)?;
     functions.add(c"maniac_cluster_start", 1, CHANGES, cluster::start)?;
     functions.add_each(c"maniac_cluster_add", 2..=3, CHANGES, cluster::add)?;
     functions.add(c"maniac_cluster_remove", 1, CHANGES, |context| {

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_chunk::{Packs, pack_path};
@@ -19,7 +20,7 @@ use rustc_hash::FxHashSet;
 
 use crate::epoch::pack_directory;
 use crate::error::StoreError;
-use crate::lock::CHECKPOINT;
+use crate::lock::{CHECKPOINT, Task, TaskLock};
 use crate::manifests::catalog;
 use crate::open::OpenOptions;
 use crate::store::Store;
@@ -40,13 +41,41 @@ impl Store {
         target: &Path,
         go_on: &mut dyn FnMut(u64, u64) -> bool,
     ) -> Result<Version, StoreError> {
+        if self.log.is_replica() && !has_all_commits(self)? {
+            return Err(StoreError::Unconfirmed { path: self.path().to_owned(), version: self.head() });
+        }
+        self.copy_to(target, Store::whole_head, go_on)
+    }
+
+    /// Like `backup`, for a stopped node whose cluster is lost: the copy has every entry of the log,
+    /// including those that the node does not know to be committed.
+    pub fn recover_node(
+        self: &Arc<Self>,
+        target: &Path,
+        go_on: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
+        let refused = |reason| StoreError::BadNode { reason: format!("{} {reason}", self.path().display()) };
+        if !self.log.is_replica() {
+            return Err(refused("is not a node of a cluster: copy it with maniac_backup"));
+        }
+        let running = || refused("is running as a node: call maniac_cluster_stop() in its process first");
+        let _node = self.lock_node()?.ok_or_else(running)?;
+        self.copy_to(target, |store| Ok(store.log.head().written()), go_on)
+    }
+
+    fn copy_to(
+        self: &Arc<Self>,
+        target: &Path,
+        last_version: fn(&Store) -> Result<Version, StoreError>,
+        go_on: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
         let disk = self.log.disk();
         let (parent, name) = self.place_of_backup(target)?;
         // What is being copied must not go meanwhile.
         let lock = self.is_writable().then(|| LockFile::open(&**disk, self.path())).transpose()?;
         lock.as_ref().map_or(Ok(()), |lock| lock.lock(CHECKPOINT))?;
         self.look_for_key()?;
-        let head = self.whole_head()?;
+        let head = last_version(self)?;
         let number = disk.random().map_err(StoreError::io(&parent, "find a random number for a name in"))?;
         let partial = parent.join(format!(".{name}-{number:032x}{PARTIAL}"));
         let failed = |error| StoreError::io(&partial, "create the directory")(error);
@@ -231,6 +260,15 @@ impl Store {
             };
         }
         Ok(total)
+    }
+}
+
+/// Returns true if a running node shows all that its leader has committed, or a stopped node all
+/// that it has received.
+fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
+    match node.is_writable() && TaskLock::is_taken(&**node.log.disk(), node.path(), Task::Node)? {
+        true => Ok(node.read_within(Duration::ZERO).is_ok()),
+        false => Ok(node.head() == node.log.head().written()),
     }
 }
 

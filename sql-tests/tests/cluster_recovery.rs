@@ -1,0 +1,70 @@
+//! Founding a cluster, copies of a node's directory, and recovery from one survivor.
+
+use std::path::Path;
+use std::process::Command;
+
+use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, unite};
+use maniac_sql_tests::{Expect, Tools};
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+fn shell(directory: &Path, command: &str) {
+    assert!(Command::new("sh").args(["-ec", command]).current_dir(directory).status().unwrap().success());
+}
+
+#[test]
+fn only_an_explicit_call_founds_a_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&Tools::find(), directory.path(), 1);
+    node.text("CREATE TABLE IF NOT EXISTS t(x)");
+    assert!(node.call("maniac_cluster_start", None, "").unwrap_err().contains("is not a node of a cluster"));
+    assert!(!directory.path().join("1.maniac/RAFT").exists());
+    node.call("maniac_cluster_create", None, "").unwrap();
+    node.session.kill().unwrap();
+    assert!(node.call("maniac_cluster_create", None, "").unwrap_err().contains("is a node already"));
+    node.call("maniac_cluster_start", None, "").unwrap();
+}
+
+#[test]
+fn a_copy_of_a_node_shows_every_commit_or_refuses() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, tools) = (directory.path(), Tools::find());
+    let mut nodes = cluster_of(2, directory, "SELECT 1", STEADY);
+    (0..10).for_each(|key| nodes[0].insert(key));
+    shell(directory, "cp 1.maniac/HEAD older");
+    (10..20).for_each(|key| nodes[0].insert(key));
+    shell(directory, "for n in 5 6 7; do cp -r 1.maniac $n.maniac; done; rm 6.maniac/HEAD; cp older 7.maniac/HEAD");
+    assert_eq!(Node::new(&tools, directory, 5).text(COUNT), "20");
+    for id in [6, 7] {
+        let mut copy = Node::new(&tools, directory, id);
+        copy.refuses(COUNT, "disk I/O error");
+        assert!(copy.last_error().contains("maniac_cluster_recover"), "{}", copy.last_error());
+        copy.session.exit().unwrap();
+        copy.refuses(COUNT, "disk I/O error");
+        copy.refuses("SELECT maniac_backup('backup')", "maniac_cluster_recover");
+        copy.text(&format!("SELECT maniac_cluster_recover('1{id}.maniac')"));
+        assert_eq!(Node::new(&tools, directory, 10 + id).text(COUNT), "20");
+    }
+}
+
+#[test]
+fn a_cluster_is_recovered_from_one_survivor_with_all_of_its_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let mut nodes = cluster_of(2, directory, "SELECT 1", &format!(r#"{STEADY}, "timeout_ms": 1000"#));
+    (0..10).for_each(|key| nodes[0].insert(key));
+    nodes[0].text("BEGIN IMMEDIATE; INSERT INTO t VALUES (10, 'in doubt')");
+    nodes[1].session.kill().unwrap();
+    let survivor = &mut nodes[0];
+    survivor.refuses("COMMIT", "disk I/O error");
+    survivor.refuses("SELECT maniac_backup('backup')", "maniac_cluster_recover");
+    survivor.refuses("SELECT maniac_cluster_recover('3.maniac')", "maniac_cluster_stop");
+    survivor.text("SELECT maniac_cluster_stop()");
+    survivor.refuses("SELECT maniac_backup('backup')", "maniac_cluster_recover");
+    survivor.text("SELECT maniac_cluster_recover('3.maniac')");
+
+    let mut recovered = [3, 4].map(|id| Node::new(&Tools::find(), directory, id));
+    unite(&mut recovered, "");
+    recovered[1].insert(11);
+    agree(&mut recovered, &(0..12).collect());
+}
