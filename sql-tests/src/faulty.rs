@@ -57,6 +57,10 @@ struct Trap {
     /// Requests that have this in their first line, in lower case, are refused.
     forbidden: Mutex<Option<&'static str>>,
     is_closed: AtomicBool,
+    /// The server does not see this header of requests.
+    hidden_header: Mutex<Option<&'static str>>,
+    /// The bytes per second of each connection; 0 for no limit.
+    rate: AtomicU64,
     /// Requests that have this in their first line are held back, but for so many.
     stalled: Mutex<Option<(&'static str, usize)>>,
 }
@@ -134,6 +138,16 @@ impl Proxy {
     /// Holds back the requests that have a word in their method or path, but for the first so many.
     pub fn stall(&self, word: &'static str, passing: usize) {
         *self.trap.stalled.lock().unwrap() = Some((word, passing));
+    }
+
+    /// Hides a header, given in lower case, from the server.
+    pub fn hide_header(&self, name: &'static str) {
+        *self.trap.hidden_header.lock().unwrap() = Some(name);
+    }
+
+    /// Limits each connection to a number of bytes per second.
+    pub fn throttle(&self, bytes_per_second: u64) {
+        self.trap.rate.store(bytes_per_second, Ordering::Release);
     }
 
     /// Lets pass what was held back, and what follows.
@@ -219,6 +233,14 @@ fn copy(mut from: TcpStream, mut to: TcpStream, mut most: usize, trap: &Trap, mu
         if trap.forbids(&buffer[..read]) {
             let _ = from.try_clone().and_then(|client| refuse(client, REFUSALS[2]));
             break;
+        }
+        if let Some(header) = trap.hidden_header.lock().unwrap().map(|name| format!("\n{name}:"))
+            && let Some(at) = buffer[..read].windows(header.len()).position(|bytes| bytes == header.as_bytes())
+        {
+            buffer[at + 1] = b'x';
+        }
+        if let Some(micros) = (read as u64 * 1_000_000).checked_div(trap.rate.load(Ordering::Acquire)) {
+            thread::sleep(Duration::from_micros(micros));
         }
         kept.iter_mut().for_each(|kept| kept.extend_from_slice(&buffer[..passed]));
         if read == 0 || trap.springs() || to.write_all(&buffer[..passed]).is_err() || passed < read {

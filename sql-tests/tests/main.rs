@@ -8,6 +8,7 @@ mod bucket_kills;
 mod bucket_leaders;
 mod bucket_past;
 mod bucket_replicas;
+mod bucket_safety;
 mod bucket_stalls;
 mod bucket_upkeep;
 mod bucket_writers;

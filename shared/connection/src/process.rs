@@ -45,6 +45,12 @@ impl Process {
         self.groups.close(name);
     }
 
+    /// Returns true if a database of this process has the store open.
+    pub fn has_open(&self, store: &Arc<Store>) -> bool {
+        let address = Arc::as_ptr(store) as usize;
+        self.captures.lock().iter().any(|((of, _), capture)| *of == address && capture.strong_count() > 0)
+    }
+
     pub(crate) fn capture(&self, store: &Arc<Store>, branch: BranchId) -> Arc<Capture> {
         let mut known = self.captures.lock();
         known.retain(|_, capture| capture.strong_count() > 0);

@@ -26,7 +26,7 @@ use crate::machine::{Machine, referred_by};
 use crate::members::Address;
 use crate::net::{
     Granted, Identified, MemberState, NOBODY_LEADS, Network, PING, Pace, Peers, Proposer, Raft, SILENCE, Service,
-    Undecided, identify, unavailable,
+    Undecided, identify, replicate_bucket_setting, unavailable,
 };
 use crate::node::{Node, safe_settings};
 use crate::progress::Progress;
@@ -258,6 +258,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         let (listener, socket) = socket::listen(&directory)?;
         let raft = Raft::new(id, settings, network, log, machine).await.map_err(io::Error::other)?;
         stand_again(&node, &raft).await.map_err(io::Error::other)?;
+        drop(tokio::spawn(replicate_bucket_setting(raft.clone(), node.store.clone(), peers.clone())));
         let proposer = Proposer::new(id, node.clone(), raft.clone(), peers);
         let service = Service::new(id, node, raft.clone(), proposer.clone(), pace);
         let mut server = Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(SILENCE));

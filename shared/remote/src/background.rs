@@ -9,15 +9,17 @@ use std::time::{Duration, Instant};
 use maniac_base::{Kind, Version};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_store::{LogPlace, Remote, Shipped, Store, Task, TaskLock};
+use maniac_store::{LogPlace, Remote, RemoteSetting, Shipped, Store, Task, TaskLock};
 use parking_lot::{Condvar, Mutex};
 
 use crate::bucket::{Bucket, GoOn};
 use crate::error::RemoteError;
 use crate::garbage::BucketGarbage;
 use crate::partial::fetch_in_background;
+use crate::probe::probe;
 use crate::turn::{lock, take_turn};
 use crate::upload::{GRACE_MS, Uploader};
+use crate::verify::Verification;
 
 /// How often somebody who has nothing to send looks whether there is something.
 const LOOK: Duration = Duration::from_millis(200);
@@ -26,8 +28,10 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// Or so long, while somebody waits.
 const URGENT_PAUSE: Duration = Duration::from_secs(1);
-/// How long the last connection that closes waits for what is still to be sent.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the last connection that closes waits for a bucket that is silent or keeps failing.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits for the upload of another process, whose progress it cannot observe.
+const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// What is interrupted where nobody waits any longer.
 const WAITING: &str = "waiting for an upload";
 
@@ -35,8 +39,7 @@ struct Upload {
     store: Weak<Store>,
     remote: Remote,
     uploader: Mutex<Uploader>,
-    /// The thread has the store open, as a connection would.
-    holds: AtomicBool,
+    bucket: Arc<Bucket>,
     /// What was to be sent is not there yet.
     failed: AtomicBool,
     /// That was because the bucket's root or index is missing, or can't be read: it takes a person to mend it.
@@ -61,15 +64,30 @@ pub fn connect(store: &Arc<Store>, url: &str, options: &str, go_on: GoOn<'_>) ->
     if bucket.folder().is_some_and(|folder| folder.starts_with(store.path())) {
         return Err(RemoteError::BadUrl { url: bucket.url().to_owned(), reason: "it lies in the store itself".into() });
     }
+    probe(&bucket, go_on)?;
     let writer = store.writer_to(bucket.url())?;
     let remote = Remote { url: bucket.url().to_owned(), options: bucket.shown_options().to_owned(), writer };
     let mut uploader = Uploader::new(bucket, writer);
     let lock = take_turn(store.path(), Task::Upload, WAITING, go_on)?;
     uploader.claim(store, go_on)?;
-    store.set_remote(Some(&remote))?;
+    store.set_remote(Some(&remote), None)?;
     drop(lock);
     begin(store, remote, uploader, true);
     Ok(())
+}
+
+/// Adopts the setting of another node if it is newer, and starts the uploads of this process.
+/// During an upload the setting is not changed, so the caller must call again.
+pub fn adopt(store: &Arc<Store>, setting: &RemoteSetting) -> Result<(), RemoteError> {
+    if *setting > store.remote_setting()?
+        && let Some(_lock) = TaskLock::take(&Os, store.path(), Task::Upload)?
+        && *setting > store.remote_setting()?
+    {
+        let remote =
+            |url: String| store.writer_to(&url).map(|writer| Remote { url, options: setting.options.clone(), writer });
+        store.set_remote(setting.url.clone().map(remote).transpose()?.as_ref(), Some(setting.serial))?;
+    }
+    tend(store)
 }
 
 /// Copies nothing any more. What is there stays.
@@ -80,7 +98,7 @@ pub fn disconnect(store: &Arc<Store>) -> Result<(), RemoteError> {
         drop(upload.uploader.lock());
     }
     store.clear_rebase_directory();
-    Ok(store.set_remote(None)?)
+    Ok(store.set_remote(None, None)?)
 }
 
 /// Goes on with what another connection or process has begun, if that is so. Called when a store is opened.
@@ -101,8 +119,8 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
     let upload = Arc::new(Upload {
         store: Arc::downgrade(store),
         remote,
+        bucket: uploader.bucket.clone(),
         uploader: Mutex::new(uploader),
-        holds: AtomicBool::new(false),
         failed: AtomicBool::new(false),
         lacks_root: AtomicBool::new(false),
         urgent: Mutex::new(false),
@@ -127,14 +145,21 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
 }
 
 /// Returns when a version is safe in the bucket, and gives the newest that is.
-pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Version, RemoteError> {
-    let failures = store.shipped()?.failures;
+///
+/// # Errors
+/// `NotUploaded` after `timeout`; the upload continues. `Refused` if uploads have stopped, or the
+/// bucket is known to be incomplete.
+pub fn wait(store: &Arc<Store>, version: Version, timeout: Duration, go_on: GoOn<'_>) -> Result<Version, RemoteError> {
+    let (failures, start) = (store.shipped()?.failures, Instant::now());
     loop {
         if store.remote()?.is_none() {
             return Err(RemoteError::NoRemote { path: store.path().display().to_string() });
         }
         tend(store)?;
         let shipped = store.shipped()?;
+        if let Some(reason) = shipped.corruption {
+            return Err(RemoteError::Refused { reason });
+        }
         if shipped.version >= version {
             return Ok(shipped.version);
         }
@@ -144,6 +169,14 @@ pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Ver
         let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
         if shipped.refused || shipped.failures > failures && lacks_root() {
             return Err(RemoteError::Refused { reason: shipped.error.unwrap_or_default() });
+        }
+        if start.elapsed() >= timeout {
+            let cause = shipped.error.map_or_else(String::new, |error| format!(". The last error was: {error}"));
+            return not_uploaded(
+                store,
+                version,
+                format!("the timeout of {} ms has passed{cause}", timeout.as_millis()),
+            );
         }
         if let Some(upload) = running(store) {
             *upload.urgent.lock() = true;
@@ -155,6 +188,28 @@ pub fn wait(store: &Arc<Store>, version: Version, go_on: GoOn<'_>) -> Result<Ver
 
 /// Removes what nothing in the bucket refers to, or says what that is.
 pub fn collect_garbage(store: &Arc<Store>, dry_run: bool, go_on: GoOn<'_>) -> Result<BucketGarbage, RemoteError> {
+    with_uploader(store, go_on, |uploader| uploader.collect(dry_run, go_on))
+}
+
+/// Downloads and checks every object that a restore may read, and uploads those again that are
+/// missing or corrupt.
+///
+/// # Errors
+/// `Damaged` if the store cannot repair the bucket without discarding history.
+pub fn verify(store: &Arc<Store>, go_on: GoOn<'_>) -> Result<Verification, RemoteError> {
+    with_uploader(store, go_on, |uploader| {
+        let verification = crate::verify::verify(uploader, store, go_on)?;
+        store.set_shipped(&Shipped { corruption: None, ..store.shipped()? })?;
+        Ok(verification)
+    })
+}
+
+/// Runs a maintenance task while no upload runs, and records the corruption that it reports.
+fn with_uploader<T>(
+    store: &Arc<Store>,
+    go_on: GoOn<'_>,
+    task: impl FnOnce(&mut Uploader) -> Result<T, RemoteError>,
+) -> Result<T, RemoteError> {
     tend(store)?;
     let no_remote = || RemoteError::NoRemote { path: store.path().display().to_string() };
     let upload = running(store).ok_or_else(no_remote)?;
@@ -163,30 +218,82 @@ pub fn collect_garbage(store: &Arc<Store>, dry_run: bool, go_on: GoOn<'_>) -> Re
             reason: "in a cluster the leader writes to the bucket: ask in its process".into(),
         });
     }
-    let uploader = lock(&upload.uploader, WAITING, go_on)?;
+    let mut uploader = lock(&upload.uploader, WAITING, go_on)?;
     let _lock = take_turn(store.path(), Task::Upload, WAITING, go_on)?;
-    uploader.collect(dry_run, go_on)
+    let result = task(&mut uploader);
+    if let Err(error @ (RemoteError::Damaged { .. } | RemoteError::Empty { .. })) = &result {
+        store.set_shipped(&Shipped { corruption: Some(error.to_string()), ..store.shipped()? })?;
+    }
+    result
 }
 
-/// Sends what is left when the last connection of this process to a store closes.
-pub fn finish(store: &Arc<Store>) {
-    let Some(upload) = running(store) else { return };
-    let others = Arc::strong_count(store) - 1;
-    if others > usize::from(upload.holds.load(Acquire)) {
-        return;
+/// Uploads all commits before the process closes a store or stops its node. It waits as long as the
+/// upload makes progress. A follower leaves the upload to a leader that has a majority.
+///
+/// # Errors
+/// `NotUploaded` if the bucket stays behind. The upload resumes when the store is next opened.
+pub fn finish(store: &Arc<Store>) -> Result<(), RemoteError> {
+    if store.check_process().is_err() || store.remote()?.is_none() || !store.is_in_place() {
+        return Ok(());
     }
-    let until = Instant::now() + PATIENCE;
-    if let Some(mut uploader) = upload.uploader.try_lock_until(until) {
-        // What could not be sent is sent when the store is next opened.
-        let _ = upload.send(store, &mut uploader, &|| Instant::now() < until);
+    let head = store.head();
+    tend(store)?;
+    let Some(upload) = running(store) else { return Ok(()) };
+    let has_other_leader = || {
+        let is_running = TaskLock::is_taken(&Os, store.path(), Task::Node).unwrap_or(false);
+        is_running && store.read_within(Duration::ZERO).is_ok() && !store.leads()
+    };
+    if !is_uploader(store) && (store.shipped()?.version >= head || has_other_leader()) {
+        return Ok(());
     }
+    match upload.drain(store, head) {
+        Err(error) if store.shipped()?.version < head => not_uploaded(store, head, error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns true unless another node or process of a cluster is responsible for uploads.
+fn is_uploader(store: &Store) -> bool {
+    !store.log().is_replica() || store.leads()
+}
+
+fn not_uploaded<T>(store: &Store, wanted: Version, reason: String) -> Result<T, RemoteError> {
+    let (url, there) = (store.remote()?.unwrap_or_default().url, store.shipped()?.version);
+    Err(RemoteError::NotUploaded { url, there, wanted, reason })
 }
 
 impl Upload {
+    /// Sends until the bucket has `head`.
+    fn drain(&self, store: &Arc<Store>, head: Version) -> Result<(), RemoteError> {
+        let refused = |reason: &str| Err(RemoteError::Refused { reason: reason.into() });
+        let is_alive = || !self.bucket.is_silent_for(CLOSE_TIMEOUT);
+        let (start, failures, mut failing_since) = (Instant::now(), store.shipped()?.failures, None);
+        loop {
+            let sent = lock(&self.uploader, WAITING, &is_alive).and_then(|mut uploader| {
+                let writes = is_uploader(store) || uploader.own(&is_alive).is_ok();
+                self.send(store, &mut uploader, writes, &is_alive).map(|_| writes)
+            });
+            let shipped = store.shipped()?;
+            let keeps_failing = (sent.is_err() || shipped.failures > failures)
+                && failing_since.get_or_insert_with(Instant::now).elapsed() > CLOSE_TIMEOUT;
+            match sent {
+                _ if shipped.version >= head || store.remote()?.is_none() => return Ok(()),
+                Err(RemoteError::Interrupted { .. }) => return refused("the bucket does not answer"),
+                Err(error) if keeps_failing => return Err(error),
+                _ if shipped.refused || keeps_failing => return refused(&shipped.error.unwrap_or_default()),
+                Ok(false) => return refused("only the leader uploads, and this node cannot reach one"),
+                Ok(true) if start.elapsed() > OTHER_PROCESS_TIMEOUT => {
+                    return refused("another process is still uploading");
+                }
+                Ok(true) => std::thread::sleep(SHORTEST_PAUSE / 10),
+                Err(_) => std::thread::sleep(SHORTEST_PAUSE),
+            }
+        }
+    }
+
     fn run(&self) {
         let mut pause = SHORTEST_PAUSE;
         while let Some(store) = self.store.upgrade() {
-            self.holds.store(true, Release);
             let is_ours = store.check_process().is_ok() && store.is_in_place() && self.is_wanted();
             if !is_ours {
                 break;
@@ -199,10 +306,12 @@ impl Upload {
             }
             let (sent, interval) = {
                 let mut uploader = self.uploader.lock();
-                (self.send(&store, &mut uploader, &|| self.is_wanted()), uploader.bucket.interval())
+                (
+                    self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_wanted()),
+                    uploader.bucket.interval(),
+                )
             };
             drop(store);
-            self.holds.store(false, Release);
             match sent {
                 Ok(true) => {
                     pause = SHORTEST_PAUSE;
@@ -236,14 +345,21 @@ impl Upload {
     }
 
     /// Sends what is new, unless another process is at it, and tells all processes. Says whether there was something.
-    fn send(&self, store: &Arc<Store>, uploader: &mut Uploader, go_on: GoOn<'_>) -> Result<bool, RemoteError> {
+    /// Unless it `writes`, it only observes the leader's uploads.
+    fn send(
+        &self,
+        store: &Arc<Store>,
+        uploader: &mut Uploader,
+        writes: bool,
+        go_on: GoOn<'_>,
+    ) -> Result<bool, RemoteError> {
         let before = store.shipped()?;
         let nothing =
             store.head() <= before.version && !self.failed.load(Acquire) && !uploader.has_checkpoint_due(store);
         if nothing || before.refused {
             return Ok(false);
         }
-        let ((requests, bytes), writes) = (uploader.bucket.totals(), !store.log().is_replica() || store.leads());
+        let (requests, bytes) = uploader.bucket.totals();
         // Without the lock, which the leader may need, and not more often for those who wait.
         let observed = (!writes).then(|| {
             std::thread::sleep(SHORTEST_PAUSE);
@@ -266,6 +382,7 @@ impl Upload {
             requests: before.requests + now.0 - requests,
             bytes: before.bytes + now.1 - bytes,
             foreign: if sent.is_ok() { uploader.foreign(store) } else { before.foreign },
+            interval_ms: self.bucket.interval().as_millis() as u64,
             ..before.clone()
         };
         self.failed.store(sent.is_err(), Release);

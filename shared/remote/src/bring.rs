@@ -13,7 +13,7 @@ use crate::bucket::Bucket;
 use crate::error::{RemoteError, io};
 use crate::fetch::{Part, Target, fetch};
 use crate::partial::{self, PartialPack, Progress};
-use crate::root::{StoredCheckpoint, StoredPack};
+use crate::root::{StoredCheckpoint, StoredPack, StoredPiece};
 
 /// Bytes of a request.
 const RANGE: u64 = 8 << 20;
@@ -102,6 +102,11 @@ impl Target for Piece {
 }
 
 impl Whole {
+    pub fn piece(stored: &StoredPiece, path: PathBuf) -> Whole {
+        let (at, length) = (stored.piece.start, stored.piece.end - stored.piece.start);
+        Whole { object: stored.name(), path, at, length, checksum: stored.checksum, checked: length }
+    }
+
     pub fn manifest(checkpoint: &StoredCheckpoint, path: PathBuf) -> Whole {
         let StoredCheckpoint { length, checksum, .. } = *checkpoint;
         Whole { object: checkpoint.name(), path, at: 0, length, checksum, checked: length.saturating_sub(8) }

@@ -1,5 +1,6 @@
 //! The objects of one store: read, written once, and one of them exchanged under the condition that nobody else has.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,21 +18,17 @@ use tokio::runtime::Handle;
 use crate::error::{RemoteError, reason};
 use crate::place::{self, Place, WhenToFetch};
 use crate::runtime::sync_await;
+use crate::transport::CONCURRENT_PARTS;
 
 /// From so many bytes on it is worth a request to ask whether an object is there already.
 const WORTH_A_LOOK: u64 = 1 << 20;
-/// An object that is larger is sent in parts of at least so many bytes, of which so many are on their way.
+/// An object that is larger is sent in parts of at least so many bytes.
 const PART: u64 = 8 << 20;
-const AT_ONCE: usize = 4;
-/// How long the next of them may take.
-const PART_PATIENCE: Duration = Duration::from_secs(120);
 /// S3 takes as many parts of an object.
 const MOST_PARTS: u64 = 9_000;
 
 pub struct Bucket {
     url: String,
-    /// With their secrets.
-    options: String,
     place: Place,
     requests: AtomicU64,
     sent: AtomicU64,
@@ -59,8 +56,8 @@ pub struct Seen(Option<UpdateVersion>);
 impl Bucket {
     pub fn open(url: &str, options: &str) -> Result<Bucket, RemoteError> {
         let url = url.trim_end_matches('/').to_owned();
-        let (place, options) = (place::parse(&url, options)?, options.to_owned());
-        Ok(Bucket { place, url, options, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
+        let place = place::parse(&url, options)?;
+        Ok(Bucket { place, url, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
     }
 
     pub fn url(&self) -> &str {
@@ -115,6 +112,7 @@ impl Bucket {
         go_on: GoOn<'_>,
     ) -> Result<T, RemoteError> {
         self.requests.fetch_add(1, Relaxed);
+        let _operation = self.place.activity.start_operation();
         let io = |error: std::io::Error| RemoteError::Storage {
             url: self.url.clone(),
             action: what.to_owned(),
@@ -145,6 +143,24 @@ impl Bucket {
         }
     }
 
+    /// Reads a range of an object, which must exist.
+    pub fn get_range(&self, name: &str, range: Range<u64>, go_on: GoOn<'_>) -> Result<Bytes, RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        let read =
+            self.wait("reading from object storage", async move { storage.get_range(&path, range).await }, go_on)?;
+        read.map_err(|error| self.failed("reading a range of", name, &error))
+    }
+
+    /// Returns true if a request is in flight, and none has made progress for `timeout`.
+    pub fn is_silent_for(&self, timeout: Duration) -> bool {
+        self.place.activity.is_silent_for(timeout)
+    }
+
+    /// Returns true if bytes of a successful response have arrived in the last `period`.
+    pub fn has_received_within(&self, period: Duration) -> bool {
+        self.place.activity.has_received_within(period)
+    }
+
     /// Several objects, fetched side by side.
     pub fn get_all(&self, names: Vec<String>, go_on: GoOn<'_>) -> Result<Vec<Option<Bytes>>, RemoteError> {
         let Some(more) = names.len().checked_sub(1) else { return Ok(Vec::new()) };
@@ -157,7 +173,7 @@ impl Bucket {
             }
         };
         let requests: Vec<_> = objects.into_iter().map(one).collect();
-        let all = stream::iter(requests).buffered(2 * AT_ONCE).try_collect();
+        let all = stream::iter(requests).buffered(2 * CONCURRENT_PARTS).try_collect();
         self.wait("reading from object storage", all, go_on)?
             .map_err(|(name, error)| self.failed("reading", &name, &error))
     }
@@ -171,8 +187,25 @@ impl Bucket {
         written.map(drop).map_err(|error| self.failed("writing", name, &error))
     }
 
-    /// Writes an object of so many bytes, which `read` gives by their offset.
+    /// Writes an object of so many bytes, which `read` gives by their offset, unless it exists.
     pub fn put_file(&self, name: &str, length: u64, read: ReadAt<'_>, go_on: GoOn<'_>) -> Result<(), RemoteError> {
+        // An upload that was cut short may have come so far, or another node's.
+        let (storage, path) = (self.storage(), self.path(name));
+        let exists = async move { storage.head(&path).await.is_ok_and(|there| there.size == length) };
+        if length >= WORTH_A_LOOK && self.wait("writing to object storage", exists, go_on)? {
+            return Ok(());
+        }
+        self.overwrite_file(name, length, read, go_on)
+    }
+
+    /// Like `put_file`, but replaces an existing object.
+    pub fn overwrite_file(
+        &self,
+        name: &str,
+        length: u64,
+        read: ReadAt<'_>,
+        go_on: GoOn<'_>,
+    ) -> Result<(), RemoteError> {
         let part = PART.max(length.div_ceil(MOST_PARTS));
         let piece = |at: u64| {
             let mut bytes = vec![0; (length - at).min(part) as usize];
@@ -180,19 +213,12 @@ impl Bucket {
         };
         let what = "writing to object storage";
         let failed = |error: Error| self.failed("writing", name, &error);
-        // An upload that was cut short may have come so far, or another node's.
-        let (storage, path) = (self.storage(), self.path(name));
-        let look = async move { storage.head(&path).await };
-        if length >= WORTH_A_LOOK && self.wait(what, look, go_on)?.is_ok_and(|there| there.size == length) {
-            return Ok(());
-        }
         if length <= part {
             return self.put(name, piece(0)?, go_on);
         }
-        let (storage, path) = (place::patient(&self.url, &self.options)?, self.path(name));
+        let (storage, path) = (self.storage(), self.path(name));
         let begin = async move {
-            let parts =
-                WriteMultipart::new_with_chunk_size(in_time(storage.put_multipart(&path)).await?, part as usize);
+            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part as usize);
             Ok(Unfinished { parts: Some(parts), runtime: Handle::current() })
         };
         let mut upload = self.wait(what, begin, go_on)?.map_err(failed)?;
@@ -200,14 +226,14 @@ impl Bucket {
             let bytes = piece(at)?;
             self.sent.fetch_add(bytes.len() as u64, Relaxed);
             let send = async move {
-                in_time(upload.parts().wait_for_capacity(AT_ONCE)).await?;
+                upload.parts().wait_for_capacity(CONCURRENT_PARTS).await?;
                 upload.parts().put(Bytes::from(bytes));
                 Ok(upload)
             };
             upload = self.wait(what, send, go_on)?.map_err(failed)?;
         }
         let finish = async move {
-            in_time(upload.parts().wait_for_capacity(0)).await?;
+            upload.parts().wait_for_capacity(0).await?;
             upload.parts.take().expect("it is unfinished").finish().await
         };
         self.wait(what, finish, go_on)?.map(drop).map_err(failed)
@@ -263,11 +289,6 @@ impl Bucket {
             Err(error) => Err(self.failed("removing", name, &error)),
         }
     }
-}
-
-async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let answer = tokio::time::timeout(PART_PATIENCE, request).await;
-    answer.map_err(|late| Error::Generic { store: "multipart upload", source: late.into() })?
 }
 
 /// An object that is sent in parts. If that is given up, the storage is told, which would keep them and charge for them.

@@ -46,6 +46,8 @@ pub enum RemoteError {
     /// What `SHIPPED` says.
     #[error("{reason}")]
     Refused { reason: String },
+    #[error("{url} has versions up to {there}, but not version {wanted}: {reason}")]
+    NotUploaded { url: String, there: Version, wanted: Version, reason: String },
     #[error("{what} was interrupted")]
     Interrupted { what: &'static str },
     #[error("{path} is not copied anywhere: SELECT maniac_remote('s3://bucket/prefix') says where to")]
@@ -70,7 +72,7 @@ impl RemoteError {
             RemoteError::Damaged { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
             RemoteError::NewerFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
-            RemoteError::Outrun { .. } => Kind::Busy,
+            RemoteError::Outrun { .. } | RemoteError::NotUploaded { .. } => Kind::Busy,
             RemoteError::BadUrl { .. }
             | RemoteError::BadOptions { .. }
             | RemoteError::AnotherStore { .. }

@@ -87,6 +87,7 @@ impl Download<'_> {
     async fn run(mut self) -> Result<(), (Kind, String)> {
         let mut tried = 1;
         loop {
+            let start = self.rest.start;
             match self.request().await {
                 Ok(()) if self.rest.is_empty() => return Ok(()),
                 Ok(()) => return Err((Kind::Corrupt, SHORTER.into())),
@@ -94,6 +95,8 @@ impl Download<'_> {
                 Err(Failure::There(Error::NotFound { .. })) => {
                     return Err((Kind::NotFound, "it is not there any more".into()));
                 }
+                // An attempt that made progress does not count.
+                Err(Failure::There(_)) if self.rest.start > start && !self.rest.is_empty() => continue,
                 Err(Failure::There(error)) if tried == TRIES || !is_refusal(&error) => {
                     // To ask for what lies behind an object's end is an error like any other.
                     return Err(match tokio::time::timeout(LOOK, self.storage.head(&self.path)).await {

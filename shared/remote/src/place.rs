@@ -20,6 +20,7 @@ use url::Url;
 use crate::credentials::with_profile;
 use crate::error::{RemoteError, reason};
 use crate::runtime::choose_cryptography;
+use crate::transport::{Activity, Connector};
 
 /// How long a request is tried again before it counts as failed. The next upload begins anew.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -41,6 +42,7 @@ pub enum WhenToFetch {
 /// Where a store is copied to.
 pub struct Place {
     pub storage: Arc<dyn ObjectStore>,
+    pub activity: Arc<Activity>,
     pub prefix: Path,
     /// If that is a folder on this machine.
     pub folder: Option<PathBuf>,
@@ -85,10 +87,12 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     choose_cryptography();
     let (mut folder, mut server) = (None, String::new());
     let retry = RetryConfig { retry_timeout: PATIENCE, ..RetryConfig::default() };
+    let activity = Arc::<Activity>::default();
+    let connector = Connector(activity.clone());
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         ObjectStoreScheme::AmazonS3 => {
             let with = |builder: AmazonS3Builder, key, value: &str| builder.with_config(key, value);
-            let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry);
+            let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
             let builder = with_profile(configured(builder, &options, with).map_err(bad_options)?);
             check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
@@ -99,16 +103,19 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
             builder.with_allow_http(plain).build().map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::GoogleCloudStorage => {
-            let builder = GoogleCloudStorageBuilder::from_env().with_url(text).with_retry(retry);
+            let builder =
+                GoogleCloudStorageBuilder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
             let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
             builder.map_err(bad_options)?.build().map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::MicrosoftAzure => {
-            let builder = MicrosoftAzureBuilder::from_env().with_url(text).with_retry(retry);
+            let builder =
+                MicrosoftAzureBuilder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
             let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
             let builder = builder.map_err(bad_options)?;
             let keys = [AzureConfigKey::Endpoint, AzureConfigKey::AccountName];
             server.extend(keys.iter().filter_map(|key| builder.get_config_value(key)));
+            let builder = if server.starts_with("http://") { builder.with_allow_http(true) } else { builder };
             builder.build().map(|built| Arc::new(built) as _)
         }
         ObjectStoreScheme::Local => {
@@ -124,7 +131,7 @@ pub fn parse(text: &str, options: &str) -> Result<Place, RemoteError> {
     };
     let storage = built.map_err(|error| bad(&reason(&error)))?;
     let shown_options = if shown.is_empty() { String::new() } else { Value::Object(shown).to_string() };
-    Ok(Place { storage, prefix, folder, server, interval, when_to_fetch, shown_options })
+    Ok(Place { storage, activity, prefix, folder, server, interval, when_to_fetch, shown_options })
 }
 
 /// Refuses settings that no request can be made of: `object_store` panics when it signs one.
@@ -140,16 +147,6 @@ fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
         true => Ok(()),
         false => Err("the endpoint is no URL, such as http://localhost:9000".into()),
     }
-}
-
-/// The same storage for objects that are sent in parts. To put those together takes a server minutes, and other requests are
-/// given up after 30 seconds.
-pub fn patient(text: &str, options: &str) -> Result<Arc<dyn ObjectStore>, RemoteError> {
-    let mut options: Map<String, Value> = serde_json::from_str(options).unwrap_or_default();
-    if !text.parse::<Url>().is_ok_and(|url| matches!(url.scheme(), "file" | "memory")) {
-        options.insert("timeout".into(), "1h".into());
-    }
-    Ok(parse(text, &Value::Object(options).to_string())?.storage)
 }
 
 fn is_secret(name: &str, value: &str) -> bool {

@@ -199,9 +199,7 @@ fn gather(
     remove_left_over(partial, &chosen)?;
     let mut wholes: Vec<Whole> = Vec::new();
     for stored in &chosen.pieces {
-        let (object, path) = (stored.name(), segment_path(partial, stored.piece.segment));
-        let length = stored.piece.end - stored.piece.start;
-        wholes.push(Whole { object, path, at: stored.piece.start, length, checksum: stored.checksum, checked: length });
+        wholes.push(Whole::piece(stored, segment_path(partial, stored.piece.segment)));
     }
     wholes.extend(
         chosen.checkpoint.map(|checkpoint| Whole::manifest(checkpoint, manifest_path(partial, checkpoint.version))),

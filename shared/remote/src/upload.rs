@@ -120,14 +120,23 @@ impl Uploader {
             Some(known) if known.root.end.version == shipped => known,
             _ => self.writable(store, go_on)?,
         };
-        match self.send(store, known, go_on) {
+        match self.send(store, known, false, go_on) {
             // A process of this store was killed after it had written there, and before it could tell. Or somebody has taken over.
             Err(RemoteError::Outrun { .. }) => {
                 let known = self.writable(store, go_on)?;
-                self.send(store, known, go_on)
+                self.send(store, known, false, go_on)
             }
             sent => sent,
         }
+    }
+
+    /// Uploads the whole store in place of what the bucket has. The old root stays valid until the
+    /// upload is complete. The caller holds the lock for uploads.
+    pub fn replace_all(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(), RemoteError> {
+        known.drop_where(|_| true, |_| true);
+        let Root { store: id, writer, number, index, key, .. } = known.root;
+        known.root = Root { number, index, ..Root::first(id, writer, key) };
+        self.send(store, known, true, go_on).map(drop)
     }
 
     /// The same for a node of a cluster that does not lead: it only looks how far the leader has come.
@@ -156,7 +165,13 @@ impl Uploader {
         self.known.as_ref().is_some_and(|known| due(store, known, false).is_ok_and(|due| due.is_some()))
     }
 
-    fn send(&mut self, store: &Arc<Store>, mut known: Known, go_on: GoOn<'_>) -> Result<(LogPlace, i64), RemoteError> {
+    fn send(
+        &mut self,
+        store: &Arc<Store>,
+        mut known: Known,
+        replaces: bool,
+        go_on: GoOn<'_>,
+    ) -> Result<(LogPlace, i64), RemoteError> {
         let Root { number, index, .. } = known.root;
         let takes_over = !self.has_written(&known);
         if takes_over {
@@ -164,7 +179,7 @@ impl Uploader {
         }
         self.sign(store, &mut known);
         let newest = known.index.checkpoints.last().map(|at| at.version);
-        let sent = self.send_log(store, &mut known, takes_over, None, go_on)?;
+        let sent = self.send_log(store, &mut known, takes_over || replaces, None, go_on)?;
         let mut is_whole = self.send_checkpoints(store, &mut known, sent == Sent::HeldBack, go_on)?;
         if !is_whole {
             // The log there ends with the new checkpoint, so that nothing in it needs yet another.
@@ -231,12 +246,20 @@ impl Uploader {
     }
 
     fn has_written(&self, known: &Known) -> bool {
-        let writer = known.root.writer;
+        self.is_writer(known.root.writer)
+    }
+
+    fn is_writer(&self, writer: u128) -> bool {
         writer == self.writer || is_node(writer) && writer as u64 == self.writer as u64
     }
 
+    /// Returns true if a root is this directory's, or that of another node of its cluster.
+    pub fn may_overwrite(&self, store: &Store, root: &Root) -> bool {
+        root.store == store.id().0 && (self.is_writer(root.writer) || store.log().is_replica() && is_node(root.writer))
+    }
+
     /// What is there, if this directory may write it: a cluster's leader takes over from the one before.
-    fn writable(&self, store: &Arc<Store>, go_on: GoOn<'_>) -> Result<Known, RemoteError> {
+    pub fn writable(&self, store: &Arc<Store>, go_on: GoOn<'_>) -> Result<Known, RemoteError> {
         if !store.log().is_replica() {
             // The directory may have been taken back to an earlier day, and gone on from there.
             let known = self.own(go_on)?;
@@ -247,14 +270,15 @@ impl Uploader {
         }
         let url = self.bucket.url().to_owned();
         let Some(known) = Known::read(&self.bucket, go_on)? else { return Err(RemoteError::Empty { url }) };
-        // It may have been deposed, or not show everything yet.
-        store.read_within(std::time::Duration::ZERO)?;
-        if !store.leads() {
-            return Err(RemoteError::Outrun { url });
-        }
+        // The last writer needs no majority: it uploads only committed entries, under a condition.
         if !self.has_written(&known) {
+            // It may have been deposed, or not show everything yet.
+            store.read_within(std::time::Duration::ZERO)?;
+            if !store.leads() {
+                return Err(RemoteError::Outrun { url });
+            }
             let there = known.root.end.version;
-            if known.root.store != store.id().0 || !is_node(known.root.writer) {
+            if !self.may_overwrite(store, &known.root) {
                 return Err(RemoteError::Fenced { url, there });
             }
             // A node that has begun with a later checkpoint can't compare.

@@ -47,7 +47,7 @@ pub use commit::transaction::{ROUND, Transaction, WriteLock};
 pub use commit::write_queue::Turn;
 pub use copies::elsewhere::{ORIGIN, bring_with};
 pub use copies::install::{Image, Incoming};
-pub use copies::remote::{Remote, Shipped};
+pub use copies::remote::{Remote, RemoteSetting, Shipped};
 pub use copies::shipping::{CHECKPOINT_EVERY, CheckpointFiles, LogPiece, LogPlace};
 pub use error::StoreError;
 pub use fsck::{Flaw, fsck};

@@ -12,6 +12,7 @@ use rusqlite::types::ValueRef;
 
 use super::caller::{check_writable, go_on, on_store};
 use super::transfer::Progress;
+use crate::vfs::finish_uploads;
 
 /// How often a process that serves looks whether it still should.
 const LOOK: Duration = Duration::from_millis(100);
@@ -117,7 +118,12 @@ pub fn committed(context: &Context<'_>) -> Result<Option<i64>> {
 /// Says whether there was something to stop.
 pub fn stop(context: &Context<'_>) -> Result<bool> {
     check_writable(context, "maniac_cluster_stop")?;
-    on_store(context, |database| Ok(maniac_raft::stop(database.store())?))
+    on_store(context, |database| {
+        if database.store().leads() {
+            finish_uploads(database.store());
+        }
+        Ok(maniac_raft::stop(database.store())?)
+    })
 }
 
 /// Keeps the process there until somebody interrupts it. It runs the node, or stands by.

@@ -156,7 +156,8 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
         Ok(name)
     })?;
     functions.add_each(c"maniac_remote", 1..=2, CHANGES, remote::connect)?;
-    functions.add_each(c"maniac_wait_remote", 0..=1, READS, remote::wait)?;
+    functions.add_each(c"maniac_wait_remote", 0..=2, READS, remote::wait)?;
+    functions.add(c"maniac_remote_verify", 0, CHANGES, remote::verify)?;
     functions.add_each(c"maniac_restore", 2..=4, CHANGES, remote::restore)?;
     functions.add(c"maniac_fetch", 0, CHANGES, remote::fetch)?;
     functions.add_each(c"maniac_gc_remote", 0..=1, CHANGES, remote::gc)?;

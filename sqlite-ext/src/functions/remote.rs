@@ -9,6 +9,7 @@ use maniac_store::{OpenOptions, Store};
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result, ffi};
+use serde_json::json;
 
 use super::caller::{check_may_change, check_writable, go_on, moment, on_store};
 use super::transfer::Progress;
@@ -33,6 +34,8 @@ pub fn connect(context: &Context<'_>) -> Result<Option<String>> {
 /// Returns when a version, or the newest that there is now, is safe in the bucket; gives the newest that is.
 pub fn wait(context: &Context<'_>) -> Result<i64> {
     let version: Option<i64> = if context.is_empty() { None } else { context.get(0)? };
+    let timeout_ms: Option<i64> = if context.len() > 1 { context.get(1)? } else { None };
+    let timeout = timeout_ms.map_or(Duration::MAX, |ms| Duration::from_millis(ms.max(0) as u64));
     let go_on = go_on(context)?;
     on_store(context, |database| {
         let store = database.store();
@@ -47,7 +50,7 @@ pub fn wait(context: &Context<'_>) -> Result<i64> {
                 return Err(VfsError::new(ffi::SQLITE_ERROR, message));
             }
         }
-        Ok(maniac_remote::wait(store, version, &go_on)?.0 as i64)
+        Ok(maniac_remote::wait(store, version, timeout, &go_on)?.0 as i64)
     })
 }
 
@@ -113,6 +116,13 @@ pub fn gc(context: &Context<'_>) -> Result<String> {
     check_writable(context, "maniac_gc_remote")?;
     let go_on = go_on(context)?;
     let garbage = on_store(context, |database| Ok(maniac_remote::collect_garbage(database.store(), dry_run, &go_on)?))?;
-    let objects: Vec<String> = garbage.objects.iter().map(|name| format!("\"{name}\"")).collect();
-    Ok(format!("{{\"bytes\":{},\"objects\":[{}]}}", garbage.bytes, objects.join(",")))
+    Ok(json!({"bytes": garbage.bytes, "objects": garbage.objects}).to_string())
+}
+
+/// `maniac_remote_verify()` checks and repairs the bucket, and returns the result as a JSON object.
+pub fn verify(context: &Context<'_>) -> Result<String> {
+    check_writable(context, "maniac_remote_verify")?;
+    let go_on = go_on(context)?;
+    let result = on_store(context, |database| Ok(maniac_remote::verify(database.store(), &go_on)?))?;
+    Ok(json!({"checked": result.checked, "repaired": result.repaired, "reuploaded": result.reuploaded}).to_string())
 }

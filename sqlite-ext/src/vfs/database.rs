@@ -28,6 +28,15 @@ fn oldest_read(value: &str) -> VfsResult<Option<Duration>> {
     }
 }
 
+/// Uploads what is left. SQLite ignores errors at close, so a failure is printed and logged.
+pub fn finish_uploads(store: &Arc<Store>) {
+    if let Err(error) = maniac_remote::finish(store) {
+        let message = format!("the upload of {} is incomplete: {error}", store.path().display());
+        eprintln!("maniac: {message}");
+        warn(&message);
+    }
+}
+
 pub struct Database {
     connection: maniac_connection::Database,
     /// What stood in the way of the last apply or merge.
@@ -104,7 +113,9 @@ impl Database {
         // The process may end next, and be the only one that has them.
         let _ = store.wait_for_held();
         store.checkpoint_before_closing();
-        maniac_remote::finish(&store);
+        if !PROCESS.has_open(&store) {
+            finish_uploads(&store);
+        }
     }
 
     pub fn store(&self) -> &Arc<Store> {

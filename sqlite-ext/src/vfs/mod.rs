@@ -26,7 +26,7 @@ mod uri;
 mod waiting;
 
 pub use behind::{NAME, platform_name};
-pub use database::Database;
+pub use database::{Database, finish_uploads};
 pub use file::database_of;
 pub use register::{become_default, register};
 pub use uri::percent;

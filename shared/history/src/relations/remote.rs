@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maniac_store::Store;
+use maniac_store::{Store, Task, TaskLock};
 
 use super::{Field, Relation, Rows, Type};
 use crate::HistoryError;
@@ -23,6 +23,9 @@ pub const REMOTE: Relation = Relation {
     ],
 };
 
+/// A commit is overdue if it is not in the bucket this long after the flush interval.
+const OVERDUE_MS: i64 = 60_000;
+
 pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let Some(remote) = store.remote()? else { return Ok(Box::new(std::iter::empty())) };
     let (head, shipped) = (store.refresh()?, store.shipped()?);
@@ -31,6 +34,14 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     let oldest = store.end_of(shipped.version.next()).ok().flatten();
     let oldest_ms = oldest.map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| time_ms);
     let ms = if versions == 0 { 0 } else { store.now_ms() - oldest_ms };
+    let is_idle = || !TaskLock::is_taken(&**store.log().disk(), store.path(), Task::Upload).unwrap_or(false);
+    let stopped = (ms > OVERDUE_MS + shipped.interval_ms as i64 && is_idle()).then(|| {
+        let advice = match store.log().is_replica() {
+            true => "See maniac_remote on the leader",
+            false => "No process is uploading: open the store in SQLite and call maniac_wait_remote()",
+        };
+        format!("a commit from {} s ago is not in the bucket. {advice}", ms / 1000)
+    });
     let row = vec![
         Field::Text(remote.url),
         Field::count(shipped.version.0),
@@ -41,7 +52,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         Field::count(shipped.requests),
         Field::count(shipped.bytes),
         Field::count(shipped.failures),
-        shipped.error.into(),
+        shipped.corruption.or(shipped.error).or(stopped).into(),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

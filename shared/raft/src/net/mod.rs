@@ -10,6 +10,7 @@
 //! Each request says first which protocol it is in, of which store it speaks and which node it is for; one of a node also
 //! of which cluster that is. A node that is something else refuses it before it reads on.
 
+mod bucket_setting;
 mod checkpoint;
 mod feed;
 mod lease;
@@ -22,6 +23,7 @@ mod proposer;
 mod service;
 mod undecided;
 
+pub use bucket_setting::replicate_bucket_setting;
 pub use lease::Granted;
 pub use link::Network;
 pub use messages::{MemberState, News, Since, Stage, read_messages};
@@ -76,6 +78,7 @@ mod path {
     pub const CHECKPOINT: &str = "/maniac.Node/Checkpoint";
     pub const PACKS: &str = "/maniac.Node/Packs";
     pub const HAS: &str = "/maniac.Node/Has";
+    pub const BUCKET: &str = "/maniac.Node/Bucket";
     pub const NODES: &str = "/maniac.Node/Nodes";
     /// Has one answer, and the lease lasts as long as the request.
     pub const LEASE: &str = "/maniac.Node/Lease";

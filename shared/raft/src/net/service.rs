@@ -26,6 +26,7 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
+use super::bucket_setting::BucketSetting;
 use super::feed::Feed;
 use super::messages::{
     Append, Appended, AskHead, AskLease, Ballot, Commit, Decision, Has, Head, Identity, MemberStates, News, Nothing,
@@ -180,6 +181,12 @@ impl Shared {
             }
             path::LEASE => many(request, |asked, sender| drop(tokio::spawn(self.clone().lease(asked, sender)))).await,
             path::NODES => one(request, async |Nothing {}| Ok(MemberStates { nodes: self.proposer.nodes() })).await,
+            path::BUCKET => {
+                one(request, async |Nothing {}| {
+                    self.node.store.remote_setting().map(BucketSetting::from).map_err(unavailable)
+                })
+                .await
+            }
             path::HAS => {
                 one(request, async |Has { branch, version }| {
                     self.proposer.has(BranchId(branch), Version(version)).await

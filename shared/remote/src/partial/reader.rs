@@ -25,8 +25,8 @@ const LEAST: u64 = 4;
 const MOST: u64 = 512;
 /// Blocks of a request.
 const REQUEST: u64 = 64;
-/// How long a reader waits.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a reader waits for a bucket that sends nothing.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const READING: &str = "reading pages from object storage";
 
 /// Whether whoever reads on this thread has been asked to stop.
@@ -56,10 +56,11 @@ impl Reader {
         }
         let start = Instant::now();
         let is_interrupted = || self.stopped.load(Relaxed) || IS_INTERRUPTED.get().is_some_and(|asked| asked());
-        let go_on = || start.elapsed() < PATIENCE && !is_interrupted();
+        let is_silent = || start.elapsed() >= TIMEOUT && !self.bucket.has_received_within(TIMEOUT);
+        let go_on = || !is_silent() && !is_interrupted();
         let failed = |error: RemoteError| match error.kind() {
-            Kind::Interrupted if start.elapsed() >= PATIENCE => {
-                io::Error::other(format!("{} has not answered for {} seconds", self.bucket.url(), PATIENCE.as_secs()))
+            Kind::Interrupted if is_silent() => {
+                io::Error::other(format!("{} has not answered for {} seconds", self.bucket.url(), TIMEOUT.as_secs()))
             }
             _ => io::Error::other(error),
         };

@@ -19,13 +19,31 @@ const SHIPPED: &str = "SHIPPED";
 const MOST: u64 = 1 << 20;
 
 /// What somebody asked for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remote {
     pub url: String,
     /// As they were given, without secrets: JSON in one line.
     pub options: String,
     /// By which the bucket knows this directory from copies of it.
     pub writer: u128,
+}
+
+/// The part of `REMOTE` that the nodes of a cluster share. Of two settings, the greater is newer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RemoteSetting {
+    /// Increases with every change.
+    pub serial: u64,
+    /// `None` if uploads are turned off.
+    pub url: Option<String>,
+    pub options: String,
+}
+
+/// The contents of `REMOTE`.
+struct RemoteFile {
+    remote: Remote,
+    /// The store is no longer copied there.
+    is_over: bool,
+    serial: u64,
 }
 
 /// How far a store has been copied, and what that took.
@@ -49,35 +67,60 @@ pub struct Shipped {
     pub orphans_ms: i64,
     /// Nothing is tried again before somebody says where to copy to.
     pub refused: bool,
+    /// Describes objects that were found missing or corrupt. It is kept until they are repaired.
+    pub corruption: Option<String>,
+    /// The `flush_interval` of the last upload, in milliseconds.
+    pub interval_ms: u64,
 }
 
 impl Store {
     /// Where the store is copied to. Nothing for a copy of a directory that is.
     pub fn remote(&self) -> Result<Option<Remote>, StoreError> {
-        Ok(self.last_remote()?.filter(|(_, is_over)| !is_over).map(|(remote, _)| remote))
+        Ok(self.last_remote()?.filter(|file| !file.is_over).map(|file| file.remote))
+    }
+
+    /// Returns the setting to replicate; the default if no bucket was ever set.
+    pub fn remote_setting(&self) -> Result<RemoteSetting, StoreError> {
+        Ok(self.last_remote()?.map_or_else(RemoteSetting::default, |RemoteFile { remote, is_over, serial }| {
+            match is_over {
+                true => RemoteSetting { serial, ..RemoteSetting::default() },
+                false => RemoteSetting { serial, url: Some(remote.url), options: remote.options },
+            }
+        }))
     }
 
     /// The same, or where it was copied to last, if that is over.
-    fn last_remote(&self) -> Result<Option<(Remote, bool)>, StoreError> {
+    fn last_remote(&self) -> Result<Option<RemoteFile>, StoreError> {
         let disk = &**self.log.disk();
         let Some((lines, inode)) = read(disk, &self.path().join(REMOTE))? else { return Ok(None) };
         let field = |name: &str| lines.get(name).cloned().unwrap_or_default();
         let ours = field("file") == inode.to_string() && field("store") == format!("{:032x}", self.id().0);
         let writer = u128::from_str_radix(&field("writer"), 16).ok().filter(|_| ours);
         let remote = writer.map(|writer| Remote { url: field("url"), options: field("options"), writer });
-        Ok(remote.map(|remote| (remote, lines.contains_key("over"))))
+        let (is_over, serial) = (lines.contains_key("over"), field("serial").parse().unwrap_or(0));
+        Ok(remote.map(|remote| RemoteFile { remote, is_over, serial }))
     }
 
-    /// From here on, the store is copied there, or nowhere.
-    pub fn set_remote(&self, remote: Option<&Remote>) -> Result<(), StoreError> {
-        let last = self.last_remote()?.map(|(last, _)| last);
+    /// From here on, the store is copied there, or nowhere. `adopted` is the serial number of a
+    /// setting that comes from another node.
+    pub fn set_remote(&self, remote: Option<&Remote>, adopted: Option<u64>) -> Result<(), StoreError> {
+        let next = (self.remote_setting()?.serial + 1).max(self.now_ms() as u64);
+        let (serial, last) = (adopted.unwrap_or(next), self.last_remote()?.map(|file| file.remote));
         let (disk, path) = (&**self.log.disk(), self.path().join(REMOTE));
-        let orphans_ms = self.shipped()?.orphans_ms;
-        remove(disk, &self.path().join(SHIPPED))?;
-        if orphans_ms > 0 && remote.zip(last.as_ref()).is_some_and(|(remote, last)| remote.url == last.url) {
-            self.set_shipped(&Shipped { orphans_ms, ..Shipped::default() })?;
+        // A node that starts and sets the same bucket again must not reset the others' progress.
+        if adopted.is_none() || self.remote()?.as_ref() != remote {
+            let Shipped { orphans_ms, corruption, .. } = self.shipped()?;
+            remove(disk, &self.path().join(SHIPPED))?;
+            let kept = Shipped { orphans_ms, corruption, ..Shipped::default() };
+            if kept != Shipped::default()
+                && last.as_ref().is_some_and(|last| remote.is_none_or(|remote| remote.url == last.url))
+            {
+                self.set_shipped(&kept)?;
+            }
         }
-        if let Some(told) = remote.or(last.as_ref()) {
+        // A node must remember that uploads were turned off, even if it never knew the bucket.
+        let unknown = self.log.is_replica().then(Remote::default);
+        if let Some(told) = remote.or(last.as_ref()).or(unknown.as_ref()) {
             let lines = |inode: u64| {
                 let mut lines = vec![
                     ("file", inode.to_string()),
@@ -85,6 +128,7 @@ impl Store {
                     ("writer", format!("{:032x}", told.writer)),
                     ("url", told.url.clone()),
                     ("options", told.options.clone()),
+                    ("serial", serial.to_string()),
                 ];
                 lines.extend(remote.is_none().then(|| ("over", "true".to_owned())));
                 lines
@@ -114,6 +158,8 @@ impl Store {
             error: lines.get("error").cloned(),
             orphans_ms: number("orphans") as i64,
             refused: number("refused") > 0,
+            corruption: lines.get("corruption").cloned(),
+            interval_ms: number("interval"),
         })
     }
 
@@ -129,9 +175,11 @@ impl Store {
                 ("bytes", shipped.bytes.to_string()),
                 ("failures", shipped.failures.to_string()),
                 ("orphans", shipped.orphans_ms.to_string()),
+                ("interval", shipped.interval_ms.to_string()),
                 ("refused", u8::from(shipped.refused).to_string()),
             ];
             lines.extend(shipped.foreign.map(|version| ("foreign", version.to_string())));
+            lines.extend(shipped.corruption.clone().map(|corruption| ("corruption", corruption)));
             lines.extend(shipped.error.clone().map(|error| ("error", error)));
             lines
         };
@@ -166,7 +214,7 @@ impl Store {
     /// A name for this directory that copies of it don't have. It keeps that for a bucket while it is copied to no other.
     pub fn writer_to(&self, url: &str) -> Result<u128, StoreError> {
         match self.last_remote()? {
-            Some((last, _)) if last.url == url => Ok(last.writer),
+            Some(last) if last.remote.url == url => Ok(last.remote.writer),
             _ => self.log.disk().random().map_err(StoreError::io(self.path(), "find a random number for")),
         }
     }

@@ -1,0 +1,62 @@
+//! Replicates the bucket of a cluster to all nodes, so that every leader continues the uploads.
+//!
+//! The setting is a last-writer-wins register. The leader polls all members and each follower polls
+//! the leader; the setting with the higher serial number wins. It is not a log entry, because a
+//! backup or a restored store must not inherit it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use maniac_store::{RemoteSetting, Store};
+use openraft::async_runtime::watch::WatchReceiver;
+use prost::Message;
+use tokio::task::spawn_blocking;
+
+use super::messages::Nothing;
+use super::peer::Peers;
+use super::{Raft, path};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A `RemoteSetting` on the wire.
+#[derive(Clone, PartialEq, Message)]
+pub struct BucketSetting {
+    #[prost(uint64, tag = "1")]
+    serial: u64,
+    #[prost(string, optional, tag = "2")]
+    url: Option<String>,
+    #[prost(string, tag = "3")]
+    options: String,
+}
+
+impl From<RemoteSetting> for BucketSetting {
+    fn from(RemoteSetting { serial, url, options }: RemoteSetting) -> BucketSetting {
+        BucketSetting { serial, url, options }
+    }
+}
+
+/// Polls other nodes until this one stops. Whatever fails is repeated by the next poll.
+pub async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peers) {
+    let mut connections = BTreeMap::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let metrics = raft.metrics().borrow_watched().clone();
+        let (own, leader) = (peers.sender, metrics.current_leader);
+        let members = metrics.membership_config.nodes();
+        let polled = members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));
+        connections = polled
+            .map(|(id, address)| (*id, address.0.clone()))
+            .filter_map(|node| {
+                Some((node.clone(), connections.remove(&node).or_else(|| peers.at(node.0, &node.1).ok())?))
+            })
+            .collect();
+        let polls = connections.values().map(|peer| peer.ask(path::BUCKET, Nothing {}, POLL_INTERVAL));
+        let settings = join_all(polls).await.into_iter().flatten();
+        let newest =
+            settings.map(|BucketSetting { serial, url, options }| RemoteSetting { serial, url, options }).max();
+        let store = store.clone();
+        drop(spawn_blocking(move || maniac_remote::adopt(&store, &newest.unwrap_or_default())).await);
+    }
+}

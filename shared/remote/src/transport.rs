@@ -1,0 +1,138 @@
+//! An HTTP client whose timeouts measure silence, so that a large object survives a slow link.
+//!
+//! A response fails when no byte of it has arrived for the timeout. The progress of an upload is
+//! not visible above TCP. There the kernel ends a connection whose data stays unacknowledged for
+//! 30 seconds (`TCP_USER_TIMEOUT`, which reqwest sets), and the timeout starts once the body would
+//! have crossed the slowest supported link.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::stream;
+use http_body_util::{BodyExt, StreamBody};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+    ReqwestConnector,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use parking_lot::Mutex;
+
+/// The number of parts of an object that are uploaded at once, and share the link.
+pub const CONCURRENT_PARTS: usize = 4;
+/// The payload of a link of 1 Mbit/s, with a margin.
+const MIN_BYTES_PER_SECOND: f64 = 100_000.0;
+/// A server may take minutes to assemble the parts of an object.
+const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(3600);
+
+fn max_transfer_time(bytes: usize) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND)
+}
+
+/// Tracks whether the requests to one bucket make progress.
+#[derive(Debug, Default)]
+pub struct Activity(Mutex<ActivityState>);
+
+#[derive(Debug, Default)]
+struct ActivityState {
+    operations: usize,
+    uploading_bytes: usize,
+    last_start: Option<Instant>,
+    last_progress: Option<Instant>,
+}
+
+/// Ends an operation or a request when it is dropped.
+pub struct InFlight<'a> {
+    activity: &'a Activity,
+    bytes: usize,
+}
+
+impl Activity {
+    /// Starts an operation, which may retry several requests.
+    pub fn start_operation(&self) -> InFlight<'_> {
+        self.0.lock().last_start = Some(Instant::now());
+        self.start(0)
+    }
+
+    /// Returns true if an operation is in flight, and none has made progress for `timeout`.
+    pub fn is_silent_for(&self, timeout: Duration) -> bool {
+        let state = self.0.lock();
+        let timeout = timeout + max_transfer_time(state.uploading_bytes);
+        state.operations > 0 && state.last_progress.max(state.last_start).is_some_and(|last| last.elapsed() > timeout)
+    }
+
+    pub fn has_received_within(&self, period: Duration) -> bool {
+        self.0.lock().last_progress.is_some_and(|last| last.elapsed() < period)
+    }
+
+    fn start(&self, bytes: usize) -> InFlight<'_> {
+        let mut state = self.0.lock();
+        state.operations += 1;
+        state.uploading_bytes += bytes;
+        InFlight { activity: self, bytes }
+    }
+
+    fn record_progress(&self) {
+        self.0.lock().last_progress = Some(Instant::now());
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        let mut state = self.activity.0.lock();
+        state.operations -= 1;
+        state.uploading_bytes -= self.bytes;
+    }
+}
+
+/// Creates clients that treat `object_store`'s option `timeout` as the longest silence.
+#[derive(Debug)]
+pub struct Connector(pub Arc<Activity>);
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let timeout = options.get_config_value(&ClientConfigKey::Timeout);
+        let timeout = timeout.map_or(Ok(Duration::MAX), |text| humantime::parse_duration(&text));
+        let timeout =
+            timeout.map_err(|error| object_store::Error::Generic { store: "timeout", source: error.into() })?;
+        let inner = ReqwestConnector::default().connect(&options.clone().with_timeout_disabled())?;
+        Ok(HttpClient::new(Client { inner, timeout, activity: self.0.clone() }))
+    }
+}
+
+#[derive(Debug)]
+struct Client {
+    inner: HttpClient,
+    timeout: Duration,
+    activity: Arc<Activity>,
+}
+
+#[async_trait::async_trait]
+impl HttpService for Client {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let bytes = request.body().content_length();
+        let completes_multipart =
+            request.method() == "POST" && request.uri().query().is_some_and(|query| query.contains("uploadId="));
+        let timeout = if completes_multipart { COMPLETE_MULTIPART_TIMEOUT } else { self.timeout };
+        let _request = self.activity.start(bytes);
+        let first_byte = timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
+        let response = within(first_byte, self.inner.execute(request)).await??;
+        // A server that keeps answering with errors makes no progress.
+        let activity = response.status().is_success().then(|| self.activity.clone());
+        activity.iter().for_each(|activity| activity.record_progress());
+        Ok(response.map(|body| {
+            let frames = stream::try_unfold((body, activity), move |(mut body, activity)| async move {
+                let frame = within(timeout, body.frame()).await?.transpose()?;
+                activity.iter().for_each(|activity| activity.record_progress());
+                Ok(frame.map(|frame| (frame, (body, activity))))
+            });
+            HttpResponseBody::new(StreamBody::new(frames))
+        }))
+    }
+}
+
+async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Result<T, HttpError> {
+    tokio::time::timeout(timeout, future).await.map_err(|_| {
+        let message = format!("the server was silent for {} s (option \"timeout\")", timeout.as_secs());
+        HttpError::new_boxed(HttpErrorKind::Timeout, message.into())
+    })
+}

@@ -1,0 +1,169 @@
+//! A bucket is complete after a clean shutdown, and neither its server nor its objects are trusted.
+
+use std::path::Path;
+use std::process::Command;
+
+use maniac_sql_tests::bucket::Bucket;
+use maniac_sql_tests::cluster::{Node, STEADY, cluster_of};
+use maniac_sql_tests::{Expect, Kind, Session, Tools};
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+fn insert(rows: u32) -> String {
+    format!("INSERT INTO t(x) SELECT randomblob(3000) FROM generate_series(1, {rows})")
+}
+
+fn open(directory: &Path, store: &str) -> Session {
+    let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
+    session.open(&format!("file:{store}?vfs=maniac")).unwrap();
+    session
+}
+
+/// Sets a folder as the bucket. Only waiting and closing upload to it.
+fn connect(directory: &Path) -> String {
+    let url = format!("file://{}/bucket", directory.display());
+    format!(r#"SELECT maniac_remote('{url}', '{{"flush_interval": "1h"}}'); SELECT maniac_wait_remote()"#)
+}
+
+fn restore(directory: &Path) -> Session {
+    open(directory, ":memory:")
+        .text(&format!("SELECT maniac_restore('file://{}/bucket', 'restored')", directory.display()));
+    open(directory, "restored")
+}
+
+#[test]
+fn closing_beside_a_checkpoint_uploads_a_large_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut writer = open(directory.path(), "store");
+    writer.text(&format!("CREATE TABLE t(x); {}; {}", connect(directory.path()), insert(18_000)));
+    writer.exit().unwrap();
+    assert_eq!(restore(directory.path()).text(COUNT), "18000");
+}
+
+#[test]
+fn after_a_rekey_and_a_close_the_bucket_needs_only_the_new_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, new_key) = (directory.path(), "cd".repeat(32));
+    let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
+    session.set_variable("MANIAC_KEY", &"ab".repeat(32));
+    session.open("file:store?vfs=maniac").unwrap();
+    session.text(&format!(
+        "CREATE TABLE t(x); {}; {}; SELECT maniac_rekey('{new_key}')",
+        insert(1000),
+        connect(directory)
+    ));
+    session.exit().unwrap();
+    open(directory, ":memory:")
+        .text(&format!("SELECT maniac_restore('file://{}/bucket', 'restored')", directory.display()));
+    let mut reader = Session::new(Kind::Sqlite, &Tools::find(), directory);
+    reader.set_variable("MANIAC_KEY", &new_key);
+    reader.open("file:restored?vfs=maniac").unwrap();
+    assert_eq!(reader.text(COUNT), "1000");
+}
+
+#[test]
+fn processes_that_close_at_once_leave_the_bucket_complete() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut writers = [(); 4].map(|()| open(directory.path(), "store"));
+    writers[0].text(&format!("CREATE TABLE t(x); {}", connect(directory.path())));
+    std::thread::scope(|scope| {
+        for writer in &mut writers {
+            scope.spawn(|| {
+                writer.text(&format!("PRAGMA busy_timeout = 100000; {}", insert(500)));
+                writer.exit().unwrap();
+            });
+        }
+    });
+    assert_eq!(restore(directory.path()).text(COUNT), "2000");
+}
+
+#[test]
+fn a_leader_that_joined_later_uploads_even_if_it_closes_last() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let mut nodes = cluster_of(2, directory, "SELECT 1", STEADY);
+    nodes[1].text(&connect(directory));
+    let mut late = Node::new(&Tools::find(), directory, 3);
+    late.try_start(Some(&nodes[0].address), STEADY).unwrap();
+    nodes[0].text(&format!("SELECT maniac_cluster_add(3, '{}'), maniac_cluster_transfer_leader(3)", late.address));
+    late.insert(1);
+    late.comes_to("SELECT maniac_wait_remote() > 0");
+    late.insert(2);
+    nodes.iter_mut().for_each(|node| node.session.exit().unwrap());
+    late.session.exit().unwrap();
+    assert_eq!(restore(directory).text(COUNT), "2");
+}
+
+#[test]
+fn waiting_and_closing_report_a_silent_bucket() {
+    let bucket = Bucket::new("silent");
+    let mut writer = bucket.open("store", "");
+    writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));
+    bucket.proxy.stall("/", 0);
+    writer.text(&insert(1));
+    writer.refuses("SELECT maniac_wait_remote(NULL, 100)", "versions up to 1, but not version 2: the timeout");
+    let printed = writer.exit().unwrap_err().to_string();
+    assert!(printed.contains("but not version 2: the bucket does not answer"), "{printed}");
+
+    let mut monitor = Session::new(Kind::Duckdb, &Tools::find(), bucket.home());
+    monitor.set_clock("+1h");
+    assert_eq!(monitor.text("SELECT count(last_error) FROM maniac_remote('store')"), "1");
+}
+
+#[test]
+fn transfers_may_take_longer_than_the_timeouts() {
+    let bucket = Bucket::new("slow");
+    let (mut writer, url, options) = (bucket.open("store", ""), &bucket.url, r#"{"timeout": "4s"}"#);
+    writer.text(&format!("CREATE TABLE t(x); SELECT maniac_remote('{url}', '{options}')"));
+    bucket.proxy.throttle(125_000);
+    writer.text(&insert(130));
+    writer.exit().unwrap();
+    bucket.proxy.requests();
+    writer.text(&format!("SELECT maniac_restore('{url}', 'restored', NULL, '{options}')"));
+    assert_eq!(bucket.proxy.requests().iter().filter(|request| request.contains("/log/")).count(), 1);
+    assert_eq!(bucket.open("restored", "").text(COUNT), "130");
+}
+
+#[test]
+fn a_server_that_ignores_conditions_or_ranges_is_refused() {
+    for (header, message) in
+        [("if-match", "ignores If-Match"), ("if-none-match", "ignores If-None-Match"), ("range", "a range")]
+    {
+        let bucket = Bucket::new(header);
+        bucket.proxy.hide_header(header);
+        let mut writer = bucket.open("store", "");
+        writer.refuses(&bucket.connect(), message);
+        assert_eq!(writer.text("SELECT count(*) FROM maniac_remote"), "0");
+    }
+}
+
+#[test]
+fn verify_repairs_missing_and_corrupt_objects() {
+    let corrupt =
+        |files| format!("for f in {files}; do echo corrupt | dd of=$f bs=1 seek=20 conv=notrunc status=none; done");
+    let objects = ["log/*/*", "chunks/*", "catalog/*", "index/*", "root"];
+    let damages = objects.iter().flat_map(|files| [format!("rm {files}"), corrupt(files)]).chain(["rm -r *".into()]);
+    for damage in damages {
+        // After the second gc, the store no longer has the files that it has uploaded.
+        for later in ["SELECT 1", "UPDATE t SET x = 1; SELECT maniac_wait_remote(); SELECT maniac_gc()"] {
+            let directory = tempfile::tempdir().unwrap();
+            let (directory, rows) = (directory.path(), insert(100));
+            let mut writer = open(directory, "store");
+            writer.text(&format!("CREATE TABLE t(x); {rows}; SELECT maniac_retain(0); SELECT maniac_gc(); {rows}"));
+            writer.text(&format!("{}; {later}; SELECT maniac_wait_remote()", connect(directory)));
+            let repaired = "SELECT json_array_length(maniac_remote_verify(), '$.repaired') > 0";
+            assert_eq!(writer.text(repaired), "0");
+            let mut shell = Command::new("sh");
+            assert!(shell.args(["-ec", &damage]).current_dir(directory.join("bucket")).status().unwrap().success());
+            if damage.starts_with("rm") {
+                writer.refuses("SELECT maniac_gc_remote('dry run')", "/bucket");
+                writer.refuses("SELECT maniac_wait_remote()", "/bucket");
+                assert_eq!(writer.text("SELECT count(last_error) FROM maniac_remote"), "1");
+            }
+            assert_eq!(writer.text(&format!("{repaired}; {repaired}")), "1|0", "{damage}; {later}");
+            writer.text(&format!("{rows}; SELECT maniac_wait_remote()"));
+            assert_eq!(writer.text("SELECT last_error FROM maniac_remote"), "NULL");
+            assert_eq!(restore(directory).text(&format!("{COUNT}; PRAGMA integrity_check")), "300|ok", "{damage}");
+        }
+    }
+}
