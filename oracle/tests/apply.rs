@@ -174,3 +174,29 @@ fn what_is_applied_is_what_sqlite_makes_of_it() {
     let compared = counts.clean.min(counts.with_conflicts).min(counts.refused);
     assert!(compared > 0 || cases < 100, "cases of each kind");
 }
+
+#[test]
+fn old_values_are_compared_as_sqlite_compares_them() {
+    load();
+    let plain =
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, v, w COLLATE NOCASE); INSERT INTO t VALUES (1, 1, 'a'), (2, 2, 'b')";
+    let added_column = format!("{plain}; ALTER TABLE t ADD price REAL DEFAULT 0");
+    for (schema, recorded, meanwhile) in [
+        (added_column.as_str(), "DELETE FROM t WHERE k = 1; UPDATE t SET v = 8", ""),
+        (plain, "DELETE FROM t WHERE k = 1; UPDATE t SET v = 8, w = 'x'", "UPDATE t SET v = v * 1.0, w = upper(w)"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let [source, stock] = ["source.db", "stock.db"].map(|name| open(&directory.path().join(name)));
+        let ours = Connection::open(format!("file:{}/store?vfs=maniac", directory.path().display())).unwrap();
+        [&source, &stock, &ours].iter().for_each(|db| db.execute_batch(schema).unwrap());
+        [&stock, &ours].iter().for_each(|db| db.execute_batch(meanwhile).unwrap());
+        let session = Session::start(&source);
+        source.execute_batch(recorded).unwrap();
+        let changeset = session.changeset();
+        for changeset in [changeset.clone(), maniac_changeset::invert(&changeset).unwrap()] {
+            assert_eq!(session::apply_with(&stock, &changeset, Policy::Abort), (0, Vec::new()), "{recorded}");
+            ours.query_row("SELECT maniac_apply(?1)", [changeset], |row| row.get::<_, i64>(0)).expect(recorded);
+            assert_eq!(content(&ours), content(&stock), "{recorded}");
+        }
+    }
+}

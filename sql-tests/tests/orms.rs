@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use maniac_sql_tests::Tools;
 use maniac_sql_tests::tools::{python, workspace_root};
+use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
 /// What a script prints, with the extension at hand.
 fn run(directory: &Path, script: &str, arguments: &[&str]) -> String {
@@ -65,4 +65,36 @@ branches: 0 400
 [(400, 600.0)]
 ";
     assert_eq!(run(directory.path(), "django_shop.py", &["second"]), expected);
+}
+
+/// Asserts which migrations of a tool merge, and which are refused. The script checks the results.
+fn merged_migrations(tool: &str, merged: &[&str], refused: &[&str]) {
+    let lines = |names: &[&str], outcome| names.iter().map(|name| format!("{name}: {outcome}\n")).collect::<String>();
+    let printed = run(tempfile::tempdir().unwrap().path(), "merged_migrations.py", &[tool]);
+    assert_eq!(printed, lines(merged, "merged") + &lines(refused, "refused"));
+}
+
+#[test]
+fn merged_migrations_of_django() {
+    let merged = ["rename", "rename and retype", "rename and reuse the name", "swap", "rename the table"];
+    merged_migrations("django", &merged, &["retype", "drop and add", "add NOT NULL", "add UNIQUE"]);
+}
+
+#[test]
+fn merged_migrations_of_alembic() {
+    merged_migrations("alembic", &["rename"], &["rename and retype", "drop and add"]);
+}
+
+#[test]
+fn merged_migrations_of_sqlite_utils() {
+    merged_migrations("sqlite_utils", &["rename", "rename and reorder"], &["rename beside a drop"]);
+}
+
+#[test]
+fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(run(directory.path(), "vectors.py", &[]), "[(20, '20')]\n[('virtual table',)]\n");
+    let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
+    duckdb.text("CALL maniac_attach('shop.maniac')");
+    assert_eq!(duckdb.text("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE 'v%'"), "v_own");
 }

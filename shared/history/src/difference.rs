@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_changeset::{ChangesetError, Item, Reader, Target, Writer};
+use maniac_changeset::{ChangesetError, Item, Reader, Target};
 use maniac_diff::{Readable, Tracker, Trees, changed_rows};
 use maniac_sqlite_format::{Schema, Selection};
 use maniac_store::{EntryKind, Snapshot};
 
+use crate::schema_diff::{schema_diff, schema_rows};
 use crate::schemas::part_of;
 use crate::settings::{SEQUENCE_TABLE, Settings};
 use crate::span::Span;
@@ -69,7 +70,13 @@ pub fn difference_rows(
     let changeset = |source| HistoryError::Changeset { version, source };
     let schema = Arc::new(tables_of(to, &of_tables)?);
     let mut settings = settings(from, to, &schema, &of_schema)?;
-    let of_schema = schema_changes(&of_schema).map_err(changeset)?;
+    let of_schema = match Reader::new(&of_schema).next().transpose().map_err(changeset)? {
+        Some(Item::Table(header)) => {
+            let rowids = changed_rows(&of_schema);
+            schema_diff(&header, &schema_rows(from, &rowids)?, &schema_rows(to, &rowids)?)
+        }
+        _ => Vec::new(),
+    };
     settings.retain(|row| only.as_ref().is_none_or(|only| only.eq_ignore_ascii_case(&row.table)));
     let of_schema = TableRows::new(of_schema, schema.clone(), only.clone());
     let of_tables = TableRows::new(of_tables, schema, only);
@@ -114,30 +121,4 @@ fn tables_of(snapshot: &Snapshot, changeset: &[u8]) -> Result<Schema, HistoryErr
         }
     }
     part_of(snapshot, names)
-}
-
-/// The column of `sqlite_schema`'s changeset that holds the root page.
-const ROOT_PAGE: usize = 4;
-
-fn schema_changes(changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
-    let mut writer = Writer::new();
-    let mut pending = None;
-    for item in Reader::new(changeset) {
-        match item? {
-            Item::Table(header) => pending = Some(header),
-            Item::Change(change) => {
-                let moved = |n: usize, defined: bool| defined && n != ROOT_PAGE;
-                let new = change.new.iter().flat_map(|record| record.fields()).enumerate();
-                if change.old.is_some()
-                    && change.new.is_some()
-                    && !new.into_iter().any(|(n, f)| moved(n, f.is_defined()))
-                {
-                    continue;
-                }
-                pending.take().iter().for_each(|header| writer.table(header));
-                writer.change(&change);
-            }
-        }
-    }
-    Ok(writer.take())
 }

@@ -23,6 +23,11 @@ pub enum HistoryError {
         "\"{asked}\" is no branch, no tag, no version and no ISO-8601 time; maniac_branches and maniac_tags list those that there are"
     )]
     BadPoint { asked: String },
+    #[error(
+        "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \
+         table.column, as the ancestor has it, and the new name alone"
+    )]
+    BadRename { from: String, to: String },
 }
 
 impl HistoryError {
@@ -32,7 +37,9 @@ impl HistoryError {
             HistoryError::Changeset { .. } => Kind::Corrupt,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
-            HistoryError::Backwards { .. } | HistoryError::BadPoint { .. } => Kind::Input,
+            HistoryError::Backwards { .. } | HistoryError::BadPoint { .. } | HistoryError::BadRename { .. } => {
+                Kind::Input
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ mod json;
 mod merge;
 pub mod relations;
 mod rows;
+mod schema_diff;
 mod schemas;
 mod settings;
 mod span;
@@ -26,8 +27,8 @@ pub use joined::{Ahead, Joins};
 pub use json::JsonObject;
 pub use maniac_sqlite_format::{Encoding, Schema, SchemaRow};
 pub use merge::{
-    Contested, Index, IndexStep, MergePlan, Prefer, Raw, Refusal, SchemaConflict, SchemaObject, Statement, Translated,
-    content_query, merge_plan, translate,
+    Contested, Index, IndexStep, KeyCollision, MergePlan, Prefer, Raw, Refusal, Rename, SchemaConflict, SchemaObject,
+    Statement, Translated, content_query, merge_plan, translate,
 };
 pub use rows::{TableRow, TableRows, columns, row};
 pub use schemas::{schema_of, sound_schema_of};

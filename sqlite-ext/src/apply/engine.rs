@@ -22,12 +22,16 @@ pub struct Engine<'c> {
     schema: &'c str,
     policy: Policy,
     stuck: Vec<Step<'c>>,
+    /// Inserts whose key exists in another spelling. A later change of the table may delete that row.
+    respelled: Vec<Step<'c>>,
     pub rows: u64,
     pub conflicts: Vec<Conflict>,
     /// Tables whose rows were copied into another shape: a value that its new column holds in another form is no conflict.
     pub reshaped: Vec<String>,
     /// Unique indexes that are dropped if they refuse a row. They are made again when all rows are there.
     pub young: &'c [String],
+    /// Changes in the format for NULL keys may address any row by its rowid.
+    pub by_hidden_rowid: bool,
 }
 
 /// A change and where it goes.
@@ -55,10 +59,12 @@ impl<'c> Engine<'c> {
             schema,
             policy,
             stuck: Vec::new(),
+            respelled: Vec::new(),
             rows: 0,
             conflicts: Vec::new(),
             reshaped: Vec::new(),
             young: &[],
+            by_hidden_rowid: false,
         }
     }
 
@@ -76,6 +82,7 @@ impl<'c> Engine<'c> {
         for item in Reader::new(changeset) {
             match item.map_err(VfsError::sql)? {
                 Item::Table(header) => {
+                    self.insert_respelled()?;
                     let table = TargetTable::find(self.statements.db, self.schema, &header)?;
                     at = Some((Rc::new(table), header));
                 }
@@ -83,16 +90,24 @@ impl<'c> Engine<'c> {
                     let Some((table, header)) = at.clone() else { continue };
                     let refused = |error| VfsError::new(ffi::SQLITE_ERROR, format!("table {}: {error}", table.name));
                     let step = Step { table: table.clone(), header, change, appends, replaced: None };
-                    if appends { self.write_or_wait(step) } else { self.step(step) }.map_err(refused)?;
+                    if appends { self.write_or_wait(step) } else { self.step(step, true) }.map_err(refused)?;
                 }
             }
         }
+        self.insert_respelled()?;
         self.settle().map_err(VfsError::sql)
     }
 
-    fn step(&mut self, mut step: Step<'c>) -> rusqlite::Result<()> {
+    fn insert_respelled(&mut self) -> VfsResult<()> {
+        std::mem::take(&mut self.respelled)
+            .into_iter()
+            .try_for_each(|step| self.step(step, false))
+            .map_err(VfsError::sql)
+    }
+
+    fn step(&mut self, mut step: Step<'c>, may_defer: bool) -> rusqlite::Result<()> {
         let mut current = step.table.current(&mut self.statements, step.change.keyed())?;
-        if let (Some(declared), Some(record)) = (&step.table.null_key, &current) {
+        if let (Some(declared), Some(record), false) = (&step.table.null_key, &current, self.by_hidden_rowid) {
             // By its rowid this may be a row with a whole key, which is none of these.
             let record = Record::parse(record, step.header.columns()).unwrap_or(step.change.keyed());
             if !record.fields().enumerate().any(|(n, field)| declared.contains(&n) && field.is_null()) {
@@ -104,10 +119,15 @@ impl<'c> Engine<'c> {
         }
         let kind = match (step.change.op, &current) {
             (Op::Insert, None) => None,
+            (Op::Insert, Some(now)) if may_defer && step.respells(now) => {
+                self.respelled.push(step);
+                return Ok(());
+            }
             (Op::Insert, Some(_)) => Some(Kind::Conflict),
             (_, None) => Some(Kind::NotFound),
             (_, Some(_)) if self.reshaped.contains(&step.table.name) => None,
-            (_, Some(now)) => (!step.expects(now)).then_some(Kind::Data),
+            (_, Some(now)) if step.expects(now) => None,
+            (_, Some(_)) => (!step.table.holds(&mut self.statements, step.change.keyed())?).then_some(Kind::Data),
         };
         if let Some(kind) = kind {
             let possible = kind != Kind::NotFound;
@@ -255,6 +275,15 @@ impl Step<'_> {
             return false;
         };
         old.fields().zip(now.fields()).all(|(old, now)| !old.is_defined() || old == now)
+    }
+
+    /// Returns true if a row's key equals the change's key, but has other bytes.
+    fn respells(&self, current: &[u8]) -> bool {
+        let Ok(now) = Record::parse(current, self.header.columns()) else { return false };
+        now.fields()
+            .zip(self.change.keyed().fields())
+            .enumerate()
+            .any(|(n, (now, new))| self.header.is_key(n) && now != new)
     }
 
     /// The row with the change's values in it.

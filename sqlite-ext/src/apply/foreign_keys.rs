@@ -18,7 +18,13 @@ pub struct Violations(BTreeMap<Violation, usize>);
 impl Violations {
     /// The rows of tables that refer to one of `touched`, or are one of them, which refer to nothing.
     pub fn find(db: &Connection, schema: &str, touched: &[String]) -> VfsResult<Violations> {
-        check(db, schema, touched).map(Violations).map_err(VfsError::sql)
+        let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+        check(db, schema, is_touched).map(Violations).map_err(VfsError::sql)
+    }
+
+    /// Returns the number of violations in all tables of the main database.
+    pub fn count(db: &Connection) -> VfsResult<usize> {
+        Ok(check(db, "main", |_| true).map_err(VfsError::sql)?.values().sum())
     }
 
     /// The same after tables have got other names.
@@ -38,7 +44,11 @@ impl Violations {
     }
 }
 
-fn check(db: &Connection, schema: &str, touched: &[String]) -> rusqlite::Result<BTreeMap<Violation, usize>> {
+fn check(
+    db: &Connection,
+    schema: &str,
+    is_touched: impl Fn(&str) -> bool,
+) -> rusqlite::Result<BTreeMap<Violation, usize>> {
     let mut found = BTreeMap::new();
     let sql = format!(
         "SELECT DISTINCT s.name, f.\"table\" FROM {}.sqlite_schema s, main.pragma_foreign_key_list(s.name, ?1) f \
@@ -47,7 +57,6 @@ fn check(db: &Connection, schema: &str, touched: &[String]) -> rusqlite::Result<
     );
     let mut referring = db.prepare(&sql)?;
     let pairs = referring.query_map([schema], |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?)))?;
-    let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
     let mut children = HashSet::new();
     for pair in pairs {
         let (child, parent) = pair?;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use maniac_base::Version;
 use maniac_changeset::Group;
-use maniac_history::{Contested, MergePlan, Prefer, SchemaConflict, Statement, merge_plan};
+use maniac_history::{Contested, MergePlan, Prefer, Rename, SchemaConflict, Statement, merge_plan};
 use maniac_store::{Moment, Snapshot};
 use rusqlite::{Connection, ffi};
 
@@ -13,6 +13,7 @@ use super::compile_check::reason;
 use super::engine::{Engine, is_constraint};
 use super::foreign_keys::Violations;
 use super::guard::Guard;
+use super::key_collisions::{Side, misplaced_rows};
 use super::objects::{Objects, broken, is_refusal};
 use super::qualify::qualified;
 use super::transaction::{Atomic, Trial};
@@ -20,6 +21,7 @@ use super::{settings, virtual_tables};
 use crate::conflict_report::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult};
+use crate::vfs::percent;
 
 /// What a merge did.
 pub struct Merged {
@@ -31,7 +33,7 @@ pub struct Merged {
 }
 
 /// Merges a branch into the one that this connection has open as `main`.
-pub fn merge(db: &Connection, source: &str, policy: Policy) -> VfsResult<Merged> {
+pub fn merge(db: &Connection, source: &str, policy: Policy, renames: &[Rename]) -> VfsResult<Merged> {
     if !db.is_autocommit() {
         let message = "maniac_merge is a transaction of its own, and cannot run inside another one";
         return Err(VfsError::new(ffi::SQLITE_ERROR, message));
@@ -40,7 +42,7 @@ pub fn merge(db: &Connection, source: &str, policy: Policy) -> VfsResult<Merged>
     // With the write lock taken nothing comes between what is compared here and what is written.
     let mut atomic = Atomic::begin(db, true)?;
     let (base, ours, theirs) = snapshots(db, source)?;
-    let sides = Sides { base: &base, ours: &ours, theirs: &theirs };
+    let sides = Sides { base: &base, ours: &ours, theirs: &theirs, renames };
     let mut merged = Merged {
         applied: Applied::default(),
         ways_out: Vec::new(),
@@ -51,7 +53,7 @@ pub fn merge(db: &Connection, source: &str, policy: Policy) -> VfsResult<Merged>
     let source_changed = attempt(db, &sides, policy, &guard, &mut atomic, &mut merged.applied)?;
     if merged.applied.undone {
         drop(trial);
-        merged.ways_out = ways_out(db, &sides, &guard, &mut atomic, &merged.applied)?;
+        merged.ways_out = ways_out(db, &sides, &guard, &mut atomic, &mut merged.applied)?;
     } else if source_changed {
         trial.keep()?;
         let note = Some((theirs.branch(), theirs.version()));
@@ -68,6 +70,7 @@ struct Sides<'s> {
     base: &'s Snapshot,
     ours: &'s Snapshot,
     theirs: &'s Snapshot,
+    renames: &'s [Rename],
 }
 
 /// Makes the merge in the transaction that is open. Says whether the other branch has changed anything.
@@ -81,16 +84,18 @@ fn attempt(
 ) -> VfsResult<bool> {
     let mut theirs_first = HashSet::new();
     loop {
-        let plan = merge_plan(sides.base, sides.ours, sides.theirs, preference(policy), &theirs_first)?;
+        let plan = merge_plan(sides.base, sides.ours, sides.theirs, preference(policy), sides.renames, &theirs_first)?;
         applied.conflicts = conflicts(&plan, policy);
         applied.conflicts.extend(virtual_tables::refused(db, &plan));
         let unsettled = plan.schema_conflicts.iter().any(|conflict| !conflict.settled);
-        let unsettled = unsettled || applied.conflicts.iter().any(|conflict| conflict.kind == Kind::VirtualTable);
+        applied.conflicts.extend(misplaced(db, sides.theirs, &plan, policy)?);
+        let is_final = |conflict: &Conflict| matches!(conflict.kind, Kind::VirtualTable | Kind::ForeignKey);
+        let unsettled = unsettled || applied.conflicts.iter().any(is_final);
         applied.undone = unsettled || policy == Policy::Abort && !plan.conflicts.is_empty();
         if !applied.undone && plan.source_changed {
             let trial = Trial::begin(db)?;
             atomic.hide_temp_triggers()?;
-            if let Some(table) = carry_out(db, &plan, policy, guard, applied)? {
+            if let Some(table) = carry_out(db, sides, &plan, policy, guard, applied)? {
                 theirs_first.insert(table);
                 continue;
             }
@@ -100,33 +105,60 @@ fn attempt(
     }
 }
 
-/// The values of `on_conflict` that the user can be told of. Rows can always be settled so. Which object of the schema goes
-/// with which others nobody knows before it was tried.
+/// Returns the rows that a policy would leave referring to another row than before.
+fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Policy) -> VfsResult<Vec<Conflict>> {
+    if plan.collisions.is_empty() || policy == Policy::Abort {
+        return Ok(Vec::new());
+    }
+    let source = connect(theirs)?;
+    let ours = Side { db, table: |collision| &collision.our_table };
+    let theirs = Side { db: &source, table: |collision| &collision.their_table };
+    let (loser, winner) = if policy == Policy::Omit { (theirs, ours) } else { (ours, theirs) };
+    misplaced_rows(plan, &loser, &winner).map_err(VfsError::sql)
+}
+
+/// Opens a read-only connection to a snapshot.
+fn connect(snapshot: &Snapshot) -> VfsResult<Connection> {
+    let (path, branch) =
+        (snapshot.store().path().to_string_lossy(), snapshot.store().branch_by_id(snapshot.branch())?.name);
+    let uri =
+        format!("file:{}?vfs=maniac&keyfile=&branch={}&at={}", percent(&path), percent(&branch), snapshot.version());
+    Connection::open(uri).map_err(VfsError::sql)
+}
+
+/// Returns true if the merged database violates more foreign keys than either branch did.
+fn adds_violations(db: &Connection, sides: &Sides<'_>) -> VfsResult<bool> {
+    let before = Violations::count(&connect(sides.ours)?)?.max(Violations::count(&connect(sides.theirs)?)?);
+    Ok(Violations::count(db)? > before)
+}
+
+/// Tries both policies after a refusal, and returns those that succeed. The conflicts that only
+/// such a trial reaches are added to `refused`, so that no policy resolves an unlisted conflict.
 fn ways_out(
     db: &Connection,
     sides: &Sides<'_>,
     guard: &Guard<'_>,
     atomic: &mut Atomic<'_>,
-    refused: &Applied,
+    refused: &mut Applied,
 ) -> VfsResult<Vec<&'static str>> {
-    let has = |kind: Kind| refused.conflicts.iter().any(|conflict| conflict.kind == kind);
-    let mut ways = vec![("ours", Policy::Omit), ("theirs", Policy::Replace)];
-    if has(Kind::VirtualTable) || has(Kind::ForeignKey) {
-        ways.clear();
-    }
-    if has(Kind::Schema) || has(Kind::Broken) {
-        let mut tried = Vec::new();
-        for (name, policy) in ways {
-            let trial = Trial::begin(db)?;
-            let mut applied = Applied::default();
-            // What goes wrong here is told when it is asked for.
-            let done = attempt(db, sides, policy, guard, atomic, &mut applied).is_ok() && !applied.undone;
-            drop(trial);
-            tried.extend(done.then_some((name, policy)));
+    let identity = |conflict: &Conflict| (conflict.kind.name(), conflict.table.clone(), conflict.key.clone());
+    let mut listed: HashSet<_> = refused.conflicts.iter().map(identity).collect();
+    let mut ways = Vec::new();
+    for (name, policy) in [("ours", Policy::Omit), ("theirs", Policy::Replace)] {
+        let trial = Trial::begin(db)?;
+        let mut applied = Applied::default();
+        let outcome = attempt(db, sides, policy, guard, atomic, &mut applied);
+        drop(trial);
+        match outcome {
+            // An interrupt or a full disk has rolled back the transaction.
+            Err(error) if db.is_autocommit() => return Err(error),
+            // Any other error is reported when the caller chooses this policy.
+            outcome => ways.extend((outcome.is_ok() && !applied.undone).then_some(name)),
         }
-        ways = tried;
+        refused.conflicts.extend(applied.conflicts.into_iter().filter(|conflict| listed.insert(identity(conflict))));
     }
-    Ok(ways.into_iter().map(|(name, _)| name).collect())
+    refused.conflicts.iter_mut().for_each(|conflict| conflict.resolution = Resolution::Aborted);
+    Ok(ways)
 }
 
 fn preference(policy: Policy) -> Prefer {
@@ -175,6 +207,7 @@ fn snapshots(db: &Connection, source: &str) -> VfsResult<(Snapshot, Snapshot, Sn
 /// Gives the table that refused the rows that are here, if there is one: then nothing else was done.
 fn carry_out(
     db: &Connection,
+    sides: &Sides<'_>,
     plan: &MergePlan,
     policy: Policy,
     guard: &Guard<'_>,
@@ -192,7 +225,9 @@ fn carry_out(
     for changeset in [&changes, &plan.appended] {
         tables.extend(changed_tables(changeset)?);
     }
-    let earlier = if guard.foreign_keys() { Violations::find(db, "main", &tables)? } else { Violations::default() };
+    // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
+    let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
+    let earlier = if checks_keys { Violations::find(db, "main", &tables)? } else { Violations::default() };
     let objects = Objects::new(db, plan, preference(policy))?;
     for Statement { sql, kind, name, fills, otherwise } in &plan.statements {
         let mut done = db.execute_batch(&qualified(sql, "main"));
@@ -210,8 +245,8 @@ fn carry_out(
             done => done.map_err(VfsError::sql)?,
         }
     }
-    let sides = [(&changes, &plan.appended, policy), (&replayed, &plan.appended_replayed, reversed(policy))];
-    for (changes, appended, policy) in sides {
+    let passes = [(&changes, &plan.appended, policy), (&replayed, &plan.appended_replayed, reversed(policy))];
+    for (changes, appended, policy) in passes {
         let mut engine = Engine::new(db, "main", policy);
         engine.reshaped = plan.reshaped.clone();
         engine.young = &plan.young;
@@ -221,6 +256,17 @@ fn carry_out(
         applied.conflicts.append(&mut engine.conflicts);
         applied.undone |= policy == Policy::Abort && !applied.conflicts.is_empty();
     }
+    let mut engine = Engine::new(db, "main", Policy::Abort);
+    engine.by_hidden_rowid = true;
+    engine.run(&plan.by_hidden_rowid)?;
+    applied.rows += engine.rows;
+    applied.undone |= !engine.conflicts.is_empty();
+    applied.conflicts.append(&mut engine.conflicts);
+    drop(engine);
+    // A constraint of the losing side must not remove rows of the preferred side.
+    let harms_winner =
+        |conflict: &Conflict| conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table);
+    applied.undone |= applied.conflicts.iter().any(harms_winner);
     if applied.undone {
         return Ok(None);
     }
@@ -235,10 +281,13 @@ fn carry_out(
     }
     virtual_tables::finish(db, "main", &plan.indexes)?;
     settings::finish(db, plan, policy).map_err(VfsError::sql)?;
-    if guard.foreign_keys() {
+    let has_lost_rows = applied.conflicts.iter().any(|conflict| matches!(conflict.kind, Kind::Both | Kind::Constraint));
+    if guard.foreign_keys() || checks_keys && has_lost_rows {
         let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
-        applied.undone = !broken.is_empty();
-        applied.conflicts.extend(broken);
+        applied.undone = !broken.is_empty() && (guard.foreign_keys() || adds_violations(db, sides)?);
+        if applied.undone {
+            applied.conflicts.extend(broken);
+        }
     }
     Ok(None)
 }

@@ -5,6 +5,7 @@ mod compile_check;
 mod engine;
 mod foreign_keys;
 mod guard;
+mod key_collisions;
 mod merge;
 mod objects;
 mod qualify;

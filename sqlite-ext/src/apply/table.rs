@@ -59,7 +59,7 @@ impl<'c> Statements<'c> {
     }
 }
 
-fn sql_value<'v>(value: &'v Value<'_>) -> ToSqlOutput<'v> {
+pub fn sql_value<'v>(value: &'v Value<'_>) -> ToSqlOutput<'v> {
     ToSqlOutput::Borrowed(match value {
         Value::Null => ValueRef::Null,
         Value::Integer(value) => ValueRef::Integer(*value),
@@ -69,7 +69,7 @@ fn sql_value<'v>(value: &'v Value<'_>) -> ToSqlOutput<'v> {
     })
 }
 
-fn base_value(value: ValueRef<'_>) -> Value<'_> {
+pub fn base_value(value: ValueRef<'_>) -> Value<'_> {
     match value {
         ValueRef::Null => Value::Null,
         ValueRef::Integer(value) => Value::Integer(value),
@@ -203,6 +203,14 @@ impl TargetTable {
     pub fn current(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<Vec<u8>>> {
         let sql = format!("SELECT {} FROM {}{}", self.columns.join(", "), self.quoted, self.by_key(1));
         statements.record(&sql, self.key_values(keyed))
+    }
+
+    /// Returns true if the row has a record's values, compared by `IS` as the session extension does.
+    pub fn holds(&self, statements: &mut Statements<'_>, old: Record<'_>) -> rusqlite::Result<bool> {
+        let others = || defined(old).filter(|(n, _)| self.key.iter().all(|(column, _)| column != n));
+        let tests: String = others().map(|(n, _)| format!(" AND {} IS ?", self.columns[n])).collect();
+        let sql = format!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
+        Ok(statements.record(&sql, self.key_values(old).chain(others().map(|(_, value)| value)))?.is_some())
     }
 
     pub fn delete(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {

@@ -157,6 +157,9 @@ impl<'c> RawIndexes<'c> {
             }
             if !complete {
                 let reason = match raw.is_renumbered {
+                    true if raw.content.is_none() => {
+                        "its module relies on rowids that are not in a changeset; merge the branch instead"
+                    }
                     true => "it indexes some of the rows of a table whose rowids are not in a changeset",
                     false => "its content was changed here too, and can't be merged with that of a changeset",
                 };

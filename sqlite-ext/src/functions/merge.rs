@@ -1,7 +1,9 @@
-//! `maniac_merge(source [, on_conflict])`: tells as JSON what it did.
+//! `maniac_merge(source [, on_conflict [, renames]])`: tells as JSON what it did.
+
+use std::collections::BTreeMap;
 
 use maniac_base::Value;
-use maniac_history::JsonObject;
+use maniac_history::{JsonObject, Rename};
 use rusqlite::functions::Context;
 use rusqlite::{Connection, Result, ffi};
 
@@ -13,12 +15,22 @@ use crate::errors::{VfsError, VfsResult, sql};
 pub fn call(context: &Context<'_>) -> Result<String> {
     let source: String = context.get(0)?;
     let policy: Option<String> = if context.len() > 1 { context.get(1)? } else { None };
+    let renames: Option<String> = if context.len() > 2 { context.get(2)? } else { None };
+    let renames = renames.map_or(Ok(Vec::new()), |json| parse_renames(&json)).map_err(sql)?;
     // SAFETY: the connection is the one that is calling the function.
     let db = unsafe { context.get_connection()? };
-    run(&db, &source, policy.as_deref()).map_err(sql)
+    run(&db, &source, policy.as_deref(), &renames).map_err(sql)
 }
 
-fn run(db: &Connection, source: &str, policy: Option<&str>) -> VfsResult<String> {
+fn parse_renames(json: &str) -> VfsResult<Vec<Rename>> {
+    let renames: BTreeMap<String, String> = serde_json::from_str(json).map_err(|error| {
+        let message = format!(r#"renames must be a JSON object such as {{"users.city": "town"}}: {error}"#);
+        VfsError::new(ffi::SQLITE_ERROR, message)
+    })?;
+    Ok(renames.into_iter().map(|(from, to)| Rename { from, to }).collect())
+}
+
+fn run(db: &Connection, source: &str, policy: Option<&str>, renames: &[Rename]) -> VfsResult<String> {
     let policy = match policy.map(str::to_ascii_lowercase).as_deref() {
         None | Some("abort") => Policy::Abort,
         Some("theirs") => Policy::Replace,
@@ -34,7 +46,7 @@ fn run(db: &Connection, source: &str, policy: Option<&str>) -> VfsResult<String>
             let message = "maniac_merge works on the connection's main database; open the branch itself";
             return Err(VfsError::new(ffi::SQLITE_ERROR, message));
         }
-        let Merged { mut applied, ways_out, ancestor, source } = merge(db, source, policy)?;
+        let Merged { mut applied, ways_out, ancestor, source } = merge(db, source, policy, renames)?;
         let outcome = applied.outcome(&advice(&applied.conflicts, &ways_out));
         let conflicts = std::mem::take(&mut applied.conflicts);
         let count = conflicts.len();
@@ -63,11 +75,11 @@ fn advice(conflicts: &[Conflict], ways_out: &[&str]) -> String {
         let of_kind = conflicts.iter().find(|conflict| conflict.kind == kind)?;
         Some(of_kind.reason.as_deref().unwrap_or_default())
     };
-    if let Some(reason) = reason(Kind::VirtualTable) {
+    if let Some(reason) = reason(Kind::VirtualTable).filter(|_| ways_out.is_empty()) {
         return reason.to_owned();
     }
-    if reason(Kind::ForeignKey).is_some() {
-        return "first change, on one branch, the rows that would refer to nothing".into();
+    if reason(Kind::ForeignKey).is_some() && ways_out.is_empty() {
+        return "first change, on one branch, the rows that would refer to nothing or to another row".into();
     }
     let which = if conflicts.len() == 1 { "it" } else { "them" };
     let named: Vec<String> = ways_out.iter().map(|way| format!("'{way}'")).collect();

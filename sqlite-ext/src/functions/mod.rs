@@ -100,7 +100,7 @@ pub fn register(connection: &Connection, known: Known) -> Result<()> {
         check_writable(context, "maniac_apply")?;
         apply::call(context)
     })?;
-    functions.add_each(c"maniac_merge", 1..=2, CHANGES, |context| {
+    functions.add_each(c"maniac_merge", 1..=3, CHANGES, |context| {
         check_writable(context, "maniac_merge")?;
         merge::call(context)
     })?;

@@ -3,6 +3,7 @@
 //! Two schemas alone can't tell a column that was renamed from one that was dropped while another one was added. For a
 //! difference either reading is true, but a merge moves the other branch's values by it. So where something seems to be renamed
 //! or dropped, the branch's changes of the schema are followed one by one, as far as the log has them.
+//! `renames` proves each step.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,9 +11,10 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_changeset::{ChangesetError, Item, Reader, Target, Writer};
 use maniac_diff::{TableMatch, match_tables, table_changes};
-use maniac_sqlite_format::{Schema, Table, TableKind};
+use maniac_sqlite_format::{Schema, Table};
 use maniac_store::{Moment, Snapshot};
 
+use super::renames::{Rename, is_guessed, prove};
 use crate::{HistoryError, schema_of};
 
 /// A snapshot and its schema.
@@ -26,8 +28,13 @@ const MERGES: usize = 64;
 
 /// Pairs the tables of a side with the ancestor's. Where the log knows better than the schemas, the `changeset` between the two
 /// is corrected as well.
-pub fn descent(base: State<'_>, side: State<'_>, changeset: &mut Vec<u8>) -> Result<Vec<TableMatch>, HistoryError> {
-    let (pairs, version) = (pairs(base, side, &mut { MERGES }), side.0.version());
+pub fn descent(
+    base: State<'_>,
+    side: State<'_>,
+    renames: &[Rename],
+    changeset: &mut Vec<u8>,
+) -> Result<Vec<TableMatch>, HistoryError> {
+    let (pairs, version) = (pairs(base, side, renames, &mut { MERGES })?, side.0.version());
     for (pair, _) in pairs.iter().filter(|(_, is_corrected)| *is_corrected) {
         let name = pair.new.as_ref().map_or("", |table| &table.name);
         *changeset = without(changeset, name).map_err(|source| HistoryError::Changeset { version, source })?;
@@ -37,21 +44,25 @@ pub fn descent(base: State<'_>, side: State<'_>, changeset: &mut Vec<u8>) -> Res
 }
 
 /// The pairs, each with whether the log has corrected it. `merges`: how many may still be looked behind.
-fn pairs(base: State<'_>, side: State<'_>, merges: &mut usize) -> Vec<(TableMatch, bool)> {
+fn pairs(
+    base: State<'_>,
+    side: State<'_>,
+    renames: &[Rename],
+    merges: &mut usize,
+) -> Result<Vec<(TableMatch, bool)>, HistoryError> {
     let pairs = match_tables(base.1, side.1);
     let traced = pairs.iter().any(is_guessed).then(|| trace(base, side.0, merges)).flatten();
     let correct = |pair: TableMatch| {
-        let known = traced.as_ref().filter(|_| is_guessed(&pair)).and_then(|traced| corrected(&pair, traced));
-        known.map_or((pair, false), |known| (known, true))
+        if !is_guessed(&pair) {
+            return Ok((pair, false));
+        }
+        Ok(match origins(base.0, side.0, &pair, traced.as_ref(), renames)? {
+            Some(columns) if columns == pair.columns => (pair, false),
+            Some(columns) => (TableMatch { columns, ..pair }, true),
+            None => (TableMatch { old: None, columns: vec![None; pair.columns.len()], ..pair }, true),
+        })
     };
     pairs.into_iter().map(correct).collect()
-}
-
-/// Whether more has happened to a table than that columns were added behind the others.
-fn is_guessed(pair: &TableMatch) -> bool {
-    let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return false };
-    let stayed = old.columns.iter().zip(&new.columns).take_while(|(old, new)| old.name == new.name).count();
-    new.kind == TableKind::Ordinary && (old.name != new.name || stayed < old.columns.len())
 }
 
 /// Follows the ancestor's tables through each change of the schema. Nothing if the store doesn't keep all of them.
@@ -65,13 +76,29 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
         (since, schema) = (version, schema_at(side, version)?);
         let is_plain = !match_tables(base_schema, &schema).iter().any(is_guessed);
         let merged = (!is_plain).then(|| through_merge((base, base_schema), (side, version), &schema, merges));
-        traced = merged.flatten().unwrap_or_else(|| step(&traced, base_schema, &schema));
+        traced =
+            merged.flatten().or_else(|| step(&traced, (base, base_schema), (&snapshot_at(side, version)?, &schema)))?;
     }
+    let mut dropped = Vec::new();
     for entry in side.store().entries(side.branch(), since).ok()?.up_to(side.version()).transactions() {
         let entry = entry.ok()?;
         if !entry.schema.is_empty() || entry.derived {
-            let next = schema_at(side, entry.version)?;
-            (traced, schema) = (step(&traced, &schema, &next), next);
+            let (before, after) = (snapshot_at(side, entry.base)?, snapshot_at(side, entry.version)?);
+            let next = schema_of(&after).ok()?;
+            let kept = step(&traced, (&before, &schema), (&after, &next))?;
+            traced.retain(|_, (origin, _)| !kept.values().any(|(other, _)| Arc::ptr_eq(origin, other)));
+            if !traced.is_empty() {
+                dropped.push((traced, before, schema));
+            }
+            (traced, schema) = (kept, next);
+        }
+    }
+    // A table that was rebuilt in several transactions continues from its state before the drop.
+    for (tables, before, old_schema) in dropped {
+        for (name, origin) in step(&tables, (&before, &old_schema), (side, &schema))? {
+            if tables.contains_key(&name) {
+                traced.entry(name).or_insert(origin);
+            }
         }
     }
     Some(traced)
@@ -87,13 +114,17 @@ fn schema_at(line: &Snapshot, version: Version) -> Option<Arc<Schema>> {
 }
 
 /// Goes on from one schema to the next.
-fn step(traced: &Traced, before: &Schema, after: &Schema) -> Traced {
-    let follow = |pair: TableMatch| {
-        let (origin, columns) = traced.get(&pair.old?.name)?;
-        let columns = pair.columns.iter().map(|before| columns[(*before)?]).collect();
-        Some((pair.new?.name.clone(), (origin.clone(), columns)))
-    };
-    match_tables(before, after).into_iter().filter_map(follow).collect()
+fn step(traced: &Traced, before: State<'_>, after: State<'_>) -> Option<Traced> {
+    let mut next = Traced::new();
+    for pair in match_tables(before.1, after.1) {
+        if let (Some((origin, columns)), Some(new)) =
+            (pair.old.as_ref().and_then(|old| traced.get(&old.name)), &pair.new)
+            && let Some(proved) = prove(before.0, after.0, &pair).ok()?
+        {
+            next.insert(new.name.clone(), (origin.clone(), proved.iter().map(|before| columns[(*before)?]).collect()));
+        }
+    }
+    Some(next)
 }
 
 /// From what a version has merged to its own schema. All has kept its name, but for what this side had renamed before.
@@ -107,7 +138,7 @@ fn through_merge(
     let before = snapshot_at(side, Version(version.0 - 1))?;
     let ancestor = before.common_ancestor(source.0).ok()?;
     let (ancestor, own) = ((&ancestor, &schema_of(&ancestor).ok()?), (&before, &schema_of(&before).ok()?));
-    let [own, theirs] = [own, source].map(|side| pairs(ancestor, side, merges));
+    let (own, theirs) = (pairs(ancestor, own, &[], merges).ok()?, pairs(ancestor, source, &[], merges).ok()?);
     // The tables that both sides had from their ancestor.
     let both = theirs.iter().filter_map(|(theirs, _)| {
         let old = theirs.old.as_ref()?;
@@ -146,20 +177,40 @@ fn namesakes<T>(
     new.iter().zip(&known).map(|(one, known)| known.or_else(|| by_name(one))).collect()
 }
 
-/// The pair as the log tells it, if that differs. What was made anew under its old name, as migrations do, stays the same table
-/// or column.
-fn corrected(pair: &TableMatch, traced: &Traced) -> Option<TableMatch> {
-    let (old, new) = (pair.old.as_ref()?, pair.new.as_ref()?);
-    let Some((_, known)) = traced.get(&new.name).filter(|(origin, _)| Arc::ptr_eq(origin, old)) else {
-        let made = TableMatch { old: None, new: Some(new.clone()), columns: vec![None; new.columns.len()] };
-        return (!old.name.eq_ignore_ascii_case(&new.name)).then_some(made);
+/// Returns the ancestor's column of each column: by the caller's renames, else by the log, else by
+/// the data, else by name. Returns `None` if the table is not the ancestor's.
+fn origins(
+    base: &Snapshot,
+    side: &Snapshot,
+    pair: &TableMatch,
+    traced: Option<&Traced>,
+    renames: &[Rename],
+) -> Result<Option<Vec<Option<usize>>>, HistoryError> {
+    let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return Ok(None) };
+    let known = match traced.and_then(|traced| traced.get(&new.name)).filter(|(origin, _)| Arc::ptr_eq(origin, old)) {
+        Some((_, known)) => Some(known.clone()),
+        // The log shows that the table was created under its new name.
+        None if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
+        None => prove(base, side, pair)?,
     };
-    let by_name = |at: usize| {
-        let is_namesake = |before: &usize| old.columns[*before].name.eq_ignore_ascii_case(&new.columns[at].name);
-        pair.columns[at].filter(|before| is_namesake(before) && !known.contains(&Some(*before)))
+    if known.is_none() && !renames.iter().any(|rename| rename.is_of_table(pair)) {
+        return Ok(None);
+    }
+    let numbered =
+        |columns: Vec<Option<usize>>| columns.into_iter().enumerate().filter_map(|(to, from)| Some((from?, to)));
+    let is_namesake = |&(from, to): &(usize, usize)| {
+        new.key_position(to) != 0 || old.columns[from].name.eq_ignore_ascii_case(&new.columns[to].name)
     };
-    let columns: Vec<Option<usize>> = known.iter().enumerate().map(|(at, known)| known.or(by_name(at))).collect();
-    (columns != pair.columns).then(|| TableMatch { columns, ..pair.clone() })
+    let asserted = renames.iter().filter_map(|rename| rename.column_in(pair));
+    let mut columns = vec![None; new.columns.len()];
+    for (from, to) in
+        asserted.chain(numbered(known.unwrap_or_default())).chain(numbered(pair.columns.clone()).filter(is_namesake))
+    {
+        if columns[to].is_none() && !columns.contains(&Some(from)) {
+            columns[to] = Some(from);
+        }
+    }
+    Ok(Some(columns))
 }
 
 /// A changeset without the changes of a table.

@@ -15,11 +15,14 @@
 
 mod columns;
 mod descent;
+mod dropped_columns;
 mod key;
 mod lines;
 mod moves;
 mod plan;
+mod renames;
 mod rows;
+mod scan;
 mod schema;
 mod settings;
 mod shape;
@@ -33,10 +36,12 @@ use maniac_sqlite_format::{Database, Encoding, Table};
 use maniac_store::Snapshot;
 
 use self::descent::descent;
+use self::dropped_columns::WrittenColumns;
 use self::lines::Schemas;
 pub use self::plan::{
-    Contested, Index, IndexStep, MergePlan, Prefer, Refusal, SchemaConflict, SchemaObject, Statement,
+    Contested, Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, SchemaConflict, SchemaObject, Statement,
 };
+pub use self::renames::Rename;
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{Raw, Translated, content_query, translate};
 use crate::{HistoryError, difference, schema_of};
@@ -49,6 +54,7 @@ pub fn merge_plan(
     ours: &Snapshot,
     theirs: &Snapshot,
     prefer: Prefer,
+    renames: &[Rename],
     theirs_first: &HashSet<String>,
 ) -> Result<MergePlan, HistoryError> {
     let mut their_changes = difference(base, theirs)?;
@@ -60,15 +66,31 @@ pub fn merge_plan(
     plan.source_changed = true;
     let mut our_changes = difference(base, ours)?;
     let mut schemas = Schemas { base: schema_of(base)?, ours: schema_of(ours)?, theirs: schema_of(theirs)? };
-    let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), &mut our_changes.changeset)?;
-    let their_tables = descent((base, &schemas.base), (theirs, &schemas.theirs), &mut their_changes.changeset)?;
+    let our_tables = descent((base, &schemas.base), (ours, &schemas.ours), renames, &mut our_changes.changeset)?;
+    let their_tables =
+        descent((base, &schemas.base), (theirs, &schemas.theirs), renames, &mut their_changes.changeset)?;
+    let is_used = |rename: &&Rename| {
+        our_tables.iter().chain(&their_tables).any(|pair| {
+            rename.is_of_table(pair) || rename.column_in(pair).is_some_and(|(from, to)| pair.columns[to] == Some(from))
+        })
+    };
+    if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
+        return Err(HistoryError::BadRename { from, to });
+    }
+    let written = |changes: &[u8], schema, side: &Snapshot| {
+        WrittenColumns::read(changes, schema)
+            .map_err(|source| HistoryError::Changeset { version: side.version(), source })
+    };
     let edited = Edited {
+        columns_here: written(&our_changes.changeset, &schemas.ours, ours)?,
+        columns_there: written(&their_changes.changeset, &schemas.theirs, theirs)?,
         here: edited(&our_changes.changeset, &schemas.ours, ours)?,
         there: edited(&their_changes.changeset, &schemas.theirs, theirs)?,
     };
     let mut lines = lines::lines(&schemas.base, our_tables, their_tables);
     let mut decisions =
         tables::decide(&lines, &edited, prefer, theirs_first, encoding(ours)?, &mut plan.schema_conflicts);
+    plan.redefined_by_loser = tables::redefined_by_loser(&lines, &decisions, prefer);
     if !edited.there.is_empty() {
         plan.young = schema::unique_here_alone(&schemas);
     }

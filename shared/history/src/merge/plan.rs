@@ -1,5 +1,7 @@
 //! What a merge has to do, and the conflicts that stand in its way.
 
+use maniac_base::Value;
+
 use crate::TableRow;
 
 /// The side that wins where both changed the same.
@@ -47,6 +49,12 @@ pub struct MergePlan {
     pub appended_replayed: Vec<u8>,
     /// The contested rows in words.
     pub conflicts: Vec<Contested>,
+    /// The contested rows that both sides inserted.
+    pub collisions: Vec<KeyCollision>,
+    /// Tables whose merged definition is not the preferred side's, and may refuse that side's rows.
+    pub redefined_by_loser: Vec<String>,
+    /// Changeset of shadow tables whose hidden rowids must be kept. It is keyed by those rowids.
+    pub by_hidden_rowid: Vec<u8>,
     /// Numbers of the header, by the pragma that sets each.
     pub numbers: Vec<(&'static str, i32)>,
     /// Those that both sides changed, as they are on their side.
@@ -102,6 +110,16 @@ pub struct Contested {
     pub theirs: TableRow,
     /// What this side has where they differ; nothing if the row is gone here.
     pub ours: Option<String>,
+}
+
+/// A primary key under which both sides inserted different rows.
+#[derive(Clone, Debug)]
+pub struct KeyCollision {
+    /// The name of the table on each side.
+    pub our_table: String,
+    pub their_table: String,
+    /// In the order of the primary key.
+    pub key: Vec<Value<'static>>,
 }
 
 impl MergePlan {

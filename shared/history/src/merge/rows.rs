@@ -8,7 +8,7 @@ use maniac_sqlite_format::Table;
 use super::key::folded;
 use super::lines::{Line, Schemas};
 use super::moves::{Moves, Of, Part};
-use super::plan::{Contested, MergePlan};
+use super::plan::{Contested, KeyCollision, MergePlan};
 use super::shape::{Out, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
 use super::virtual_tables::Replaced;
@@ -46,6 +46,14 @@ fn each<'c>(changeset: &'c [u8], call: &mut dyn FnMut(TableHeader<'c>, Change<'c
     Ok(())
 }
 
+fn collision(ours: &TableHeader<'_>, (theirs, insert): &(TableHeader<'_>, Change<'_>)) -> KeyCollision {
+    let mut key: Vec<_> =
+        theirs.key.iter().zip(insert.keyed().values()).filter(|(position, _)| **position != 0).collect();
+    key.sort_by_key(|(position, _)| **position);
+    let key = key.into_iter().map(|(_, value)| value.unwrap_or_default().into_owned()).collect();
+    KeyCollision { our_table: ours.name.to_owned(), their_table: theirs.name.to_owned(), key }
+}
+
 /// Fills in the changes and the rows that are contested.
 pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<(), ChangesetError> {
     Rows::new(sides).plan(plan)
@@ -65,6 +73,7 @@ struct Made {
     contested: Out,
     appended: Out,
     conflicts: Vec<Contested>,
+    collisions: Vec<KeyCollision>,
     /// The keys of rows that both sides added.
     added_twice: HashSet<Vec<u8>>,
 }
@@ -205,6 +214,7 @@ impl<'m> Rows<'m> {
         plan.appended = made.appended.writer.take();
         plan.appended_replayed = replayed.appended.writer.take();
         plan.conflicts = made.conflicts;
+        plan.collisions = made.collisions;
         Ok(())
     }
 
@@ -222,6 +232,7 @@ impl<'m> Rows<'m> {
         let mut told = Made::default();
         self.both(part, shape, theirs, ours, &mut told);
         made.conflicts.append(&mut told.conflicts);
+        made.collisions.append(&mut told.collisions);
         self.both(part, &shape.swapped(), ours, theirs, replayed);
     }
 
@@ -252,6 +263,7 @@ impl<'m> Rows<'m> {
                 if shape.by_rowid && !made.same_row(part, shape, self.sides.replaced, &new) {
                     return made.appended.whole(part, shape, Op::Insert, &new);
                 }
+                made.collisions.extend((!shape.by_rowid).then(|| collision(&ours[0].0, &theirs[0])));
                 Some(made.contested.lead(part, shape, &here, &new))
             }
             (Some(their_old), Some(their_new), Some(our_old), Some(our_new)) => {

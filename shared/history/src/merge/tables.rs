@@ -15,6 +15,7 @@ use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use maniac_store::Snapshot;
 
 use super::columns::{self, Merged};
+use super::dropped_columns::WrittenColumns;
 use super::lines::{Line, Present};
 use super::plan::{Prefer, SchemaConflict};
 use crate::HistoryError;
@@ -94,6 +95,8 @@ pub fn identity(table: &Table) -> Vec<Option<usize>> {
 pub struct Edited {
     pub here: HashSet<String>,
     pub there: HashSet<String>,
+    pub columns_here: WrittenColumns,
+    pub columns_there: WrittenColumns,
 }
 
 /// The tables with changed rows; a virtual table has those of its shadow tables.
@@ -151,7 +154,9 @@ pub fn decide(
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(line)),
             (false, true) => Ok(taken_over(line)),
-            (true, true) => both(line, encoding),
+            (true, true) => {
+                both(line, encoding).and_then(|decision| check_dropped_columns(line, edited).map(|()| decision))
+            }
         };
         decisions.push(decided.unwrap_or_else(|reason| {
             // Their virtual table's conflict says it all.
@@ -172,6 +177,39 @@ pub fn decide(
     }
     shadows(lines, &mut decisions);
     decisions
+}
+
+/// Fails if one side wrote to a column that the other side dropped.
+fn check_dropped_columns(line: &Line, edited: &Edited) -> Result<(), String> {
+    let (Some(ours), Some(theirs)) = (&line.ours, &line.theirs) else { return Ok(()) };
+    // With equal definitions, the columns are merged by their names.
+    if same_statement(&ours.table.sql, &theirs.table.sql) {
+        return Ok(());
+    }
+    let sides = [
+        (edited.columns_here.dropped_by(ours, theirs), theirs, "written on this branch, dropped on the other"),
+        (edited.columns_there.dropped_by(theirs, ours), ours, "dropped on this branch, written on the other"),
+    ];
+    let reasons = sides.into_iter().filter_map(|(names, dropper, what)| {
+        let has_added = dropper.columns.iter().flatten().any(Option::is_none);
+        let hint = if has_added { " (if it was renamed, give that in the third argument of maniac_merge)" } else { "" };
+        Some(format!("column {} {what}{hint}", names?))
+    });
+    reasons.reduce(|one, other| format!("{one}; {other}")).map_or(Ok(()), Err)
+}
+
+/// Returns the merged names of the tables that get a definition other than the preferred side's.
+pub fn redefined_by_loser(lines: &[Line], decisions: &[Decision], prefer: Prefer) -> Vec<String> {
+    let redefined = |(line, decision): (&Line, &Decision)| {
+        let winner = match prefer {
+            Prefer::Neither => return None,
+            Prefer::Ours => line.ours.as_ref()?,
+            Prefer::Theirs => line.theirs.as_ref()?,
+        };
+        let merged = &decision.merged.as_ref()?.table;
+        (!same_statement(&merged.sql, &winner.table.sql)).then(|| merged.name.clone())
+    };
+    lines.iter().zip(decisions).filter_map(redefined).collect()
 }
 
 /// Only the other side changed it.

@@ -40,7 +40,13 @@ impl Module {
     }
 
     fn has_shadow(&self, suffix: &str) -> bool {
-        shadow_names(&self.name).contains(&suffix) && !(self.has_no_content && suffix == "content")
+        let matches = |name: &&str| match name.strip_suffix("##") {
+            Some(stem) => {
+                suffix.strip_prefix(stem).is_some_and(|number| number.len() == 2 && number.parse::<u8>().is_ok())
+            }
+            None => *name == suffix,
+        };
+        shadow_names(&self.name).iter().any(matches) && !(self.has_no_content && suffix == "content")
     }
 }
 
@@ -62,6 +68,8 @@ fn shadow_names(module: &str) -> &'static [&'static str] {
         "fts3" | "fts4" => &["content", "segments", "segdir", "docsize", "stat"],
         "fts5" => &["data", "idx", "content", "docsize", "config"],
         "rtree" | "rtree_i32" | "geopoly" => &["node", "rowid", "parent"],
+        // sqlite-vec 0.1.9. `##` is the number of a column.
+        "vec0" => &["info", "chunks", "rowids", "auxiliary", "vector_chunks##", "metadatachunks##", "metadatatext##"],
         _ => &[],
     }
 }

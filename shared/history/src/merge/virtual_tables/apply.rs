@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maniac_changeset::ChangesetError;
+use maniac_changeset::{ChangesetError, Item, Op, Reader, Target};
 use maniac_sqlite_format::{ModuleCall, Schema};
 
 use super::content::{Content, virtual_tables};
@@ -52,7 +52,10 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, Change
                 _ => None,
             };
             let has_rows = content.as_ref().is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
-            let is_renumbered = has_rows && table.has_loose_rowids(schema);
+            let mut is_renumbered = has_rows && table.has_loose_rowids(schema);
+            for storage in table.storage_with_hidden_rowids() {
+                is_renumbered |= inserts_into(changeset, &storage.name)?;
+            }
             raw.push(Raw { table: name.clone(), module, storage: storage().collect(), content, is_renumbered });
             continue;
         }
@@ -69,4 +72,16 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, Change
         }
     }
     Ok(Translated { changeset: rewritten(changeset, &fates)?, indexes, raw })
+}
+
+fn inserts_into(changeset: &[u8], table: &str) -> Result<bool, ChangesetError> {
+    let mut is_table = false;
+    for item in Reader::new(changeset) {
+        match item? {
+            Item::Table(header) => is_table = Target::of(&header).table.eq_ignore_ascii_case(table),
+            Item::Change(change) if is_table && change.op == Op::Insert => return Ok(true),
+            Item::Change(_) => {}
+        }
+    }
+    Ok(false)
 }

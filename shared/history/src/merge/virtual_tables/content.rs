@@ -38,7 +38,7 @@ pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
     for table in &schema.tables {
         let TableKind::Virtual { module } = &table.kind else { continue };
         let module = module.to_ascii_lowercase();
-        let known = ["fts3", "fts4", "fts5", "rtree", "rtree_i32", "geopoly"].contains(&&module[..]);
+        let known = ["fts3", "fts4", "fts5", "rtree", "rtree_i32", "geopoly", "vec0"].contains(&&module[..]);
         let prefix = format!("{}_", table.name.to_ascii_lowercase());
         let belongs = |other: &&Arc<Table>| match &other.kind {
             TableKind::Shadow { of } => of.eq_ignore_ascii_case(&table.name),
@@ -135,6 +135,16 @@ pub fn shadow<'t>(table: &Table, storage: &'t [Arc<Table>], suffix: &str) -> Opt
 }
 
 impl VirtualTable {
+    /// Returns the storage tables with a rowid that is not their key, and so is in no changeset. A
+    /// module may rely on it: sqlite-vec opens its blobs by it. SQLite's own modules do not.
+    pub fn storage_with_hidden_rowids(&self) -> impl Iterator<Item = &Arc<Table>> {
+        let is_fts =
+            matches!(&self.table.kind, TableKind::Virtual { module } if module.to_ascii_lowercase().starts_with("fts"));
+        self.storage.iter().filter(move |table| {
+            !is_fts && !table.key.is_empty() && table.rowid_alias.is_none() && !table.without_rowid
+        })
+    }
+
     /// Whether it names the rows of another table by rowids that are no column there and not its key. Changes don't carry those.
     pub fn has_loose_rowids(&self, schema: &Schema) -> bool {
         let Content::Elsewhere { table, rowid } = &self.content else { return false };

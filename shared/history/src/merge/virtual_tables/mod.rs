@@ -16,7 +16,8 @@ mod replaced;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use maniac_changeset::Writer;
+use maniac_changeset::{NULL_KEY_PREFIX, Writer};
+use maniac_diff::{TableMatch, table_changes};
 use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table};
 use maniac_store::Snapshot;
 
@@ -154,6 +155,7 @@ impl Merge<'_> {
                         replaced.fates.remove(&table.name.to_ascii_lowercase());
                         self.whole_from_source(&table.name);
                     }
+                    self.keep_hidden_rowids(None, theirs, replaced)?;
                     self.then(theirs, IndexStep::Reread);
                 }
             }
@@ -281,7 +283,10 @@ impl Merge<'_> {
                     self.index_of_other_table(ours, Some(theirs), true)?;
                 }
             }
-            Content::Opaque if !here => self.take_rows(ours, theirs, replaced),
+            Content::Opaque if !here => {
+                self.take_rows(ours, theirs, replaced);
+                self.keep_hidden_rowids(Some(ours), theirs, replaced)?;
+            }
             Content::Opaque => {
                 // Both may have come to the same.
                 let version = self.theirs.version();
@@ -302,6 +307,34 @@ impl Merge<'_> {
         }
         self.plan.indexes.retain(|index| index.table != ours.table.name);
         self.then(ours, IndexStep::Reread);
+    }
+
+    /// Replaces the changes of storage tables with hidden rowids by changes that carry those rowids.
+    /// Without `ours`, the storage is empty.
+    fn keep_hidden_rowids(
+        &mut self,
+        ours: Option<&VirtualTable>,
+        theirs: &VirtualTable,
+        replaced: &mut Replaced,
+    ) -> Result<(), HistoryError> {
+        // The format for rows with a NULL key has the rowid first, and then all columns.
+        let by_rowid = |table: &Arc<Table>| {
+            Arc::new(Table { name: format!("{NULL_KEY_PREFIX}{}", table.name), key: Vec::new(), ..(**table).clone() })
+        };
+        for table in theirs.storage_with_hidden_rowids() {
+            let old = ours.and_then(|ours| ours.storage.iter().find(|old| old.sql == table.sql));
+            if old.is_none() {
+                self.plan.push("table", &table.name, format!("DELETE FROM {}", quote(&table.name)));
+            }
+            let columns = identity(table).into_iter().map(|column| old.and(column)).collect();
+            let pair = TableMatch { old: old.map(by_rowid), new: Some(by_rowid(table)), columns };
+            let changes = table_changes(self.ours, self.theirs, &pair);
+            self.plan
+                .by_hidden_rowid
+                .extend(changes.map_err(|source| HistoryError::Diff { version: self.theirs.version(), source })?);
+            replaced.fates.insert(table.name.to_ascii_lowercase(), Fate::Dropped);
+        }
+        Ok(())
     }
 
     /// An index that both sides have, or this one alone, of a table that is merged by itself. `there`: the source has

@@ -4,26 +4,15 @@ use std::collections::{BTreeMap, HashSet};
 
 use maniac_base::Value;
 use maniac_changeset::{Op, ROWID_COLUMN, Record, TableHeader, Writer, push_value};
-use maniac_sqlite_format::{Database, FormatError, KeyForm, Rows, Selection, Table};
+use maniac_sqlite_format::{KeyForm, Table};
 use maniac_store::Snapshot;
 
 use super::content::{Content, VirtualTable};
 use crate::HistoryError;
+use crate::merge::scan::each_row;
 
 /// Entries by their ids, each as a changeset's record.
 pub type Entries = BTreeMap<i64, Vec<u8>>;
-
-fn each_row(snapshot: &Snapshot, table: &Table, call: &mut dyn FnMut(i64, Vec<Value<'_>>)) -> Result<(), HistoryError> {
-    let mut read = || -> Result<(), FormatError> {
-        let Some(db) = Database::open(snapshot)? else { return Ok(()) };
-        let mut rows = Rows::new(&db, table, Selection::Changeset)?;
-        while let Some(row) = rows.next()? {
-            call(row.rowid, row.values().collect());
-        }
-        Ok(())
-    };
-    read().map_err(|source| HistoryError::Schema { version: snapshot.version(), source })
-}
 
 /// The rowids of a table, in order.
 pub fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryError> {

@@ -1,0 +1,138 @@
+"""Merges the migrations that a real tool emits: `merged_migrations.py django|alembic|sqlite_utils`.
+
+The oracle: migrating a branch and merging it into a main that has changed gives the same database
+as migrating main itself, or the merge is refused. Prints the outcome of each migration.
+"""
+
+import contextlib
+import sqlite3
+import sys
+
+import extension  # noqa: F401
+
+SCHEMA = """
+CREATE TABLE "person" ("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "name" varchar(50) NULL,
+    "age" integer NULL, "city" varchar(50) NULL);
+INSERT INTO person VALUES (1, 'Ada', 36, 'Oslo'), (2, 'Bo', 7, 'Rome'), (3, 'Cy', 50, NULL);
+"""
+MEANWHILE = """
+UPDATE person SET city = 'Kyiv', age = 37 WHERE id = 1;
+DELETE FROM person WHERE id = 3;
+INSERT INTO person(name, age, city) VALUES ('Bo', 20, 'Lima');
+"""
+
+
+def connect(uri):
+    return contextlib.closing(sqlite3.connect(uri, uri=True))
+
+
+def django():
+    from django import setup
+    from django.conf import settings
+
+    settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
+    setup()
+    from django.db import connection, migrations as m, models
+    from django.db.migrations.state import ProjectState
+
+    def text(length=50, **options):
+        return models.CharField(max_length=length, null=True, **options)
+
+    def run(*operations):
+        def migrate(uri):
+            state, migration = ProjectState(), m.Migration("change", "app")
+            key, age = models.AutoField(primary_key=True), models.IntegerField(null=True)
+            fields = [("id", key), ("name", text()), ("age", age), ("city", text())]
+            m.CreateModel("Person", fields, {"db_table": "person"}).state_forwards("app", state)
+            connection.settings_dict["NAME"], migration.operations = uri, operations
+            with connection.schema_editor() as editor:
+                migration.apply(state, editor)
+            connection.close()
+
+        return migrate
+
+    rename = m.RenameField("person", "city", "town")
+    return {
+        "rename": run(rename),
+        "rename and retype": run(rename, m.AlterField("person", "town", text(99))),
+        "rename and reuse the name": run(rename, m.AddField("person", "city", text())),
+        "swap": run(rename, m.RenameField("person", "name", "city"), m.RenameField("person", "town", "name")),
+        "rename the table": run(m.AlterModelTable("person", "people"), m.AddField("person", "note", text())),
+        "retype": run(m.AlterField("person", "age", text())),
+        "drop and add": run(m.RemoveField("person", "city"), m.AddField("person", "job", text())),
+        "add NOT NULL": run(m.AddField("person", "vip", models.BooleanField(default=False))),
+        "add UNIQUE": run(m.AlterField("person", "name", text(unique=True))),
+    }
+
+
+def alembic():
+    import sqlalchemy as sa
+    from alembic.migration import MigrationContext
+    from alembic.operations import Operations
+
+    def run(change):
+        def migrate(uri):
+            with connect(uri) as db, sa.create_engine("sqlite://", creator=lambda: db).begin() as connection:
+                with Operations(MigrationContext.configure(connection)).batch_alter_table("person") as batch:
+                    change(batch)
+
+        return migrate
+
+    return {
+        "rename": run(lambda batch: batch.alter_column("city", new_column_name="town")),
+        "rename and retype": run(lambda batch: batch.alter_column("age", new_column_name="years", type_=sa.Text)),
+        "drop and add": run(lambda batch: [batch.drop_column("city"), batch.add_column(sa.Column("job", sa.Text))]),
+    }
+
+
+def sqlite_utils():
+    from sqlite_utils import Database
+
+    def run(**changes):
+        def migrate(uri):
+            with connect(uri) as db:
+                Database(db)["person"].transform(**changes)
+
+        return migrate
+
+    return {
+        "rename": run(rename={"city": "town"}),
+        "rename and reorder": run(rename={"city": "town", "name": "title"}, column_order=["id", "city"]),
+        "rename beside a drop": run(rename={"city": "town"}, drop={"age"}),
+    }
+
+
+def content(db):
+    tables = db.execute("SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'").fetchall()
+    cursors = {name: db.execute(f"SELECT * FROM {name} ORDER BY id") for (name,) in tables}
+    return {name: ([column[0] for column in rows.description], rows.fetchall()) for name, rows in cursors.items()}
+
+
+def values(tables):
+    """Returns each row's values, whatever the names, order and types of the columns."""
+    return [sorted(map(str, row)) for _, rows in tables.values() for row in rows]
+
+
+def merges(db, policy):
+    try:
+        return db.execute("SELECT maniac_merge('migrated', ?)", [policy]).fetchall()
+    except sqlite3.Error as error:
+        assert "nothing changed" in str(error), error
+
+
+for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
+    uri = f"file:{number}.maniac?vfs=maniac"
+    with connect(uri) as main:
+        main.executescript(f"{SCHEMA} SELECT maniac_branch_create('migrated'); {MEANWHILE}")
+        main.executescript("SELECT maniac_branch_create('expected')")
+        migrate(f"{uri}&branch=migrated")
+        before = content(main)
+        if merges(main, "abort"):
+            migrate(f"{uri}&branch=expected")
+            with connect(f"{uri}&branch=expected") as expected:
+                assert content(main) == content(expected), (name, content(main), content(expected))
+            print(f"{name}: merged")
+        else:
+            merges(main, "ours")
+            assert values(content(main)) == values(before), (name, "'ours' has changed our rows", content(main))
+            print(f"{name}: refused")

@@ -1,0 +1,45 @@
+"""Merges a table of sqlite-vec that a branch has created, changed or dropped."""
+
+import sqlite3
+
+import extension  # noqa: F401
+import sqlite_vec
+
+FILL = """WITH n(i) AS (SELECT {} UNION ALL SELECT i + 1 FROM n WHERE i < {})
+    INSERT INTO v(rowid, e, label, note) SELECT i, json_array(i, i), 'a label of some length ' || i, '' || i FROM n;"""
+CREATE = "CREATE VIRTUAL TABLE v USING vec0(e float[2], label text, +note text, chunk_size=8);"
+
+
+def connect(branch):
+    db = sqlite3.connect(f"file:shop.maniac?vfs=maniac&branch={branch}", uri=True, isolation_level=None)
+    db.enable_load_extension(True)
+    sqlite_vec.load(db)
+    return db
+
+
+def content(db):
+    tables = db.execute("SELECT name FROM sqlite_schema WHERE name LIKE 'v_%' AND type = 'table'").fetchall()
+    return {name: db.execute(f"SELECT _rowid_, * FROM {name}").fetchall() for (name,) in tables}
+
+
+main = connect("main")
+main.executescript("CREATE TABLE v_own(x); SELECT maniac_branch_create('dev')")
+dev = connect("dev")
+for change in (
+    CREATE + FILL.format(1, 40) + "DELETE FROM v WHERE rowid <= 16",
+    "DROP TABLE v",
+    CREATE + FILL.format(1, 8),
+    FILL.format(9, 40) + "DELETE FROM v WHERE rowid <= 8; UPDATE v SET e = '[99, 99]' WHERE rowid = 9",
+):
+    dev.executescript(change)
+    (before,) = main.execute("SELECT maniac_head()").fetchone()
+    main.execute("SELECT maniac_merge('dev')").fetchall()
+    assert content(main) == content(dev), change
+print(main.execute("SELECT rowid, note FROM v WHERE e MATCH '[20, 20]' AND k = 1").fetchall())
+
+main.execute("SELECT maniac_branch_create('old', 'main', ?)", [before]).fetchall()
+changeset, old = main.execute("SELECT maniac_changeset(?, maniac_head())", [before]).fetchone(), connect("old")
+try:
+    old.execute("SELECT maniac_apply(?)", changeset).fetchall()
+except sqlite3.Error:
+    print(old.execute("SELECT kind FROM maniac_conflicts").fetchall())

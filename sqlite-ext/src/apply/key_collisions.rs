@@ -1,0 +1,100 @@
+//! Finds rows whose foreign key would silently refer to another row after a merge.
+//!
+//! If both branches insert different rows under one key, only one row survives. The rows that refer
+//! to the losing row would still satisfy their foreign key, but would belong to the winning row.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_history::{JsonObject, KeyCollision, MergePlan};
+use rusqlite::{Connection, params_from_iter};
+
+use super::table::{base_value, quote, sql_value};
+use crate::conflict_report::{Conflict, Kind, Resolution};
+
+/// One branch before the merge.
+pub struct Side<'s> {
+    pub db: &'s Connection,
+    /// Returns the name that the table of a collision has on this branch.
+    pub table: fn(&KeyCollision) -> &str,
+}
+
+/// Lists the rows of `loser` that survive the merge and refer to a row that does not.
+pub fn misplaced_rows(plan: &MergePlan, loser: &Side<'_>, winner: &Side<'_>) -> rusqlite::Result<Vec<Conflict>> {
+    let contested: BTreeSet<_> = plan.conflicts.iter().map(|row| (&row.theirs.table, &row.theirs.key)).collect();
+    let winning = references(winner, &plan.collisions)?;
+    let losing = references(loser, &plan.collisions)?.into_iter();
+    let misplaced = losing.filter(|row| !winning.contains(row) && !contested.contains(&(&row.0, &row.1)));
+    let conflicts = misplaced.map(|(table, key, collision)| {
+        let parent = (loser.table)(&plan.collisions[collision]);
+        let reason = format!("both branches inserted the key that it refers to into \"{parent}\"; give that row another key on one branch");
+        Conflict {
+            table,
+            op: None,
+            kind: Kind::ForeignKey,
+            key,
+            old: None,
+            new: None,
+            current: None,
+            resolution: Resolution::Aborted,
+            reason: Some(reason),
+        }
+    });
+    Ok(conflicts.collect())
+}
+
+/// Returns the table and key of each row that refers to a collision, and the collision's index.
+fn references(side: &Side<'_>, collisions: &[KeyCollision]) -> rusqlite::Result<BTreeSet<(String, String, usize)>> {
+    let mut found = BTreeSet::new();
+    for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
+        let parent_key = key_columns(side.db, parent, "pk")?;
+        let is_parent: Vec<String> = parent_key.iter().map(|column| format!("p.{} = ?", quote(column))).collect();
+        for ((child, _), join) in foreign_keys(side.db, parent, &parent_key)? {
+            let key = key_columns(side.db, &child, "cid")?;
+            let selected: Vec<String> = key.iter().map(|column| format!("c.{}", quote(column))).collect();
+            let (selected, condition) = (selected.join(", "), [&join[..], &is_parent].concat().join(" AND "));
+            let (parents, children) = (quote(parent), quote(&child));
+            let mut query = side
+                .db
+                .prepare(&format!("SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"))?;
+            for (n, collision) in
+                collisions.iter().enumerate().filter(|(_, collision)| (side.table)(collision) == parent)
+            {
+                let mut rows = query.query(params_from_iter(collision.key.iter().map(sql_value)))?;
+                while let Some(row) = rows.next()? {
+                    let mut json = JsonObject::default();
+                    key.iter().enumerate().for_each(|(at, name)| json.add(name, &base_value(row.get_ref_unwrap(at))));
+                    found.insert((child.clone(), json.finish(), n));
+                }
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the columns of a table's primary key, or all columns if it has none.
+fn key_columns(db: &Connection, table: &str, order: &str) -> rusqlite::Result<Vec<String>> {
+    let columns = "main.pragma_table_info(?1, 'main')";
+    let sql = format!("SELECT name FROM {columns} WHERE pk OR NOT (SELECT max(pk) FROM {columns}) ORDER BY {order}");
+    db.prepare(&sql)?.query_map([table], |row| row.get(0))?.collect()
+}
+
+/// Returns the join conditions of the foreign keys to a table, by child table and key number.
+fn foreign_keys(
+    db: &Connection,
+    parent: &str,
+    parent_key: &[String],
+) -> rusqlite::Result<BTreeMap<(String, u32), Vec<String>>> {
+    let mut query = db.prepare(
+        "SELECT s.name, f.id, f.seq, f.\"from\", f.\"to\" \
+         FROM main.sqlite_schema s, main.pragma_foreign_key_list(s.name, 'main') f \
+         WHERE s.type = 'table' AND f.\"table\" = ?1 COLLATE NOCASE",
+    )?;
+    let mut joins: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for row in query.query_map([parent], |row| <(String, u32, u32, String, Option<String>)>::try_from(row))? {
+        let (child, id, position, from, to) = row?;
+        if let Some(to) = to.as_ref().or(parent_key.get(position as usize)) {
+            joins.entry((child, id)).or_default().push(format!("p.{} = c.{}", quote(to), quote(&from)));
+        }
+    }
+    Ok(joins)
+}
