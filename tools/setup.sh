@@ -127,7 +127,7 @@ if [ $level -ge 4 ]; then
     component duckdb "DuckDB for Python ($DUCKDB_VERSIONS)"
     component orms "Django, SQLAlchemy and Alembic"
     component s3 "moto, an S3 server"
-    component node "Node and better-sqlite3"
+    component node "Node, better-sqlite3 and DuckDB for Node"
 fi
 
 if [ -z "$packages$components" ]; then

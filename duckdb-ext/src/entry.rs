@@ -45,6 +45,7 @@ fn start(mut sessions: Vec<Session>, loans: Arc<Loans>) -> Result<()> {
         let _ = session.run("SET SESSION lambda_syntax = 'ENABLE_SINGLE_ARROW'");
     }
     let registrar = sessions.pop().ok_or_else(|| Error::input("no connection to register functions with"))?;
+    crate::shutdown::on_load(&registrar)?;
     let instance = Instance::start(sessions, loans)?;
     functions::register_all(&registrar, &instance)?;
     instance.sessions.keep(registrar);

@@ -200,6 +200,7 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
     // The last connection ends the database instance, on this thread.
     match busy() {
         Some(_busy) => {
+            crate::shutdown::before_close(&session);
             drop(count);
             drop(session);
         }

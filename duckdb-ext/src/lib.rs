@@ -30,5 +30,6 @@ mod past;
 mod references;
 mod schema;
 mod sessions;
+mod shutdown;
 mod source;
 mod target;

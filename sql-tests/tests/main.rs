@@ -47,6 +47,7 @@ mod mirror_kills;
 mod mirror_numbers;
 mod mirror_rejects;
 mod mirror_steps;
+mod node_duckdb;
 mod older_formats;
 mod orms;
 mod other_openers;

@@ -12,9 +12,14 @@ pub struct Document {
 }
 
 impl Document {
+    /// Returns true if a user has given the path of a configuration rather than its text.
+    pub fn is_path(given: &str) -> bool {
+        given.ends_with(".toml") && !given.contains('\n')
+    }
+
     /// Opens what a user has given: a path that ends in `.toml`, or the text itself.
     pub fn open(given: &str) -> Result<Document> {
-        if !given.ends_with(".toml") || given.contains('\n') {
+        if !Document::is_path(given) {
             return Ok(Document { name: "config".to_string(), text: given.to_string() });
         }
         let text = std::fs::read_to_string(given).map_err(|error| Error::input(format!("{given}: {error}")))?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::access;
 use super::attached::{self, rows};
 use super::configured::Configured;
 use super::lake_half::{self, LakeHalf};
@@ -10,6 +11,7 @@ use super::over::fork_of;
 use super::progress::Progress;
 use super::{limits, tier_rules};
 use crate::apply::{Applier, Choices};
+use crate::config::Document;
 use crate::config::unusable;
 use crate::error::{Error, Result};
 use crate::host::{Args, Function, Kind, Parameter, Rows, Session};
@@ -62,13 +64,16 @@ const DEFAULT_BRANCH: &str = "main";
 const DEFAULT_BATCH_SIZE: i64 = 1000;
 
 fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let location = args.text_at(0, "the store to mirror")?;
+    args.text("config")
+        .filter(|given| Document::is_path(given))
+        .map_or(Ok(()), |path| access::check(instance, &path))?;
     let mut configured = args.text("config").map(|given| Configured::read(&given)).transpose()?;
     let given = match &configured {
         Some(configured) => args.or(configured.of_key(configured.config.parameters())?),
         None => args.clone(),
     };
     let args = &given;
+    let location = access::location(instance, args, "the store to mirror")?;
     let settings = settings_of(args)?;
     let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude") };
     let on_mismatch = on_mismatch(args)?;

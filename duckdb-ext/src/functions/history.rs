@@ -8,6 +8,7 @@ use maniac_history::relations::{self, ChangesOf, Point, Relation, Type};
 use maniac_history::{HistoryError, Stream};
 use maniac_store::Store;
 
+use super::access;
 use crate::apply::Differing;
 use crate::error::{Error, Result};
 use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
@@ -31,9 +32,9 @@ pub static CHANGES: Function<Instance> = Function {
     ],
     columns: &columns::<{ relations::CHANGES.columns.len() }>(&relations::CHANGES, &[]),
     is_long: |_, _| false,
-    start: |_, args| {
+    start: |instance, args| {
         let of = ChangesOf { from: args.integer("from"), to: args.integer("to"), ..ChangesOf::default() };
-        read(args, |store, branch| relations::changes(store, branch, of))
+        read(instance, args, |store, branch| relations::changes(store, branch, of))
     },
 };
 
@@ -49,12 +50,12 @@ pub static DIFF: Function<Instance> = Function {
     ],
     columns: &columns::<{ relations::DIFF.columns.len() }>(&relations::DIFF, &[]),
     is_long: |_, _| false,
-    start: |_, args| {
+    start: |instance, args| {
         let Some(from) = args.text("a").map(Point::Text) else {
             return Err(Error::input("give a := ..., what to compare: a branch, a version or a time"));
         };
         let (to, table) = (args.text("b").map(Point::Text), args.text("table"));
-        read(args, |store, branch| {
+        read(instance, args, |store, branch| {
             let to = match to {
                 Some(to) => to,
                 None => Point::Version(store.branch_head(branch)?.0 as i64),
@@ -69,7 +70,7 @@ pub static LOG: Function<Instance> = Function {
     parameters: &[STORE, BRANCH, KEYFILE],
     columns: &columns::<{ relations::LOG.columns.len() }>(&relations::LOG, &[]),
     is_long: |_, _| false,
-    start: |_, args| read(args, |store, branch| relations::log(store, branch, (None, None))),
+    start: |instance, args| read(instance, args, |store, branch| relations::log(store, branch, (None, None))),
 };
 
 pub static BRANCHES: Function<Instance> = Function {
@@ -77,7 +78,9 @@ pub static BRANCHES: Function<Instance> = Function {
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::BRANCHES.columns.len() }>(&relations::BRANCHES, &[]),
     is_long: |_, _| false,
-    start: |_, args| Ok(rows(source::branches(&args.text_at(0, LOCATION)?, args.text("keyfile").as_deref())?)),
+    start: |instance, args| {
+        Ok(rows(source::branches(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
+    },
 };
 
 pub static TAGS: Function<Instance> = Function {
@@ -85,7 +88,9 @@ pub static TAGS: Function<Instance> = Function {
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::TAGS.columns.len() }>(&relations::TAGS, &[]),
     is_long: |_, _| false,
-    start: |_, args| Ok(rows(source::tags(&args.text_at(0, LOCATION)?, args.text("keyfile").as_deref())?)),
+    start: |instance, args| {
+        Ok(rows(source::tags(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
+    },
 };
 
 pub static FSCK: Function<Instance> = Function {
@@ -93,7 +98,9 @@ pub static FSCK: Function<Instance> = Function {
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::FSCK.columns.len() }>(&relations::FSCK, &[]),
     is_long: |_, _| false,
-    start: |_, args| Ok(rows(source::fsck(&args.text_at(0, LOCATION)?, args.text("keyfile").as_deref())?)),
+    start: |instance, args| {
+        Ok(rows(source::fsck(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
+    },
 };
 
 pub static REMOTE: Function<Instance> = Function {
@@ -101,7 +108,9 @@ pub static REMOTE: Function<Instance> = Function {
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::REMOTE.columns.len() }>(&relations::REMOTE, &[]),
     is_long: |_, _| false,
-    start: |_, args| Ok(rows(source::remote(&args.text_at(0, LOCATION)?, args.text("keyfile").as_deref())?)),
+    start: |instance, args| {
+        Ok(rows(source::remote(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
+    },
 };
 
 pub static ABOUT: Function<Instance> = Function {
@@ -109,7 +118,9 @@ pub static ABOUT: Function<Instance> = Function {
     parameters: &[STORE, BRANCH, KEYFILE],
     columns: &columns::<{ relations::STORE.columns.len() }>(&relations::STORE, &[]),
     is_long: |_, _| false,
-    start: |_, args| read(args, |store, branch| relations::store(store, branch, store.branch_head(branch)?)),
+    start: |instance, args| {
+        read(instance, args, |store, branch| relations::store(store, branch, store.branch_head(branch)?))
+    },
 };
 
 /// What only DuckDB knows of a column.
@@ -160,25 +171,26 @@ fn rows(rows: source::Rows) -> Rows {
 }
 
 /// Opens the branch that a call names.
-fn source_of(args: &Args) -> Result<LocalSource> {
-    let location = args.text_at(0, LOCATION)?;
+fn source_of(instance: &Instance, args: &Args) -> Result<LocalSource> {
+    let location = access::location(instance, args, LOCATION)?;
     let branch = source::branch_of(&location, args.text("branch"))?;
     LocalSource::open(&location, &branch, args.text("keyfile").as_deref())
 }
 
 /// The rows of a relation of the branch that a call names.
 fn read(
+    instance: &Instance,
     args: &Args,
     read: impl FnOnce(&Arc<Store>, BranchId) -> std::result::Result<relations::Rows, HistoryError>,
 ) -> Result<Rows> {
-    Ok(rows(source_of(args)?.read(read)?))
+    Ok(rows(source_of(instance, args)?.read(read)?))
 }
 
 const NOT_STORED: &str = "a VIRTUAL generated column has no values in the store: declare it STORED to mirror them";
 
 /// The store's columns, and what has become of them in the mirrors of the branch that are attached.
 fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let source = source_of(args)?;
+    let source = source_of(instance, args)?;
     let of = source.identity();
     let mirrors = instance.mirrors().into_iter().filter(move |mirror| {
         let other = mirror.source.identity();

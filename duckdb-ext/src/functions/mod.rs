@@ -1,5 +1,6 @@
 //! The functions that SQL calls, a file per purpose. Each turns arguments into a call and results into rows.
 
+mod access;
 mod attach;
 mod attached;
 mod branches;

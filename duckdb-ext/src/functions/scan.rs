@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::access;
 use super::fill::Filler;
 use crate::error::{Error, Result};
 use crate::host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
@@ -24,7 +25,7 @@ pub static SCAN: ScanFunction<Instance> = ScanFunction {
 };
 
 fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let location = args.text_at(0, "the store to read")?;
+    let location = access::location(instance, args, "the store to read")?;
     let name = args.text_at(1, "the table to read")?;
     let branch = source::branch_of(&location, args.text("branch"))?;
     let source = source::open(&location, &branch, args.text("keyfile").as_deref())?;

@@ -207,7 +207,12 @@ pub fn copy_table(
         let order =
             table.projection.as_ref().filter(|_| !target.has_layouts()).and_then(|projection| projection.order());
         // The pages are read in any order, by all of DuckDB's threads, only if rows need not stay in order.
-        session.run(&format!("SET SESSION preserve_insertion_order = {}", order.is_some()))?;
+        // `lock_configuration` forbids the setting, which only slows an unordered copy.
+        if order.is_some()
+            || session.value("SELECT current_setting('lock_configuration')::VARCHAR")?.as_deref() != Some("true")
+        {
+            session.run(&format!("SET SESSION preserve_insertion_order = {}", order.is_some()))?;
+        }
         let order = order.unwrap_or_default();
         let fill = format!("INSERT INTO {} FROM {rows}{order}", target.table(&table.name));
         let filled = writer.fill(table, source, at, &fill);

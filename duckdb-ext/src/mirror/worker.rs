@@ -14,7 +14,7 @@ use super::report::{Report, Retry, State};
 use super::status::{Half, Mirror, Wish};
 use crate::apply::{Applier, Occasion};
 use crate::error::{Error, Result};
-use crate::host::{busy, give_way};
+use crate::host::{ReopenGuard, busy, give_way};
 use crate::sessions::Sessions;
 use crate::source::Coalesce;
 use crate::source::{Commit, now_ms};
@@ -37,7 +37,9 @@ pub const LONGEST_SLEEP: Duration = Duration::from_secs(5);
 
 /// Starts the thread of a mirror that was just attached.
 pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, applier: Applier) -> Result<()> {
-    let wal = Wal::find(applier.connection())?;
+    let connection = applier.connection();
+    let wal = Wal::find(connection)?;
+    let guard = connection.target.file(&connection.session)?.and_then(|path| ReopenGuard::new(path.as_ref()));
     let at = applier.version();
     let beginning = mirror.beginning(at);
     let (tables, direct_writes, views) = (tables_of(&applier), applier.direct_writes(), applier.views());
@@ -56,6 +58,7 @@ pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, applier: Applier) -
         .name(format!("maniac {}", mirror.name))
         .spawn(move || {
             let outcome = catch_unwind(AssertUnwindSafe(|| run(&weak, &worker, applier, wal)));
+            drop(guard);
             worker.update(|report| {
                 report.state = State::Detached;
                 if outcome.is_err() {

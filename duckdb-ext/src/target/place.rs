@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::host::Session;
-use crate::schema::{ColumnType, MirrorTable, Names, Step, literal, quote};
+use crate::schema::{ColumnType, MirrorTable, Names, Step, literal, quote, quote_text};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Target {
@@ -98,6 +98,13 @@ impl Target {
     /// The name under which DuckLake attaches the lake's catalog, unless it is told another.
     pub fn metadata_database(&self) -> String {
         format!("__ducklake_metadata_{}", self.catalog)
+    }
+
+    /// Returns the path of the database or of the lake's catalog; `None` in memory.
+    pub fn file(&self, session: &Session) -> Result<Option<String>> {
+        let name = quote_text(&self.catalog);
+        let path = session.value(&format!("SELECT path FROM duckdb_databases() WHERE database_name = {name}"))?;
+        Ok(path.map(|path| path.strip_prefix("duckdb:").unwrap_or(&path).to_owned()))
     }
 
     pub fn schema_name(&self) -> String {

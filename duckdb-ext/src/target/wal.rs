@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::Connection;
 use crate::error::{Error, Result};
 use crate::host::Session;
-use crate::schema::{quote, quote_text};
+use crate::schema::quote;
 
 pub struct Wal {
     /// Makes a checkpoint.
@@ -17,12 +17,9 @@ impl Wal {
     /// `None` for a database in memory, and for a lake's catalog that was attached under a name of the user's.
     pub fn find(Connection { session, target, .. }: &Connection) -> Result<Option<Wal>> {
         let database = if target.lake { target.metadata_database() } else { target.catalog.clone() };
-        let (statement, name) = (format!("CHECKPOINT {}", quote(&database)), quote_text(&target.catalog));
-        let path = session.value(&format!("SELECT path FROM duckdb_databases() WHERE database_name = {name}"))?;
-        Ok(path.filter(|_| session.bind(&statement).is_ok()).map(|path| {
-            let file = format!("{}.wal", path.strip_prefix("duckdb:").unwrap_or(&path));
-            Wal { statement, file: file.into() }
-        }))
+        let statement = format!("CHECKPOINT {}", quote(&database));
+        let path = target.file(session)?.filter(|_| session.bind(&statement).is_ok());
+        Ok(path.map(|path| Wal { statement, file: format!("{path}.wal").into() }))
     }
 
     /// In bytes. There is no file after a checkpoint, nor for a catalog in another kind of database.

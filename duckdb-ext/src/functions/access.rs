@@ -1,0 +1,34 @@
+//! Applies DuckDB's `enable_external_access` and `allowed_directories` to the extension's own I/O.
+
+use std::path::Path;
+
+use crate::error::{Error, Result};
+use crate::host::Args;
+use crate::instance::Instance;
+use crate::schema::quote_text;
+
+/// Returns the store that the first argument names, if DuckDB may read it and its `keyfile`.
+pub fn location(instance: &Instance, args: &Args, what: &str) -> Result<String> {
+    let location = args.text_at(0, what)?;
+    check(instance, &location)?;
+    args.text("keyfile").filter(|path| !path.is_empty()).map_or(Ok(()), |path| check(instance, &path))?;
+    Ok(location)
+}
+
+/// Fails unless DuckDB itself may read the path.
+pub fn check(instance: &Instance, path: &str) -> Result<()> {
+    let session = instance.sessions.lease()?;
+    if session.value("SELECT current_setting('enable_external_access')::VARCHAR")?.as_deref() == Some("true") {
+        return Ok(());
+    }
+    // Buckets and clusters need the network and a cache directory.
+    let resolved = Path::new(path).canonicalize().ok().filter(|_| !path.contains(':'));
+    let probe = resolved.map(|path| if path.is_dir() { path.join("HEAD") } else { path });
+    let glob = |path: &str| session.run(&format!("FROM system.main.glob({})", quote_text(path))).is_ok();
+    match probe.as_deref().and_then(Path::to_str).is_some_and(glob) {
+        true => Ok(()),
+        false => Err(Error::input(format!(
+            "{path} cannot be read: enable_external_access is false, so it must exist in one of the allowed_directories"
+        ))),
+    }
+}

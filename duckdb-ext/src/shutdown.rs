@@ -1,0 +1,29 @@
+//! Prevents the checkpoint on shutdown, which could overwrite the commits of a later instance.
+//! See docs/design/073-closed-instances.md.
+
+use crate::error::{Error, Result};
+use crate::host::Session;
+
+const DISABLE: &str = "PRAGMA disable_checkpoint_on_shutdown";
+
+/// Disables the checkpoint in DuckDB 2.0, where `lock_configuration` would forbid that later.
+/// Fails if the configuration is locked already.
+pub fn on_load(session: &Session) -> Result<()> {
+    let Some(on_detach) = session.value("SELECT value FROM duckdb_settings() WHERE name = 'checkpoint_on_detach'")?
+    else {
+        return Ok(());
+    };
+    session.run(DISABLE).map_err(|error| {
+        Error::input(format!("load the extension before you set lock_configuration, because it must disable the checkpoint on shutdown: {error}"))
+    })?;
+    if on_detach == "DEFAULT" {
+        session.run("SET GLOBAL checkpoint_on_detach = 'ENABLED'")?;
+    }
+    Ok(())
+}
+
+/// Disables the checkpoint in DuckDB 1.5, where doing so earlier would also affect `DETACH`.
+pub fn before_close(session: &Session) {
+    // This fails only if `on_load` has done it, or in an invalidated database, which writes nothing.
+    let _ = session.run(DISABLE);
+}
