@@ -5,6 +5,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
@@ -34,13 +35,21 @@ def refused(db, sql, words):
 
 def shared_cache():
     connect().executescript("CREATE TABLE t(x); INSERT INTO t VALUES (1); SELECT maniac_branch_create('dev')")
-    sqlite = ctypes.CDLL(sys.modules["_sqlite3"].__file__)
-    sqlite.sqlite3_enable_shared_cache(1)
-    main, dev = connect(), connect("&branch=dev")
-    refused(dev, "DELETE FROM t", "cache=private")
-    connect("&branch=dev&cache=private").execute("DELETE FROM t")
-    assert connect("&cache=private").execute("SELECT x FROM t").fetchall() == [(1,)]
-    main.close()
+    connect("&branch=dev").execute("UPDATE t SET x = 2")
+
+    def check(parameter):
+        # A pool opens its connections concurrently.
+        with ThreadPoolExecutor(8) as threads:
+            pool = list(threads.map(connect, [parameter, f"{parameter}&branch=dev"] * 16))
+        assert [db.execute("SELECT x FROM t").fetchone()[0] for db in pool] == [1, 2] * 16
+        pool[0].executescript("BEGIN; UPDATE t SET x = 3")
+        assert pool[2].execute("SELECT x FROM t").fetchall() == [(1,)]
+        pool[0].execute("UPDATE t SET x = 1").execute("COMMIT")
+        assert pool[0].execute("PRAGMA page_size = 512").fetchall() == []
+
+    check("&cache=shared")
+    ctypes.CDLL(sys.modules["_sqlite3"].__file__).sqlite3_enable_shared_cache(1)
+    check("")
 
 
 def no_locks():

@@ -37,6 +37,16 @@ pub fn finish_uploads(store: &Arc<Store>) {
     }
 }
 
+/// What the VFS did with a pragma.
+pub enum Pragma {
+    /// SQLite executes it.
+    Unhandled,
+    /// It has a value, and SQLite executes it with an empty one, which has no effect.
+    Ignored,
+    /// It returns one row with this text.
+    Row(String),
+}
+
 pub struct Database {
     connection: maniac_connection::Database,
     /// What stood in the way of the last apply or merge.
@@ -255,39 +265,34 @@ impl Database {
         self.connection.commit_is_over().map_err(|error| late(error.into()))
     }
 
-    /// Answers a pragma that the store knows better than SQLite; `None` leaves it to SQLite.
+    /// Answers a pragma that the store knows better than SQLite.
     /// `autocommit`: the connection has no transaction open.
-    pub fn pragma(&mut self, name: &str, value: Option<&str>, autocommit: bool) -> VfsResult<Option<String>> {
+    pub fn pragma(&mut self, name: &str, value: Option<&str>, autocommit: bool) -> VfsResult<Pragma> {
         match (name.to_ascii_lowercase().as_str(), value) {
             // The store is a write-ahead log, and stays one.
-            ("journal_mode", _) => Ok(Some("wal".into())),
+            ("journal_mode", _) => Ok(Pragma::Row("wal".into())),
             // An exclusive connection would keep its snapshot for ever, and could not write once
             // another has.
-            ("locking_mode", _) => Ok(Some("normal".into())),
+            ("locking_mode", _) => Ok(Pragma::Row("normal".into())),
             // Inside a transaction SQLite refuses to change it.
             ("synchronous", Some(value)) if autocommit => {
                 self.connection.set_durability(durability(value));
-                Ok(None)
+                Ok(Pragma::Unhandled)
             }
             ("maniac_read", value) => {
                 let oldest = self.connection.oldest_read();
                 if let Some(value) = value {
                     *oldest = oldest_read(value)?;
                 }
-                Ok(Some(match oldest {
+                Ok(Pragma::Row(match oldest {
                     None => "local".into(),
                     Some(Duration::ZERO) => "linearizable".into(),
                     Some(age) => age.as_millis().to_string(),
                 }))
             }
-            ("page_size", Some(value)) => match (self.store().page_size(), value.parse::<u32>()) {
-                (have, Ok(asked)) if have != 0 && asked != have => Err(VfsError::new(
-                    ffi::SQLITE_ERROR,
-                    format!("pages of this store have {have} bytes, and keep it; import into a new store to change it"),
-                )),
-                _ => Ok(None),
-            },
-            _ => Ok(None),
+            // As in WAL mode, the page size is fixed after the first write.
+            ("page_size", Some(_)) if self.store().page_size() != 0 => Ok(Pragma::Ignored),
+            _ => Ok(Pragma::Unhandled),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rusqlite::ffi;
 
-use super::database::Database;
+use super::database::{Database, Pragma};
 use super::journal::Journal;
 use super::waiting;
 use crate::errors::{VfsError, VfsResult};
@@ -267,8 +267,14 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                 };
                 let (name, value) = (text(1).unwrap_or_default(), text(2));
                 let (code, answer) = match database.pragma(&name, value.as_deref(), autocommit) {
-                    Ok(None) => return Ok(ffi::SQLITE_NOTFOUND),
-                    Ok(Some(answer)) => (ffi::SQLITE_OK, answer),
+                    Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
+                    Ok(Pragma::Ignored) => {
+// A pragma that the VFS handles always has a result column, which drivers do not
+// expect here. SQLite therefore executes it, with its own copy of the value emptied.
+**texts.add(2) = 0;
+return Ok(ffi::SQLITE_NOTFOUND);
+}
+                    Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
                     Err(error) => (error.code, Newest::of(connection).keep(error)),
                 };
                 *texts = host_string(&answer);

@@ -21,6 +21,7 @@ mod file;
 mod journal;
 mod names;
 mod open;
+mod private_cache;
 mod register;
 mod uri;
 mod waiting;

@@ -7,6 +7,7 @@ use rusqlite::ffi;
 use super::behind::{behind, passes_files_on};
 use super::database::PROCESS;
 use super::file::contain;
+use super::private_cache;
 use super::uri::{self, PlainName};
 use crate::last_error::Newest;
 
@@ -65,22 +66,27 @@ pub unsafe extern "C" fn full_pathname(
     // SAFETY: SQLite's C string and `size` bytes for the answer.
     let call = || unsafe {
         let Some(full) = (*behind(vfs)).xFullPathname else { return Ok(ffi::SQLITE_CANTOPEN) };
-        let url = CStr::from_ptr(name).to_bytes_with_nul();
-        if maniac_remote::is_url(&String::from_utf8_lossy(url)) && url.len() <= size as usize {
-            std::ptr::copy_nonoverlapping(url.as_ptr(), out.cast::<u8>(), url.len());
-            return Ok(ffi::SQLITE_OK);
+        let name = CStr::from_ptr(name);
+        let plain = passes_files_on(vfs).then(|| PlainName::parse(name.to_bytes())).flatten();
+        let is_store = plain.is_some() || !passes_files_on(vfs);
+        let PlainName { path, query } = plain.unwrap_or(PlainName { path: name.to_bytes().into(), query: b"" });
+        let (code, path) = if maniac_remote::is_url(&name.to_string_lossy()) {
+            (ffi::SQLITE_OK, &name.to_bytes()[..name.count_bytes() - query.len()])
+        } else {
+            // Symbolic links are resolved without the parameters, which are appended again below.
+            let Ok(path) = CString::new(&*path) else { return Ok(ffi::SQLITE_CANTOPEN) };
+            let code = full(behind(vfs), path.as_ptr(), size, out);
+            if code & 0xff != ffi::SQLITE_OK {
+                return Ok(code);
+            }
+            (code, CStr::from_ptr(out).to_bytes())
+        };
+        let suffix = if is_store { private_cache::suffix(name) } else { b"" };
+        let result = [path, suffix, query, b"\0"].concat();
+        if result.len() > size as usize {
+            return Ok(ffi::SQLITE_CANTOPEN);
         }
-        let plain = passes_files_on(vfs).then(|| PlainName::parse(CStr::from_ptr(name).to_bytes())).flatten();
-        let Some(plain) = plain else { return Ok(full(behind(vfs), name, size, out)) };
-        // Links lead to the store without its parameters, which come behind it again.
-        let Ok(path) = CString::new(&*plain.path) else { return Ok(ffi::SQLITE_CANTOPEN) };
-        let code = full(behind(vfs), path.as_ptr(), size, out);
-        let length = CStr::from_ptr(out).to_bytes().len();
-        if code & 0xff != ffi::SQLITE_OK || length + plain.query.len() >= size as usize {
-            return Ok(if code & 0xff == ffi::SQLITE_OK { ffi::SQLITE_CANTOPEN } else { code });
-        }
-        std::ptr::copy_nonoverlapping(plain.query.as_ptr(), out.cast::<u8>().add(length), plain.query.len());
-        *out.add(length + plain.query.len()) = 0;
+        std::ptr::copy_nonoverlapping(result.as_ptr(), out.cast::<u8>(), result.len());
         Ok(code)
     };
     contain(Newest::of_thread, call)

@@ -10,6 +10,7 @@ use super::behind::{behind, passes_files_on};
 use super::database::{Database, PROCESS};
 use super::file::{FileHandle, METHODS, OpenFile, contain, database_of};
 use super::journal::Journal;
+use super::private_cache;
 use super::uri::{self, PlainName, Request};
 use crate::errors::VfsError;
 use crate::last_error::{Newest, report};
@@ -77,7 +78,7 @@ pub unsafe extern "C" fn open(
                 // Where SQLite takes no URIs, the parameters are a part of the name.
                 let plain = passes_files_on(vfs).then(|| PlainName::parse(whole)).flatten();
                 let path = plain.as_ref().map_or(whole, |plain| &plain.path);
-                let path = PathBuf::from(OsStr::from_bytes(path));
+                let path = PathBuf::from(OsStr::from_bytes(private_cache::opened(path)));
                 let parameter = |key: &str| {
                     if let Some(value) = plain.as_ref().and_then(|plain| plain.parameter(key)) {
                         return Some(value);
@@ -86,14 +87,12 @@ pub unsafe extern "C" fn open(
                     let value = ffi::sqlite3_uri_parameter(name, key.as_ptr());
                     (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned())
                 };
-                let keys: Vec<String> = match &plain {
-                    Some(plain) => plain.parameters().map(|(key, _)| key).collect(),
-                    None => (0..)
-                        .map(|n| ffi::sqlite3_uri_key(name, n))
-                        .take_while(|key| !key.is_null())
-                        .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
-                        .collect(),
-                };
+                let keys: Vec<String> = (0..)
+                    .map(|n| ffi::sqlite3_uri_key(name, n))
+                    .take_while(|key| !key.is_null())
+                    .map(|key| CStr::from_ptr(key).to_string_lossy().into_owned())
+                    .chain(plain.iter().flat_map(PlainName::parameters).map(|(key, _)| key))
+                    .collect();
                 let database = Request::new(path, flags, &keys, parameter).and_then(|request| Database::open(&request));
                 let database = database.map_err(VfsError::on_opening);
                 OpenFile::Database(Box::new(database.inspect_err(|error| eprintln!("maniac: {}", error.message))?))

@@ -57,10 +57,6 @@ impl Request {
                 format!("no such URI parameter: {key}; use branch, at, keyfile, compression, compression_level, mode");
             return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
         }
-        if parameter("cache").as_deref() == Some("shared") {
-            let message = "cache=shared is not supported: branches of one store would share their pages";
-            return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
-        }
         let at = parameter("at").map(|text| Moment::parse(&text)).transpose()?;
         let is_on = |value: String| !["0", "no", "off", "false"].contains(&value.to_ascii_lowercase().as_str());
         let has_no_locks = ["nolock", "immutable"].into_iter().filter_map(&parameter).any(is_on);
