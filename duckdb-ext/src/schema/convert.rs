@@ -6,7 +6,7 @@ use std::fmt::Write;
 use super::ColumnType;
 use super::decimal::{Decimal, MAX_WIDTH, plain_unscaled, unscaled_text};
 use super::json::is_json;
-use super::time;
+use super::{jsonb, time};
 use crate::literals::quote_text;
 use crate::source::BorrowedValue as Value;
 
@@ -113,6 +113,11 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         (T::Date, Value::Integer(_) | Value::Real(_)) => Cell::Integer(time::date_of_number(number(value)?)?),
         (T::Time, Value::Text(text)) => Cell::Integer(time::time(std::str::from_utf8(text).ok()?)?),
         (T::Json, Value::Text(text)) if is_json(std::str::from_utf8(text).ok()?) => Cell::Bytes(text),
+        // Like SQLite's JSON functions, this reads a blob as JSONB if it can, and else as text.
+        (T::Json, Value::Blob(bytes)) => match jsonb::to_text(bytes) {
+            Some(text) => return Some(Fitted::Made(text)),
+            None => is_json(std::str::from_utf8(bytes).ok()?).then_some(Cell::Bytes(bytes))?,
+        },
         // JSON has no infinities.
         (T::Json, Value::Real(number)) if number.is_infinite() => return None,
         (T::Json | T::Varchar, Value::Integer(_) | Value::Real(_)) => return number_text(value).map(Fitted::Made),
@@ -169,6 +174,7 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
         // DuckDB reads past the offset in a text for TIMESTAMP.
         (Cell::Integer(micros), _) if column == ColumnType::Timestamp => time::timestamp_text(micros)?,
         (Cell::Integer(days), _) if column == ColumnType::Date => time::date_text(days)?,
+        (Cell::Integer(micros), _) if column == ColumnType::Time => time::time_text(micros),
         (_, Value::Text(text)) => String::from_utf8_lossy(text).into_owned(),
         (cell, number) => match (column, cell) {
             (ColumnType::Decimal { scale, .. }, Cell::Integer(unscaled)) => unscaled_text(unscaled.into(), scale),

@@ -4,6 +4,7 @@
 mod convert;
 mod decimal;
 mod json;
+mod jsonb;
 mod layout;
 mod mapped_table;
 mod mapping;

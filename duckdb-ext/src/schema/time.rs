@@ -2,8 +2,8 @@
 //! `YYYY-MM-DD`, `HH:MM`, `HH:MM:SS`, `HH:MM:SS.SSS`, a date and a time joined by a blank or a `T`, and behind a time `Z`
 //! or an offset `[+-]HH:MM`, which is taken off to give UTC.
 //!
-//! Fractions are read to the microsecond, which is what DuckDB keeps; finer ones are refused rather than rounded. Numbers are
-//! read as by the modifier `auto`, to the millisecond.
+//! Fractions are truncated to the microsecond, as in DuckDB's own casts. Numbers are read as by the
+//! modifier `auto`, to the millisecond.
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
@@ -15,6 +15,8 @@ const LAST_JULIAN_DAY: f64 = 5_373_484.5;
 const DAYS_TO_1970: i64 = 719_529;
 /// The first days of these years, from 1970-01-01 on.
 const YEAR_1: i64 = -719_162;
+const YEAR_1900: i64 = -25_567;
+const YEAR_2200: i64 = 84_006;
 const YEAR_10000: i64 = 2_932_897;
 
 /// Days since 1970-01-01.
@@ -50,19 +52,22 @@ pub fn date_text(days: i64) -> Option<String> {
 
 /// Microseconds since 1970-01-01 00:00:00 as DuckDB writes the timestamp, in the same years.
 pub fn timestamp_text(micros: i64) -> Option<String> {
-    let mut text = date_text(micros.div_euclid(MICROS_PER_DAY))?;
-    let of_day = micros.rem_euclid(MICROS_PER_DAY);
+    Some(format!("{} {}", date_text(micros.div_euclid(MICROS_PER_DAY))?, time_text(micros.rem_euclid(MICROS_PER_DAY))))
+}
+
+/// Formats microseconds since midnight as DuckDB does.
+pub fn time_text(of_day: i64) -> String {
     let (seconds, fraction) = (of_day / MICROS_PER_SECOND, of_day % MICROS_PER_SECOND);
-    text += &format!(" {:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let mut text = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
     if fraction > 0 {
         text += format!(".{fraction:06}").trim_end_matches('0');
     }
-    Some(text)
+    text
 }
 
-/// Microseconds since midnight, without an offset.
+/// Microseconds since midnight, without an offset. Rails stores a time of day on 2000-01-01.
 pub fn time(text: &str) -> Option<i64> {
-    let (micros, rest) = clock(text)?;
+    let (micros, rest) = clock(text.strip_prefix("2000-01-01 ").unwrap_or(text))?;
     rest.is_empty().then_some(micros)
 }
 
@@ -108,13 +113,19 @@ fn numerals(text: [u8; 8], form: [u8; 8]) -> Option<[u8; 8]> {
 /// Microseconds since 1970-01-01 00:00:00 of a number as SQLite's modifier `auto` reads it: a Julian day number up to
 /// 5,373,484.5, which is the end of 9999, and seconds since 1970 otherwise. Only the years 1 to 9999 are times: most Julian day
 /// numbers before are small numbers that mean something else.
+///
+/// Seconds count only from 1900 to 2199 and on the first and last day, which serve as sentinels.
+/// Other numbers in their range are more likely the milliseconds of a day from 1968 to 1978.
 pub fn timestamp_of_number(number: f64) -> Option<i64> {
-    let julian_ms = match (0.0..LAST_JULIAN_DAY).contains(&number) {
+    let is_julian = (0.0..LAST_JULIAN_DAY).contains(&number);
+    let julian_ms = match is_julian {
         true => number * MS_PER_DAY,
         false => number * 1000.0 + UNIX_EPOCH_JULIAN_MS,
     };
     let micros = ((julian_ms + 0.5) as i64).saturating_sub(UNIX_EPOCH_JULIAN_MS as i64).checked_mul(1000)?;
-    (YEAR_1..YEAR_10000).contains(&micros.div_euclid(MICROS_PER_DAY)).then_some(micros)
+    let day = micros.div_euclid(MICROS_PER_DAY);
+    let days = if is_julian { YEAR_1..YEAR_10000 } else { YEAR_1900..YEAR_2200 };
+    (days.contains(&day) || [YEAR_1, YEAR_10000 - 1].contains(&day)).then_some(micros)
 }
 
 /// Days since 1970-01-01 of a number that is a midnight.
@@ -139,7 +150,7 @@ fn clock(text: &str) -> Option<(i64, &str)> {
         if bytes.get(at) == Some(&b'.') {
             let fraction = bytes[9..].iter().take_while(|b| b.is_ascii_digit()).count();
             let shown = &bytes[9..9 + fraction];
-            if fraction == 0 || shown.iter().skip(6).any(|digit| *digit != b'0') {
+            if fraction == 0 {
                 return None;
             }
             for place in 0..6 {
@@ -206,10 +217,10 @@ mod tests {
         assert_eq!(time("00:00"), Some(0));
         assert_eq!(time("23:59:59.999999"), Some(86_399_999_999));
         assert_eq!(time("01:02:03.5"), Some(3_723_500_000));
-        for bad in ["24:00", "1:00", "10:60", "10:00:60", "10:00:00.", "10:00:00.1234567", "10:00Z", "été00"] {
+        for bad in ["24:00", "1:00", "10:60", "10:00:60", "10:00:00.", "2001-01-01 10:00", "10:00Z", "été00"] {
             assert_eq!(time(bad), None, "{bad}");
         }
-        assert_eq!(time("10:00:00.1234560"), Some(36_000_123_456));
+        assert_eq!(time("2000-01-01 10:00:00.1234567"), Some(36_000_123_456));
     }
 
     #[test]
@@ -270,7 +281,19 @@ mod tests {
         for (number, text) in times {
             assert_eq!(timestamp_of_number(number).and_then(timestamp_text).as_deref(), Some(text), "{number}");
         }
-        let others = [0.0, 1984.0, 1_721_425.4, 253_402_300_800.0, 1.7e12, -6.3e10, 1e300, f64::NEG_INFINITY, f64::NAN];
+        let others = [
+            0.0,
+            1984.0,
+            1_721_425.4,
+            253_402_300_800.0,
+            1.7e12,
+            1.7e11,
+            -3e10,
+            -6.3e10,
+            1e300,
+            f64::NEG_INFINITY,
+            f64::NAN,
+        ];
         for number in others {
             assert_eq!(timestamp_of_number(number), None, "{number}");
         }

@@ -6,6 +6,9 @@ use std::str::FromStr;
 use super::decimal::MAX_WIDTH;
 use crate::source::GENERATED;
 
+/// The core geometry types of GeoPackage and SpatiaLite, without the prefix `MULTI`.
+const GEOMETRIES: [&str; 5] = ["GEOMETRY", "POINT", "LINESTRING", "POLYGON", "GEOMETRYCOLLECTION"];
+
 /// Types that mirrors use. Every value of SQLite fits VARCHAR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ColumnType {
@@ -43,7 +46,9 @@ impl ColumnType {
             "DATE" => return ColumnType::Date,
             "TIME" => return ColumnType::Time,
             "DATETIME" | "TIMESTAMP" => return ColumnType::Timestamp,
-            "JSON" => return ColumnType::Json,
+            "JSON" | "JSONB" => return ColumnType::Json,
+            "BINARY" | "VARBINARY" | "BYTEA" => return ColumnType::Blob,
+            _ if GEOMETRIES.contains(&name.strip_prefix("MULTI").unwrap_or(name)) => return ColumnType::Blob,
             "UUID" => return ColumnType::Uuid,
             "DECIMAL" | "NUMERIC" | "DEC" | "NUMBER" | "NUM" => return Self::decimal(arguments),
             _ => {}
@@ -166,7 +171,11 @@ mod tests {
             ("TIME", ColumnType::Time),
             ("JSON", ColumnType::Json),
             ("UUID", ColumnType::Uuid),
-            ("POINT", ColumnType::BigInt),
+            ("FLOATING POINT", ColumnType::BigInt),
+            ("POINT", ColumnType::Blob),
+            ("MultiPolygon", ColumnType::Blob),
+            ("varbinary(16)", ColumnType::Blob),
+            ("JSONB", ColumnType::Json),
         ];
         for (declared, expected) in table {
             assert_eq!(ColumnType::of_declared(declared), expected, "{declared}");
