@@ -152,9 +152,13 @@ impl Applier {
             .map(drop)
     }
 
-    /// When the version was committed, in SQL; now for that which a new branch begins with.
+    /// Returns the commit time of a version, in SQL. It is the current time for the version that a
+    /// branch starts from, and for a head that is older than the retention.
     fn time_of(&self, at: Version) -> Result<String> {
-        let (_, time) = self.source.pending(Version(at.0.saturating_sub(1)), 1)?;
+        let time = match self.source.pending(Version(at.0.saturating_sub(1)), 1) {
+            Err(Error::Forgotten(_)) => None,
+            pending => pending?.1,
+        };
         Ok(format!("make_timestamp({})", time.unwrap_or_else(now_ms).saturating_mul(1000)))
     }
 

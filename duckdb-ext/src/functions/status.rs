@@ -31,6 +31,7 @@ pub static STATUS: Function<Instance> = Function {
         ("rejected_values", Kind::Integer),
         ("transform_errors", Kind::Integer),
         ("stopped_tables", Kind::Text),
+        ("stopped_views", Kind::Text),
         ("repaired_tables", Kind::Integer),
         ("errors", Kind::Integer),
         ("last_error", Kind::Text),
@@ -80,6 +81,9 @@ fn row(mirror: &Mirror) -> Vec<Field> {
         State::Copying => (0, None),
         _ => mirror.source.pending(report.applied, COUNTED_LAG).unwrap_or((0, None)),
     };
+    let stopped_views = report.maintained_views.iter().filter(|view| !view.is_live);
+    let stopped_views =
+        stopped_views.map(|view| format!("{}: {}", view.name, view.reason)).reduce(|all, view| all + "; " + &view);
     let lag_ms = since.map_or(0, |since| (crate::source::now_ms() - since).max(0));
     let copying = report.copying.as_ref().map(|(table, tally)| format!("{table}: {} rows", tally.rows()));
     vec![
@@ -102,6 +106,7 @@ fn row(mirror: &Mirror) -> Vec<Field> {
         Field::Integer(report.rejected as i64),
         Field::Integer(report.failed as i64),
         Field::optional(Some(report.stopped.join("; ")).filter(|stopped| !stopped.is_empty())),
+        Field::optional(stopped_views),
         Field::Integer(report.repaired as i64),
         Field::Integer((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
         Field::optional(last_error),

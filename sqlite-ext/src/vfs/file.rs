@@ -269,11 +269,11 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                 let (code, answer) = match database.pragma(&name, value.as_deref(), autocommit) {
                     Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
                     Ok(Pragma::Ignored) => {
-// A pragma that the VFS handles always has a result column, which drivers do not
-// expect here. SQLite therefore executes it, with its own copy of the value emptied.
-**texts.add(2) = 0;
-return Ok(ffi::SQLITE_NOTFOUND);
-}
+                        // A pragma that the VFS handles always has a result column, which drivers do not
+                        // expect here. SQLite therefore executes it, with its own copy of the value emptied.
+                        **texts.add(2) = 0;
+                        return Ok(ffi::SQLITE_NOTFOUND);
+                    }
                     Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
                     Err(error) => (error.code, Newest::of(connection).keep(error)),
                 };
