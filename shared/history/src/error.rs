@@ -28,6 +28,12 @@ pub enum HistoryError {
          table.column, as the ancestor has it, and the new name alone"
     )]
     BadRename { from: String, to: String },
+    #[error(
+        "nothing changed, because the rows suggest but do not prove that a branch renamed {table}.{from} to {to}. \
+         If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames as the third argument of \
+         maniac_merge. If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
+    )]
+    AmbiguousRename { table: String, from: String, to: String, name: String },
 }
 
 impl HistoryError {
@@ -37,9 +43,10 @@ impl HistoryError {
             HistoryError::Changeset { .. } => Kind::Corrupt,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
-            HistoryError::Backwards { .. } | HistoryError::BadPoint { .. } | HistoryError::BadRename { .. } => {
-                Kind::Input
-            }
+            HistoryError::Backwards { .. }
+            | HistoryError::BadPoint { .. }
+            | HistoryError::BadRename { .. }
+            | HistoryError::AmbiguousRename { .. } => Kind::Input,
         }
     }
 }

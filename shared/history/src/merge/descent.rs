@@ -119,7 +119,7 @@ fn step(traced: &Traced, before: State<'_>, after: State<'_>) -> Option<Traced> 
     for pair in match_tables(before.1, after.1) {
         if let (Some((origin, columns)), Some(new)) =
             (pair.old.as_ref().and_then(|old| traced.get(&old.name)), &pair.new)
-            && let Some(proved) = prove(before.0, after.0, &pair).ok()?
+            && let Some(proved) = prove(before.0, after.0, &pair, &[]).ok()?
         {
             next.insert(new.name.clone(), (origin.clone(), proved.iter().map(|before| columns[(*before)?]).collect()));
         }
@@ -191,7 +191,7 @@ fn origins(
         Some((_, known)) => Some(known.clone()),
         // The log shows that the table was created under its new name.
         None if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
-        None => prove(base, side, pair)?,
+        None => prove(base, side, pair, renames)?,
     };
     if known.is_none() && !renames.iter().any(|rename| rename.is_of_table(pair)) {
         return Ok(None);

@@ -18,6 +18,9 @@ use crate::HistoryError;
 /// The offset of the counter that every schema change increments (SQLite file format, 1.3.9).
 const SCHEMA_COOKIE: usize = 40;
 
+/// The number of rows by which columns with different data are compared.
+const SAMPLE_ROWS: usize = 10_000;
+
 /// A rename that the caller of a merge asserts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rename {
@@ -56,10 +59,13 @@ pub fn is_guessed(pair: &TableMatch) -> bool {
 
 /// Returns the old column of each new column, as far as that is proved; `None` if the table has
 /// another name and is not proved to be the same table.
+///
+/// Fails if the data contradicts a column's name, unless `renames` has a column of the table.
 pub fn prove(
     before: &Snapshot,
     after: &Snapshot,
     pair: &TableMatch,
+    renames: &[Rename],
 ) -> Result<Option<Vec<Option<usize>>>, HistoryError> {
     let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return Ok(None) };
     if !is_guessed(pair) || is_one_statement(before, after) {
@@ -71,7 +77,7 @@ pub fn prove(
     let guesses = || pair.columns.iter().enumerate().filter_map(|(to, from)| Some(((*from)?, to)));
     if !old.name.eq_ignore_ascii_case(&new.name) {
         let is_evidence = |to| new.key_position(to) == 0 || new.key.len() == new.columns.len();
-        if !guesses().any(|(from, to)| is_evidence(to) && new_data[to].has_value && has_same_data(from, to)) {
+        if !guesses().any(|(from, to)| is_evidence(to) && !new_data[to].sample.is_empty() && has_same_data(from, to)) {
             return Ok(None);
         }
     }
@@ -90,6 +96,20 @@ pub fn prove(
             && targets.iter().filter(|to| has_same_data(from, **to)).count() == 1
         {
             columns[to] = Some(from);
+        }
+    }
+    let is_open = |&(from, to): &(usize, usize)| columns[to].is_none() && !columns.contains(&Some(from));
+    let overlap = |(from, to): (usize, usize)| old_data[from].sample.intersection(&new_data[to].sample).count();
+    let is_asserted = renames.iter().any(|rename| rename.column_in(pair).is_some());
+    for (from, to) in guesses().filter(|pair| !is_asserted && is_open(pair) && has_same_name(pair.0, pair.1)) {
+        let rivals = sources.iter().map(|other| (*other, to)).chain(targets.iter().map(|other| (from, *other)));
+        if let Some(rival) = rivals.filter(is_open).find(|rival| overlap(*rival) > overlap((from, to))) {
+            return Err(HistoryError::AmbiguousRename {
+                table: old.name.clone(),
+                from: old.columns[rival.0].name.clone(),
+                to: new.columns[rival.1].name.clone(),
+                name: old.columns[from].name.clone(),
+            });
         }
     }
     for (from, to) in guesses() {
@@ -130,8 +150,8 @@ struct Digest {
     /// The sum of the hashes of key and value.
     sum: u64,
     first: Option<u64>,
-    /// A value is not NULL.
-    has_value: bool,
+    /// The first of those hashes whose value is not NULL.
+    sample: HashSet<u64>,
     /// The values differ, so that they cannot come from a default.
     varies: bool,
 }
@@ -168,7 +188,9 @@ fn digest(
         for (column, value) in stored.iter().zip(&values) {
             let (digest, hashed) = (&mut digests[*column], hash_value(value));
             digest.sum = digest.sum.wrapping_add(hash((key, hashed)));
-            digest.has_value |= !value.is_null();
+            if !value.is_null() && digest.sample.len() < SAMPLE_ROWS {
+                digest.sample.insert(hash((key, hashed)));
+            }
             digest.varies |= *digest.first.get_or_insert(hashed) != hashed;
         }
     })?;
