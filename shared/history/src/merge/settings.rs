@@ -61,6 +61,8 @@ impl Sides {
             let base = counter(&self.base, line.base.as_deref());
             let (here, there) = (of_side(&self.ours, &line.ours), of_side(&self.theirs, &line.theirs));
             let merged_counter = match (here == base, there == base) {
+                // Dropping a table does not reset the counter of the side that keeps it.
+                _ if line.ours.is_none() || line.theirs.is_none() => here.max(there),
                 (_, true) => here,
                 (true, false) => there,
                 (false, false) => here.max(there),
