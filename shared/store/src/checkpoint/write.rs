@@ -242,9 +242,9 @@ impl Store {
         thorough: bool,
     ) -> Result<u64, StoreError> {
         let lengths = manifest.packs.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
-        let most = manifest.live_bytes + manifest.live_bytes / WASTE + (256 << 10);
+        let max_bytes = manifest.live_bytes.saturating_add(manifest.live_bytes / WASTE + (256 << 10));
         let others = compressed_otherwise(manifest, packs)?;
-        if !thorough && others.is_empty() && lengths.into_iter().sum::<u64>() <= most {
+        if !thorough && others.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
             return Ok(0);
         }
         let uses = Uses::count(manifest, packs, others, dictionary)?;
