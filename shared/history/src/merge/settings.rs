@@ -60,9 +60,12 @@ impl Sides {
             };
             let base = counter(&self.base, line.base.as_deref());
             let (here, there) = (of_side(&self.ours, &line.ours), of_side(&self.theirs, &line.theirs));
+            let counts = |side: &Option<Present>| {
+                side.as_ref().is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
+            };
             let merged_counter = match (here == base, there == base) {
-                // Dropping a table does not reset the counter of the side that keeps it.
-                _ if line.ours.is_none() || line.theirs.is_none() => here.max(there),
+                // Dropping the table or its AUTOINCREMENT does not reset the other side's counter.
+                _ if !counts(&line.ours) || !counts(&line.theirs) => here.max(there),
                 (_, true) => here,
                 (true, false) => there,
                 (false, false) => here.max(there),
