@@ -130,7 +130,7 @@ impl Proxy {
         self.percent.store(percent, Ordering::Release);
     }
 
-    /// Has every new connection closed at once, or no more.
+    /// Starts or ends an outage, which also closes kept-alive connections when they are next used.
     pub fn close(&self, is_closed: bool) {
         self.trap.is_closed.store(is_closed, Ordering::Release);
     }
@@ -228,7 +228,9 @@ fn refuse(mut client: TcpStream, (status, code): (u16, &str)) -> io::Result<()> 
 /// Copies at most so many bytes, also to `kept`, and closes both.
 fn copy(mut from: TcpStream, mut to: TcpStream, mut most: usize, trap: &Trap, mut kept: Option<&mut Vec<u8>>) {
     let mut buffer = vec![0; 64 << 10];
-    while let Ok(read) = from.read(&mut buffer) {
+    while let Ok(read) = from.read(&mut buffer)
+        && !trap.is_closed.load(Ordering::Acquire)
+    {
         let passed = read.min(most);
         if trap.forbids(&buffer[..read]) {
             let _ = from.try_clone().and_then(|client| refuse(client, REFUSALS[2]));
