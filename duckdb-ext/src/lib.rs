@@ -33,3 +33,4 @@ mod sessions;
 mod shutdown;
 mod source;
 mod target;
+mod translate;

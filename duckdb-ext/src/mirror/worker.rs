@@ -356,9 +356,9 @@ fn step(
         *seen = head.max(last);
     }
     applier.note_views(applied.altered || batch.iter().any(|commit| commit.schema.is_some()));
-    // While there is more to apply, views come last.
+    // Views wait for the end of a backlog, unless the types that they were translated for have changed.
     let mut views = None;
-    if !more {
+    if !more || applied.widened > 0 {
         match mirror.at_work(sessions, || Ok(applier.refresh_views()))? {
             ControlFlow::Continue(refreshed) => views = refreshed,
             ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),

@@ -17,7 +17,7 @@ use super::key::{Key, resolve};
 use super::scan::{PageScan, layout_of};
 use super::store::{LocalSource, of_store};
 use super::tables::{is_mirrored, source_table};
-use super::{Ahead, Commit, Commits, Identity, Row, Source, SourceTable, SourceView, TableChange, TableScan, Wanted};
+use super::{Ahead, Commit, Commits, Identity, Row, Source, SourceTable, TableChange, TableScan, Wanted};
 use crate::error::{Error, Result};
 
 /// Rows that a sample counts at once.
@@ -111,11 +111,8 @@ impl Source for LocalSource {
         Ok(schema.tables.iter().filter(|table| is_mirrored(table)).map(|table| source_table(table)).collect())
     }
 
-    fn views(&self, at: Version) -> Result<Vec<SourceView>> {
-        let schema = self.schema(at)?;
-        let views = schema.rows.iter().filter(|row| row.kind == "view");
-        let told = views.filter_map(|row| Some(SourceView { name: row.name.clone(), sql: row.sql.clone()? }));
-        Ok(told.collect())
+    fn schema(&self, at: Version) -> Result<Arc<Schema>> {
+        self.stream().schema(at).map_err(|error| self.of_history(error))
     }
 
     fn check_readable(&self, at: Version, wanted: Wanted) -> Result<()> {
@@ -238,10 +235,6 @@ impl Source for LocalSource {
 }
 
 impl LocalSource {
-    fn schema(&self, at: Version) -> Result<Arc<Schema>> {
-        self.stream().schema(at).map_err(|error| self.of_history(error))
-    }
-
     fn rows_of(
         &self,
         database: &Database<'_>,

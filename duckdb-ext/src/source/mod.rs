@@ -21,6 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use maniac_base::Version;
 pub use maniac_diff::Extent;
+use maniac_sqlite_format::Schema;
 
 use crate::error::Result;
 
@@ -54,13 +55,6 @@ pub struct SourceTable {
     pub key: Vec<usize>,
     /// Whether the key is the rowid (`_rowid_` or an INTEGER PRIMARY KEY): one integer, never NULL.
     pub key_is_rowid: bool,
-}
-
-/// A view of the source, with the statement that SQLite keeps of it.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SourceView {
-    pub name: String,
-    pub sql: String,
 }
 
 /// A change of one row.
@@ -278,8 +272,8 @@ pub trait Source: Send + Sync {
     /// The tables at a version, without views, virtual tables and SQLite's own.
     fn tables(&self, at: Version) -> Result<Vec<SourceTable>>;
 
-    /// The views at a version.
-    fn views(&self, at: Version) -> Result<Vec<SourceView>>;
+    /// The definitions of all tables and views at a version.
+    fn schema(&self, at: Version) -> Result<Arc<Schema>>;
 
     /// Fails if the commits behind a version could not be told, because some of the tables asked for can't be read at it.
     fn check_readable(&self, at: Version, wanted: Wanted) -> Result<()>;

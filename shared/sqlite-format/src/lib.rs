@@ -40,8 +40,8 @@ pub use record::{FieldReader, RecordFields, Serial};
 pub use rows::{FieldSource, Row, RowLayout, Rows};
 pub use schema::{
     Affinity, Changed, Collation, Column, ColumnText, Generated, KeyForm, KeyPart, ModuleArgument, ModuleCall, Schema,
-    SchemaChanges, SchemaRow, Selection, Table, TableKind, TableText, UnsoundRow, ViewText, has_keyword,
-    merged_statement, same_statement,
+    SchemaChanges, SchemaRow, Selection, Table, TableKind, TableText, UnsoundRow, has_keyword, merged_statement,
+    same_statement,
 };
 pub use text::utf16_to_utf8;
 pub use walk::{TreeWalk, tree_pages};

@@ -26,7 +26,8 @@ pub enum Collation {
 }
 
 impl Collation {
-    pub(super) fn named(name: &str) -> Collation {
+    /// Returns the collation that a COLLATE clause names.
+    pub fn named(name: &str) -> Collation {
         match name.to_ascii_lowercase().as_str() {
             "binary" => Collation::Binary,
             "nocase" => Collation::NoCase,

@@ -12,7 +12,6 @@ mod module;
 mod read;
 mod row;
 mod table;
-mod view;
 
 pub use affinity::Affinity;
 pub use changes::{Changed, SchemaChanges};
@@ -23,7 +22,6 @@ pub use module::{ModuleArgument, ModuleCall};
 pub use read::Schema;
 pub use row::{SchemaRow, UnsoundRow};
 pub use table::{KeyForm, Table, TableKind};
-pub use view::ViewText;
 
 #[cfg(test)]
 mod tests;
