@@ -10,13 +10,13 @@ use super::applier::Learnt;
 use super::{Applied, Applier};
 use crate::error::Result;
 use crate::host::columns;
-use crate::load::changed_rows;
 use crate::load::copy::widen;
 use crate::load::expressions::bind;
 use crate::load::rejects::Settled;
 use crate::load::transform::transform;
 use crate::load::whole_rows::complete;
-use crate::schema::{MirrorTable, Step, plan};
+use crate::load::{changed_rows, narrow};
+use crate::schema::{MirrorTable, OnMismatch, Step, plan};
 use crate::source::{Commit, SourceTable, TableChange, Value};
 use crate::target::netting::{NetTable, Nets};
 use crate::target::state::{self, Moved};
@@ -72,6 +72,7 @@ impl Applier {
         let mut places: Vec<usize> = copies.iter().filter_map(|source| self.tables.place(source)).collect();
         places.sort_unstable();
         for place in places {
+            self.narrow(place, commits, at)?;
             applied.add(self.copy_at(place, at, &|_| {})?);
         }
         let mut copied = copies;
@@ -88,7 +89,8 @@ impl Applier {
             let lost = learnt.damaged.contains(&self.tables[place].source)
                 || !unfollowed.contains(name.as_str()) && !self.writer.is_intact(&self.tables[place]);
             // Rows without a key are found by nothing, and others cost more to follow than to copy.
-            let copied_anew = unfollowed.contains(name.as_str())
+            let copied_anew = self.narrow(place, commits, at)?
+                || unfollowed.contains(name.as_str())
                 || !lost
                     && self.writer.is_bloated(&self.tables[place], &changes)?
                     && !self.copy_in_background(place)?;
@@ -136,6 +138,21 @@ impl Applier {
         }
         self.writer.mark(&versions(commits), Some(at))?;
         Ok(applied)
+    }
+
+    /// Narrows the columns that no longer need VARCHAR. Returns true if the table must be recopied.
+    fn narrow(&mut self, index: usize, commits: &[Commit], at: Version) -> Result<bool> {
+        let mut has_narrowed = false;
+        if matches!(self.terms.on_mismatch, OnMismatch::Widen | OnMismatch::Round) {
+            for column in narrow::candidates(&self.tables[index], commits) {
+                let Some(narrow) = narrow::narrowed(&*self.source, at, &self.tables[index], column)? else { continue };
+                let (Connection { session, target, .. }, table) = (self.writer.connection(), self.tables.table(index));
+                table.columns[column] = narrow;
+                bind(session, target, table)?;
+                has_narrowed = true;
+            }
+        }
+        Ok(has_narrowed)
     }
 
     /// Writes the changes of a table, and has its views follow.

@@ -17,7 +17,7 @@ use super::Applier;
 use super::configured::Mapped;
 use crate::error::{Error, Result};
 use crate::host::columns;
-use crate::schema::{History, Mapping, MirrorTable, Step, Tables, quote};
+use crate::schema::{History, Mapping, MirrorColumn, MirrorTable, Step, Tables, quote};
 use crate::source::{Commit, Value, now_ms};
 use crate::target::{Connection, delta, state, upsert};
 
@@ -225,9 +225,16 @@ impl Applier {
         for (column, data_type) in &shown {
             let Some(before) = type_of(column).filter(|before| before != data_type) else { continue };
             // Old rows are nowhere else, and must not be rounded.
+            let is_plain = |(index, plain): (usize, &MirrorColumn)| {
+                plain.name == *column && plain.column_type.to_string() == *data_type && !table.in_key(index)
+            };
+            let may_stay = before == "VARCHAR" && table.columns.iter().enumerate().any(is_plain);
             let (column, cast) = (quote(column), format!("CAST({} AS {data_type})", quote(column)));
             let changed = format!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
             if session.value(&format!("SELECT 'one' FROM {place} WHERE {changed} LIMIT 1"))?.is_some() {
+                if may_stay {
+                    continue;
+                }
                 return Err(complain(format!(
                     "{column} of {name} is {before} and can't become {data_type}: choose another name for a new one"
                 )));

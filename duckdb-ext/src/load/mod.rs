@@ -9,6 +9,7 @@
 pub mod changed_rows;
 pub mod copy;
 pub mod expressions;
+pub mod narrow;
 pub mod rejects;
 pub mod transform;
 pub mod whole_rows;

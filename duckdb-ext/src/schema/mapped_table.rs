@@ -58,8 +58,15 @@ pub fn map_table(
     let (shown, condition): (Vec<Shown>, _) = (shown.collect(), mapping.condition.clone());
     let names: Vec<&str> = shown.iter().map(|column| column.name.as_str()).collect();
     let layout = Layout::of(mapping, &names)?;
-    table.projection =
-        Some(Arc::new(Projection { inputs, shown, condition, needed, layout, history: mapping.history()? }));
+    table.projection = Some(Arc::new(Projection {
+        inputs,
+        shown,
+        condition,
+        needed,
+        read: read.clone(),
+        layout,
+        history: mapping.history()?,
+    }));
     Ok(())
 }
 

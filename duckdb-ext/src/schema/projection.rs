@@ -26,6 +26,8 @@ pub struct Projection {
     pub condition: Option<String>,
     /// Those of the inputs that the table is made of, in lower case.
     pub needed: BTreeSet<String>,
+    /// The names that its expressions read, in lower case.
+    pub read: BTreeSet<String>,
     pub layout: Layout,
     pub history: Option<History>,
 }

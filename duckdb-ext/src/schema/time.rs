@@ -167,6 +167,12 @@ fn clock(text: &str) -> Option<(i64, &str)> {
 
 /// Microseconds that a zone is ahead of UTC.
 fn offset(zone: &str) -> Option<i64> {
+    // Go's `Time.String` writes `+0200 CEST`, and may add a reading of its monotonic clock.
+    if let Some((number, name)) = zone.split_once(' ') {
+        let name = name.split_once(" m=").map_or(name, |(name, _)| name);
+        let is_go = number.len() == 5 && (1..=6).contains(&name.len()) && !name.contains(' ');
+        return is_go.then(|| offset(&format!("{}:{}", &number[..3], &number[3..])))?;
+    }
     let bytes = zone.as_bytes();
     let sign = match bytes.first() {
         None => return Some(0),
@@ -228,6 +234,9 @@ mod tests {
         let noon = 11_016 * MICROS_PER_DAY + 43_200 * MICROS_PER_SECOND;
         for text in ["2000-02-29 12:00", "2000-02-29T12:00:00Z", "2000-02-29 14:30+02:30", "2000-02-29 12:00:00.000"] {
             assert_eq!(timestamp(text), Some(noon), "{text}");
+        }
+        for go in ["2000-02-29 12:00:00 +0000 UTC", "2000-02-29 14:00:00.000000001 +0200 CEST m=+0.001"] {
+            assert_eq!(timestamp(go), Some(noon), "{go}");
         }
         assert_eq!(timestamp("2000-02-29"), Some(11_016 * MICROS_PER_DAY));
         assert_eq!(timestamp("1969-12-31 23:59:59.5"), Some(-500_000));
