@@ -97,6 +97,11 @@ impl Applier {
         let same = same.map(|key| format!("t.{key} IS NOT DISTINCT FROM k.{key}")).collect::<Vec<_>>().join(" AND ");
         let time = self.time_of(at)?;
         let new = format!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
+        // SQLite reuses rowids, so a deleted row is replaced only by a row that has all of its values.
+        let is_back = table.shown().into_iter().filter(|_| table.key_is_rowid).map(|(column, _)| quote(column));
+        let is_back: String = is_back
+            .map(|column| format!(" AND (t.{column} IS NULL OR t.{column}::VARCHAR = k.{column}::VARCHAR)"))
+            .collect();
         let statements = match has_versions {
             true => vec![
                 format!(
@@ -108,7 +113,10 @@ impl Applier {
                 ),
             ],
             false => vec![
-                format!("DELETE FROM {history} AS t USING {CHANGED} AS k WHERE k._maniac_new AND {same}"),
+                format!(
+                    "DELETE FROM {history} AS t USING (SELECT t.* {new}) AS k \
+                     WHERE {same} AND (t.deleted_at IS NULL OR true{is_back})"
+                ),
                 format!(
                     "UPDATE {history} AS t SET deleted_at = {time}, deleted_version = {at} FROM {CHANGED} AS k \
                      WHERE NOT k._maniac_new AND t.deleted_at IS NULL AND {same}"

@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use maniac_changeset::ROWID_COLUMN;
+
 use super::layout::Layout;
 use super::mapping::{Complaint, Mapping};
 use super::names::{Names, quote};
@@ -89,6 +91,11 @@ impl MirrorTable {
 
 /// Rows are found by their keys, and where a condition leaves some out, a key that is like theirs must not be taken for it.
 fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), Complaint> {
+    if mapping.soft_deletes.is_some() && table.key_is_rowid && table.key_columns().all(|key| key.source == ROWID_COLUMN)
+    {
+        let message = "the table has no primary key, so VACUUM may renumber its rows: declare one, or use history";
+        return Err(Complaint::new("soft_deletes", message));
+    }
     match table.key_columns().find(|column| column.declared.trim().is_empty()) {
         Some(MirrorColumn { source, .. }) if mapping.condition.is_some() && !table.key_is_rowid => {
             let message = format!(
