@@ -67,6 +67,10 @@ impl Error {
         matches!(self, Overtaken(_) | Gone(_) | Expired(_) | Newer(_)) || self.is_about_a_value()
     }
 
+    pub fn is_interrupt(&self) -> bool {
+        matches!(self, Error::Database { message, .. } if message.starts_with("INTERRUPT Error"))
+    }
+
     /// Whether the mirror stops at a value, as its policy wants it.
     pub fn is_about_a_value(&self) -> bool {
         matches!(self, Error::Misfit { .. } | Error::Transform { .. })

@@ -130,7 +130,7 @@ impl Instance {
         self.sessions.leave();
         self.workers.release();
         for mirror in self.mirrors() {
-            mirror.stop();
+            mirror.interrupting(None, || mirror.stop());
             self.remove(&mirror);
         }
         let alone = is_alone();
@@ -180,7 +180,9 @@ fn reap(session: Session, instance: &Weak<Instance>, own: usize) {
         drop(quiet);
         instance.workers.release_overdue();
         drop(working);
-        if !is_alone(&connections, own) {
+        // An instance that the application still holds is open, also while it has no connection.
+        let is_held = connections.is_ok() && session.instance_references().is_some_and(|count| count > own);
+        if is_held || !is_alone(&connections, own) {
             alone = 0;
             continue;
         }

@@ -193,7 +193,7 @@ impl Applier {
     pub fn apply(&mut self, commits: &[Commit]) -> Result<(usize, Applied)> {
         let error = match self.apply_whole(commits) {
             Ok(applied) => return Ok((commits.len(), applied)),
-            Err(error) if self.doubt != Doubt::None => return Err(error),
+            Err(error) if self.doubt != Doubt::None || error.is_interrupt() => return Err(error),
             Err(error) => error,
         };
         // What comes before a misfit can be applied, and so can what comes before a change of the schema that fails.

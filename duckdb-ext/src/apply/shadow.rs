@@ -12,7 +12,7 @@ use maniac_base::Version;
 
 use crate::error::{Error, Result};
 use crate::host::Session;
-use crate::load::copy::widen;
+use crate::load::copy::{prefer_order, widen};
 use crate::load::expressions::bind;
 use crate::load::rejects::{Rejects, Settled, make_fit};
 use crate::load::transform::{put_failures_aside, transform};
@@ -185,7 +185,7 @@ impl Shadow {
         let order = self.table.projection.as_ref().and_then(|projection| projection.order());
         let Some(order) = order.filter(|_| !target.has_layouts()) else { return Ok(()) };
         let (name, columns) = (target.table(&self.table.name), self.numbered());
-        session.run("SET SESSION preserve_insertion_order = true")?;
+        prefer_order(session, true)?;
         let names: Vec<String> = self.table.shown().iter().map(|(name, _)| quote(name)).collect();
         let sorted = format!("FROM {name} AS t({columns}){order}");
         session.run(&format!("CREATE OR REPLACE TABLE {name} ({}) AS {sorted}", names.join(", "))).map(drop)

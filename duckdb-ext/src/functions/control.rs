@@ -23,7 +23,7 @@ pub static DETACH: Function<Instance> = Function {
     is_long: |_, _| false,
     start: |instance, args| {
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
-        mirror.stop();
+        mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
         Ok(standing(&mirror))
@@ -60,7 +60,7 @@ pub static WAIT: Function<Instance> = Function {
 
 fn ask(instance: &Arc<Instance>, args: &Args, wish: Wish) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
-    mirror.ask(wish)?;
+    mirror.interrupting(None, || mirror.ask(wish))?;
     // The lake of a tiered mirror may have given up. It is not paused: it follows only when the hot half asks it to.
     if let Some((_, lake)) = mirror.tiers().filter(|(_, lake)| wish == Wish::Run && lake.wish() == Wish::Pause) {
         lake.ask(wish)?;
@@ -76,6 +76,12 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
+    if super::transaction::is_open(instance, args.caller)? {
+        return Err(Error::input(
+            "maniac_wait cannot run inside a transaction, whose snapshot would not show the new rows: call it \
+             before BEGIN (in a dbt hook, set transaction: false)",
+        ));
+    }
     let version = match args.integer("version") {
         None => {
             mirror.source.catch_up()?;

@@ -149,7 +149,7 @@ fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let name = args.text_at(1, VIEW_NAME)?;
     let shown = name.clone();
-    mirror.on_thread(move |applier| applier.drop_maintained(&name))?;
+    mirror.interrupting(Some(&shown), || mirror.on_thread(move |applier| applier.drop_maintained(&name)))?;
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(shown)]))))
 }
 

@@ -25,6 +25,7 @@ mod snapshot;
 mod status;
 mod tier_rules;
 mod tiers;
+mod transaction;
 mod views;
 
 use std::sync::Arc;
@@ -55,6 +56,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
         &control::PAUSE,
         &control::RESUME,
         &control::WAIT,
+        &transaction::FLAGS,
         &status::STATUS,
         &maintain::MAINTAIN,
         &tiers::FLUSH,

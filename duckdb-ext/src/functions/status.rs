@@ -32,6 +32,7 @@ pub static STATUS: Function<Instance> = Function {
         ("transform_errors", Kind::Integer),
         ("stopped_tables", Kind::Text),
         ("stopped_views", Kind::Text),
+        ("running_view", Kind::Text),
         ("repaired_tables", Kind::Integer),
         ("errors", Kind::Integer),
         ("last_error", Kind::Text),
@@ -84,6 +85,7 @@ fn row(mirror: &Mirror) -> Vec<Field> {
     let stopped_views = report.maintained_views.iter().filter(|view| !view.is_live);
     let stopped_views =
         stopped_views.map(|view| format!("{}: {}", view.name, view.reason)).reduce(|all, view| all + "; " + &view);
+    let running_view = mirror.activity.get().and_then(|activity| activity.current());
     let lag_ms = since.map_or(0, |since| (crate::source::now_ms() - since).max(0));
     let copying = report.copying.as_ref().map(|(table, tally)| format!("{table}: {} rows", tally.rows()));
     vec![
@@ -107,6 +109,7 @@ fn row(mirror: &Mirror) -> Vec<Field> {
         Field::Integer(report.failed as i64),
         Field::optional(Some(report.stopped.join("; ")).filter(|stopped| !stopped.is_empty())),
         Field::optional(stopped_views),
+        Field::optional(running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis()))),
         Field::Integer(report.repaired as i64),
         Field::Integer((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
         Field::optional(last_error),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use libduckdb_sys as ffi;
 
+use super::internals::References;
 use super::{Loans, Session, exit, python, room};
 use crate::error::Result;
 
@@ -78,14 +79,15 @@ unsafe fn try_load(
 
         let database = *get_database(info);
         let loans = Arc::new(Loans::default());
-        let mut sessions = Vec::with_capacity(connections);
-        for _ in 0..connections {
+        let connect = |_| {
             let mut connection: ffi::duckdb_connection = std::ptr::null_mut();
-            if ffi::duckdb_connect(database, &mut connection) != ffi::duckdb_state_DuckDBSuccess {
-                return Err("maniac: DuckDB refused a connection to the extension".to_string());
-            }
-            sessions.push(Session::adopt(connection, loans.clone()));
-        }
+            (ffi::duckdb_connect(database, &mut connection) == ffi::duckdb_state_DuckDBSuccess)
+                .then(|| Session::adopt(connection, loans.clone()))
+        };
+        let (references, sessions) =
+            References::locate(database, connections, || (0..connections).map(connect).collect::<Option<Vec<_>>>());
+        let mut sessions = sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
+        sessions.iter_mut().for_each(|session| session.references = references);
         exit::watch();
         python::watch();
         start(sessions, loans).map_err(|error| format!("maniac: {error}"))

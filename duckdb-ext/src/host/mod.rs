@@ -18,9 +18,12 @@
 //! - `caller`: keeps a call on its caller's thread, so that DuckDB's workers are free for what it asks of DuckDB
 //! - `vector`: one column of a chunk
 //! - `room`: the calls on vectors that may find no memory
+//! - `activity`: shows other threads what a session is doing, and lets them interrupt it
+//! - `internals`: two facts that the C API does not report
 //! - `priority`: lets other threads go first
 //! - `exit`, `python`: hold our threads still when the process, or Python in it, ends
 
+mod activity;
 mod any_value;
 mod caller;
 mod chunk;
@@ -30,6 +33,7 @@ mod exit;
 mod filter_function;
 mod hold;
 mod hold_function;
+mod internals;
 mod loans;
 mod lookup_function;
 mod number_function;
@@ -47,6 +51,7 @@ mod text_function;
 mod vector;
 mod vector_copy;
 
+pub use activity::Activity;
 pub use caller::{Context, WorkersHeld};
 pub use chunk::TableWriter;
 pub use columns::columns;
@@ -55,6 +60,7 @@ pub use exit::{Busy, busy};
 pub use filter_function::{FilterFunction, NumberSet, register_filter};
 pub use hold::Hold;
 pub use hold_function::bind_hold;
+pub use internals::Caller;
 pub use loans::{Loan, Loans};
 pub use lookup_function::{LookupFunction, register_lookup};
 pub use number_function::{NumberFunction, register_number};

@@ -13,7 +13,9 @@ use std::{mem, ptr, thread};
 
 use libduckdb_sys as ffi;
 
+use super::activity::{Activity, Announced};
 use super::exit;
+use super::internals::References;
 use super::loans::{Loan, Loans};
 use crate::error::{Error, Result};
 
@@ -40,6 +42,8 @@ pub struct Session {
     numbers: RefCell<Vec<i64>>,
     /// Of `run_recurring`, by their texts, with how often they have run.
     plans: RefCell<HashMap<String, (Statement, u32)>>,
+    pub(super) references: Option<References>,
+    activity: Arc<Activity>,
 }
 
 // SAFETY: DuckDB's connections may move between threads; `Session` is not `Sync`, so that two never use one at once.
@@ -49,7 +53,46 @@ impl Session {
     /// # Safety
     /// `connection` must be open and owned by nobody else; the session closes it.
     pub unsafe fn adopt(connection: ffi::duckdb_connection, loans: Arc<Loans>) -> Session {
-        Session { connection, loans, numbers: RefCell::default(), plans: RefCell::default() }
+        Session {
+            connection,
+            loans,
+            numbers: RefCell::default(),
+            plans: RefCell::default(),
+            references: None,
+            activity: Arc::default(),
+        }
+    }
+
+    /// Returns how many connections and handles keep the database instance alive, if that is known.
+    pub fn instance_references(&self) -> Option<usize> {
+        // SAFETY: the session's connection is open.
+        self.references.map(|references| unsafe { references.count() })
+    }
+
+    pub fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    /// Publishes `label` as the session's activity until the guard is dropped.
+    pub fn announce(&self, label: &str) -> Announced {
+        // SAFETY: the session ends its activity before it closes the connection.
+        unsafe { self.activity.begin(label, self.connection) }
+    }
+
+    /// Changes a setting of this session.
+    ///
+    /// # Errors
+    /// Fails with the way out if `lock_configuration` forbids it.
+    pub fn set(&self, name: &str, value: impl std::fmt::Display) -> Result<()> {
+        self.run(&format!("SET SESSION {name} = {value}")).map(drop).map_err(|error| {
+            match error.to_string().contains("has been locked") {
+                true => Error::input(format!(
+                    "the mirror must change {name} on its own connection: before you set lock_configuration, run \
+                 SET allowed_configs = ['ducklake_default_data_inlining_row_limit', 'ducklake_max_retry_count']"
+                )),
+                false => error,
+            }
+        })
     }
 
     /// Gives a thing a number for statements of this instance.
@@ -240,6 +283,7 @@ unsafe fn reason(message: *const c_char) -> String {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        self.activity.end();
         // SAFETY: the session owns the connection.
         unsafe { ffi::duckdb_disconnect(&mut self.connection) }
     }

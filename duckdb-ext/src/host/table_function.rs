@@ -17,6 +17,7 @@ use super::Session;
 use super::any_value::values_of;
 use super::caller::{Context, hold_workers};
 use super::exit::watch;
+use super::internals::Caller;
 use super::room::{NoRoom, assign_string};
 use crate::error::{Error, Result};
 use crate::source::Value;
@@ -87,13 +88,15 @@ const MOST_SECONDS: u64 = 1000 * 365 * 24 * 3600;
 pub struct Args {
     positional: Vec<Field>,
     named: Vec<(&'static str, Field)>,
+    pub caller: Caller,
 }
 
 impl Args {
     /// # Safety
     /// `info` is a valid bind info of a function with these parameters.
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
-        let mut args = Args::default();
+        // SAFETY: by the caller.
+        let mut args = Args { caller: unsafe { Caller::of(info) }, ..Args::default() };
         for parameter in parameters {
             // SAFETY: by the caller; the values are owned by the callee of `take_value`.
             unsafe {
@@ -122,6 +125,13 @@ impl Args {
                 *field = other;
             }
         }
+        args
+    }
+
+    /// Returns the arguments without the named ones.
+    pub fn without(&self, names: &[&str]) -> Args {
+        let mut args = self.clone();
+        args.named.iter_mut().filter(|(name, _)| names.contains(name)).for_each(|(_, field)| *field = Field::Null);
         args
     }
 

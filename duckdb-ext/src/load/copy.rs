@@ -12,6 +12,7 @@ use super::expressions::bind;
 use super::rejects::{self, Rejects};
 use super::transform::put_failures_aside;
 use crate::error::{Error, Result};
+use crate::host::Session;
 use crate::schema::{Census, MirrorTable, OnMismatch};
 use crate::source::{BorrowedValue, Source, TableScan, Value};
 use crate::target::{Connection, Target, Writer};
@@ -207,12 +208,7 @@ pub fn copy_table(
         let order =
             table.projection.as_ref().filter(|_| !target.has_layouts()).and_then(|projection| projection.order());
         // The pages are read in any order, by all of DuckDB's threads, only if rows need not stay in order.
-        // `lock_configuration` forbids the setting, which only slows an unordered copy.
-        if order.is_some()
-            || session.value("SELECT current_setting('lock_configuration')::VARCHAR")?.as_deref() != Some("true")
-        {
-            session.run(&format!("SET SESSION preserve_insertion_order = {}", order.is_some()))?;
-        }
+        prefer_order(session, order.is_some())?;
         let order = order.unwrap_or_default();
         let fill = format!("INSERT INTO {} FROM {rows}{order}", target.table(&table.name));
         let filled = writer.fill(table, source, at, &fill);
@@ -254,5 +250,13 @@ pub fn copy_table(
         bind(session, target, table)?;
         // All values fit now.
         session.run(&format!("DROP TABLE {}", target.table(&table.name)))?;
+    }
+}
+
+/// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.
+pub fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
+    match session.value("SELECT current_setting('lock_configuration')::VARCHAR")?.as_deref() {
+        Some("true") => Ok(()),
+        _ => session.set("preserve_insertion_order", is_ordered),
     }
 }

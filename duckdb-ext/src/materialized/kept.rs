@@ -166,15 +166,15 @@ impl View {
             return Ok(());
         }
         writer.pin_schema();
-        let connection = writer.connection();
-        let Connection { session, target, .. } = connection;
+        if is_table(writer.connection(), &self.kept_in) {
+            writer.drop_table(&self.kept_in, true)?;
+        }
+        let connection @ Connection { session, target, .. } = writer.connection();
         // Somebody may have put something else in the place of what the view had: that stays, and DuckDB would refuse to drop it.
         if self.kept_in != self.name && !is_table(connection, &self.name) {
             session.run(&format!("DROP VIEW IF EXISTS {}", target.table(&self.name)))?;
         }
-        if is_table(connection, &self.kept_in) {
-            session.run(&format!("DROP TABLE {}", target.table(&self.kept_in)))?;
-        }
+
         writer.pin_schema();
         (self.kept_in, self.index) = Default::default();
         Ok(())

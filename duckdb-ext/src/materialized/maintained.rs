@@ -292,6 +292,7 @@ impl MaintainedViews {
             let view = &self.list[at];
             let may = changes.changes.len() <= MOST_CHANGED && !view.has_changes && !self.follow_any(&view.name);
             self.running = Some(view.name.clone());
+            let _announced = session.announce(&view.name);
             let is_added = view.plan_so_far().filter(|_| may).map_or(Ok(false), |plan| {
                 let rows = ViewTable { session, target, name: &view.name, plan: &plan };
                 rows.add_few(&Changed { target, table, delta }, view.index.is_there)
@@ -322,6 +323,7 @@ impl MaintainedViews {
             view.has_changes = true;
             view.has_removed |= has_removed || plan.is_optional(&table.name);
             self.running = Some(view.name.clone());
+            let _announced = session.announce(&view.name);
             statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
             self.running = None;
         }
@@ -338,6 +340,7 @@ impl MaintainedViews {
         for at in 0..self.list.len() {
             let name = self.list[at].name.clone();
             self.running = Some(name.clone());
+            let _announced = writer.connection().session.announce(&name);
             match self.list[at].standing.clone() {
                 Standing::Live => self.update(writer, at)?,
                 Standing::Due => {

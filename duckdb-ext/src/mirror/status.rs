@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use super::report::{Report, State};
 use crate::apply::Applier;
 use crate::error::{Error, Result};
+use crate::host::Activity;
 use crate::load::copy::Tally;
 use crate::sessions::Sessions;
 use crate::source::{Identity, Source};
@@ -71,6 +72,8 @@ pub struct Mirror {
     /// For a target in a lake, what is held while at work there.
     pub turn: Option<Arc<Mutex<()>>>,
     pub half: Option<Half>,
+    /// Names the materialized view that the thread is computing. Set when the thread starts.
+    pub activity: OnceLock<Arc<Activity>>,
     inner: Mutex<Inner>,
     changed: Condvar,
 }
@@ -116,6 +119,7 @@ impl Mirror {
             source,
             turn,
             half,
+            activity: OnceLock::new(),
             inner: Mutex::new(Inner {
                 wish: Wish::Run,
                 urgent: Version(0),
@@ -355,6 +359,23 @@ impl Mirror {
             }
             self.changed.wait(&mut inner);
         }
+    }
+
+    /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view.
+    pub fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
+        const GRACE: Duration = Duration::from_millis(500);
+        let Some(activity) = self.activity.get() else { return request() };
+        std::thread::scope(|scope| {
+            let (_pending, done) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while done.recv_timeout(GRACE / 5) == Err(mpsc::RecvTimeoutError::Timeout) {
+                    activity.interrupt_if(|running, time| {
+                        time > GRACE && view.is_none_or(|view| view.eq_ignore_ascii_case(running))
+                    });
+                }
+            });
+            request()
+        })
     }
 
     /// The next errand. Its call learns from an `update` that it is done.

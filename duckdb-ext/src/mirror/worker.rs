@@ -39,6 +39,7 @@ pub const LONGEST_SLEEP: Duration = Duration::from_secs(5);
 pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, applier: Applier) -> Result<()> {
     let connection = applier.connection();
     let wal = Wal::find(connection)?;
+    mirror.activity.get_or_init(|| connection.session.activity().clone());
     let guard = connection.target.file(&connection.session)?.and_then(|path| ReopenGuard::new(path.as_ref()));
     let at = applier.version();
     let beginning = mirror.beginning(at);
@@ -149,6 +150,8 @@ fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier, wal: Op
                 report.state = State::Error;
                 report.last_error = Some(error.to_string());
             }),
+            // The batch is retried at once after the call that has interrupted it.
+            Err(error) if error.is_interrupt() && mirror.is_called() => seen = Version(0),
             Err(error) if error.is_final() => mirror.give_up(|report| report.failed(&error, None)),
             Err(error) => {
                 let failures = mirror.report().retry.map_or(0, |retry| retry.failures) + 1;

@@ -39,7 +39,7 @@ impl Inlining {
         let is_on = is_on && self.is_allowed;
         if self.is_on != is_on {
             let rows = if is_on { INLINED_ROWS } else { 0 };
-            session.run(&format!("SET SESSION ducklake_default_data_inlining_row_limit = {rows}"))?;
+            session.set("ducklake_default_data_inlining_row_limit", rows)?;
             self.is_on = is_on;
         }
         Ok(())

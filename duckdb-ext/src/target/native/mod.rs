@@ -10,6 +10,7 @@ mod bloat;
 mod compression;
 mod in_place;
 mod primary_key;
+mod triggers;
 mod writer;
 
 pub use writer::NativeWriter;

@@ -6,6 +6,7 @@ use super::bloat::Bloat;
 use super::compression::fsst_columns;
 use super::in_place::Update;
 use super::primary_key::PrimaryKeys;
+use super::triggers::Triggers;
 use crate::error::Result;
 use crate::schema::{MirrorTable, Step, Tables};
 use crate::source::{Source, TableScan};
@@ -21,6 +22,7 @@ pub struct NativeWriter {
     /// What was known before the transaction under way.
     before: Known,
     bloat: Bloat,
+    triggers: Triggers,
     /// The schemas and views that there were when all overlays could be read.
     seen: Option<String>,
 }
@@ -35,7 +37,14 @@ struct Known {
 impl NativeWriter {
     pub fn new(connection: Connection, low_lag: bool) -> Result<NativeWriter> {
         let known = Known { keys: PrimaryKeys::new(low_lag), shared: SharedTables::default() };
-        let mut writer = NativeWriter { connection, before: known.clone(), known, bloat: Bloat::default(), seen: None };
+        let mut writer = NativeWriter {
+            triggers: Triggers::new(&connection.session),
+            connection,
+            before: known.clone(),
+            known,
+            bloat: Bloat::default(),
+            seen: None,
+        };
         writer.known.shared.read(&writer.connection)?;
         Ok(writer)
     }
@@ -90,7 +99,7 @@ impl Writer for NativeWriter {
     }
 
     fn end(&mut self, commit: bool) -> Result<()> {
-        let ended = self.connection.end(commit);
+        let ended = self.triggers.end(&self.connection, commit);
         if !commit || ended.is_err() {
             self.known = self.before.clone();
         }
@@ -128,11 +137,13 @@ impl Writer for NativeWriter {
             Step::RenameTable { from, to } => self.known.keys.renamed(from, Some(to)),
             _ => {}
         }
+        self.triggers.suspend(&self.connection, step.table())?;
         self.known.shared.alter(&self.connection, step)
     }
 
     fn drop_table(&mut self, table: &str, is_right: bool) -> Result<()> {
         self.known.keys.renamed(table, None);
+        self.triggers.suspend(&self.connection, table)?;
         self.known.shared.drop_table(&self.connection, table, is_right)
     }
 

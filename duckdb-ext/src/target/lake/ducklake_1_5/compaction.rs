@@ -37,7 +37,7 @@ pub fn start_over<T>(
     }
     let session = &lake.connection.session;
     let retries = session.value("SELECT current_setting('ducklake_max_retry_count')::VARCHAR")?;
-    session.run("SET SESSION ducklake_max_retry_count = 0")?;
+    session.set("ducklake_max_retry_count", 0)?;
     let mut attempts = ATTEMPTS;
     let outcome = loop {
         attempts -= 1;
@@ -46,7 +46,7 @@ pub fn start_over<T>(
             outcome => break outcome.and_then(|(done, ended)| ended.map(|()| done)),
         }
     };
-    session.run(&format!("SET SESSION ducklake_max_retry_count = {}", retries.unwrap_or_default()))?;
+    session.set("ducklake_max_retry_count", retries.unwrap_or_default())?;
     outcome
 }
 

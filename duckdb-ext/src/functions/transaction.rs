@@ -1,0 +1,43 @@
+//! Detects a caller that is in an explicit transaction.
+
+use std::sync::OnceLock;
+
+use crate::error::Result;
+use crate::host::{Caller, Field, Function, Kind};
+use crate::instance::Instance;
+
+/// Lists the bytes of the caller's connection that may be its auto-commit flag.
+pub static FLAGS: Function<Instance> = Function {
+    name: "_maniac_flags",
+    parameters: &[],
+    columns: &[("byte", Kind::Integer), ("is_set", Kind::Boolean)],
+    is_long: |_, _| false,
+    start: |_, args| {
+        let caller = args.caller;
+        let flags = caller
+            .flag_offsets()
+            .filter_map(move |offset| Some((offset, caller.byte_at(offset).filter(|byte| *byte <= 1)?)));
+        Ok(Box::new(flags.map(|(offset, flag)| Ok(vec![Field::Integer(offset as i64), Field::Boolean(flag == 1)]))))
+    },
+};
+
+/// Returns true if the caller is known to have run BEGIN.
+pub fn is_open(instance: &Instance, caller: Caller) -> Result<bool> {
+    static AUTO_COMMIT: OnceLock<Option<usize>> = OnceLock::new();
+    let offset = match AUTO_COMMIT.get() {
+        Some(offset) => *offset,
+        None => locate_flag(instance).map(|offset| *AUTO_COMMIT.get_or_init(|| offset))?,
+    };
+    Ok(offset.is_some_and(|offset| caller.byte_at(offset) == Some(0)))
+}
+
+/// Finds the only flag that BEGIN clears.
+fn locate_flag(instance: &Instance) -> Result<Option<usize>> {
+    let session = instance.sessions.lease()?;
+    let mut flags = session.query("SELECT byte::VARCHAR FROM _maniac_flags() WHERE is_set")?;
+    session.run("BEGIN")?;
+    let cleared = session.query("SELECT byte::VARCHAR FROM _maniac_flags() WHERE NOT is_set");
+    let cleared = session.run("ROLLBACK").and(cleared)?;
+    flags.retain(|flag| cleared.contains(flag));
+    Ok(if let [Some(offset)] = flags.concat().as_slice() { offset.parse().ok() } else { None })
+}
