@@ -54,6 +54,9 @@ pub enum Error {
     /// A table can't be shown as its mapping says.
     #[error("the mapping of table {table} doesn't fit: {key}: {message}")]
     Mapping { table: String, key: String, message: String },
+    /// A table might reveal a column that a mapping conceals.
+    #[error("table {table} is held back: {reason}")]
+    HeldBack { table: String, reason: String },
 }
 
 impl Error {
@@ -65,6 +68,14 @@ impl Error {
     pub fn is_final(&self) -> bool {
         use Error::{Expired, Gone, Newer, Overtaken};
         matches!(self, Overtaken(_) | Gone(_) | Expired(_) | Newer(_)) || self.is_about_a_value()
+    }
+
+    /// Returns the source table that this error stops, if the other tables can continue.
+    pub fn stopped_table(&self) -> Option<&str> {
+        match self {
+            Error::Mapping { table, .. } | Error::HeldBack { table, .. } => Some(table),
+            _ => None,
+        }
     }
 
     pub fn is_interrupt(&self) -> bool {

@@ -15,6 +15,7 @@
 //! `target`, `sessions`, `config`, `host`, `schema`, `source`.
 
 mod apply;
+mod backoff;
 mod branches;
 mod config;
 mod entry;

@@ -10,6 +10,7 @@ use super::copy_cost::CopyCosts;
 use super::placement::Placement;
 use super::shadow::Building;
 use super::views::{OfferedView, Views};
+use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::load::copy::{Copied, Tally, copy_table};
 use crate::load::rejects::{self, Rejects};
@@ -116,6 +117,8 @@ pub struct Applier {
     pub(super) copy_costs: CopyCosts,
     pub(super) mapped: Arc<Mapped>,
     pub(super) building: Building,
+    /// Schedules the next attempt to restart stopped tables.
+    pub(super) restart: Backoff,
     /// Of the lake of a tiered mirror.
     pub(super) placement: Option<Placement>,
 }
@@ -183,7 +186,7 @@ impl Applier {
     /// Does the steps of the order. Errors name the step; what was done before it stays done.
     pub fn maintain(&mut self, order: &Order) -> Result<Vec<Done>> {
         self.make_sure()?;
-        let others = [self.maintained.tables(), self.histories(), self.tables_beside()].concat();
+        let others = [self.maintained.tables(), self.histories(), self.tables_beside(), self.backup_tables()?].concat();
         self.writer.maintain(order, self.terms.upkeep.keep, (&self.tables, &others), self.version)
     }
 
@@ -226,6 +229,14 @@ impl Applier {
     fn apply_whole(&mut self, commits: &[Commit]) -> Result<Applied> {
         let Some(last) = commits.last() else { return Ok(Applied::default()) };
         let to = last.version;
+        let mut changed = commits
+            .iter()
+            .flat_map(|commit| commit.tables.iter().map(|changes| &changes.table).chain(commit.unfollowed()));
+        if !self.mapped.stopped.is_empty()
+            && changed.any(|table| self.mapped.stopped.contains_key(&table.to_ascii_lowercase()))
+        {
+            self.restart.schedule();
+        }
         let changes_schema = commits.iter().any(|commit| commit.schema.is_some());
         let rows = if changes_schema { Vec::new() } else { net(commits) };
         self.maintained.add_indexes(self.writer.connection());
@@ -292,7 +303,7 @@ impl Applier {
                         continue;
                     }
                     let is_whole = !changes_schema || commits.len() == 1;
-                    if let Error::Mapping { table, .. } = &error
+                    if let Some(table) = error.stopped_table()
                         && is_whole
                         && learnt.failed.insert(table.to_ascii_lowercase(), error.to_string()).is_none()
                     {

@@ -11,6 +11,7 @@ use super::configured::Mapped;
 use super::copy_cost::CopyCosts;
 use super::over::{Forked, Over};
 use super::placement::Placement;
+use super::predecessor::Predecessor;
 use super::shadow::Building;
 use super::views::Views;
 use super::{Applier, FailedMappings};
@@ -37,6 +38,7 @@ struct Start<'a> {
     /// The newest version, unless it is this one.
     at: Option<Version>,
     over: Option<&'a Over>,
+    predecessor: Option<&'a Predecessor>,
     /// The caller has given the mappings, and can mend them. Otherwise they are another mirror's.
     has_own_mappings: bool,
 }
@@ -56,25 +58,8 @@ pub struct Choices {
     pub over: Option<ForkTables>,
     /// To the other half, if this is one of a tiered mirror. The lake is attached first.
     pub link: Option<Arc<Link>>,
-    /// Of the lake of a tiered mirror: the hot half, whose choices count if only that is there.
-    pub hot: Option<Target>,
-}
-
-impl Choices {
-    /// Takes what is left open from the hot half, and gives its mappings unless others are chosen. A new lake must not get
-    /// what the mirror leaves out.
-    fn inherit(&mut self, session: &Session, hot: &Target) -> Result<Option<Mapped>> {
-        let (_, Some(state)) = state::find(session, hot)? else { return Ok(None) };
-        if self.selection.is_all() {
-            self.selection = state.selection;
-        }
-        self.on_mismatch = self.on_mismatch.or(Some(state.on_mismatch));
-        let mapped = Mapped::find(session, hot)?.filter(|_| self.config.is_none());
-        Ok(mapped.map(|Mapped { config, stopped, .. }| {
-            let config = Config { tables: config.tables.without_histories(), ..Config::default() };
-            Mapped { config, stopped, evolutions: Vec::new() }
-        }))
-    }
+    /// Recopy all tables, also if the source is not the one that they were copied from.
+    pub resync: bool,
 }
 
 /// Forks the tables of another mirror that are selected.
@@ -93,10 +78,15 @@ impl Applier {
         progress: Progress,
     ) -> Result<(Applier, Vec<Attached>)> {
         let (schema_exists, state) = session.look_around(|session| state::find(session, &target))?;
-        let as_in_hot = match choices.hot.take().filter(|_| state.is_none()) {
-            Some(hot) => session.look_around(|session| choices.inherit(session, &hot))?,
-            None => None,
-        };
+        let predecessor = (state.is_none() && choices.over.is_none())
+            .then(|| session.look_around(|session| Predecessor::find(session, &target, &source.identity())));
+        let predecessor = predecessor.transpose()?.flatten();
+        if let Some(Predecessor { state, .. }) = &predecessor {
+            if choices.selection.is_all() {
+                choices.selection = state.selection.clone();
+            }
+            choices.on_mismatch = choices.on_mismatch.or(Some(state.on_mismatch));
+        }
         let on_mismatch = choices.on_mismatch.or(state.as_ref().map(|state| state.on_mismatch)).unwrap_or_default();
         let upkeep = choices.upkeep;
         let stored = match (&state, &choices.config) {
@@ -127,6 +117,7 @@ impl Applier {
             copy_costs: CopyCosts::default(),
             mapped: Arc::<Mapped>::default(),
             building: Building::default(),
+            restart: Default::default(),
             placement,
         };
         let attached = match state {
@@ -135,7 +126,8 @@ impl Applier {
                 applier.read_config()?;
                 let Connection { session, target, .. } = applier.writer.connection();
                 applier.views = session.look_around(|session| Views::find(session, target))?;
-                let attached = applier.resume(&state, upkeep, progress)?;
+                let attached = applier.resume(&state, upkeep, choices.resync, progress)?;
+                applier.adopt_backup(progress)?;
                 match choices.config {
                     Some(config) if config != *applier.config() => {
                         applier.configure_ahead(config, progress)?;
@@ -145,13 +137,9 @@ impl Applier {
                 }
             }
             None => {
-                let has_own_mappings =
-                    as_in_hot.is_none() && choices.config.as_ref().is_some_and(|config| !config.tables.is_empty());
-                let in_lake = flushed.as_ref().filter(|_| choices.config.is_none());
-                let as_in_lake = in_lake.map(|lake| Config { tables: lake.mappings.clone(), ..Config::default() });
-                let config = choices.config.or(as_in_lake).unwrap_or_default();
-                applier.mapped = Arc::new(as_in_hot.unwrap_or(Mapped { config, ..Mapped::default() }));
-                in_lake.map_or(Ok(()), |lake| applier.stop_misfits(lake.version))?;
+                let has_own_mappings = choices.config.as_ref().is_some_and(|config| !config.tables.is_empty());
+                let has_config = choices.config.is_some();
+                applier.mapped = Arc::new(Mapped { config: choices.config.unwrap_or_default(), ..Mapped::default() });
                 let forked = choices.over.map(|fork| fork(&applier.terms.selection)).transpose()?;
                 let over = match forked {
                     Some(forked) => applier.begin_over(forked, choices.on_mismatch)?,
@@ -163,7 +151,15 @@ impl Applier {
                 };
                 // What differs from another mirror is known of one version, and so is what the lake has.
                 let at = over.as_ref().map(Over::at).or(flushed.map(|flushed| flushed.version));
-                let start = Start { at, over: over.as_ref(), has_own_mappings };
+                let at = match &predecessor {
+                    Some(found) => Some(applier.inherit(
+                        &found.definition,
+                        !has_config,
+                        at.map_or_else(|| applier.source.head(), Ok)?,
+                    )?),
+                    None => at,
+                };
+                let start = Start { at, over: over.as_ref(), predecessor: predecessor.as_ref(), has_own_mappings };
                 let copied = applier.copy_first(schema_exists || made, start, turn, progress);
                 if copied.is_err() && made {
                     let _turn = turn.map(Mutex::lock);
@@ -215,8 +211,8 @@ impl Applier {
 
     fn first_copy(&mut self, schema_exists: bool, start: Start<'_>, progress: Progress) -> Result<Vec<Attached>> {
         let at = start.at.map_or_else(|| self.source.head(), Ok)?;
-        let failed = self.stopped_before_copy();
-        let tables = self.fresh_tables(at, &failed, start.has_own_mappings)?;
+        self.follow_missed_migrations(at)?;
+        let tables = self.fresh_tables(at, &FailedMappings::new(), start.has_own_mappings)?;
         if tables.is_empty() {
             self.refuse_empty_choice(at)?;
         }
@@ -233,16 +229,12 @@ impl Applier {
         if *self.config() != Config::default() {
             self.write_config()?;
         }
+        start.predecessor.map_or(Ok(()), |predecessor| self.inherit_histories(predecessor))?;
         self.copy_all(tables, at, start.over, progress)
     }
 
-    /// Mappings that were taken over from another mirror, and don't fit.
-    fn stopped_before_copy(&self) -> FailedMappings {
-        self.mapped.stopped.iter().map(|(table, stopped)| (table.clone(), stopped.reason.clone())).collect()
-    }
-
     /// Fails if there are tables, of which none was chosen.
-    fn refuse_empty_choice(&self, at: Version) -> Result<()> {
+    pub(super) fn refuse_empty_choice(&self, at: Version) -> Result<()> {
         let names: Vec<String> = self.source.tables(at)?.into_iter().map(|table| table.name).collect();
         match names.is_empty() {
             true => Ok(()),
@@ -254,26 +246,26 @@ impl Applier {
         }
     }
 
-    /// The source's tables that the mirror has, as it makes them. Mapped tables whose mappings fail stop, unless the mirror is new.
-    /// Of two tables with one name, one gets a number, unless `refuses_clashes`.
-    pub(super) fn fresh_tables(
-        &mut self,
-        at: Version,
-        failed: &FailedMappings,
-        refuses_clashes: bool,
-    ) -> Result<Tables> {
+    /// Returns the selected tables as the mirror creates them. A table whose mapping fails stops, and
+    /// a name that is taken gets a number. With `is_strict`, both are errors.
+    pub(super) fn fresh_tables(&mut self, at: Version, failed: &FailedMappings, is_strict: bool) -> Result<Tables> {
         self.source.check_readable(at, self.wanted())?;
-        let (reserved, is_new) = (self.writer.connection().target.reserved_names(), self.version == Version(0));
+        let reserved = self.writer.connection().target.reserved_names();
         let (mut forms, mut others) = (Vec::new(), Vec::new());
         for source in self.selected(at)? {
             if let Some(reason) = failed.get(&source.name.to_ascii_lowercase()) {
                 self.stop(&source.name, &source.name, reason);
                 continue;
             }
-            match self.form(&source, None) {
+            let form = self.form(&source, None);
+            if form.is_ok() {
+                self.accept(&source);
+                self.drop_stopped(&source.name)?;
+            }
+            match form {
                 Ok(Some(form)) => forms.push(form),
                 Ok(None) => others.push(source),
-                Err(error @ Error::Mapping { .. }) if !is_new => {
+                Err(error) if !is_strict && error.stopped_table().is_some() => {
                     self.stop(&source.name, &source.name, &error.to_string());
                 }
                 Err(error) => return Err(error),
@@ -286,7 +278,7 @@ impl Applier {
         for form in forms {
             let is_taken = others.iter().any(|other| other.name.eq_ignore_ascii_case(&form.name));
             let name = tables.names().claim(&form.name);
-            if refuses_clashes && (is_taken || name != form.name) {
+            if is_strict && (is_taken || name != form.name) {
                 return Err(name_taken(form));
             }
             tables.add(MirrorTable { name, ..form });

@@ -204,6 +204,8 @@ impl Applier {
         let (mut copies, mut altered) = (HashSet::new(), false);
         for commit in commits {
             let mut changes = self.selected_changes(commit.schema.as_deref().unwrap_or_default());
+            let successors = self.follow_migration(&mut changes, commit.version)?;
+            let before = successors.iter().any(|(old, new)| old != new).then(|| self.tables.clone());
             let mapped = self.map_changes(&mut changes, &learnt.failed)?;
             self.keep_taken_names(&changes);
             // Rejects name tables and columns, and are right again after a copy.
@@ -220,6 +222,7 @@ impl Applier {
             }
             altered |= !steps.is_empty();
             steps.iter().try_for_each(|step| self.make(step))?;
+            before.map_or(Ok(()), |before| self.note_renames(&before, successors))?;
             let is_copied = |name: &str| copies.contains(&name.to_ascii_lowercase());
             commit.tables.iter().filter(|changes| !is_copied(&changes.table)).for_each(|changes| nets.add(changes));
             unfollowed.extend(commit.unfollowed().map(String::as_str).filter(|name| !is_copied(name)));

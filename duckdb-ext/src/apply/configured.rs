@@ -9,27 +9,36 @@ use crate::config::{Config, Document};
 use crate::error::{Error, Result};
 use crate::host::Session;
 use crate::materialized::{OLD, SHADOW};
-use crate::schema::Mapping;
+use crate::schema::{Lineage, Mapping};
 use crate::source::now_ms;
 use crate::target::{Target, state};
 
 /// What was configured for a mirror, and the mapped tables that have stopped, by their names in the source in lower case.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Mapped {
+    #[serde(skip)]
     pub config: Config,
     pub stopped: BTreeMap<String, Stopped>,
     /// The last one of each table that has had one, from old to new.
+    #[serde(skip)]
     pub evolutions: Vec<Evolution>,
+    pub lineage: Lineage,
+    /// Inherited histories already have the changes up to this version.
+    pub histories_at: u64,
+    /// No new row of a history is older than this, in ms since 1970: the time of the last resync.
+    pub resynced_ms: i64,
 }
 
 impl Mapped {
     /// What is stored with a mirror.
     pub fn find(session: &Session, target: &Target) -> Result<Option<Mapped>> {
         let Some((config, stopped)) = state::read_config(session, target)? else { return Ok(None) };
-        let stopped = serde_json::from_str(&stopped).map_err(Error::source)?;
+        // Older mirrors have stored only the stopped tables.
+        let older = |_| serde_json::from_str(&stopped).map(|stopped| Mapped { stopped, ..Mapped::default() });
+        let stored: Mapped = serde_json::from_str(&stopped).or_else(older).map_err(Error::source)?;
         let evolutions = state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
         let evolutions = evolutions.transpose().map_err(Error::source)?.unwrap_or_default();
-        Ok(Some(Mapped { config: Document::stored(&config).read()?, stopped, evolutions }))
+        Ok(Some(Mapped { config: Document::stored(&config).read()?, evolutions, ..stored }))
     }
 }
 

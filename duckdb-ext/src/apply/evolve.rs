@@ -279,6 +279,9 @@ impl Applier {
             applier.tables.add(table);
             applier.tables.place(source).map_or(Ok(()), |place| applier.record(place, at, None))?;
             Arc::make_mut(&mut applier.mapped).config.tables.set(source, evolution.mapping.clone());
+            applier.start_lineage(at)?;
+            applier.selected(at)?.iter().filter(|table| table.name == *source).for_each(|table| applier.accept(table));
+            applier.note_renames(&stored, [(source, source)])?;
             let Connection { session, target, .. } = applier.writer.connection();
             state::write_tables(session, target, &stored, &applier.tables)?;
             applier.maintained.finish(&mut *applier.writer, &applier.tables, true).map(drop)

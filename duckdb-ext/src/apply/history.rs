@@ -11,6 +11,8 @@
 //! What is new is found by comparing the mapped table with the rows that are valid in its history: of the changed keys, or all of
 //! them after a copy.
 
+use std::sync::Arc;
+
 use maniac_base::Version;
 
 use super::Applier;
@@ -64,7 +66,11 @@ impl Applier {
         let (ended, _) = end_of(kept);
         let Connection { session, target, .. } = self.writer.connection();
         // Somebody may have dropped it.
-        let changed = changed.filter(|_| columns(session, &target.catalog, &target.schema, name).is_some());
+        let exists = columns(session, &target.catalog, &target.schema, name).is_some();
+        if exists && at.0 < self.mapped.histories_at {
+            return Ok(());
+        }
+        let changed = changed.filter(|_| exists);
         self.writer.choose_view_storage(table.has_fractions())?;
         if changed.is_none() {
             self.writer.pin_schema();
@@ -137,12 +143,34 @@ impl Applier {
         let has_stopped =
             |name: &String| self.mapped.stopped.values().any(|stopped| stopped.table.as_ref() == Some(name));
         let gone = before.unlike(&self.tables).filter(|table| self.tables.place(&table.source).is_none());
-        let gone = gone.filter(|table| !has_stopped(&table.name)).filter_map(|table| table.history().cloned());
+        let gone = gone
+            .filter(|table| !has_stopped(&table.name))
+            .filter_map(|table| mapped.config.tables.get(&table.source)?.history().ok()?);
         let stopped = mapped.stopped.iter().filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
         let stopped = stopped.filter_map(|(source, _)| mapped.config.tables.get(source)?.history().ok()?);
         // It may have gone on under another name.
         let mut ended = gone.chain(stopped).filter(|history| !self.histories().contains(&history.name));
         ended.try_for_each(|history| self.end_history(&history, at))
+    }
+
+    /// Moves the changes after `common`, which a restored store no longer has, to the version `at`.
+    /// Their rows keep their times, and are valid at no version.
+    pub(super) fn abandon_versions(&mut self, common: Version, at: Version) -> Result<()> {
+        let mapped = Arc::make_mut(&mut self.mapped);
+        (mapped.histories_at, mapped.resynced_ms) = (0, now_ms());
+        self.writer.choose_view_storage(true)?;
+        let Connection { session, target, .. } = self.writer.connection();
+        for History { name, has_versions } in
+            self.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?)
+        {
+            let versions: &[_] = if has_versions { &["from_version", "to_version"] } else { &["deleted_version"] };
+            for column in versions.iter().filter(|_| columns(session, &target.catalog, &target.schema, &name).is_some())
+            {
+                session
+                    .run(&format!("UPDATE {} SET {column} = {at} WHERE {column} > {common}", target.table(&name)))?;
+            }
+        }
+        self.writer.choose_view_storage(false)
     }
 
     fn end_history(&self, history: &History, at: Version) -> Result<()> {
@@ -167,7 +195,7 @@ impl Applier {
             Err(Error::Forgotten(_)) => None,
             pending => pending?.1,
         };
-        Ok(format!("make_timestamp({})", time.unwrap_or_else(now_ms).saturating_mul(1000)))
+        Ok(format!("make_timestamp({})", time.unwrap_or_else(now_ms).max(self.mapped.resynced_ms).saturating_mul(1000)))
     }
 
     /// Gives the columns by which a history finds its rows the names that they have in the table now.

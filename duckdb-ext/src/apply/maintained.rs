@@ -72,11 +72,14 @@ impl Applier {
 
     /// How long until a view is to be computed anew without any change of rows.
     pub fn next_refresh(&self) -> Option<Duration> {
-        self.maintained.next_refresh()
+        self.maintained.next_refresh().into_iter().chain(self.restart.remaining()).min()
     }
 
-    /// Computes those views anew whose time has come.
+    /// Recomputes the views, and restarts the tables, that are due.
     pub fn refresh_maintained(&mut self) -> Result<()> {
+        if self.restart.take_due() {
+            self.restart_stopped()?;
+        }
         self.maintained.refresh();
         self.finish_maintained(false)
     }

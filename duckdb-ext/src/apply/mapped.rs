@@ -9,10 +9,8 @@
 //! A table that has stopped keeps the rows that it had. It is not among the applier's tables, and is made anew when its mapping
 //! fits again.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-
-use maniac_base::Version;
 
 use super::applier::Doubt;
 use super::attach::Progress;
@@ -112,8 +110,8 @@ impl Applier {
             };
             (self.tables, self.mapped, self.version) = (tables, mapped, version);
             let is_of_view = self.maintained.undo(&views, &error);
-            let is_of_mapping = match &error {
-                Error::Mapping { table, .. } if !asked(table, self.mappings()) => {
+            let is_of_mapping = match error.stopped_table() {
+                Some(table) if !asked(table, self.mappings()) => {
                     failed.insert(table.to_ascii_lowercase(), error.to_string()).is_none()
                 }
                 _ => false,
@@ -129,25 +127,34 @@ impl Applier {
         self.writer.pin_schema();
         let stored = self.tables.clone();
         let former = std::mem::replace(&mut Arc::make_mut(&mut self.mapped).config, config).tables;
-        let mut made = Vec::new();
-        for source in self.selected(self.version)? {
+        let (mut made, sources) = (Vec::new(), self.selected(self.version)?);
+        self.start_lineage(self.version)?;
+        self.drop_all_but(&sources)?;
+        for source in sources {
             let differs = self.mappings().get(&source.name) != former.get(&source.name);
             let key = source.name.to_ascii_lowercase();
             if let Some(reason) = failed.get(&key) {
                 self.stop(&source.name, &source.name, reason);
                 continue;
             }
-            if !differs && !self.mapped.stopped.contains_key(&key) {
+            if differs {
+                self.accept(&source);
+            } else if self.tables.place(&key).is_some() {
                 continue;
             }
             match self.form(&source, None) {
                 Ok(form) => made.push((source, form)),
-                Err(Error::Mapping { .. }) if !differs => {}
+                Err(error) if !differs && error.stopped_table().is_some() => {
+                    if !self.mapped.stopped.contains_key(&key) {
+                        self.stop(&key, &key, &error.to_string());
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
         // All of them first: tables may change names with each other.
         for (source, _) in &made {
+            self.accept(source);
             self.drop_stopped(&source.name)?;
             if let Some(table) = self.tables.take(&source.name) {
                 self.drop_named(&table.name)?;
@@ -167,7 +174,9 @@ impl Applier {
             let copied = self.copy_at(place, self.version, &|tally| progress(&name, tally))?;
             attached.push(Attached { table: name, copied });
         }
-        state::settle(self.writer.connection(), self.version, false)?;
+        self.note_renames(&stored, stored.iter().map(|table| (&*table.source, &*table.source)))?;
+
+        state::rebase(self.writer.connection(), self.version, &self.terms.selection)?;
         let Connection { session, target, .. } = self.writer.connection();
         state::write_tables(session, target, &stored, &self.tables)?;
         self.write_config()?;
@@ -179,7 +188,11 @@ impl Applier {
     /// A table of the source in the form that its mapping gives it, if it has one; its name is not claimed yet.
     pub(super) fn form(&self, source: &SourceTable, former: Option<&MirrorTable>) -> Result<Option<MirrorTable>> {
         let Connection { session, target, .. } = self.writer.connection();
-        form(session, target, self.mappings(), source, former)
+        let form = form(session, target, self.mappings(), source, former)?;
+        match self.mapped.lineage.leak(self.mappings(), source) {
+            Some(reason) => Err(Error::HeldBack { table: source.name.clone(), reason }),
+            None => Ok(form),
+        }
     }
 
     /// Claims the name that a mapping gives to its table.
@@ -229,20 +242,23 @@ impl Applier {
         changes: &mut Vec<TableChange>,
         failed: &FailedMappings,
     ) -> Result<HashMap<String, MirrorTable>> {
-        self.end_evolutions_of_renamed(changes)?;
         let mut forms = HashMap::new();
         if self.mappings().is_empty() {
             return Ok(forms);
-        }
-        if let Some(renamed) = self.mappings().renamed(changes) {
-            Arc::make_mut(&mut self.mapped).config.tables = renamed;
         }
         // A table that was made anew in one commit comes as two changes: what was there goes first.
         changes.sort_by_key(|change| change.after.is_some());
         for change in std::mem::take(changes) {
             let reason = change.after.as_ref().and_then(|after| failed.get(&after.name.to_ascii_lowercase()));
             if let (Some(reason), Some(after)) = (reason, &change.after) {
-                self.stop(change.before.as_deref().unwrap_or(&after.name), &after.name, reason);
+                match change.before.as_deref().or(self.mappings().get(&after.name).map(|_| after.name.as_str())) {
+                    Some(before) => self.stop(before, &after.name, reason),
+                    // A new table that is held back does not keep the rows of an earlier one with its name.
+                    None => {
+                        let stopped = Stopped { table: None, reason: reason.clone() };
+                        Arc::make_mut(&mut self.mapped).stopped.insert(after.name.to_ascii_lowercase(), stopped);
+                    }
+                }
                 continue;
             }
             if let Some(before) = &change.before {
@@ -256,6 +272,7 @@ impl Applier {
             if let Some(form) = self.form(after, former.map(|place| &*self.tables[place]))? {
                 forms.insert(after.name.to_ascii_lowercase(), form);
             }
+            self.accept(after);
         }
         Ok(forms)
     }
@@ -268,12 +285,30 @@ impl Applier {
         stopped.insert(after.to_ascii_lowercase(), Stopped { table, reason: reason.to_string() });
     }
 
-    /// Before the first copy: stops the tables that mappings of another mirror don't fit.
-    pub(super) fn stop_misfits(&mut self, at: Version) -> Result<()> {
-        for source in self.selected(at)? {
-            if let Err(error @ Error::Mapping { .. }) = self.form(&source, None) {
-                self.stop(&source.name, &source.name, &error.to_string());
-            }
+    /// Drops the tables, stopped or not, that are not among `sources`.
+    pub(super) fn drop_all_but(&mut self, sources: &[SourceTable]) -> Result<()> {
+        let kept: HashSet<String> = sources.iter().map(|source| source.name.to_ascii_lowercase()).collect();
+        let known = self
+            .tables
+            .iter()
+            .map(|table| table.source.to_ascii_lowercase())
+            .chain(self.mapped.stopped.keys().cloned());
+        for source in known.filter(|source| !kept.contains(source)).collect::<Vec<_>>() {
+            self.drop_stopped(&source)?;
+            self.tables.take(&source).map_or(Ok(()), |table| self.drop_named(&table.name))?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the stopped tables whose mappings fit, since the rows that stopped them may be gone.
+    pub(super) fn restart_stopped(&mut self) -> Result<()> {
+        let may_restart =
+            |source: &SourceTable| self.tables.place(&source.name).is_none() && self.form(source, None).is_ok();
+        if self.selected(self.version)?.iter().any(may_restart) {
+            self.configure(self.config().clone(), &|_, _| ())?;
+        }
+        if self.mapped.stopped.is_empty() {
+            self.restart = Default::default();
         }
         Ok(())
     }
@@ -300,7 +335,7 @@ impl Applier {
     pub(super) fn write_config(&mut self) -> Result<()> {
         self.writer.pin_schema();
         let Connection { session, target, .. } = self.writer.connection();
-        let stopped = serde_json::to_string(&self.mapped.stopped).map_err(Error::source)?;
+        let stopped = serde_json::to_string(&*self.mapped).map_err(Error::source)?;
         state::write_config(session, target, &self.mapped.config.to_text(), &stopped)?;
         self.writer.pin_schema();
         Ok(())

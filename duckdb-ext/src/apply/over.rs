@@ -10,7 +10,7 @@ use crate::load::copy::Copied;
 use crate::load::transform::transform;
 use crate::load::whole_rows::complete;
 use crate::materialized::MaintainedViews;
-use crate::schema::{Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
+use crate::schema::{Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
 use crate::source::{Commit, Identity, Row};
 use crate::target::netting::{Net, Nets};
 use crate::target::upsert::Outcome;
@@ -26,6 +26,7 @@ pub struct Forked {
     selection: Selection,
     on_mismatch: OnMismatch,
     mappings: Mappings,
+    lineage: Lineage,
     views: MaintainedViews,
     tables: Vec<(MirrorTable, Fork)>,
     /// Until it is dropped, the forks stay though nobody reads them.
@@ -79,6 +80,7 @@ impl Applier {
             selection,
             on_mismatch: self.terms.on_mismatch,
             mappings: self.mappings().clone(),
+            lineage: self.lineage().clone(),
             views: self.maintained.as_queries(&self.writer.connection().target),
             tables,
             _begun: begun,
@@ -96,24 +98,16 @@ impl Applier {
         (self.terms.selection, self.terms.on_mismatch) = (forked.selection.clone(), forked.on_mismatch);
         let head = self.source.head()?;
         if self.mappings().is_empty() {
-            for (table, mapping) in self.mappings_of(&forked, head)?.iter() {
+            for (table, mapping) in forked.mappings.iter() {
                 // Its name in another schema is taken.
                 Arc::make_mut(&mut self.mapped).config.tables.set(table, Mapping { schema: None, ..mapping.clone() });
             }
-            self.stop_misfits(head)?;
+            Arc::make_mut(&mut self.mapped).lineage = forked.lineage.clone();
+            self.move_mappings(&self.source.renamed((&forked.of, forked.version), head)?);
         }
         self.maintained = forked.views.clone();
         let differing = self.source.differing((&forked.of, forked.version), head, MOST_DIFFERING)?;
         Ok(differing.map(|differing| Over { forked, differing }))
-    }
-
-    /// The other mirror's mappings, by the names that their tables have on this branch.
-    fn mappings_of(&self, forked: &Forked, head: Version) -> Result<Mappings> {
-        let tables = self.source.tables(head)?;
-        let mut renamed = self.source.renamed((&forked.of, forked.version), head)?;
-        // Another table that has the old name now keeps the mapping.
-        renamed.retain(|change| tables.iter().all(|table| Some(&table.name) != change.before.as_ref()));
-        Ok(forked.mappings.renamed(&renamed).unwrap_or_else(|| forked.mappings.clone()))
     }
 
     /// Makes a table over the other mirror's, if that has it in the same form.

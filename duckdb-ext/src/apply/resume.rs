@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use maniac_base::Version;
+
 use super::applier::Doubt;
 use super::attach::Progress;
 use super::current::counted;
@@ -11,7 +13,7 @@ use crate::load::copy::Attached;
 use crate::load::rejects::Rejects;
 use crate::materialized::Functions;
 use crate::schema::renew;
-use crate::source::Identity;
+
 use crate::target::state::{self, State};
 use crate::target::{
     Connection, MaintenanceChange, Owner, Target, is_alive, may_live, shown_time, shown_version, upsert,
@@ -25,35 +27,28 @@ impl Applier {
         &mut self,
         state: &State,
         upkeep: MaintenanceChange,
+        resync: bool,
         progress: Progress,
     ) -> Result<Vec<Attached>> {
         let Connection { session, target, owner, branch, .. } = self.writer.connection();
-        let shown = target.shown();
-        check_source(target, state, branch)?;
         self.version = shown_version(session, target, branch, state)?.unwrap_or(state.version);
-        let head = self.source.head()?;
-        if self.version > head {
-            return Err(Error::input(format!(
-                "{shown} shows version {} and {} is at {head}: the store is older than its mirror. Drop the schema \
-                 {shown} to copy it anew",
-                self.version, branch.location
-            )));
+        let common = match divergence(self.writer.connection(), state, self.version)? {
+            Some((_, reason)) if !resync => {
+                return Err(Error::input(format!(
+                    "{} {reason}. Attach it with resync := true, which recopies its tables and keeps its mappings, \
+                     histories and views, or choose another schema with schema := '...'",
+                    target.shown()
+                )));
+            }
+            diverged => diverged.map(|(common, _)| common),
+        };
+        if self.terms.selection.is_all() {
+            self.terms.selection = state.selection.clone();
         }
-        if shown_time(session, target, branch, state)?.is_some_and(|time| self.source.lacks_commit(time)) {
-            return Err(Error::input(format!(
-                "{shown} shows a version {} that {} does not have: the store went back to a backup, and has another history \
-                 since. Drop the schema {shown} to copy it anew",
-                self.version, branch.location
-            )));
+        let has_new_selection = self.terms.selection != state.selection;
+        if has_new_selection && self.selected(self.source.head()?)?.is_empty() {
+            self.refuse_empty_choice(self.source.head()?)?;
         }
-        if !self.terms.selection.is_all() && self.terms.selection != state.selection {
-            return Err(Error::input(format!(
-                "{shown} was made with other tables ({}): leave tables and exclude out to go on with those, choose another \
-                 schema with schema := '...', or drop that one",
-                state.selection.to_text()
-            )));
-        }
-        self.terms.selection = state.selection.clone();
         self.terms.upkeep = upkeep.of(state.upkeep);
         check_rival(target, state, owner)?;
         self.read_tables()?;
@@ -70,12 +65,15 @@ impl Applier {
         })?;
         let Connection { session, target, .. } = self.writer.connection();
         self.rejects = Rejects::open(session, target)?;
+        if resync {
+            return self.start_over(common, progress);
+        }
         // Only now can nobody else move it any more.
         self.doubt.raise();
         match self.make_sure() {
             Err(Error::Expired(_)) => {
                 self.doubt = Doubt::None;
-                return self.start_over(progress);
+                return self.start_over(None, progress);
             }
             sure => sure?,
         }
@@ -83,14 +81,14 @@ impl Applier {
         if damage.memory || damage.rejects {
             let copied = self.stopping(&|_, _| false, |applier, failed| {
                 applier.renew_own_tables(true, true)?;
-                applier.copy_again(failed, progress)
+                applier.copy_again(None, failed, progress)
             })?;
             self.writer.changed_tables(self.version);
             return Ok(copied);
         }
         let sources = match self.selected(self.version) {
             // It was away for longer than the store keeps its past.
-            Err(Error::Forgotten(_)) => return self.start_over(progress),
+            Err(Error::Forgotten(_)) => return self.start_over(None, progress),
             sources => sources?,
         };
         let stored = self.tables.clone();
@@ -108,7 +106,10 @@ impl Applier {
             self.stopping(&|_, _| false, |applier, failed| applier.repair(&damaged, failed, &stored, progress))?;
             self.writer.changed_tables(self.version);
         }
-        if !self.mapped.stopped.is_empty() {
+        if has_new_selection {
+            self.source.check_readable(self.version, self.wanted())?;
+        }
+        if has_new_selection || !self.mapped.stopped.is_empty() {
             self.configure(self.config().clone(), progress)?;
         }
         self.counted()
@@ -151,29 +152,37 @@ impl Applier {
     }
 
     /// Copies all tables again into a mirror of which nobody can tell any more what it shows.
-    fn copy_again(&mut self, failed: &FailedMappings, progress: Progress) -> Result<Vec<Attached>> {
-        let at = self.source.head()?;
+    fn copy_again(
+        &mut self,
+        common: Option<Version>,
+        failed: &FailedMappings,
+        progress: Progress,
+    ) -> Result<Vec<Attached>> {
+        let (at, before, mapped) = (self.source.head()?, self.tables.clone(), self.mapped.clone());
         self.writer.pin_schema();
         let Connection { session, target, .. } = self.writer.connection();
         self.views.clear(session, target)?;
         self.maintained.clear(&mut *self.writer)?;
-        state::settle(self.writer.connection(), at, false)?;
+        state::rebase(self.writer.connection(), at, &self.terms.selection)?;
+        common.map_or(Ok(()), |common| self.abandon_versions(common, at))?;
+        let successors = self.follow_missed_migrations(at)?;
+        self.drop_all_but(&self.selected(at)?)?;
         let tables = self.fresh_tables(at, failed, false)?;
-        for table in tables.iter() {
-            self.drop_stopped(&table.source)?;
-        }
         for table in std::mem::take(&mut self.tables).iter() {
             self.writer.drop_table(&table.name, true)?;
         }
         if !self.mappings().is_empty() {
             self.write_config()?;
         }
-        self.copy_all(tables, at, None, progress)
+        let copied = self.copy_all(tables, at, None, progress)?;
+        self.note_renames(&before, successors)?;
+        self.end_histories(&before, &mapped, at).map(|()| copied)
     }
 
-    /// Copies all tables as they are now, in one transaction: the store does not keep what follows the version that they show.
-    fn start_over(&mut self, progress: Progress) -> Result<Vec<Attached>> {
-        let copied = self.stopping(&|_, _| false, |applier, failed| applier.copy_again(failed, progress))?;
+    /// Recopies all tables at the source's head, in one transaction. If the source has diverged from
+    /// the mirror, `common` is the last version that they share.
+    fn start_over(&mut self, common: Option<Version>, progress: Progress) -> Result<Vec<Attached>> {
+        let copied = self.stopping(&|_, _| false, |applier, failed| applier.copy_again(common, failed, progress))?;
         self.writer.changed_tables(self.version);
         Ok(copied)
     }
@@ -181,7 +190,7 @@ impl Applier {
     /// The same for a mirror that is attached.
     pub fn catch_up_by_copy(&mut self) -> Result<()> {
         // It may have been committed nevertheless.
-        self.start_over(&|_, _| ()).inspect_err(|_| self.doubt.raise())?;
+        self.start_over(None, &|_, _| ()).inspect_err(|_| self.doubt.raise())?;
         self.writer.learn(&self.tables)?;
         self.finish_maintained(true)?;
         self.note_views(true);
@@ -190,10 +199,24 @@ impl Applier {
     }
 }
 
-/// Fails if the mirror is one of another branch.
-fn check_source(target: &Target, state: &State, identity: &Identity) -> Result<()> {
+/// If the source lacks the mirror's `version`, returns their last common version and a description.
+fn divergence(connection: &Connection, state: &State, version: Version) -> Result<Option<(Version, String)>> {
+    let Connection { session, target, branch: identity, source, .. } = connection;
     if state.store == identity.store && state.branch_id == identity.branch_id {
-        return Ok(());
+        let (head, location) = (source.head()?, &identity.location);
+        let common = shown_time(session, target, identity, state)?.and_then(|time| source.diverged_at(version, time));
+        return Ok(match version > head {
+            true => Some((
+                common.unwrap_or(head),
+                format!("shows version {version} and {location} is at {head}: the store is older than its mirror"),
+            )),
+            false => common.map(|common| {
+                (
+                    common,
+                    format!("shows a version {version} that {location} does not have: the store went back to a backup"),
+                )
+            }),
+        });
     }
     let (was, now) = ((&state.branch, &state.location), (&identity.branch, &identity.location));
     let which = match (was == now, state.store == identity.store) {
@@ -203,10 +226,7 @@ fn check_source(target: &Target, state: &State, identity: &Identity) -> Result<(
         (true, false) => format!("a store that was at {} before, not the one that is there now", now.1),
         (false, _) => format!("branch {} of {}, not branch {} of {}", was.0, was.1, now.0, now.1),
     };
-    Err(Error::input(format!(
-        "{} mirrors {which}: choose another schema with schema := '...', or drop that one",
-        target.shown()
-    )))
+    Ok(Some((Version(0), format!("mirrors {which}"))))
 }
 
 /// Fails if another process applies the mirror, or may do so.

@@ -23,7 +23,7 @@ impl Applier {
     /// Has the hot half learn what the lake has now. Where a rule for a table fails, the others count nevertheless.
     pub fn survey(&mut self, occasion: Occasion) -> Result<()> {
         self.make_sure()?;
-        let (mappings, connection) = (self.mappings().clone(), self.writer.connection());
+        let connection = self.writer.connection();
         let Some(placement) = &mut self.placement else { return Ok(()) };
         let (Connection { session, target, .. }, link) = (connection, placement.link.clone());
         let snapshot = snapshot_showing(connection, self.version)?;
@@ -49,7 +49,7 @@ impl Applier {
             Occasion::Flush => Ok(()),
             _ => placement.decide(connection, &*self.source, &mut tables),
         };
-        link.publish(Survey { snapshot, version: self.version, mappings, tables });
+        link.publish(Survey { snapshot, version: self.version, tables });
         decided
     }
 
@@ -84,7 +84,7 @@ impl Applier {
                 _ => link.took(tables),
             }
         }
-        if is_news { self.survey(Occasion::Flush).and(mapped) } else { mapped }
+        if is_news { mapped.and(self.back_up_hot_tier()).and(self.survey(Occasion::Flush)) } else { mapped }
     }
 
     /// The tables of the hot half, with the names of the hot part and the delta of those that are read from the lake too.

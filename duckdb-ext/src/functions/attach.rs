@@ -1,4 +1,4 @@
-//! `maniac_attach`: starts a mirror.
+//! `maniac_attach` and `maniac_resync`, which start a mirror.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::apply::{Applier, Choices};
 use crate::config::Document;
 use crate::config::unusable;
 use crate::error::{Error, Result};
-use crate::host::{Args, Function, Kind, Parameter, Rows, Session};
+use crate::host::{Args, Field, Function, Kind, Parameter, Rows, Session};
 use crate::instance::Instance;
 use crate::load::copy::Tally;
 use crate::mirror::{self, Half, Mirror, Settings};
@@ -43,6 +43,7 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("keep_snapshots_s", Kind::Integer),
         Parameter::Named("direct_writes", Kind::Boolean),
         Parameter::Named("config", Kind::Text),
+        Parameter::Named("resync", Kind::Boolean),
         Parameter::Named("hot", Kind::Text),
         Parameter::Named("warm", Kind::Text),
         Parameter::Named("cold", Kind::Text),
@@ -58,6 +59,20 @@ pub static ATTACH: Function<Instance> = Function {
     columns: &[("table", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
     is_long: |_, _| true,
     start: attach,
+};
+
+/// Attaches a mirror again as it was attached, and recopies its tables.
+pub static RESYNC: Function<Instance> = Function {
+    name: "maniac_resync",
+    parameters: &[Parameter::Positional(Kind::Text)],
+    columns: ATTACH.columns,
+    is_long: |_, _| true,
+    start: |instance, args| {
+        let mirror = instance
+            .mirror(&args.text_at(0, "the mirror's name")?)
+            .map_err(|error| Error::input(format!("{error}, with resync := true")))?;
+        attach(instance, &mirror.arguments.wait().or(vec![("resync", Field::Boolean(true))]))
+    },
 };
 
 const DEFAULT_BRANCH: &str = "main";
@@ -101,10 +116,10 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let identity = source.identity();
     let over = args.text("over").map(|over| fork_of(instance, over, &identity, &target));
     let direct_writes = args.boolean("direct_writes");
-    let low_lag = settings.wants_low_lag();
+    let (low_lag, resync) = (settings.wants_low_lag(), args.flag("resync"));
     let mut choices =
-        Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone(), hot: None };
-    if let Some(mirror) = attached::find(instance, &schema) {
+        Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone(), resync };
+    if let Some(mirror) = attached::find(instance, &schema, resync) {
         let asked = attached::Asked { identity: &identity, target: &target, settings, choices: &choices };
         let rows = attached::agreeing(&session, &mirror, args, &asked)?;
         configured.map_or(Ok(()), |configured| configured.make_views(instance, &mirror))?;
@@ -119,12 +134,13 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         Ok(Half::Hot(link, lake))
     });
     let mirror = new(&target, settings, source.clone(), half.transpose()?);
+    // What the mirror stores is omitted, because later calls may change it.
+    mirror.arguments.get_or_init(|| args.without(&["config", "over", "resync"]));
     let mut taken = Taken::new(instance, &mirror)?;
     let progress = |table: &str, tally: Arc<Tally>| mirror.copying(table, tally);
     let shown = Progress::of(&mirror);
     let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeHalf::new(lake)));
-    let attached =
-        lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &target, &mut choices, &progress));
+    let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut choices, &progress));
     let turn = mirror.turn.as_deref();
     let attached =
         attached.and_then(|()| Applier::attach(session, source, target, new_owner(), choices, turn, &progress));
@@ -159,6 +175,7 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         instance.remove(&mirror);
         return Err(error);
     }
+    mirror.back_up();
     Ok(rows)
 }
 
@@ -174,7 +191,8 @@ fn place(instance: &Instance, session: &Session, args: &Args, schema: &str) -> R
         let message = format!("{} is a DuckLake, and hot rows need native tables: give database := '...'", hot.catalog);
         return Err(Error::input(message));
     }
-    Ok((Target { has_lake: true, ..hot }, Some(Arc::new(Link::new(rules, lake)))))
+    let hot = Target { has_lake: true, ..hot };
+    Ok((hot.clone(), Some(Arc::new(Link::new(rules, lake, hot)))))
 }
 
 /// A mirror's name in its instance, given back if the mirror does not come to be.

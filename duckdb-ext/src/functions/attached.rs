@@ -30,11 +30,11 @@ pub struct Asked<'a> {
     pub choices: &'a Choices,
 }
 
-/// The mirror of that name, if one is at work. One that has given up makes room for another try.
-pub fn find(instance: &Instance, name: &str) -> Option<Arc<Mirror>> {
+/// Returns the running mirror of that name. One that has failed, or is to resync, is detached.
+pub fn find(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>> {
     let mirror = instance.mirror(name).ok()?;
     let report = mirror.report();
-    if report.has_given_up() || report.state == State::Detached {
+    if resync || report.has_given_up() || report.state == State::Detached {
         mirror.stop();
         instance.remove(&mirror);
         return None;

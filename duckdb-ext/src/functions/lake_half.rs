@@ -11,8 +11,8 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::load::copy::Tally;
 use crate::mirror::{self, Mirror, Settings};
+use crate::target::new_owner;
 use crate::target::tiering::Link;
-use crate::target::{Target, new_owner};
 
 /// A flush takes whatever there is, as far as memory goes.
 pub const SETTINGS: Settings =
@@ -35,7 +35,7 @@ impl LakeHalf {
         &mut self,
         instance: &Instance,
         link: &Link,
-        hot: &Target,
+
         choices: &mut Choices,
         progress: &dyn Fn(&str, Arc<Tally>),
     ) -> Result<()> {
@@ -43,8 +43,7 @@ impl LakeHalf {
         let (selection, config, session) =
             (choices.selection.clone(), choices.config.clone(), instance.sessions.lease()?);
         let config = config.map(|config| Config { tables: config.tables.without_histories(), ..config });
-        let own =
-            Choices { selection, config, over: None, link: choices.link.clone(), hot: Some(hot.clone()), ..*choices };
+        let own = Choices { selection, config, over: None, link: choices.link.clone(), ..*choices };
         let (applier, attached) =
             Applier::attach(session, source.clone(), target.clone(), new_owner(), own, turn.as_deref(), progress)?;
         let applier = self.applier.insert(applier);

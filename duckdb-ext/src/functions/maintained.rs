@@ -75,7 +75,9 @@ pub fn make_view(
 ) -> Result<MaintainedView> {
     let refresh = refresh_of(instance, refresh)?;
     let (name, sql, functions) = (name.to_string(), sql.to_string(), functions(instance)?);
-    mirror.on_thread(move |applier| applier.make_view(&Asked { name: &name, sql: &sql, refresh }, functions))
+    mirror
+        .on_thread(move |applier| applier.make_view(&Asked { name: &name, sql: &sql, refresh }, functions))
+        .inspect(|_| mirror.back_up())
 }
 
 pub fn refresh_of(instance: &Instance, text: Option<&str>) -> Result<Option<Duration>> {
@@ -150,6 +152,7 @@ fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let name = args.text_at(1, VIEW_NAME)?;
     let shown = name.clone();
     mirror.interrupting(Some(&shown), || mirror.on_thread(move |applier| applier.drop_maintained(&name)))?;
+    mirror.back_up();
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(shown)]))))
 }
 

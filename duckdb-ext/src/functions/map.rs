@@ -85,7 +85,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, table, mapping) = asked(instance, args)?;
     let (made, version) = configure(&mirror, move |applier| {
         if !applier.terms().selection.has(&table) {
-            let message = "the mirror's choice of tables leaves it out: attach another one under another schema";
+            let message = "the mirror's choice of tables leaves it out: attach it again with other tables";
             return Err(Error::input(format!("table {table}: {message}")));
         }
         applier.check_not_evolving(&table)?;
@@ -120,6 +120,7 @@ pub fn configure(
         report.rejected += made.iter().map(|table| table.copied.rejected).sum::<u64>();
         report.failed += made.iter().map(|table| table.copied.failed).sum::<u64>();
     });
+    mirror.back_up();
     Ok((made, version))
 }
 

@@ -51,6 +51,7 @@ static HOLD: ScanFunction<Instance> = ScanFunction {
 pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     let functions = [
         &attach::ATTACH,
+        &attach::RESYNC,
         &config::CONFIG,
         &control::DETACH,
         &control::PAUSE,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use maniac_base::Version;
+
 use crate::error::{Error, Result};
 use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
@@ -38,9 +40,9 @@ pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let session = instance.sessions.lease()?;
     let rows = session.query(&format!(
-        "SELECT snapshot_id::VARCHAR, ({info}->>'version')::VARCHAR FROM {} \
+        "SELECT snapshot_id::VARCHAR, ({info}->>'version')::VARCHAR, {info}->>'time_ms' FROM {} \
          WHERE {} AND TRY_CAST(({info}->>'version') AS BIGINT) <= {version} \
-         ORDER BY TRY_CAST(({info}->>'version') AS BIGINT) DESC, snapshot_id DESC LIMIT 1",
+         ORDER BY snapshot_id DESC LIMIT 1",
         history(&session, &mirror.target),
         marked_by(&mirror.target, &identity, info),
     ))?;
@@ -52,5 +54,9 @@ pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result
             mirror.target.catalog, mirror.name
         )));
     };
-    Ok((snapshot, shown))
+    // A snapshot from before a resync may show a version that the restored store has replaced.
+    match number(&rows[0][2]).and_then(|time| mirror.source.diverged_at(Version(shown as u64), time)) {
+        Some(common) if (common.0 as i64) < shown => snapshot_of(instance, mirror, common.0 as i64),
+        _ => Ok((snapshot, shown)),
+    }
 }

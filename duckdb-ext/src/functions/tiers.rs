@@ -93,7 +93,9 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mappings, version) = mirror.on_thread(|applier| Ok((applier.mappings().clone(), applier.version())))?;
     link.map(&mappings, version);
     lake.wait(version, PATIENCE)?;
-    lake.on_thread(|applier| applier.tend_tiers().and_then(|()| applier.survey(Occasion::Call)))?;
+    lake.on_thread(|applier| {
+        applier.tend_tiers().and_then(|()| applier.back_up_hot_tier()).and_then(|()| applier.survey(Occasion::Call))
+    })?;
     let survey = link.survey().ok_or_else(|| Error::input("the lake has not told what it has"))?;
     mirror.wait(survey.version, PATIENCE)?;
     finish_moves(&mirror)?;

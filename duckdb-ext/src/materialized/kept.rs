@@ -8,6 +8,7 @@ use super::plan::{Plan, Shape};
 use super::slices::Slices;
 use super::store::Stored;
 use super::view::ViewTable;
+use crate::backoff::Backoff;
 use crate::error::Result;
 use crate::host::columns;
 use crate::schema::quote;
@@ -59,6 +60,8 @@ pub struct View {
     /// What it has so far, if that is not all.
     pub slices: Option<Slices>,
     pub index: Index,
+    /// Schedules the next attempt to compute a view that has stopped.
+    pub restart: Backoff,
 }
 
 impl View {
@@ -76,6 +79,7 @@ impl View {
             is_stale: false,
             slices: None,
             index: Index::default(),
+            restart: Backoff::default(),
         }
     }
 
@@ -138,6 +142,14 @@ impl View {
         self.standing == Standing::Live && self.reads(table) && !self.is_whole()
     }
 
+    /// Notes that rows which the view reads have changed.
+    pub fn invalidate(&mut self) {
+        self.is_stale = true;
+        if matches!(self.standing, Standing::Stopped(_)) {
+            self.restart.schedule();
+        }
+    }
+
     pub fn is_whole(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.shape == Shape::Whole)
     }
@@ -148,7 +160,8 @@ impl View {
             Standing::Live if self.is_whole() && self.is_stale && self.keeps_rows() => {
                 self.refresh.map(|refresh| refresh.saturating_sub(self.refreshed.elapsed()))
             }
-            Standing::Live | Standing::Stopped(_) => None,
+            Standing::Live => None,
+            Standing::Stopped(_) => self.restart.remaining(),
             Standing::Due | Standing::Failed(_) => Some(Duration::ZERO),
         }
     }
@@ -193,7 +206,7 @@ impl View {
         self.kept_in = plan.kept_in(&self.name, target);
         self.standing = Standing::Live;
         (self.has_changes, self.has_removed) = (false, false);
-        (self.refreshed, self.is_stale) = (Instant::now(), false);
+        (self.refreshed, self.is_stale, self.restart) = (Instant::now(), false, Backoff::default());
         writer.pin_schema();
         Ok(())
     }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::change::{Changed, DELTA, both, keep_both, keep_rows, keys};
+use super::definitions::ViewDefinitions;
 use super::few_rows::MOST_CHANGED;
 use super::functions::Functions;
 use super::histories::{history_of, with_histories};
 use super::kept::{ALWAYS, Asked, Standing, View};
 use super::plan::{Class, Plan, Shape, fill};
 use super::planner::Planner;
+use super::renames::Renames;
 use super::source::Relation;
 use super::store;
 use super::tree::{Outcome, Refusal, said};
@@ -35,6 +37,7 @@ pub struct MaintainedViews {
     running: Option<String>,
     /// A history may have other columns than the plans know, though its table has not.
     has_old_plans: bool,
+    renames: Arc<Renames>,
 }
 
 impl MaintainedViews {
@@ -45,11 +48,14 @@ impl MaintainedViews {
 
     /// The views as the mirror remembers them. Those that are due stay so.
     pub fn reload(&self, connection: &Connection, tables: &mut Tables) -> Result<MaintainedViews> {
-        let mut list: Vec<View> = store::read(connection)?.into_iter().map(View::of_stored).collect();
+        let mut list: Vec<View> =
+            store::read(&connection.session, &connection.target)?.into_iter().map(View::of_stored).collect();
         for due in self.list.iter().filter(|view| view.standing == Standing::Due) {
             list.iter_mut().filter(|view| view.is_named(&due.name)).for_each(|view| view.standing = Standing::Due);
         }
-        let mut views = MaintainedViews { list, functions: self.functions.clone(), ..MaintainedViews::default() };
+        let renames = Arc::new(Renames::read(&connection.session, &connection.target)?);
+        let mut views =
+            MaintainedViews { list, renames, functions: self.functions.clone(), ..MaintainedViews::default() };
         views.claim(tables);
         views.plan(connection, tables);
         Ok(views)
@@ -65,7 +71,18 @@ impl MaintainedViews {
             (query.sql, query.refresh) = (sql, Some(ALWAYS));
             query
         });
-        MaintainedViews { list: list.collect(), functions: self.functions.clone(), ..MaintainedViews::default() }
+        MaintainedViews {
+            list: list.collect(),
+            renames: self.renames.clone(),
+            functions: self.functions.clone(),
+            ..MaintainedViews::default()
+        }
+    }
+
+    /// Returns the views of a mirror that inherits them. They are still to be computed.
+    pub fn inherited(definitions: ViewDefinitions, functions: Arc<Functions>) -> MaintainedViews {
+        let list = definitions.views.into_iter().map(View::of_stored).collect();
+        MaintainedViews { list, functions, renames: Arc::new(definitions.renames), ..MaintainedViews::default() }
     }
 
     /// Writes down those that a new mirror begins with.
@@ -75,6 +92,9 @@ impl MaintainedViews {
         }
         store::create(&writer.connection().session, &writer.connection().target)?;
         writer.pin_schema();
+        if *self.renames != Renames::default() {
+            self.renames.write(writer)?;
+        }
         self.write(writer)
     }
 
@@ -117,7 +137,10 @@ impl MaintainedViews {
             });
         }
         let planner = Planner { session, target, functions: &self.functions, relations: &relations };
-        let plan = planner.plan(asked.sql, asked.refresh.is_some())?;
+        let sql = self.renames.apply(connection, asked.sql, |name| {
+            relations.iter().any(|relation| relation.name.eq_ignore_ascii_case(name))
+        });
+        let plan = planner.plan(sql.as_deref().unwrap_or(asked.sql), asked.refresh.is_some())?;
         if asked.refresh == Some(ALWAYS) {
             let reason = "it keeps no rows: its query runs each time it is read".to_string();
             return Ok(Plan { class: Class::Query, reason, joined: Vec::new(), shape: Shape::Whole, ..plan });
@@ -197,12 +220,17 @@ impl MaintainedViews {
 
     /// A table was made anew, or altered.
     pub fn copied(&mut self, table: &str) {
-        for view in self.list.iter_mut().filter(|view| view.reads(table) && view.standing == Standing::Live) {
-            match view.is_whole() {
-                true => view.is_stale = true,
-                false => view.standing = Standing::Due,
-            }
-        }
+        self.changed_rows_of(table);
+        self.list.iter_mut().filter(|view| view.follows(table)).for_each(|view| view.standing = Standing::Due);
+    }
+
+    /// Lets views find a table that they read under its new name.
+    pub fn renamed(&mut self, writer: &mut dyn Writer, from: &str, to: &str) -> Result<()> {
+        let mentions = |view: &View| {
+            view.reads(from) || view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase())
+        };
+        let is_read = self.list.iter().any(mentions);
+        Arc::make_mut(&mut self.renames).add(writer, (from, to), is_read)
     }
 
     /// The same of a history.
@@ -269,7 +297,7 @@ impl MaintainedViews {
 
     /// Notes that a table, or a view, has changed.
     fn changed_rows_of(&mut self, table: &str) {
-        self.list.iter_mut().filter(|view| view.reads(table)).for_each(|view| view.is_stale = true);
+        self.list.iter_mut().filter(|view| view.reads(table)).for_each(View::invalidate);
     }
 
     /// The same, and gives the places of the views that follow it.
@@ -388,8 +416,15 @@ impl MaintainedViews {
 
     /// Has those views computed anew whose time has come.
     pub fn refresh(&mut self) {
-        for view in self.list.iter_mut().filter(|view| view.standing == Standing::Live) {
-            if view.left() == Some(Duration::ZERO) {
+        for view in &mut self.list {
+            let is_due = match view.standing {
+                Standing::Live => view.left() == Some(Duration::ZERO),
+                Standing::Stopped(_) => view.restart.take_due(),
+                _ => false,
+            };
+            if is_due {
+                // The views that read a stopped one need plans again.
+                self.has_old_plans |= view.standing != Standing::Live;
                 view.standing = Standing::Due;
             }
         }

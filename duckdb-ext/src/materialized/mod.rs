@@ -16,7 +16,7 @@
 //! - `maintained`: all views of a mirror in a batch; `asked`: what calls ask of them
 //! - `shadows`: views that are to take the place of others, and are filled in `slices`
 //! - `histories`: those of mapped tables, which views read like tables
-//! - `store`: what a mirror remembers of its views
+//! - `store`, `renames`: what a mirror remembers of its views; `definitions`: what others inherit
 //!
 //! Nothing here knows an applier, or the source.
 
@@ -25,6 +25,7 @@ mod average;
 mod calls;
 mod change;
 mod column;
+mod definitions;
 mod few_rows;
 mod functions;
 mod histories;
@@ -33,6 +34,7 @@ mod kept;
 mod maintained;
 mod plan;
 mod planner;
+mod renames;
 mod scope;
 mod select;
 mod shadows;
@@ -47,6 +49,7 @@ mod view;
 
 pub use asked::{MaintainedView, PlannedView};
 pub use average::AVERAGE;
+pub use definitions::ViewDefinitions;
 pub use functions::Functions;
 pub use kept::{ALWAYS, Asked, OLD, SHADOW};
 pub use maintained::MaintainedViews;

@@ -7,7 +7,7 @@ use crate::schema::{VIEWS_TABLE, quote_text};
 use crate::target::{Connection, Target};
 
 /// A view's row.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Stored {
     pub name: String,
     pub sql: String,
@@ -28,15 +28,14 @@ pub fn exist(connection: &Connection) -> bool {
 pub fn create(session: &Session, target: &Target) -> Result<()> {
     let table = target.table(VIEWS_TABLE);
     let columns = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, stopped VARCHAR";
-    session.run(&format!("CREATE TABLE {table} ({columns})")).map(drop)
+    session.run(&format!("CREATE TABLE IF NOT EXISTS {table} ({columns})")).map(drop)
 }
 
 /// In the order in which they were made: a view reads only earlier ones.
-pub fn read(connection: &Connection) -> Result<Vec<Stored>> {
-    if !exist(connection) {
+pub fn read(session: &Session, target: &Target) -> Result<Vec<Stored>> {
+    if columns(session, &target.catalog, &target.schema, VIEWS_TABLE).is_none() {
         return Ok(Vec::new());
     }
-    let Connection { session, target, .. } = connection;
     let rows = session.query(&format!(
         "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped FROM {} ORDER BY place",
         target.table(VIEWS_TABLE)

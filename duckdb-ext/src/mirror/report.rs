@@ -11,7 +11,7 @@ use crate::apply::{Applied, Differing, OfferedView};
 use crate::error::Error;
 use crate::load::copy::Tally;
 use crate::materialized::MaintainedView;
-use crate::schema::Mappings;
+use crate::schema::{Lineage, Mappings};
 use crate::source::now_ms;
 use crate::target::{MaintenanceStep, Order};
 
@@ -70,6 +70,7 @@ pub struct Report {
     pub stopped: Vec<String>,
     /// The forms of the tables, by their names in the source.
     pub mappings: Mappings,
+    pub lineage: Arc<Lineage>,
     pub repaired: u64,
     pub errors: u64,
     pub last_error: Option<String>,
@@ -116,6 +117,7 @@ impl Report {
             failed: 0,
             stopped: Vec::new(),
             mappings: Mappings::default(),
+            lineage: Arc::default(),
             repaired: 0,
             errors: 0,
             last_error: None,

@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use super::report::{Report, State};
 use crate::apply::Applier;
 use crate::error::{Error, Result};
-use crate::host::Activity;
+use crate::host::{Activity, Args};
 use crate::load::copy::Tally;
 use crate::sessions::Sessions;
 use crate::source::{Identity, Source};
@@ -72,6 +72,8 @@ pub struct Mirror {
     /// For a target in a lake, what is held while at work there.
     pub turn: Option<Arc<Mutex<()>>>,
     pub half: Option<Half>,
+    /// The arguments with which `maniac_resync` attaches it again.
+    pub arguments: OnceLock<Args>,
     /// Names the materialized view that the thread is computing. Set when the thread starts.
     pub activity: OnceLock<Arc<Activity>>,
     inner: Mutex<Inner>,
@@ -120,6 +122,7 @@ impl Mirror {
             turn,
             half,
             activity: OnceLock::new(),
+            arguments: OnceLock::new(),
             inner: Mutex::new(Inner {
                 wish: Wish::Run,
                 urgent: Version(0),
@@ -376,6 +379,15 @@ impl Mirror {
             });
             request()
         })
+    }
+
+    /// Backs up a tiered mirror's new definition in its lake. After a failure the next flush does.
+    pub fn back_up(&self) {
+        if let Some((_, lake)) = self.tiers()
+            && let Err(error) = lake.on_thread(Applier::back_up_hot_tier)
+        {
+            lake.update(|report| report.note(&error));
+        }
     }
 
     /// The next errand. Its call learns from an `update` that it is done.

@@ -76,7 +76,11 @@ pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, applier: Applier) -
 /// Puts into a report what is to be told of the applier's tables.
 pub fn tables_of(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (differing, stopped, mappings) = (applier.differing(), applier.stopped(), applier.mappings().clone());
-    move |report| (report.differing, report.stopped, report.mappings) = (differing, stopped, mappings)
+    let lineage = applier.lineage().clone();
+    move |report| {
+        (report.differing, report.stopped, report.mappings, report.lineage) =
+            (differing, stopped, mappings, lineage.into())
+    }
 }
 
 fn run(sessions: &Weak<Sessions>, mirror: &Mirror, mut applier: Applier, wal: Option<Wal>) {
@@ -222,8 +226,10 @@ fn evolve(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> 
 /// Copies the tables anew, since the store does not keep what follows the version that they show.
 fn catch_up(sessions: &Weak<Sessions>, mirror: &Mirror, applier: &mut Applier) -> Result<ControlFlow<()>> {
     let copied = mirror.at_work(sessions, || applier.catch_up_by_copy())?;
+    tell_views(mirror, applier);
     let (version, tables) = (applier.version(), tables_of(applier));
     mirror.update(|report| {
+        report.views = applier.views();
         tables(report);
         report.applied = version;
         report.complete = report.complete.max(version);
@@ -296,6 +302,7 @@ fn step(
         if mirror.at_work(sessions, || applier.refresh_maintained())?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
+        mirror.update(tables_of(applier));
         tell_views(mirror, applier);
     }
     let ControlFlow::Continue(repaired) = mirror.at_work(sessions, || applier.repair_damage())? else {

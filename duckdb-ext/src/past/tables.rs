@@ -60,7 +60,7 @@ impl PastTables {
             source.tables(at)?.into_iter().filter(|table| state.selection.has(&table.name)).collect();
         // As the mirror does it: names that are in use stay, and those that a user has chosen come before others.
         chosen.sort_by_key(|table| (now.place(&table.name).is_none(), report.mappings.get(&table.name).is_none()));
-        for table in &chosen {
+        for table in chosen.iter().filter(|table| report.lineage.leak(&report.mappings, table).is_none()) {
             let former = now.place(&table.name).map(|place| &*now[place]);
             let past = match form(session, target, &report.mappings, table, former) {
                 Ok(Some(form)) => form,

@@ -17,6 +17,8 @@ pub const CONFIG_TABLE: &str = "_maniac_config";
 pub const EVOLUTIONS_TABLE: &str = "_maniac_evolutions";
 pub const FORKS_TABLE: &str = "_maniac_forks";
 pub const OVERLAYS_TABLE: &str = "_maniac_overlays";
+pub const BACKUP_TABLE: &str = "_maniac_backup";
+pub const RENAMES_TABLE: &str = "_maniac_renames";
 pub const TIERS_TABLE: &str = "_maniac_tiers";
 
 /// A column as the mirror has it, in the source's order.
@@ -188,6 +190,8 @@ pub fn names_of(tables: &[MirrorTable]) -> Names {
         FORKS_TABLE,
         OVERLAYS_TABLE,
         TIERS_TABLE,
+        BACKUP_TABLE,
+        RENAMES_TABLE,
     ]
     .into_iter()
     .chain(tables.iter().map(|table| table.name.as_str()))

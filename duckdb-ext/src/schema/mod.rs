@@ -6,6 +6,7 @@ mod decimal;
 mod json;
 mod jsonb;
 mod layout;
+mod lineage;
 mod mapped_table;
 mod mapping;
 mod mirror_table;
@@ -22,11 +23,12 @@ mod widen;
 pub use crate::literals::{quote_text, quote_texts};
 pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, literal, show};
 pub use decimal::{SHOWN, has_short_text};
+pub use lineage::Lineage;
 pub use mapped_table::map_table;
 pub use mapping::{Complaint, History, Mapping, Mappings, Pairs};
 pub use mirror_table::{
-    COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable, OVERLAYS_TABLE,
-    REJECTS_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE, names_of,
+    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable,
+    OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE, names_of,
 };
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::{Names, quote};

@@ -224,9 +224,13 @@ impl Source for LocalSource {
         self.store().resolve(self.branch, moment).map_err(|error| Error::input(error.to_string()))
     }
 
-    fn lacks_commit(&self, time_ms: i64) -> bool {
-        let then = self.store().resolve(self.branch, Moment::Time(time_ms)).ok();
-        then.and_then(|version| self.time_of(version)).is_some_and(|time| time < time_ms)
+    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version> {
+        let then = self
+            .store()
+            .resolve(self.branch, Moment::Time(time_ms))
+            .ok()
+            .filter(|_| self.time_of(version) != Some(time_ms));
+        then.filter(|then| self.time_of(*then).is_some_and(|time| time < time_ms))
     }
 
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {

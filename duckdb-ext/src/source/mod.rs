@@ -303,8 +303,9 @@ pub trait Source: Send + Sync {
         self.pending(Version(version.0.checked_sub(1)?), 1).ok()?.1
     }
 
-    /// Whether the branch has no commit of that millisecond, for certain.
-    fn lacks_commit(&self, time_ms: i64) -> bool;
+    /// If the branch certainly has no such commit, because the store was restored, returns its last
+    /// version before that time.
+    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version>;
 
     /// How many commits follow `after`, counted up to `limit`, and when the first of them was made.
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)>;

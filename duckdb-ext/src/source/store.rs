@@ -64,8 +64,8 @@ impl LocalSource {
             return Ok(());
         }
         Err(Error::source(format!(
-            "{} was deleted, moved or replaced after it was opened: put it back, or detach its mirrors, and attach what is there \
-             now to another schema",
+            "{} was deleted, moved or replaced after it was opened: put it back, or call maniac_resync to mirror \
+             the store that is there now",
             store.path().display()
         )))
     }

@@ -121,6 +121,45 @@ pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<Stri
     session.value(&format!("SELECT arg_max(evolutions, number) FROM {}", target.table(EVOLUTIONS_TABLE)))
 }
 
+/// Replaces the JSON document in the single row of a table, which is created if necessary.
+pub fn write_document(
+    Connection { session, target, .. }: &Connection,
+    table: &str,
+    document: &impl serde::Serialize,
+) -> Result<()> {
+    let (table, document) = (target.table(table), quote_text(&serde_json::to_string(document).map_err(Error::source)?));
+    session.run(&format!("CREATE TABLE IF NOT EXISTS {table} (document VARCHAR)"))?;
+    session.run(&format!("DELETE FROM {table}"))?;
+    session.run(&format!("INSERT INTO {table} VALUES ({document})")).map(drop)
+}
+
+pub fn read_document<T: serde::de::DeserializeOwned>(
+    session: &Session,
+    target: &Target,
+    table: &str,
+) -> Result<Option<T>> {
+    if columns(session, &target.catalog, &target.schema, table).is_none() {
+        return Ok(None);
+    }
+    let document = session.value(&format!("SELECT document FROM {}", target.table(table)))?;
+    document.map(|document| serde_json::from_str(&document)).transpose().map_err(Error::source)
+}
+
+/// Records the source, the selection and the version of a mirror whose tables were recopied. The
+/// version may be lower than before.
+pub fn rebase(connection: &Connection, version: Version, selection: &Selection) -> Result<()> {
+    let (Connection { session, target, owner, branch: of, .. }, committed) =
+        (connection, committed(connection, version));
+    let [location, store, branch, selection] =
+        [&of.location, &of.store, &of.branch, &selection.to_text()].map(|text| quote_text(text));
+    let set = format!(
+        "source = {location}, store = {store}, branch = {branch}, branch_id = {}, selection = {selection}, \
+         version = {version}, committed = {committed}, open_since = NULL, compacting = NULL",
+        of.branch_id
+    );
+    move_row(session, target, owner, &set, Version(u64::MAX))
+}
+
 /// The state of a mirror that is there.
 pub fn read(session: &Session, target: &Target) -> Result<State> {
     let rows = session.query(&format!(

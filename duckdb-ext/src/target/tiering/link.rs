@@ -19,6 +19,7 @@ pub struct Link {
     pub rules: Rules,
     /// Where the lake's half is.
     pub lake: Target,
+    pub hot: Target,
     pub thermometer: Option<Mutex<Thermometer>>,
     told: Mutex<Told>,
 }
@@ -42,9 +43,9 @@ struct Told {
 }
 
 impl Link {
-    pub fn new(rules: Rules, lake: Target) -> Link {
+    pub fn new(rules: Rules, lake: Target, hot: Target) -> Link {
         let thermometer = rules.temperature.map(Thermometer::new).map(Mutex::new);
-        Link { rules, lake, thermometer, told: Mutex::default() }
+        Link { rules, lake, hot, thermometer, told: Mutex::default() }
     }
 
     /// The newest one.

@@ -7,7 +7,7 @@ use maniac_base::Version;
 use super::axis::Axis;
 use super::rules::DAY_MS;
 use super::temperature::Slices;
-use crate::schema::{Mappings, MirrorTable};
+use crate::schema::MirrorTable;
 use crate::target::ranges::Ranges;
 
 /// A slice of a table has about so many rows: a row group of DuckDB's. It is what moves in one step, and has a temperature.
@@ -20,7 +20,7 @@ pub struct Survey {
     pub snapshot: i64,
     /// What the tables show there.
     pub version: Version,
-    pub mappings: Mappings,
+
     /// By their names in the source, in lower case.
     pub tables: HashMap<String, LakeTable>,
 }
