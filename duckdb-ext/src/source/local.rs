@@ -200,7 +200,7 @@ impl Source for LocalSource {
     fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {
         let at = match self.store().resolve(self.branch, Moment::Time(time_ms)) {
             Err(StoreError::BeforeHistory { .. }) => return Ok(None),
-            Err(StoreError::Forgotten { oldest, .. }) => oldest,
+            Err(StoreError::Forgotten { oldest, .. } | StoreError::WrongClock { near: oldest, .. }) => oldest,
             at => at.map_err(of_store)?,
         };
         let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);

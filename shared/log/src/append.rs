@@ -39,8 +39,8 @@ pub(crate) const SMALL: u64 = 256 << 10;
 /// Entries that are to be appended together.
 pub struct Proposal<'a> {
     pub drafts: Vec<(Draft<'a>, Option<Box<Prepared>>)>,
-    /// Their time is not before this one.
-    pub not_before_ms: i64,
+    /// Their commit time, in ms since 1970.
+    pub time_ms: i64,
 }
 
 /// Entries that are in the log.
@@ -159,7 +159,7 @@ impl Log {
 
     fn append_locked(self: &Arc<Self>, durability: Durability, proposal: Proposal<'_>) -> Result<Written, LogError> {
         let start = self.head.end();
-        let time_ms = self.disk.now_ms().max(proposal.not_before_ms);
+        let time_ms = proposal.time_ms;
         let (durable, count) = (self.head.durable(), proposal.drafts.len());
         let entries = proposal.drafts.into_iter().enumerate().map(|(n, (draft, prepared))| {
             let header = draft.header(

@@ -14,6 +14,9 @@ use crate::draft::Draft;
 use crate::entry::{Defect, EntryRef, FrameRef, Header, Stored};
 use crate::error::LogError;
 
+/// A commit time that is up to this much before the previous one is raised to it.
+pub const CLOCK_TOLERANCE_MS: i64 = 60_000;
+
 /// One pointer, since Raft moves it through many queues.
 #[derive(Clone)]
 pub struct EntryCopy(Arc<Parsed>);
@@ -86,6 +89,12 @@ impl EntryCopy {
         self.draft().copy(time_ms)
     }
 
+    /// Returns its time in a log whose last entry has `last_ms`. Raft's own entries have no time.
+    pub fn time_after(&self, last_ms: i64) -> i64 {
+        let time_ms = self.0.header.time_ms;
+        if (1..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&time_ms) { time_ms } else { time_ms.max(last_ms) }
+    }
+
     /// As it goes from node to node.
     pub fn bytes(&self) -> &Arc<[u8]> {
         &self.0.bytes
@@ -148,7 +157,7 @@ impl PartialEq for EntryCopy {
 }
 
 impl Draft<'_> {
-    /// The entry as it goes to a cluster. Its time counts unless the entry in front of it is later.
+    /// The entry as it goes to a cluster. See `EntryCopy::time_after` for its time.
     pub fn copy(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
         let header = self.header(Version(0), time_ms, Version(0), false, false);
         let bytes = RefCell::new(Vec::with_capacity(header.length as usize));

@@ -37,7 +37,7 @@ mod sync;
 mod truncate;
 
 pub use append::{Durability, Proposal, Written};
-pub use copy::EntryCopy;
+pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
 pub use cursor::{Cursor, Stretch};
 pub use draft::{Draft, Prepared, StoredBytes};
 pub use entry::{BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote, TransactionNote};

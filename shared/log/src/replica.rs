@@ -57,7 +57,7 @@ impl Log {
         self: &Arc<Self>,
         last: Version,
         copies: &[(Term, EntryCopy)],
-        not_before_ms: i64,
+        last_ms: i64,
     ) -> Result<Written, LogError> {
         self.check_process()?;
         self.with_append_lock(|| {
@@ -69,11 +69,11 @@ impl Log {
             if self.head.sync_has_failed() || start.version != last {
                 return Err(self.cannot_sync());
             }
-            let (mut version, mut time_ms) = (last, not_before_ms);
+            let (mut version, mut time_ms) = (last, last_ms);
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for (term, copy) in copies {
                 let draft = Draft { term: *term, ..copy.draft() };
-                (version, time_ms) = (version.next(), time_ms.max(copy.header().time_ms));
+                (version, time_ms) = (version.next(), copy.time_after(time_ms));
                 let header = draft.header(version, time_ms, Version(0), false, self.data_keys().is_some());
                 // Those that are written together stay in one segment.
                 if bytes > 0 && bytes + header.length > SMALL {

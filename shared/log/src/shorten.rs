@@ -16,7 +16,7 @@ pub fn shorten(
     disk: &dyn Disk,
     store: &Path,
     segment: Version,
-    keep: &dyn Fn(&Header) -> bool,
+    mut keep: impl FnMut(&Header) -> bool,
 ) -> Result<Version, LogError> {
     let path = segment_path(store, segment);
     let file = disk.open(&path, Open::Write).map_err(LogError::io(&path, "open"))?;

@@ -42,7 +42,7 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> Written {
             derived: false,
             note: Cow::Borrowed(&[]),
         };
-        Ok(Proposal { drafts: vec![(draft, None)], not_before_ms: 0 })
+        Ok(Proposal { drafts: vec![(draft, None)], time_ms: 0 })
     })
     .unwrap()
 }

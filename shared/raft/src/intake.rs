@@ -168,7 +168,7 @@ impl Intake {
         let append = || self.store.log().append_copies(end, copies, time_ms).map_err(io::Error::other);
         // Without a lead only Raft appends, and that may take long.
         let written = if state.lead.is_some() { append() } else { MutexGuard::unlocked(state, append) }?;
-        state.time_ms = copies.iter().map(|(_, copy)| copy.header().time_ms).fold(state.time_ms, i64::max);
+        state.time_ms = copies.iter().fold(state.time_ms, |last_ms, (_, copy)| copy.time_after(last_ms));
         (state.end, state.losses) = (written.end.version, written.losses);
         self.written.tell(copies.iter().map(|(_, copy)| copy), state.end);
         Ok(())

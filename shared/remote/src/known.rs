@@ -109,7 +109,8 @@ impl Known {
             return Ok(Some((self.root.end, 0)));
         }
         // A log without an entry has its time in the checkpoint.
-        let time_ms = self.root.time_ms.max(self.index.checkpoints.last().map_or(0, |at| at.time_ms));
+        let at_end = self.index.checkpoints.last().filter(|at| at.version == self.root.end.version);
+        let time_ms = at_end.map_or(self.root.time_ms, |at| at.time_ms);
         Ok(store.end_of(self.root.end.version)?.filter(|(_, own_ms)| *own_ms == time_ms))
     }
 

@@ -6,16 +6,17 @@
 //!
 //! What has arrived stays when this is interrupted, and is not fetched again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::Version;
+use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_log::{LogError, segment_path, shorten};
-use maniac_store::{LogPiece, Moment, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, time_text};
+use maniac_store::{LogPiece, Moment, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, time_text};
 
 use crate::bring::{Whole, begin_missing, bring, manifest_path};
 use crate::bucket::{Bucket, GoOn};
@@ -226,7 +227,40 @@ fn gather(
         let path = partial.join(GENERATION);
         fs::write(&path, known.generation()).map_err(io(&path, "write"))?;
     }
-    finish(partial, &chosen, at)
+    match at {
+        Some(Moment::Time(ms)) => match version_at(partial, &chosen, *ms)? {
+            Version(0) => Ok((Version(0), None)),
+            version => gather(bucket, known, partial, Some(&Moment::Version(version)), fetch, follows, progress),
+        },
+        _ => finish(partial, &chosen, at),
+    }
+}
+
+/// Searches the downloaded log for the version at a time.
+fn version_at(partial: &Path, chosen: &Chosen<'_>, time_ms: i64) -> Result<Version, StoreError> {
+    let start = chosen.checkpoint.map_or((Version(0), time_ms), |at| (at.version, at.time_ms));
+    let mut search = TimeSearch::new(time_ms, start);
+    for segment in BTreeSet::from_iter(chosen.pieces.iter().map(|stored| stored.piece.segment).chain([chosen.last])) {
+        shorten(&Os, partial, segment, |header| {
+            if header.version > start.0 {
+                search.visit(header.version, header.time_ms);
+            }
+            true
+        })?;
+    }
+    search.finish(Os.now_ms())
+}
+
+/// Returns the version up to which the log must be read to find the version at a time.
+fn search_limit(known: &Known, time_ms: i64) -> Version {
+    let pieces: Vec<_> = known.log().filter(|piece| piece.last >= piece.segment).collect();
+    let first = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
+    let mut search = TimeSearch::new(time_ms, (Version(0), first.map_or(time_ms, |first| pieces[first].time_ms)));
+    let last = pieces[first.unwrap_or(0)..].iter().find(|piece| {
+        search.visit(piece.last, piece.time_ms);
+        search.is_complete()
+    });
+    last.map_or(known.root.end.version, |piece| piece.last)
 }
 
 /// Where files gather until they are a store.
@@ -263,40 +297,31 @@ fn choose<'a>(bucket: &Bucket, known: &'a Known, at: Option<&Moment>) -> Result<
         oldest: first.map_or(begins, |checkpoint| checkpoint.version),
         newest: end.version,
     };
-    let (is_before, asked): (Box<dyn Fn(Version, i64) -> bool>, String) = match at {
-        None => (Box::new(|_, _| true), "any version yet".into()),
-        Some(Moment::Version(asked)) => {
-            let asked = *asked;
-            if asked > end.version {
-                return Err(not_there(format!("version {asked}")));
-            }
-            (Box::new(move |version, _| version <= asked), format!("version {asked}"))
-        }
-        Some(Moment::Time(ms)) => {
-            let ms = *ms;
-            (Box::new(move |_, time_ms| time_ms <= ms), time_text(ms))
-        }
+    let (limit, time_ms, asked) = match at {
+        None => (Version(u64::MAX), i64::MAX, "any version yet".into()),
+        Some(Moment::Version(asked)) if *asked > end.version => return Err(not_there(format!("version {asked}"))),
+        Some(Moment::Version(asked)) => (*asked, i64::MAX, format!("version {asked}")),
+        Some(Moment::Time(ms)) => (search_limit(known, *ms), *ms, time_text(*ms)),
         Some(Moment::Tag(_)) => unreachable!("a tag stands for a version"),
     };
     // The log has to go on behind it.
-    let fits = |at: &&StoredCheckpoint| is_before(at.version, at.time_ms) && at.segment <= end.segment;
+    let fits = |at: &&StoredCheckpoint| at.version <= limit && at.time_ms <= time_ms && at.segment <= end.segment;
     let checkpoint = known.index.checkpoints.iter().rfind(fits);
     let from = match checkpoint {
         Some(checkpoint) => checkpoint.segment,
         None if begins == Version(1) => begins,
         None => return Err(not_there(asked)),
     };
-    // A piece is needed if its first entry is: the one before it was, and nothing says when the first one was written.
+    // A piece is needed if its first entry is.
     let mut pieces = Vec::new();
-    let mut reached = (from, i64::MIN);
+    let mut reached = from;
     for stored in known.pieces().filter(|stored| stored.piece.segment >= from) {
-        if pieces.is_empty() || is_before(reached.0.next(), reached.1) {
+        if pieces.is_empty() || reached < limit {
             pieces.push(*stored);
         }
-        reached = (stored.piece.last, stored.piece.time_ms);
+        reached = stored.piece.last;
     }
-    let with_tail =
-        tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || is_before(reached.0.next(), reached.1)));
+    let with_tail = tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || reached < limit));
     let last = if with_tail { tail } else { pieces.last().map(|stored| stored.piece) };
     let last = last.ok_or_else(|| not_there(asked))?.segment;
     Ok(Chosen { checkpoint, pieces, with_tail, last })
@@ -350,9 +375,9 @@ fn begin_packs(partial: &Path, packs: &[StoredPack]) -> Result<Vec<Arc<PartialPa
 
 /// Ends the log where it should, and brings everything to disk. Gives its version, and the oldest that it needs and lacks.
 fn finish(partial: &Path, chosen: &Chosen<'_>, at: Option<&Moment>) -> Result<(Version, Option<Version>), RemoteError> {
-    let version = shorten(&Os, partial, chosen.last, &|header| match at {
+    let version = shorten(&Os, partial, chosen.last, |header| match at {
         Some(Moment::Version(asked)) => header.version <= *asked,
-        Some(Moment::Time(ms)) => header.time_ms <= *ms,
+
         _ => true,
     });
     let version = version.map_err(StoreError::from)?;

@@ -367,8 +367,9 @@ impl Uploader {
         store.read_log(newest.segment, newest.end - 8, &mut last)?;
         let end = LogPlace { version: newest.last, segment: newest.segment, offset: newest.end };
         // A segment without an entry doesn't say when the last one was written.
-        let sent_ms = known.pieces().next_back().map_or(0, |stored| stored.piece.time_ms);
-        let time_ms = newest.time_ms.max(known.root.time_ms).max(sent_ms);
+        let stored = known.pieces().next_back().map(|stored| stored.piece);
+        let timed = [newest].into_iter().chain(stored).find(|piece| piece.last == end.version && piece.time_ms != 0);
+        let time_ms = timed.map_or(known.root.time_ms, |piece| piece.time_ms);
         known.root = Root { end, last, time_ms, tail, ..known.root.clone() };
         if sent != Sent::Published {
             return Ok(sent);
@@ -509,7 +510,7 @@ fn due(store: &Store, known: &Known, is_needed: bool) -> Result<Option<Checkpoin
     let bytes: u64 = known.pieces().filter(behind).map(|stored| stored.piece.end - stored.piece.start).sum();
     let since_ms = known.index.checkpoints.last().map(|at| at.time_ms).or_else(|| Some(known.log().next()?.time_ms));
     let step_ms = store.retention()?.step_ms(GRACE_MS as u64);
-    let is_old = since_ms.is_some_and(|since_ms| known.root.time_ms.saturating_sub(since_ms) >= step_ms as i64);
+    let is_old = since_ms.is_some_and(|since_ms| known.root.time_ms.abs_diff(since_ms) >= step_ms);
     // The log there may be another node's, whose segments end elsewhere.
     let fits = |files: &CheckpointFiles| {
         known.log().any(|piece| piece.segment == files.segment && piece.last >= files.version)

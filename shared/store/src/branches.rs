@@ -116,7 +116,7 @@ impl Store {
                 tag.version
             }
             Moment::Time(ms) if ms > self.log.disk().now_ms() => return Err(future(time_text(ms))),
-            Moment::Time(ms) => self.epoch_at(&epoch, ms)?.index.read().last_at_time(ms),
+            Moment::Time(ms) => self.search_time(&epoch, ms)?.finish(self.now_ms())?,
         };
         let shown = cut.then(|| epoch.index.read().version_at(branch, last));
         let shown = shown.map_or_else(|| Ok(self.snapshot_in(&epoch, branch, last)?.version()), Ok::<_, StoreError>)?;

@@ -268,7 +268,7 @@ impl Store {
             }
             _ => draft.note.clone(),
         };
-        Ok(Draft { note, term, ..draft }.copy(self.log.disk().now_ms())?)
+        Ok(Draft { note, term, ..draft }.copy(self.commit_time(self.last_time_ms()))?)
     }
 
     /// The version that a transaction has become which the cluster has decided on, or why it has not. It was proposed for the

@@ -1,8 +1,10 @@
 //! Which epoch has what somebody asks for: the present one, or one before it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use maniac_base::{BranchId, Version};
+use maniac_log::CLOCK_TOLERANCE_MS;
 
 use crate::epoch::{Epoch, newest_checkpoint, while_files_go};
 use crate::error::StoreError;
@@ -11,6 +13,7 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::moment::time_text;
 use crate::store::Store;
+use crate::timeline::TimeSearch;
 
 impl Store {
     /// The epoch that goes on behind a version: `epoch` or an earlier one.
@@ -28,8 +31,56 @@ impl Store {
         self.begin_behind_newest()
     }
 
-    /// The epoch that a moment is in: `epoch` or an earlier one.
-    pub(crate) fn epoch_at(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<Arc<Epoch>, StoreError> {
+    /// Searches `epoch` and the earlier ones for the last commit at or before a time.
+    pub(crate) fn search_time(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<TimeSearch, StoreError> {
+        let mut current = self.epoch_at(epoch, time_ms)?;
+        let start = {
+            let index = current.index.read();
+            (index.start(), index.checkpoint_ms().unwrap_or(time_ms))
+        };
+        let (mut search, mut last) = (TimeSearch::new(time_ms, start), start.0);
+        loop {
+            {
+                let index = current.index.read();
+                while let Some(entry) = index.entry(last.next()) {
+                    last = last.next();
+                    search.visit(last, entry.time_ms);
+                }
+            }
+            if search.is_complete() || Arc::ptr_eq(&current, epoch) {
+                return Ok(search);
+            }
+            current = self.epoch_with(epoch, last)?;
+        }
+    }
+
+    /// Returns the time for a commit that follows one at `last_ms`. That is the clock's time, unless
+    /// the clock is behind. The caller must not hold the lock of an index.
+    pub fn commit_time(&self, last_ms: i64) -> i64 {
+        let now_ms = self.now_ms();
+        let is_plausible = (self.created_ms()..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&now_ms);
+        if !is_plausible || now_ms.abs_diff(self.slow_clock_ms.load(Relaxed)) < CLOCK_TOLERANCE_MS as u64 {
+            return now_ms.max(last_ms);
+        }
+        let steps_back = match self.search_time(&self.now(), now_ms) {
+            Ok(search) => search.may_step_back(now_ms, last_ms),
+            // Every retained commit is later than the clock.
+            Err(StoreError::Forgotten { oldest, .. }) => self.manifest(oldest).is_ok_and(|oldest| {
+                let mut search = TimeSearch::new(now_ms, (Version(0), now_ms));
+                search.visit(oldest.version, oldest.time_ms);
+                search.may_step_back(now_ms, last_ms)
+            }),
+            Err(_) => false,
+        };
+        if steps_back {
+            return now_ms;
+        }
+        self.slow_clock_ms.store(now_ms, Relaxed);
+        last_ms
+    }
+
+    /// Returns the epoch, `epoch` or an earlier one, that starts last before a time.
+    fn epoch_at(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<Arc<Epoch>, StoreError> {
         let begins_by = |index: &Index| index.checkpoint_ms().is_none_or(|checkpoint| checkpoint <= time_ms);
         if begins_by(&epoch.index.read()) {
             return Ok(epoch.clone());

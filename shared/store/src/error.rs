@@ -36,6 +36,8 @@ pub enum StoreError {
     Future { asked: String, branch: String, head: Version },
     #[error("branch \"{branch}\" has nothing at {asked}: its history starts at {first}")]
     BeforeHistory { asked: String, branch: String, first: String },
+    #[error("the version at {asked} is not known, because the clock was wrong near version {near}: give a version")]
+    WrongClock { asked: String, near: Version },
     #[error("\"{asked}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, and cannot be a tag")]
     BadMoment { asked: String },
     #[error(
@@ -130,6 +132,7 @@ impl StoreError {
             | StoreError::BranchDropped { .. }
             | StoreError::Future { .. }
             | StoreError::BeforeHistory { .. }
+            | StoreError::WrongClock { .. }
             | StoreError::NoSuchTag { .. }
             | StoreError::Forgotten { .. }
             | StoreError::Elsewhere { .. } => Kind::NotFound,

@@ -33,6 +33,7 @@ mod status;
 mod store;
 mod stream;
 mod tail_cache;
+mod timeline;
 
 pub use branches::Branch;
 pub use checkpoint::gc::Garbage;
@@ -62,3 +63,4 @@ pub use snapshot::Snapshot;
 pub use status::Status;
 pub use store::{Acknowledged, Cluster, Lease, Limits, OnWritten, Store};
 pub use stream::{Entries, Entry, Unreadable};
+pub use timeline::TimeSearch;

@@ -127,6 +127,7 @@ impl Store {
             past: Mutex::new(LruCache::with_hasher(PAST, FxBuildHasher)),
             log,
             looked: AtomicU64::new(0),
+            slow_clock_ms: Default::default(),
             limits: options.limits,
             tending: Tending::default(),
             resealing: AtomicBool::default(),

@@ -45,6 +45,8 @@ pub struct Store {
     pub(crate) past: Mutex<LruCache<Version, Arc<Epoch>, FxBuildHasher>>,
     /// The version at which a newer checkpoint was last looked for.
     pub(crate) looked: AtomicU64,
+    /// The last clock reading that was found to be behind, which saves searching at each commit.
+    pub(crate) slow_clock_ms: std::sync::atomic::AtomicI64,
     pub(crate) limits: Limits,
     pub(crate) tending: Tending,
     /// A thread of this process seals files anew, or has failed to.

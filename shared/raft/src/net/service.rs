@@ -297,8 +297,9 @@ impl Shared {
     async fn propose(self: Arc<Self>, proposal: Proposal, sender: Sender<Decision>) {
         let decide = async {
             let durability = proposal.level().durability();
-            // Times never go back, so one node's wrong clock would stick to all that follows.
-            let entry = proposed(proposal.entry)?.at_time(self.node.store.now_ms()).map_err(unavailable)?;
+            // Only the leader's clock counts.
+            let time_ms = self.node.store.commit_time(self.node.store.last_time_ms());
+            let entry = proposed(proposal.entry)?.at_time(time_ms).map_err(unavailable)?;
             let version = self.proposer.decide(entry, durability, tell(&sender, Stage::Held)).await?;
             Ok(Decision::new(version.unwrap_or_default(), Stage::Decided))
         };

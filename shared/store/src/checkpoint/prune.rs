@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use maniac_base::Version;
-use maniac_log::{TARGET_BYTES, segment_path};
+use maniac_disk::{read_whole, replace_whole};
+use maniac_log::{CLOCK_TOLERANCE_MS, TARGET_BYTES, segment_path};
 
 use crate::checkpoint::references::referred_by;
 use crate::epoch::pack_directory;
@@ -22,9 +23,18 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::retention::{Retention, STEPS};
 use crate::store::Store;
+use crate::timeline::confirmed_time;
 
 /// Checkpoints stay so long, since somebody may be copying the directory.
 pub(crate) const COPIED_MS: i64 = 60_000;
+
+const CLOCK: &str = "CLOCK";
+
+/// A clock that is briefly ahead expires versions at most this much too early.
+fn clock_margin_ms(retention: Retention) -> i64 {
+    const HOUR_MS: u64 = 3_600_000;
+    retention.step_ms(CLOCK_TOLERANCE_MS as u64).min(HOUR_MS) as i64
+}
 
 /// A file that nothing needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +75,23 @@ impl Store {
             self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
             Ok::<_, StoreError>(kept)
         })?;
+        self.record_clock()?;
         self.remove_needless(&kept)
+    }
+
+    /// Records the clock of an idle store, which has no commits that could confirm a later reading.
+    fn record_clock(&self) -> Result<(), StoreError> {
+        let (now_ms, path) = (self.now_ms(), self.path().join(CLOCK));
+        let recent = now_ms - clock_margin_ms(self.retention()?)..=now_ms;
+        if self.last_time_ms() < *recent.start() && !self.recorded_clock().is_some_and(|time| recent.contains(&time)) {
+            // Without the file, versions only expire later.
+            drop(replace_whole(&**self.log.disk(), &path, |file| file.write_all_at(&now_ms.to_le_bytes(), 0)));
+        }
+        Ok(())
+    }
+
+    fn recorded_clock(&self) -> Option<i64> {
+        Some(i64::from_le_bytes(read_whole(&**self.log.disk(), &self.path().join(CLOCK), 8).ok()?.try_into().ok()?))
     }
 
     /// Removes what the newest checkpoints can do without, whatever is retained: of a store that only follows another one,
@@ -174,12 +200,24 @@ impl Store {
     fn expired(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<usize, StoreError> {
         let (retention, is_node) = (self.retention()?, self.log.is_replica());
         let now_ms = if is_node { self.last_time_ms() - slack_ms } else { self.log.disk().now_ms() };
-        Ok(checkpoints.partition_point(|at| match retention {
-            Retention::Versions(versions) => {
-                at.version.0 <= self.head().0.saturating_sub(versions) && (!is_node || at.time_ms <= now_ms)
+        let recorded = checkpoints.iter().map(|at| at.time_ms).chain([self.created_ms()]).chain(self.recorded_clock());
+
+        let confirmed_ms = confirmed_time(now_ms, clock_margin_ms(retention), recorded);
+        let is_expired = |index: &usize| {
+            let at = &checkpoints[*index];
+            match retention {
+                Retention::Versions(versions) => {
+                    at.version.0 <= self.head().0.saturating_sub(versions) && (!is_node || at.time_ms <= now_ms)
+                }
+                Retention::Time(0) => at.time_ms <= now_ms,
+                // A checkpoint whose time has stepped back may be the one that is wrong.
+                Retention::Time(ms) => {
+                    at.time_ms.max(checkpoints[index.saturating_sub(1)].time_ms)
+                        <= confirmed_ms.saturating_sub_unsigned(ms)
+                }
             }
-            Retention::Time(ms) => at.time_ms <= now_ms.saturating_sub_unsigned(ms),
-        }))
+        };
+        Ok((0..checkpoints.len()).rfind(is_expired).map_or(0, |index| index + 1))
     }
 
     /// Which of the checkpoints is the newest that has all behind it that is needed.

@@ -69,11 +69,11 @@ impl Store {
             self.publish_up_to(self.log.head().written(), self.log.losses())?;
             tail = Tail::default();
         }
+        let time_ms = self.commit_time(tail.time_ms.unwrap_or_else(|| self.last_time_ms()));
         let epoch = self.now();
         let index = epoch.index.read();
-        let not_before_ms = index.last_time_ms().max(tail.time_ms);
         let drafts = additions.into_iter().map(|addition| Ok(((addition.draft)(&index, &tail)?, addition.prepared)));
-        Ok(Proposal { drafts: drafts.collect::<Result<_, StoreError>>()?, not_before_ms })
+        Ok(Proposal { drafts: drafts.collect::<Result<_, StoreError>>()?, time_ms })
     }
 
     /// Makes visible what a writer of this branch left behind when it died between writing and publishing. It counts, and

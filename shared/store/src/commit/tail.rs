@@ -34,7 +34,7 @@ pub(crate) struct Tail {
     /// Branches are created, dropped or renamed there.
     pub changes_branches: bool,
     /// That of its newest entry.
-    pub time_ms: i64,
+    pub time_ms: Option<i64>,
     /// 0 when no transaction is there.
     pub page_size: u32,
 }
@@ -153,7 +153,7 @@ impl Store {
     pub(crate) fn tail(&self) -> Result<Tail, StoreError> {
         let visited = self.visit_tail(|tail: &mut Tail, unseen| {
             let header = &unseen.entry.header;
-            tail.time_ms = tail.time_ms.max(header.time_ms);
+            tail.time_ms = Some(header.time_ms);
             tail.changes_branches |= unseen.changes_branches;
             if unseen.commits {
                 tail.heads.insert(header.branch, LogPoint { term: header.term, version: header.version });

@@ -211,7 +211,7 @@ impl Store {
                     Retention::Time(ms) => time_ms <= now_ms.saturating_sub_unsigned(ms),
                 }
         };
-        Ok(checkpoints.partition_point(is_old).checked_sub(1))
+        Ok(checkpoints.iter().rposition(is_old))
     }
 
     pub fn pack_path(&self, number: u32) -> PathBuf {

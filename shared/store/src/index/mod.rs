@@ -399,11 +399,6 @@ impl Index {
         self.has_checkpoint.then_some(self.start_ms)
     }
 
-    /// The newest version that was committed at or before a time, or what is in front of the index.
-    pub fn last_at_time(&self, time_ms: i64) -> Version {
-        Version(self.start.0 + self.entries.partition_point(|entry| entry.time_ms <= time_ms) as u64)
-    }
-
     /// The newest frame of the page that the branches, the first of a lineage, show; nothing for a page that was never
     /// written, or only in front of the index.
     pub fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
