@@ -125,16 +125,16 @@ fn a_spare_follower_steps_in_for_one_that_stands_still() {
 }
 
 #[test]
-fn a_transaction_that_is_too_large_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = Node::new(&Tools::find(), directory.path(), 1);
-    node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
-    node.try_start(None, r#", "timeout_ms": 80000"#).unwrap();
-    node.session.run("INSERT INTO t VALUES (1, randomblob(70000000))").unwrap_err();
-    let reason = node.last_error();
-    assert!(reason.contains("in a cluster it has at most 64 MB"), "{reason}");
-    node.session.run("INSERT INTO t VALUES (1, randomblob(50000000))").unwrap();
-    assert_eq!(number(&mut node.session, "SELECT length(x) FROM t").unwrap(), 50_000_000);
+fn a_large_transaction_commits_from_any_node() {
+    let (directory, megabytes) =
+        (tempfile::tempdir().unwrap(), std::env::var("MANIAC_MEGABYTES").unwrap_or("80".into()));
+    let mut nodes = cluster_of(3, directory.path(), "CREATE TABLE large(x)", "");
+    for node in &mut nodes[..2] {
+        node.text(&format!("INSERT INTO large SELECT randomblob(1000000) FROM generate_series(1, {megabytes})"));
+    }
+    for node in &mut nodes {
+        node.comes_to("SELECT sum(length(x)) / 2000000 FROM large", &megabytes);
+    }
 }
 
 #[test]

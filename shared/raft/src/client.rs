@@ -22,7 +22,7 @@ use tonic::Status;
 
 use crate::config::refused;
 use crate::member::{running, take_over};
-use crate::net::{Granted, MOST_ENTRY, MemberState, Peer, Stage, Undecided, unavailable};
+use crate::net::{Granted, MemberState, Peer, Stage, Undecided, time_for, unavailable};
 use crate::progress::{Progress, ProgressSender};
 use crate::settings::Settings;
 use crate::threads::{Threads, wait};
@@ -83,11 +83,7 @@ impl Cluster for Client {
         mut durability: Durability,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError> {
-        if entry.bytes().len() > MOST_ENTRY {
-            let (size, most) = (entry.bytes().len() >> 20, MOST_ENTRY >> 20);
-            return Err(refused(format!("a transaction of {size} MB: in a cluster it has at most {most} MB")));
-        }
-        let until = Instant::now() + timeout(store);
+        let until = Instant::now() + timeout(store) + time_for(entry.bytes().len());
         let left = || until.saturating_duration_since(Instant::now());
         let (mut entry, mut is_open) = (entry.clone(), false);
         let version = loop {
@@ -157,8 +153,8 @@ impl Cluster for Client {
             // Without a turn, the writers of several nodes would all begin with the same version after an election.
             let left = if again { patience } else { timeout(store) }.saturating_sub(began.elapsed());
             match Undecided::from(status) {
-                _ if !left.is_zero() => std::thread::sleep(left.min(PAUSE)),
                 Undecided { is_final: true, reason, .. } => return Err(Undecided::not_taken(reason).into()),
+                _ if !left.is_zero() => std::thread::sleep(left.min(PAUSE)),
                 Undecided { reason, .. } => return Err(StoreError::NoLeader { reason }),
             }
         };

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::TryStreamExt;
 use maniac_base::{BranchId, Version};
 use maniac_log::{Durability, EntryCopy, LogPoint, Losses, ReplicaState, StoreId};
 use maniac_store::{Acknowledged, Cluster, Incoming, KeyChoice, Lease, OnWritten, Store, StoreError, TaskLock};
@@ -309,7 +310,7 @@ async fn follow_one(store: &Weak<Store>, nodes: &Nodes, peer: &Peer, mut writer:
     let mut news = peer.follow(writer.since).await?;
     let mut committed_before = 0;
     loop {
-        let Ok(next) = timeout(QUIET, news.message()).await else {
+        let Ok(next) = timeout(QUIET, news.try_next()).await else {
             // One that is cut off from the others has no news. Nor has one that they have taken out, which still knows who leads.
             let head = peer.leader_head(false, ANSWER).await?.version;
             let own = peer.nodes(ANSWER).await?.into_iter().find(|node| node.is_here).and_then(|node| node.version);

@@ -16,6 +16,7 @@ use openraft::{OptionalSend, RaftLogReader, Vote};
 
 use crate::node::Node;
 use crate::point::{log_id, version};
+use crate::threads::blocking_if_large;
 use crate::types::{Payload, Types};
 
 /// Bytes of entries that are read at once, unless one alone has more.
@@ -133,7 +134,10 @@ impl Place {
 /// An entry as openraft knows it.
 fn open<R: AsyncRuntime>(entry: &EntryRef<'_>, place: (&Path, u64)) -> Result<EntryOf<Types<R>>, LogError> {
     let point = LogPoint { term: entry.header.term, version: entry.header.version };
-    Ok(EntryOf::<Types<R>>::new(log_id::<R>(point), Payload(EntryCopy::of(entry, place)?)))
+    Ok(EntryOf::<Types<R>>::new(
+        log_id::<R>(point),
+        Payload(blocking_if_large(entry.header.length as usize, || EntryCopy::of(entry, place))?),
+    ))
 }
 
 fn vote<R: AsyncRuntime>(ballot: Ballot) -> VoteOf<Types<R>> {

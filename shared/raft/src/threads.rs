@@ -43,3 +43,8 @@ pub fn wait<T: Send + 'static>(on: &Handle, future: impl Future<Output = T> + Se
     }));
     outcome.recv().map_err(|_| refused("the node has stopped"))
 }
+
+/// Runs work on so many bytes. If they are many, another thread serves the node's connections meanwhile.
+pub fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > 8 << 20 { tokio::task::block_in_place(work) } else { work() }
+}

@@ -18,9 +18,10 @@ use openraft_rt_tokio::TokioRuntime as Runtime;
 use prost::{Enumeration, Message};
 use tonic::Status;
 
-use super::{Config, MOST_MESSAGE};
+use super::{Config, MAX_COMPRESSED, MOST_MESSAGE};
 use crate::members;
 use crate::point::{LogId, log_id, point};
+use crate::threads::blocking_if_large;
 use crate::types::Payload;
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -382,8 +383,8 @@ impl Point {
 
 /// An entry that a node or a client has sent, whole and undamaged.
 pub fn copy(bytes: Vec<u8>) -> Result<EntryCopy, Status> {
-    let copy =
-        EntryCopy::new(bytes.into()).map_err(|defect| Status::invalid_argument(format!("an entry: {defect:?}")))?;
+    let copy = blocking_if_large(bytes.len(), || EntryCopy::new(bytes.into()))
+        .map_err(|defect| Status::invalid_argument(format!("an entry: {defect:?}")))?;
     let is_raft = copy.header().kind == Some(EntryKind::Membership);
     if is_raft && members::decode(copy.note()).is_none() {
         return Err(Status::invalid_argument("an entry that does not say which nodes there are"));
@@ -397,10 +398,11 @@ const WORTH_COMPRESSING: usize = 1024;
 impl Entry {
     fn new(entry: &EntryOf<Config>, compresses: bool) -> Entry {
         let (at, plain) = (Some(Point::new(&entry.log_id())), entry.payload.0.bytes());
-        let compressed = (compresses && plain.len() >= WORTH_COMPRESSING).then(|| lz4_flex::block::compress(plain));
+        let compressed = (compresses && (WORTH_COMPRESSING..=MAX_COMPRESSED).contains(&plain.len()))
+            .then(|| lz4_flex::block::compress(plain));
         match compressed.filter(|compressed| compressed.len() < plain.len()) {
             Some(bytes) => Entry { at, bytes, length: Some(plain.len() as u32) },
-            None => Entry { at, bytes: plain.to_vec(), length: None },
+            None => Entry { at, bytes: blocking_if_large(plain.len(), || plain.to_vec()), length: None },
         }
     }
 

@@ -12,7 +12,9 @@
 
 mod bucket_setting;
 mod checkpoint;
+mod election_hold;
 mod feed;
+mod fragments;
 mod lease;
 mod link;
 mod messages;
@@ -44,17 +46,18 @@ pub type Config = Types<TokioRuntime>;
 pub type Raft = openraft::Raft<Config, Machine<TokioRuntime>>;
 
 /// It rises when an older node could not answer.
-pub const PROTOCOL: &str = "4";
-/// The bytes of one entry. Others go with it, up to a few megabytes.
-pub const MOST_ENTRY: usize = 64 << 20;
-const MOST_MESSAGE: usize = MOST_ENTRY + (8 << 20);
+pub const PROTOCOL: &str = "5";
+/// Larger entries are sent uncompressed, which bounds what a message may decompress to.
+const MAX_COMPRESSED: usize = 64 << 20;
+/// The limit of a message that is not sent in fragments, and of the compressed entries in any message.
+const MOST_MESSAGE: usize = MAX_COMPRESSED + (8 << 20);
 
 /// A connection that is in use is asked so often whether it is there, and ends after so long without an answer.
 pub const PING: Duration = Duration::from_secs(1);
 pub const SILENCE: Duration = Duration::from_secs(2);
 
 /// Time for a message of so many bytes, beside what an empty one has.
-fn time_for(bytes: usize) -> Duration {
+pub fn time_for(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 >> 20)
 }
 
@@ -77,6 +80,7 @@ mod path {
     pub const TRANSFER: &str = "/maniac.Node/Transfer";
     pub const CHECKPOINT: &str = "/maniac.Node/Checkpoint";
     pub const PACKS: &str = "/maniac.Node/Packs";
+    pub const HOLD: &str = "/maniac.Node/Hold";
     pub const HAS: &str = "/maniac.Node/Has";
     pub const BUCKET: &str = "/maniac.Node/Bucket";
     pub const NODES: &str = "/maniac.Node/Nodes";

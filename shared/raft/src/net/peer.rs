@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use http::uri::PathAndQuery;
 use maniac_base::{BranchId, Version};
 use maniac_log::{Durability, EntryCopy, StoreId};
@@ -11,9 +11,10 @@ use prost::Message;
 use tokio::time::error::Elapsed;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+use super::fragments::{Messages, join, split};
 use super::lease::Granted;
 use super::messages::{
     AskHead, AskLease, Commit, Decision, Head, Identity, Level, MemberState, MemberStates, News, Nothing, Proposal,
@@ -22,6 +23,7 @@ use super::messages::{
 use super::undecided::Undecided;
 use super::{MOST_MESSAGE, PING, PROTOCOL, SILENCE, header, path};
 use crate::config::is_local;
+use crate::threads::blocking_if_large;
 
 const CONNECT: Duration = Duration::from_secs(1);
 
@@ -112,7 +114,7 @@ impl Peer {
         within: Duration,
         tell: impl Fn(Stage, Version),
     ) -> Result<Version, Undecided> {
-        let (entry, level) = (entry.bytes().to_vec(), Level::of(durability));
+        let (entry, level) = (blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()), Level::of(durability));
         let decide = self.decide(path::COMMIT, Commit { entry, within_ms: within.as_millis() as u64, level }, tell);
         // If it takes too long, that process knows best why.
         let decided = tokio::time::timeout(within + CONNECT, decide).await;
@@ -126,7 +128,10 @@ impl Peer {
         durability: Durability,
         held: impl Fn(Version),
     ) -> Result<Option<Version>, Status> {
-        let proposal = Proposal { entry: entry.bytes().to_vec(), level: Level::of(durability) };
+        let proposal = Proposal {
+            entry: blocking_if_large(entry.bytes().len(), || entry.bytes().to_vec()),
+            level: Level::of(durability),
+        };
         let version = self.decide(path::PROPOSE, proposal, |_, version| held(version)).await?;
         Ok((version > Version(0)).then_some(version))
     }
@@ -135,12 +140,12 @@ impl Peer {
     where
         Q: Message + 'static,
     {
-        let mut decisions: Streaming<Decision> = self.listen(path, question).await?;
-        while let Some(decision) = decisions.message().await.map_err(explained)? {
+        let mut decisions: Messages<Decision> = self.listen(path, question).await?;
+        while let Some(decision) = decisions.try_next().await.map_err(explained)? {
             match decision.stage() {
                 Stage::Decided => {
                     // A request that is dropped before its end is reset, and HTTP/2 bears only so many resets.
-                    drop(decisions.message().await);
+                    drop(decisions.try_next().await);
                     return Ok(Version(decision.version));
                 }
                 stage => tell(stage, Version(decision.version)),
@@ -163,8 +168,8 @@ impl Peer {
     ) -> Result<Option<Granted>, Status> {
         let ask = async {
             let question = AskLease { branch: branch.0, node, patience_ms: patience.as_millis() as u64 };
-            let mut answers: Streaming<Head> = self.listen(path::LEASE, question).await?;
-            let head = answers.message().await?;
+            let mut answers: Messages<Head> = self.listen(path::LEASE, question).await?;
+            let head = answers.try_next().await?;
             Ok(head.map(|head| Granted { lease: Box::new(answers), written: Version(head.version) }))
         };
         tokio::time::timeout(patience.saturating_add(CONNECT), ask).await.map_err(late)?
@@ -176,7 +181,7 @@ impl Peer {
     }
 
     /// Everything that is committed behind what a copy has.
-    pub async fn follow(&self, since: Since) -> Result<Streaming<News>, Status> {
+    pub async fn follow(&self, since: Since) -> Result<Messages<News>, Status> {
         self.listen(path::FOLLOW, since).await
     }
 
@@ -201,7 +206,7 @@ impl Peer {
     }
 
     /// Asks what has more than one answer.
-    async fn listen<Q, A>(&self, path: &'static str, question: Q) -> Result<Streaming<A>, Status>
+    async fn listen<Q, A>(&self, path: &'static str, question: Q) -> Result<Messages<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -214,15 +219,16 @@ impl Peer {
         &self,
         path: &'static str,
         questions: impl Stream<Item = Q> + Send + 'static,
-    ) -> Result<Streaming<A>, Status>
+    ) -> Result<Messages<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
         let mut grpc = self.ready().await?;
-        let (request, path) = (self.introduce(Request::new(questions)), PathAndQuery::from_static(path));
-        let answers = grpc.streaming(request, path, ProstCodec::<Q, A>::default());
-        Ok(answers.await.map_err(explained)?.into_inner())
+        let (request, path) =
+            (self.introduce(Request::new(questions.flat_map(split))), PathAndQuery::from_static(path));
+        let answers = grpc.streaming(request, path, ProstCodec::default());
+        Ok(join(answers.await.map_err(explained)?.into_inner()))
     }
 
     /// Sends a sequence of messages, which has one answer.

@@ -13,8 +13,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, LogIdOptionExt, ReadPolicy};
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
+use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
+use super::election_hold::{ElectionHold, LARGE_ENTRY};
 use super::lease::{Granted, Leases};
 use super::messages::{AskHead, Has, Head, Identity, MemberState, Nothing};
 use super::peer::{Peer, Peers, unavailable};
@@ -41,6 +43,7 @@ struct Shared {
     raft: Raft,
     proposals: Arc<Proposals<TokioRuntime>>,
     leases: Leases,
+    election_hold: ElectionHold,
     /// When a leader has last sent something.
     heard: Mutex<Instant>,
     peers: Peers,
@@ -52,7 +55,18 @@ impl Proposer {
     pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers) -> Proposer {
         let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
         let (leases, heard, open) = (Leases::default(), Mutex::new(Instant::now()), Mutex::default());
-        Proposer(Arc::new(Shared { id, store, node, raft, proposals, leases, heard, peers, open }))
+        Proposer(Arc::new(Shared {
+            id,
+            store,
+            node,
+            raft,
+            proposals,
+            leases,
+            election_hold: ElectionHold::default(),
+            heard,
+            peers,
+            open,
+        }))
     }
 
     pub fn proposals(&self) -> &Proposals<TokioRuntime> {
@@ -123,6 +137,10 @@ impl Proposer {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => Err(Status::unavailable(format!("node {leader} has lost the lead"))),
         }
+    }
+
+    pub fn election_hold(&self) -> &ElectionHold {
+        &self.0.election_hold
     }
 
     pub fn note_leader(&self) {
@@ -322,6 +340,18 @@ impl Proposer {
     ) -> Result<Option<Version>, Status> {
         if let Some((branch, at)) = referred_by(&entry).filter(|_| self.leads()) {
             self.check_everywhere(branch, at).await?;
+        }
+        // The hold ends when this call returns or is cancelled.
+        let mut hold = JoinSet::new();
+        if entry.bytes().len() > LARGE_ENTRY {
+            let others = self.nodes().into_iter().filter(|node| !node.is_here);
+            let (peers, this): (Vec<_>, _) =
+                (others.filter_map(|node| self.way_to(node.id, &node.address).ok()).collect(), self.clone());
+            hold.spawn(async move {
+                while this.leads() {
+                    this.election_hold().signal(&peers).await;
+                }
+            });
         }
         self.0.proposals.propose(entry, durability, held).await.map_err(Status::unavailable)
     }

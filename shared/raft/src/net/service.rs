@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::{Either, ready, select};
-use futures_util::stream::{self, BoxStream, once, unfold};
+use futures_util::stream::{self, once, unfold};
+use futures_util::{StreamExt, TryStreamExt};
 use http::{HeaderMap, Request, Response};
 use maniac_base::{BranchId, Version};
 use maniac_log::{EntryCopy, EntryKind};
@@ -28,6 +28,7 @@ use tower::service_fn;
 
 use super::bucket_setting::BucketSetting;
 use super::feed::Feed;
+use super::fragments::{Fragment, Messages, join, split_all};
 use super::messages::{
     Append, Appended, AskHead, AskLease, Ballot, Commit, Decision, Has, Head, Identity, MemberStates, News, Nothing,
     Piece, Proposal, Since, Stage, Transfer, Voted, copy,
@@ -39,6 +40,7 @@ use super::undecided::left_out;
 use super::{MOST_MESSAGE, PROTOCOL, Raft, checkpoint, header, path};
 use crate::election;
 use crate::node::Node;
+use crate::threads::blocking_if_large;
 
 /// No commit waits longer.
 const LONGEST: Duration = Duration::from_secs(3600);
@@ -106,18 +108,22 @@ where
 type Sender<A> = mpsc::Sender<Result<A, Status>>;
 
 /// Answers with what somebody sends who was begun.
-async fn many<Q, A>(request: Request<Body>, begin: impl Fn(Q, Sender<A>)) -> Response<Body>
+async fn many<Q, A>(request: Request<Body>, begin: impl Fn(Q, Sender<A>) + Sync) -> Response<Body>
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,
 {
-    let service = service_fn(|request: tonic::Request<Q>| {
-        let (sender, answers) = mpsc::channel(4);
-        begin(request.into_inner(), sender);
-        let answers = unfold(answers, async |mut answers| Some((answers.recv().await?, answers)));
-        ready(Ok::<_, Status>(tonic::Response::new(answers)))
+    let begin = &begin;
+    let service = service_fn(|request: tonic::Request<Streaming<Fragment>>| async move {
+        // The request is read to its end, because HTTP/2 resets a stream that is dropped early.
+        let question = join(request.into_inner()).try_fold(None, |_, question| ready(Ok(Some(question)))).await?;
+        let (sender, mut answers) = mpsc::channel(4);
+        begin(question.ok_or_else(|| Status::invalid_argument("an empty request"))?, sender);
+        Ok::<_, Status>(tonic::Response::new(split_all(
+            stream::poll_fn(move |context| answers.poll_recv(context)).boxed(),
+        )))
     });
-    grpc::<Q, A>().server_streaming(service, request).await
+    grpc::<Fragment, Fragment>().streaming(service, request).await
 }
 
 /// Tells of a stage. Whoever does not listen in time learns the rest.
@@ -174,10 +180,10 @@ impl Shared {
         let raft = &self.raft;
         match path.as_str() {
             path::APPEND => {
-                let append = service_fn(|batches: tonic::Request<Streaming<Append>>| {
-                    ready(Ok::<_, Status>(tonic::Response::new(self.append(batches.into_inner()))))
+                let append = service_fn(|batches: tonic::Request<Streaming<Fragment>>| {
+                    ready(Ok::<_, Status>(tonic::Response::new(split_all(self.append(join(batches.into_inner()))))))
                 });
-                grpc::<Append, Appended>().streaming(append, request).await
+                grpc::<Fragment, Fragment>().streaming(append, request).await
             }
             path::LEASE => many(request, |asked, sender| drop(tokio::spawn(self.clone().lease(asked, sender)))).await,
             path::NODES => one(request, async |Nothing {}| Ok(MemberStates { nodes: self.proposer.nodes() })).await,
@@ -186,6 +192,10 @@ impl Shared {
                     self.node.store.remote_setting().map(BucketSetting::from).map_err(unavailable)
                 })
                 .await
+            }
+            path::HOLD => {
+                self.proposer.election_hold().renew();
+                one(request, async |Nothing {}| Ok(Nothing {})).await
             }
             path::HAS => {
                 one(request, async |Has { branch, version }| {
@@ -204,6 +214,9 @@ impl Shared {
                 let vote = async |ballot: Ballot| {
                     let ballot = ballot.open()?;
                     self.check_term(ballot.vote.leader_id.term)?;
+                    if self.proposer.election_hold().is_active() && !ballot.leadership_transfer {
+                        return Err(Status::unavailable("the leader is replicating a large entry"));
+                    }
                     let voted = if path == path::VOTE {
                         election::vote(raft, ballot).await
                     } else {
@@ -271,10 +284,10 @@ impl Shared {
     }
 
     /// Answers a leader's batches, up to the first one that is none. Receipts go in between.
-    fn append(self: &Arc<Self>, batches: Streaming<Append>) -> BoxStream<'static, Result<Appended, Status>> {
+    fn append(self: &Arc<Self>, batches: Messages<Append>) -> Messages<Appended> {
         let wanted = Arc::new(AtomicBool::new(false));
         let batches = unfold((batches, self.clone(), wanted.clone()), |(mut batches, shared, wanted)| async move {
-            let batch = batches.message().await.ok()??;
+            let batch = batches.try_next().await.ok()??;
             wanted.store(batch.wants_receipt, Relaxed);
             let batch = batch.open().ok()?;
             shared.check_term(batch.vote.leader_id.term).ok()?;
@@ -299,7 +312,8 @@ impl Shared {
             let durability = proposal.level().durability();
             // Only the leader's clock counts.
             let time_ms = self.node.store.commit_time(self.node.store.last_time_ms());
-            let entry = proposed(proposal.entry)?.at_time(time_ms).map_err(unavailable)?;
+            let entry = proposed(proposal.entry)?;
+            let entry = blocking_if_large(entry.bytes().len(), move || entry.at_time(time_ms)).map_err(unavailable)?;
             let version = self.proposer.decide(entry, durability, tell(&sender, Stage::Held)).await?;
             Ok(Decision::new(version.unwrap_or_default(), Stage::Decided))
         };
