@@ -68,3 +68,21 @@ fn a_cluster_is_recovered_from_one_survivor_with_all_of_its_log() {
     recovered[1].insert(11);
     agree(&mut recovered, &(0..12).collect());
 }
+
+#[test]
+fn an_older_copy_of_a_node_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(2, directory.path(), "SELECT 1", STEADY);
+    nodes[0].insert(0);
+    agree(&mut nodes, &[0].into());
+    shell(directory.path(), "cp -a 2.maniac older");
+    nodes[0].insert(1);
+    nodes[1].session.kill().unwrap();
+    shell(directory.path(), "mv 2.maniac newer; mv older 2.maniac");
+    let error = nodes[1].call("maniac_cluster_start", None, STEADY).unwrap_err();
+    assert!(error.contains("is an older copy of node 2"), "{error}");
+    nodes[1].session.kill().unwrap();
+    shell(directory.path(), "rm -r 2.maniac; mv newer 2.maniac");
+    nodes[1].call("maniac_cluster_start", None, STEADY).unwrap();
+    agree(&mut nodes, &[0, 1].into());
+}

@@ -30,6 +30,7 @@ mod progress;
 mod propose;
 mod purge;
 mod reader;
+mod rollback_check;
 mod settings;
 mod socket;
 mod threads;

@@ -32,6 +32,7 @@ use crate::node::{Node, safe_settings};
 use crate::progress::Progress;
 use crate::propose::UNKNOWN;
 use crate::purge::tend;
+use crate::rollback_check::check_not_rolled_back;
 use crate::settings::Settings;
 use crate::socket;
 use crate::threads::{Threads, threads, wait};
@@ -179,6 +180,9 @@ fn run_or_stand_by(store: &Arc<Store>, config: &Config) -> Result<(), StoreError
     let until = Instant::now() + config.timeout();
     loop {
         if let Some(lock) = store.lock_node()? {
+            if Settings::id(store) == Some(config.id) {
+                check_not_rolled_back(store, config)?;
+            }
             return run(store, config, lock);
         }
         // One that has just begun has yet to say how.
@@ -246,6 +250,8 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         // See `purge`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
+        // An older copy that was started while the leader was unreachable is brought up to date.
+        allow_log_reversion: Some(true),
         ..safe_settings()
     };
     let settings = Arc::new(settings.validate().map_err(refused)?);

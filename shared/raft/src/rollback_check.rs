@@ -1,0 +1,50 @@
+//! Detects a node whose directory was replaced by an older copy of itself.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use maniac_log::ReplicaState;
+use maniac_store::{Store, StoreError};
+
+use crate::config::{Config, misconfigured, refused};
+use crate::members;
+use crate::net::Peers;
+use crate::threads::{Threads, wait};
+
+/// A member that is silent for this long is not waited for.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks the other members how far this node's log went, before the node takes part in Raft.
+///
+/// # Errors
+/// `BadNode` if a leader has had entries acknowledged by this node that its log lacks.
+pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), StoreError> {
+    let Some(ReplicaState { membership: Some((_, members)), vote: Some(vote), cluster, .. }) =
+        store.log().replica_state()?
+    else {
+        return Ok(());
+    };
+    let (id, written) = (config.id, store.log().head().written());
+    let peers = Peers { store: store.id(), cluster, sender: id, tls: config.tls()?.map(|tls| tls.client) };
+    let Some(members) = members::decode(&members) else { return Ok(()) };
+    let others: Vec<_> = members
+        .nodes()
+        .filter(|(other, _)| **other != id)
+        .map(|(other, address)| (*other, address.0.clone()))
+        .collect();
+    let questions = others.into_iter().map(move |(other, address)| {
+        let peers = peers.clone();
+        async move { peers.at(other, &address)?.nodes(TIMEOUT).await }
+    });
+    let answers = wait(Threads::begin(1).map_err(refused)?.handle(), join_all(questions))?;
+    // A later leader may have replaced what this node acknowledged in an earlier term.
+    let own = answers.into_iter().flatten().flatten().filter(|node| node.id == id && node.term >= vote.term.0);
+    match own.filter_map(|node| node.version).find(|version| *version > written.0) {
+        None => Ok(()),
+        Some(version) => Err(misconfigured(format!(
+            "{} is an older copy of node {id}: its log ends at version {written}, but the node has acknowledged \
+             version {version}. Start an empty store with a new \"id\" and \"join\", and remove node {id}",
+            store.path().display()
+        ))),
+    }
+}
