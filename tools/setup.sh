@@ -117,6 +117,7 @@ if [ $level -ge 4 ]; then
     package postgresql ls /usr/lib/postgresql/*/bin/postgres
     package "php-cli php-sqlite3" php -r "new SQLite3(':memory:'); new PDO('sqlite::memory:');"
     package "ruby ruby-sqlite3" sh -c "ruby -rsqlite3 -e '' || /usr/bin/ruby -rsqlite3 -e ''"
+    package ruby-activerecord /usr/bin/ruby -ractive_record -e ''
     package golang-go command -v go
     package golang-github-mattn-go-sqlite3-dev test -d /usr/share/gocode/src/github.com/mattn/go-sqlite3
     package curl command -v curl

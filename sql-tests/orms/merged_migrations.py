@@ -1,11 +1,13 @@
-"""Merges the migrations that a real tool emits: `merged_migrations.py django|alembic|sqlite_utils`.
+"""Merges the migrations that a real tool emits: `merged_migrations.py django|alembic|rails|sqlite_utils`.
 
 The oracle: migrating a branch and merging it into a main that has changed gives the same database
 as migrating main itself, or the merge is refused. Prints the outcome of each migration.
 """
 
 import contextlib
+import os
 import sqlite3
+import subprocess
 import sys
 
 import extension  # noqa: F401
@@ -61,6 +63,7 @@ def django():
         "retype": run(m.AlterField("person", "age", text())),
         "drop and add": run(m.RemoveField("person", "city"), m.AddField("person", "job", text())),
         "add NOT NULL": run(m.AddField("person", "vip", models.BooleanField(default=False))),
+        "backfill": run(m.AddField("person", "tag", text()), m.RunSQL("UPDATE person SET tag = upper(name)")),
         "add UNIQUE": run(m.AlterField("person", "name", text(unique=True))),
     }
 
@@ -82,6 +85,21 @@ def alembic():
         "rename": run(lambda batch: batch.alter_column("city", new_column_name="town")),
         "rename and retype": run(lambda batch: batch.alter_column("age", new_column_name="years", type_=sa.Text)),
         "drop and add": run(lambda batch: [batch.drop_column("city"), batch.add_column(sa.Column("job", sa.Text))]),
+    }
+
+
+def rails():
+    def run(change):
+        script = os.path.join(os.path.dirname(__file__), "migrate.rb")
+        return lambda uri: subprocess.run(["/usr/bin/ruby", script, uri, change], check=True)
+
+    return {
+        "rename": run("rename_column :person, :city, :town"),
+        "rename the table": run("rename_table :person, :people"),
+        "add with a default": run("add_column :person, :vip, :boolean, default: false, null: false"),
+        "change a default": run("change_column_default :person, :city, 'Bern'"),
+        "retype": run("change_column :person, :age, :string"),
+        "drop and add": run("remove_column :person, :city; add_column :person, :job, :string"),
     }
 
 
@@ -134,5 +152,8 @@ for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
             print(f"{name}: merged")
         else:
             merges(main, "ours")
+            if name == "backfill":
+                assert main.execute("SELECT tag FROM person ORDER BY id").fetchall() == [("ADA",), ("BO",), (None,)]
+                main.execute("ALTER TABLE person DROP COLUMN tag")
             assert values(content(main)) == values(before), (name, "'ours' has changed our rows", content(main))
             print(f"{name}: refused")

@@ -77,12 +77,18 @@ fn merged_migrations(tool: &str, merged: &[&str], refused: &[&str]) {
 #[test]
 fn merged_migrations_of_django() {
     let merged = ["rename", "rename and retype", "rename and reuse the name", "swap", "rename the table"];
-    merged_migrations("django", &merged, &["retype", "drop and add", "add NOT NULL", "add UNIQUE"]);
+    merged_migrations("django", &merged, &["retype", "drop and add", "add NOT NULL", "backfill", "add UNIQUE"]);
 }
 
 #[test]
 fn merged_migrations_of_alembic() {
     merged_migrations("alembic", &["rename"], &["rename and retype", "drop and add"]);
+}
+
+#[test]
+fn merged_migrations_of_rails() {
+    let merged = ["rename", "rename the table", "add with a default", "change a default"];
+    merged_migrations("rails", &merged, &["retype", "drop and add"]);
 }
 
 #[test]

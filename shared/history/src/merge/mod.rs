@@ -15,7 +15,6 @@
 
 mod columns;
 mod descent;
-mod dropped_columns;
 mod key;
 mod lines;
 mod moves;
@@ -28,6 +27,7 @@ mod settings;
 mod shape;
 mod tables;
 mod virtual_tables;
+mod written_columns;
 
 use std::collections::HashSet;
 
@@ -36,7 +36,6 @@ use maniac_sqlite_format::{Database, Encoding, Table};
 use maniac_store::Snapshot;
 
 use self::descent::descent;
-use self::dropped_columns::WrittenColumns;
 use self::lines::Schemas;
 pub use self::plan::{
     Contested, Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, SchemaConflict, SchemaObject, Statement,
@@ -44,6 +43,7 @@ pub use self::plan::{
 pub use self::renames::Rename;
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{Raw, Translated, content_query, translate};
+use self::written_columns::WrittenColumns;
 use crate::{HistoryError, difference, schema_of};
 
 /// What it takes to bring into `ours` what `theirs` changed since `base`, the ancestor of both. A table of another shape is

@@ -15,9 +15,9 @@ use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use maniac_store::Snapshot;
 
 use super::columns::{self, Merged};
-use super::dropped_columns::WrittenColumns;
 use super::lines::{Line, Present};
 use super::plan::{Prefer, SchemaConflict};
+use super::written_columns::WrittenColumns;
 use crate::HistoryError;
 
 /// Where the rows come from.
@@ -158,6 +158,9 @@ pub fn decide(
                 both(line, encoding).and_then(|decision| check_dropped_columns(line, edited).map(|()| decision))
             }
         };
+        if decided.is_ok() {
+            conflicts.extend(incomplete_backfill(line, edited).map(|reason| conflict(line, reason, prefer)));
+        }
         decisions.push(decided.unwrap_or_else(|reason| {
             // Their virtual table's conflict says it all.
             if !line.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(line) {
@@ -177,6 +180,17 @@ pub fn decide(
     }
     shadows(lines, &mut decisions);
     decisions
+}
+
+/// Describes a backfill of the other branch that has not seen the rows written on this one. A merge
+/// cannot repeat it, because the log has no statements. Either policy accepts the rows as they are.
+fn incomplete_backfill(line: &Line, edited: &Edited) -> Option<String> {
+    let (ours, theirs) = line.ours.as_ref().zip(line.theirs.as_ref())?;
+    let column = edited.columns_there.backfilled(theirs, ours).filter(|_| edited.columns_here.has_rows_of(ours))?;
+    Some(format!(
+        "column \"{column}\" backfilled on the other branch, without the rows written on this one \
+         (merge with a policy, then repeat the backfill)"
+    ))
 }
 
 /// Fails if one side wrote to a column that the other side dropped.

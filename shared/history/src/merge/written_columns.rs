@@ -1,0 +1,74 @@
+//! Finds writes of one branch that another branch's dropped or backfilled columns do not account for.
+
+use std::collections::HashMap;
+
+use maniac_changeset::{ChangesetError, Item, Op, Reader, Target, push_value};
+use maniac_sqlite_format::Schema;
+
+use super::lines::Present;
+
+/// The columns that a branch has written to, by the name of their table.
+pub struct WrittenColumns(HashMap<String, Writes>);
+
+/// For each written column of a table, the number of rows in which an UPDATE has changed it.
+type Writes = HashMap<usize, u64>;
+
+impl WrittenColumns {
+    /// An INSERT counts as a write to the columns that it gives neither NULL nor their default.
+    pub fn read(changeset: &[u8], schema: &Schema) -> Result<WrittenColumns, ChangesetError> {
+        let mut written: HashMap<String, Writes> = HashMap::new();
+        // For each field of the current table but the rowid: its column and default.
+        let (mut writes, mut columns) = (None, Vec::new());
+        for item in Reader::new(changeset) {
+            match item? {
+                Item::Table(header) => {
+                    columns.clear();
+                    let Some(table) = schema.table(Target::of(&header).table) else { continue };
+                    writes = Some(written.entry(table.name.clone()).or_default());
+                    columns.resize(header.columns().saturating_sub(table.changeset_columns().count()), None);
+                    columns.extend(table.changeset_columns().map(|(index, column)| {
+                        let mut default = Vec::new();
+                        push_value(&mut default, &column.default_value());
+                        Some((index, default))
+                    }));
+                }
+                Item::Change(change) => {
+                    for (field, slot) in change.new.iter().flat_map(|new| new.fields()).zip(&columns) {
+                        if let (Some((column, default)), Some(writes)) = (slot, &mut writes)
+                            && field.is_defined()
+                            && (change.op == Op::Update || !field.is_null() && field.bytes() != &default[..])
+                        {
+                            *writes.entry(*column).or_default() += u64::from(change.op == Op::Update);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(WrittenColumns(written))
+    }
+
+    /// Returns true if `writer` has inserted or updated rows.
+    pub fn has_rows_of(&self, writer: &Present) -> bool {
+        self.0.get(&writer.table.name).is_some_and(|writes| !writes.is_empty())
+    }
+
+    /// Returns a column that only `writer` has added, and has then set in several existing rows.
+    pub fn backfilled<'p>(&self, writer: &'p Present, other: &Present) -> Option<&'p str> {
+        let (writes, origins) = (self.0.get(&writer.table.name)?, writer.columns.as_ref()?);
+        let filled = (0..origins.len()).filter(|column| origins[*column].is_none() && writes.get(column) > Some(&1));
+        filled
+            .map(|column| writer.table.columns[column].name.as_str())
+            .find(|name| other.table.columns.iter().all(|column| !column.name.eq_ignore_ascii_case(name)))
+    }
+
+    /// Returns the quoted names of the columns that `writer` has written to and `other` has dropped.
+    pub fn dropped_by(&self, writer: &Present, other: &Present) -> Option<String> {
+        let (written, kept) = (self.0.get(&writer.table.name)?, other.columns.as_ref()?);
+        let origins = writer.columns.as_ref()?.iter().enumerate();
+        let dropped = origins
+            .filter(|(column, origin)| origin.is_some() && written.contains_key(column) && !kept.contains(origin));
+        let names: Vec<String> =
+            dropped.map(|(column, _)| format!("\"{}\"", writer.table.columns[column].name)).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+}
