@@ -91,6 +91,10 @@ SUITES = {
     "other_s3": sql(
         f"{BUCKETS}|bucket_(kills|stalls)::", f"MANIAC_S3S_FS='{TARGET}/s3s-fs/bin/s3s-fs'", [S3S_FS], CASES=2
     ),
+    "other_servers": Suite("tools/bucket_servers.sh", ["tools/bucket_servers.sh install"], {}, 1),
+    "all_features": sql("all_features::", max_scale=8, STEPS=60),
+    "large_entries": sql("cluster_faults::a_large", max_scale=8, MEGABYTES=80),
+    "translated_views": sql("translated_views::"),
     "mirror_histories": sql("mirror_histories::", LONG, CASES=1),
     # In this build, the mirror reloads every changed table instead of applying its changes.
     "mirror_copies": sql("mirror_histories::", f"{LONG} MANIAC_DIST='{TARGET}/copy-all'", [COPY_ALL], CASES=1),

@@ -53,9 +53,14 @@ impl Expect for Node {
 impl Node {
     /// A process with the store `id.maniac` open, which it makes if there is none.
     pub fn new(tools: &Tools, directory: &Path, id: usize) -> Node {
+        Node::with(tools, directory, id, "")
+    }
+
+    /// Like `new`, with further URI parameters, each after a `&`.
+    pub fn with(tools: &Tools, directory: &Path, id: usize, parameters: &str) -> Node {
         let port = Port::reserve().unwrap();
         let mut session = Session::new(Kind::Sqlite, tools, directory);
-        session.open(&format!("file:{id}.maniac?vfs=maniac")).unwrap();
+        session.open(&format!("file:{id}.maniac?vfs=maniac{parameters}")).unwrap();
         Node { session, id, address: port.address.to_string(), _port: port }
     }
 

@@ -126,14 +126,13 @@ fn a_spare_follower_steps_in_for_one_that_stands_still() {
 
 #[test]
 fn a_large_transaction_commits_from_any_node() {
-    let (directory, megabytes) =
-        (tempfile::tempdir().unwrap(), std::env::var("MANIAC_MEGABYTES").unwrap_or("80".into()));
+    let (directory, megabytes) = (tempfile::tempdir().unwrap(), maniac_sql_tests::dice::number("MANIAC_MEGABYTES", 80));
     let mut nodes = cluster_of(3, directory.path(), "CREATE TABLE large(x)", "");
     for node in &mut nodes[..2] {
-        node.text(&format!("INSERT INTO large SELECT randomblob(1000000) FROM generate_series(1, {megabytes})"));
+        node.text(&format!("PRAGMA busy_timeout = 200000; INSERT INTO large SELECT randomblob(1000000) FROM generate_series(1, {megabytes})"));
     }
     for node in &mut nodes {
-        node.comes_to("SELECT sum(length(x)) / 2000000 FROM large", &megabytes);
+        node.comes_to(&format!("SELECT sum(length(x)) / 2000000 = {megabytes} FROM large"));
     }
 }
 

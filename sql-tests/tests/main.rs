@@ -1,5 +1,6 @@
 //! The integration tests of this crate, linked into one binary.
 
+mod all_features;
 mod backups;
 mod bloated_tables;
 mod branches_differ;
@@ -29,6 +30,7 @@ mod copy_progress;
 mod failed_commits;
 mod file_controls;
 mod follow;
+mod host_features;
 mod incremental_blobs;
 mod interrupts;
 mod kill_nine;
@@ -65,5 +67,7 @@ mod shared_files;
 mod tier_readers;
 mod tier_times;
 mod tpch;
+mod translated_views;
 mod view_meanings;
 mod virtual_merges;
+mod wrong_clocks;

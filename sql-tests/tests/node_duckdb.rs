@@ -44,3 +44,15 @@ fn a_file_cannot_be_reopened_while_its_mirror_runs() {
 fn a_file_can_be_reopened_at_once_after_a_detach() {
     reopen(&format!("{ATTACH}; CALL maniac_detach('shop')"));
 }
+
+#[test]
+fn an_instance_without_connections_keeps_its_mirrors() {
+    let host = Host::new();
+    for package in ["duckdb1", "duckdb2"] {
+        let mut node = node();
+        node.arg(workspace_root().join("sql-tests/hosts/duckdb_idle.js"))
+            .arg(package)
+            .arg(Tools::find().duckdb_extension());
+        prints(&node.current_dir(&host.directory).output().unwrap(), "Streaming");
+    }
+}
