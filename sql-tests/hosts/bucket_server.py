@@ -1,0 +1,90 @@
+"""Uploads, verifies, restores and takes over a store on a real server: EXTENSION seaweedfs|azurite."""
+
+import base64
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+
+EXTENSION, SERVER = sys.argv[1:]
+DIGEST = "SELECT hex(sha3_query('SELECT * FROM t'))"
+
+
+def free_ports(count):
+    with contextlib.ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+def seaweedfs():
+    """Returns the server's command, a URL, and functions that create the bucket and delete a pack."""
+    import boto3
+
+    names = [f"{part}.port{grpc}" for part in ("s3", "master", "volume", "filer") for grpc in ("", ".grpc")]
+    ports = dict(zip(names, free_ports(len(names))))
+    endpoint = f"http://127.0.0.1:{ports['s3.port']}"
+    os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
+    bucket = boto3.resource("s3", endpoint_url=endpoint, region_name="us-east-1").Bucket("backups")
+    command = "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -volume.max=100".split()
+    command += ["-master.volumeSizeLimitMB=100", *(f"-{name}={port}" for name, port in ports.items())]
+    return command, "s3://backups/shop", bucket.create, lambda: max(bucket.objects.all(), key=lambda o: o.size).delete()
+
+
+def azurite():
+    (port,), key = free_ports(1), base64.b64encode(os.urandom(32)).decode()
+    endpoint = f"http://127.0.0.1:{port}/test"
+    os.environ.update(AZURITE_ACCOUNTS=f"test:{key}", AZURE_STORAGE_ENDPOINT=endpoint)
+    os.environ.update(AZURE_STORAGE_ACCOUNT_NAME="test", AZURE_STORAGE_ACCOUNT_KEY=key)
+    client = f"""const blob = require('@azure/storage-blob');
+        const bucket = new blob.ContainerClient('{endpoint}/backups', new blob.StorageSharedKeyCredential('test', '{key}'));"""
+    delete = """Array.fromAsync(bucket.listBlobsFlat()).then((all) =>
+        bucket.deleteBlob(all.sort((a, b) => b.properties.contentLength - a.properties.contentLength)[0].name))"""
+
+    def node(script):
+        return lambda: subprocess.run(["node", "-e", client + script], check=True, capture_output=True)
+
+    command = ["azurite-blob", "--blobPort", str(port), "--silent", "--disableTelemetry"]
+    return command, "az://backups/shop", node("bucket.createIfNotExists()"), node(delete)
+
+
+def sql(store, statements, error=""):
+    """Returns the last line that sqlite3 prints, after checking that it fails only as expected."""
+    arguments = [":memory:", f".load {EXTENSION}", f".open 'file:{store}?vfs=maniac'", statements]
+    done = subprocess.run(["sqlite3", "-bail", *arguments], capture_output=True, text=True, timeout=600)
+    assert (error in done.stderr) if error else not done.stderr, (statements, done.stderr)
+    return (done.stdout.splitlines() or [""])[-1]
+
+
+def check(url, delete_largest):
+    sql("a", "CREATE TABLE t AS SELECT randomblob(3000) AS x FROM generate_series(1, 10000); SELECT maniac_gc()")
+    first = sql("a", f"SELECT maniac_remote('{url}'); {DIGEST}")
+    second = sql("a", f"UPDATE t SET x = randomblob(3000) WHERE rowid % 10 = 0; {DIGEST}")
+    delete_largest()
+    assert len(json.loads(sql("a", "SELECT maniac_remote_verify()"))["repaired"]) == 1
+    sql("a", f"""SELECT maniac_restore('{url}', 'b'), maniac_restore('{url}', 'c', 1, '{{"fetch": "on_demand"}}')""")
+    assert (sql("b", DIGEST), sql("c", DIGEST)) == (second, first)
+    third = sql("b", f"SELECT maniac_remote('{url}'); DELETE FROM t WHERE rowid > 9; SELECT maniac_gc_remote(); {DIGEST}")
+    sql("a", "DELETE FROM t; SELECT maniac_wait_remote()", error=url)
+    sql("b", f"SELECT maniac_restore('{url}', 'd')")
+    assert sql("d", DIGEST) == third
+
+
+with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+    command, url, create, delete_largest = globals()[SERVER]()
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+        try:
+            for attempts_left in reversed(range(120)):
+                try:
+                    create()
+                    break
+                except Exception:
+                    if not attempts_left or server.poll() is not None:
+                        raise
+                    time.sleep(1)
+            check(url, delete_largest)
+        finally:
+            server.kill()
+print(f"{SERVER}: passed")
