@@ -9,8 +9,12 @@ use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
 /// What a script prints, with the extension at hand.
 fn run(directory: &Path, script: &str, arguments: &[&str]) -> String {
+    run_in(python(), directory, script, arguments)
+}
+
+fn run_in(python: impl AsRef<std::ffi::OsStr>, directory: &Path, script: &str, arguments: &[&str]) -> String {
     let root = workspace_root();
-    let output = Command::new(python())
+    let output = Command::new(python)
         .arg(root.join("sql-tests/orms").join(script))
         .args(arguments)
         .current_dir(directory)
@@ -103,4 +107,13 @@ fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
     duckdb.text("CALL maniac_attach('shop.maniac')");
     assert_eq!(duckdb.text("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE 'v%'"), "v_own");
+}
+
+#[test]
+fn tables_of_an_unknown_module_are_merged_exactly() {
+    let expected = "[(1, 'initial'), (7, 'a')]\n[(1, 'initial'), (7, 'a'), (20, 'b')]\n[('t',)]\n";
+    assert_eq!(
+        run_in(workspace_root().join(".venv/bin/python"), tempfile::tempdir().unwrap().path(), "own_module.py", &[]),
+        expected
+    );
 }

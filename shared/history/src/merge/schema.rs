@@ -11,6 +11,7 @@ use super::columns::Merged;
 use super::lines::{Line, Schemas};
 use super::plan::{MergePlan, Prefer, SchemaConflict, SchemaObject, Statement, quote};
 use super::tables::{Decision, RowsFrom};
+use super::virtual_tables::virtual_tables;
 
 /// Everything that has a text.
 fn texts(schema: &Schema) -> Vec<SchemaObject> {
@@ -176,7 +177,9 @@ fn names_taken(lines: &[Line], decisions: &[Decision], merged: &Objects, plan: &
 }
 
 fn tables(lines: &[Line], decisions: &[Decision], schemas: &Schemas, plan: &mut MergePlan) {
-    let both = || lines.iter().zip(decisions);
+    // A module that is not known creates and drops tables that count as ordinary ones, so it goes first.
+    let of_kind = |is_virtual| lines.iter().zip(decisions).filter(move |(line, _)| line.is_virtual() == is_virtual);
+    let both = || of_kind(true).chain(of_kind(false));
     let names = schemas.ours.rows.iter().chain(&schemas.theirs.rows).map(|row| row.name.to_ascii_lowercase());
     let names: BTreeSet<String> = names.collect();
     let mut moves = Vec::new();
@@ -187,7 +190,7 @@ fn tables(lines: &[Line], decisions: &[Decision], schemas: &Schemas, plan: &mut 
         }
         if decision.drop && !line.is_shadow() {
             // A virtual table takes its shadow tables with it.
-            plan.push("table", &ours.table.name, format!("DROP TABLE {}", quote(&ours.table.name)));
+            plan.push("table", &ours.table.name, format!("DROP TABLE IF EXISTS main.{}", quote(&ours.table.name)));
         } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged) {
             let mut aside = format!("maniac_merge_{}", ours.table.name);
             while names.contains(&aside.to_ascii_lowercase()) {
@@ -204,8 +207,21 @@ fn tables(lines: &[Line], decisions: &[Decision], schemas: &Schemas, plan: &mut 
         plan.statements.push(Statement { sql, kind: "table", name, fills: false, otherwise });
     }
     let made = || both().filter(|(_, decision)| decision.make);
+    let is_made = |name: &str| {
+        made().any(|(_, decision)| decision.merged.as_ref().is_some_and(|merged| merged.table.name == name))
+    };
+    let modules =
+        virtual_tables(&schemas.theirs).into_values().filter(|module| !module.known && is_made(&module.table.name));
+    let created_by_modules: Vec<_> = modules.flat_map(|module| module.storage).collect();
     for (_, decision) in made().filter(|(line, _)| !line.is_shadow()) {
         let Some(Merged { table, .. }) = &decision.merged else { continue };
+        let namesakes = decisions
+            .iter()
+            .flat_map(|decision| &decision.merged)
+            .filter(|other| other.table.name.eq_ignore_ascii_case(&table.name));
+        if created_by_modules.iter().any(|inner| inner.name == table.name) && namesakes.count() == 1 {
+            plan.push("table", &table.name, format!("DROP TABLE IF EXISTS main.{}", quote(&table.name)));
+        }
         plan.push("table", &table.name, table.sql.clone());
     }
     for (line, merged, aside) in &moves {

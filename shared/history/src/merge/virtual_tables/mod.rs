@@ -23,7 +23,7 @@ use maniac_store::Snapshot;
 
 pub use self::apply::{Raw, Translated, translate};
 pub use self::content::content_query;
-use self::content::{Content, VirtualTable, virtual_tables};
+use self::content::{Content, VirtualTable};
 use self::replaced::Fate;
 pub use self::replaced::Replaced;
 use super::columns::Merged;
@@ -31,6 +31,7 @@ use super::lines::{Line, Present, Schemas};
 use super::plan::{Index, IndexStep, MergePlan, Refusal, quote};
 use super::tables::{Decision, RowsFrom, identity, tables_of};
 use crate::{HistoryError, difference};
+pub use content::virtual_tables;
 
 const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and don't stay";
 
@@ -155,9 +156,9 @@ impl Merge<'_> {
                         replaced.fates.remove(&table.name.to_ascii_lowercase());
                         self.whole_from_source(&table.name);
                     }
-                    self.keep_hidden_rowids(None, theirs, replaced)?;
-                    self.then(theirs, IndexStep::Reread);
                 }
+                self.keep_hidden_rowids(None, theirs, replaced)?;
+                self.then(theirs, IndexStep::Reread);
             }
         }
         replaced.whole.append(&mut out.take());
