@@ -167,3 +167,16 @@ fn verify_repairs_missing_and_corrupt_objects() {
         }
     }
 }
+
+#[test]
+fn closing_a_moved_store_reports_what_was_not_uploaded() {
+    let bucket = Bucket::new("moved");
+    let mut writer = bucket.open("shop", "");
+    writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));
+    std::fs::rename(bucket.home().join("shop"), bucket.home().join("moved")).unwrap();
+    writer.text("INSERT INTO t VALUES (1)");
+    let error = writer.exit().unwrap_err().to_string();
+    assert!(error.contains("was moved or deleted while it was open"), "{error}");
+    bucket.open("moved", "").text("SELECT maniac_wait_remote()");
+    assert_eq!(bucket.restore("restored", "").text("SELECT count(*) FROM t"), "1");
+}

@@ -44,6 +44,8 @@ struct Upload {
     failed: AtomicBool,
     /// That was because the bucket's root or index is missing, or can't be read: it takes a person to mend it.
     lacks_root: AtomicBool,
+    /// The newest version that this process knows to be in the bucket.
+    confirmed: Mutex<Version>,
     /// Somebody waits: what is there is sent at once.
     urgent: Mutex<bool>,
     bell: Condvar,
@@ -123,6 +125,7 @@ fn begin(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool)
         uploader: Mutex::new(uploader),
         failed: AtomicBool::new(false),
         lacks_root: AtomicBool::new(false),
+        confirmed: Mutex::new(store.shipped().map_or(Version(0), |shipped| shipped.version)),
         urgent: Mutex::new(false),
         bell: Condvar::new(),
     });
@@ -233,7 +236,22 @@ fn with_uploader<T>(
 /// # Errors
 /// `NotUploaded` if the bucket stays behind. The upload resumes when the store is next opened.
 pub fn finish(store: &Arc<Store>) -> Result<(), RemoteError> {
-    if store.check_process().is_err() || store.remote()?.is_none() || !store.is_in_place() {
+    if store.check_process().is_err() {
+        return Ok(());
+    }
+    if !store.is_in_place() {
+        let Some(upload) = running(store).filter(|upload| *upload.confirmed.lock() < store.head()) else {
+            return Ok(());
+        };
+        let reason = format!("{} was moved or deleted while it was open", store.path().display());
+        return Err(RemoteError::NotUploaded {
+            url: upload.remote.url.clone(),
+            there: *upload.confirmed.lock(),
+            wanted: store.head(),
+            reason,
+        });
+    }
+    if store.remote()?.is_none() {
         return Ok(());
     }
     let head = store.head();
@@ -294,9 +312,14 @@ impl Upload {
     fn run(&self) {
         let mut pause = SHORTEST_PAUSE;
         while let Some(store) = self.store.upgrade() {
-            let is_ours = store.check_process().is_ok() && store.is_in_place() && self.is_wanted();
-            if !is_ours {
+            if store.check_process().is_err() || !self.is_wanted() {
                 break;
+            }
+            // The directory may be moved back.
+            if !store.is_in_place() {
+                drop(store);
+                self.sleep(LOOK);
+                continue;
             }
             if store.remote().is_ok_and(|remote| remote.as_ref() != Some(&self.remote)) {
                 // Another process has said where to from now on.
@@ -393,6 +416,7 @@ impl Upload {
         self.lacks_root.store(lacks_root, Release);
         match sent {
             Ok(Some((LogPlace { version, segment, offset }, time_ms))) if writes || version > before.version => {
+                *self.confirmed.lock() = version;
                 let since_ms = before.orphans_ms;
                 let orphans_ms =
                     if writes { without_orphans(since_ms, store.now_ms(), uploader, go_on) } else { since_ms };
