@@ -34,8 +34,11 @@ fn the_log_is_kept_while_the_checkpoint_that_replaces_it_is_incomplete() {
     session.open("file:store?vfs=maniac").unwrap();
     session.text(&format!("CREATE TABLE t(x); {} SELECT maniac_checkpoint()", INSERT.repeat(10)));
     session.exit().unwrap();
-    // The checkpoint is now older than the retention.
+    // The checkpoint is now older than the retention, which takes two readings of the clock.
     session.set_clock("+8d");
+    session.text("SELECT maniac_checkpoint()");
+    session.exit().unwrap();
+    session.set_clock("+9d");
     session.text("SELECT count(*) FROM t");
     std::fs::remove_file(directory.path().join("store/chunks/00000001.pack")).unwrap();
     session.refuses("SELECT maniac_checkpoint()", "00000001.pack");

@@ -63,3 +63,29 @@ fn a_clock_that_is_behind() {
 fn a_leader_whose_clock_is_ahead() {
     survives("+365d", true);
 }
+
+/// Runs each statement in a process of its own, and returns the rows that were there a day ago.
+fn rows_yesterday(steps: &[(&str, &str)]) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    for (skew, sql) in steps {
+        open(directory.path(), skew, "").text(&format!("CREATE TABLE IF NOT EXISTS t(x); {sql}; SELECT maniac_gc()"));
+    }
+    let time = open(directory.path(), "+0d", "").text("SELECT strftime('%Y-%m-%dT%H:%M:%SZ', 'now', '-1 day')");
+    open(directory.path(), "+0d", &format!("&at={time}")).text(COUNT)
+}
+
+#[test]
+fn a_reading_that_falls_into_an_idle_period_is_not_believed() {
+    assert_eq!(rows_yesterday(&["-30d", "-30h", "-20h", "-20d", "+0d"].map(|skew| (skew, INSERT))), "2");
+}
+
+#[test]
+fn a_backdated_commit_of_an_idle_store_does_not_expire_the_state_before_it() {
+    let steps = [("-30d", INSERT), ("-20d", COUNT), ("-10h", COUNT), ("-365d", "DELETE FROM t"), ("+0d", COUNT)];
+    assert_eq!(rows_yesterday(&steps), "1");
+}
+
+#[test]
+fn a_store_that_was_created_in_the_future_recovers() {
+    assert_eq!(rows_yesterday(&["+365d", "-5d", "-4d", "-3d", "-2d", "+0d"].map(|skew| (skew, INSERT))), "5");
+}

@@ -228,7 +228,7 @@ fn gather(
         fs::write(&path, known.generation()).map_err(io(&path, "write"))?;
     }
     match at {
-        Some(Moment::Time(ms)) => match version_at(partial, &chosen, *ms)? {
+        Some(Moment::Time(ms)) => match version_at(partial, known, &chosen, *ms)? {
             Version(0) => Ok((Version(0), None)),
             version => gather(bucket, known, partial, Some(&Moment::Version(version)), fetch, follows, progress),
         },
@@ -237,9 +237,12 @@ fn gather(
 }
 
 /// Searches the downloaded log for the version at a time.
-fn version_at(partial: &Path, chosen: &Chosen<'_>, time_ms: i64) -> Result<Version, StoreError> {
+fn version_at(partial: &Path, known: &Known, chosen: &Chosen<'_>, time_ms: i64) -> Result<Version, StoreError> {
     let start = chosen.checkpoint.map_or((Version(0), time_ms), |at| (at.version, at.time_ms));
-    let mut search = TimeSearch::new(time_ms, start);
+    // The commit at the checkpoint may have stepped back, which only an earlier one shows.
+    let earlier = known.log().filter(|piece| (piece.segment..start.0).contains(&piece.last)).last();
+    let mut search = TimeSearch::new(time_ms, earlier.map_or(start, |piece| (piece.last, piece.time_ms)));
+    search.visit(start.0, start.1);
     for segment in BTreeSet::from_iter(chosen.pieces.iter().map(|stored| stored.piece.segment).chain([chosen.last])) {
         shorten(&Os, partial, segment, |header| {
             if header.version > start.0 {

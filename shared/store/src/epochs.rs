@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use maniac_base::{BranchId, Version};
 use maniac_log::CLOCK_TOLERANCE_MS;
 
+use crate::clock_file::ClockFile;
 use crate::epoch::{Epoch, newest_checkpoint, while_files_go};
 use crate::error::StoreError;
 use crate::index::Index;
@@ -13,7 +14,10 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::moment::time_text;
 use crate::store::Store;
-use crate::timeline::TimeSearch;
+use crate::timeline::{TimeSearch, may_step_back};
+
+/// The start of 2026. An earlier reading comes from a clock that was reset.
+const MIN_PLAUSIBLE_MS: i64 = 1_767_225_600_000;
 
 impl Store {
     /// The epoch that goes on behind a version: `epoch` or an earlier one.
@@ -33,7 +37,17 @@ impl Store {
 
     /// Searches `epoch` and the earlier ones for the last commit at or before a time.
     pub(crate) fn search_time(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<TimeSearch, StoreError> {
-        let mut current = self.epoch_at(epoch, time_ms)?;
+        let first = self.epoch_at(epoch, time_ms)?;
+        let start = first.index.read().start();
+        let search = self.search_from(first, epoch, time_ms);
+        // The commit at the checkpoint may have stepped back, which only its predecessor shows.
+        let earlier = start.0.checked_sub(1).filter(|_| search.as_ref().is_ok_and(|search| search.found() == start));
+        earlier
+            .and_then(|version| self.epoch_with(epoch, Version(version)).ok())
+            .map_or(search, |earlier| self.search_from(earlier, epoch, time_ms))
+    }
+
+    fn search_from(&self, mut current: Arc<Epoch>, epoch: &Arc<Epoch>, time_ms: i64) -> Result<TimeSearch, StoreError> {
         let start = {
             let index = current.index.read();
             (index.start(), index.checkpoint_ms().unwrap_or(time_ms))
@@ -58,25 +72,48 @@ impl Store {
     /// the clock is behind. The caller must not hold the lock of an index.
     pub fn commit_time(&self, last_ms: i64) -> i64 {
         let now_ms = self.now_ms();
-        let is_plausible = (self.created_ms()..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&now_ms);
-        if !is_plausible || now_ms.abs_diff(self.slow_clock_ms.load(Relaxed)) < CLOCK_TOLERANCE_MS as u64 {
+        if now_ms >= last_ms.saturating_sub(CLOCK_TOLERANCE_MS)
+            || now_ms.abs_diff(self.slow_clock_ms.load(Relaxed)) < CLOCK_TOLERANCE_MS as u64
+        {
             return now_ms.max(last_ms);
         }
-        let steps_back = match self.search_time(&self.now(), now_ms) {
-            Ok(search) => search.may_step_back(now_ms, last_ms),
-            // Every retained commit is later than the clock.
-            Err(StoreError::Forgotten { oldest, .. }) => self.manifest(oldest).is_ok_and(|oldest| {
-                let mut search = TimeSearch::new(now_ms, (Version(0), now_ms));
-                search.visit(oldest.version, oldest.time_ms);
-                search.may_step_back(now_ms, last_ms)
-            }),
-            Err(_) => false,
-        };
-        if steps_back {
-            return now_ms;
+        match self.was_clock_ahead(now_ms, last_ms) {
+            Ok(Some(true)) => return now_ms,
+            Ok(None) => {}
+            Ok(Some(false)) | Err(_) => self.slow_clock_ms.store(now_ms, Relaxed),
         }
-        self.slow_clock_ms.store(now_ms, Relaxed);
-        last_ms
+        let clock = ClockFile::read(&self.log);
+        if clock.backdated_until_ms != i64::MAX && (!self.log.is_replica() || self.leads()) {
+            ClockFile { backdated: self.head().next(), backdated_until_ms: i64::MAX, ..clock }.write(&self.log);
+        }
+        last_ms.max(clock.reading_ms)
+    }
+
+    /// Decides whether the commits after `now_ms` came from a clock that was ahead. Returns `None` if
+    /// that needs more readings than this one.
+    fn was_clock_ahead(&self, now_ms: i64, last_ms: i64) -> Result<Option<bool>, StoreError> {
+        const HOUR_MS: i64 = 3_600_000;
+        let (epoch, is_before_creation) = (self.now(), now_ms < self.created_ms());
+        if is_before_creation
+            && (now_ms < MIN_PLAUSIBLE_MS || last_ms - self.created_ms() > HOUR_MS || self.log.is_replica())
+        {
+            return Ok(Some(false));
+        }
+        let first_ms = match self.search_time(&epoch, now_ms) {
+            Err(StoreError::Forgotten { oldest, .. }) => self.manifest(oldest)?.time_ms,
+            search => search?.next_ms().unwrap_or(last_ms),
+        };
+        if !may_step_back(now_ms, first_ms, last_ms) {
+            return Ok(Some(false));
+        }
+        // Commits that were raised to the last time stand for earlier readings that agree with this one.
+        let earlier = Version(self.head().0.saturating_sub(3));
+        let is_confirmed = || {
+            self.epoch_with(&epoch, earlier).is_ok_and(|epoch| {
+                epoch.index.read().entry(earlier.next()).is_some_and(|entry| entry.time_ms == last_ms)
+            })
+        };
+        Ok((first_ms == last_ms && !is_before_creation || self.head().0 >= 3 && is_confirmed()).then_some(true))
     }
 
     /// Returns the epoch, `epoch` or an earlier one, that starts last before a time.

@@ -11,6 +11,7 @@
 mod admit;
 mod branches;
 mod checkpoint;
+mod clock_file;
 mod cluster;
 mod commit;
 mod copies;

@@ -23,7 +23,7 @@ pub struct TimeSearch {
 }
 
 impl TimeSearch {
-    /// Starts after a commit that is not later than `wanted`.
+    /// Starts after a commit. That one or a later one must not be after `wanted`.
     pub fn new(wanted: i64, start: (Version, i64)) -> TimeSearch {
         TimeSearch { wanted, found: start, next: None, stepped_from: None, is_next_wrong: false, last: start.1 }
     }
@@ -44,14 +44,16 @@ impl TimeSearch {
 
     /// Returns true if no later commit can change the result.
     pub fn is_complete(&self) -> bool {
-        self.next.is_some() && !self.may_step_back(self.found.1, self.last)
+        self.next.is_some_and(|next| !may_step_back(self.found.1, next, self.last))
     }
 
-    /// Returns true if the commits from the successor to one at `last_ms` lie further ahead of
-    /// `time_ms` than they have lasted. Only then may the log step back to `time_ms`.
-    pub fn may_step_back(&self, time_ms: i64, last_ms: i64) -> bool {
-        let first = self.next.unwrap_or(last_ms);
-        first.saturating_sub(time_ms) > last_ms.saturating_sub(first).max(CLOCK_TOLERANCE_MS)
+    pub fn found(&self) -> Version {
+        self.found.0
+    }
+
+    /// Returns the time of the commit after the one that was found.
+    pub fn next_ms(&self) -> Option<i64> {
+        self.next
     }
 
     /// Returns the version that was current at the wanted time.
@@ -68,6 +70,12 @@ impl TimeSearch {
             Ok(self.found.0)
         }
     }
+}
+
+/// Returns true if the commits from `first_ms` to `last_ms` lie further ahead of `time_ms` than they
+/// have lasted. Only then may the log step back to `time_ms`.
+pub fn may_step_back(time_ms: i64, first_ms: i64, last_ms: i64) -> bool {
+    first_ms.saturating_sub(time_ms) > last_ms.saturating_sub(first_ms).max(CLOCK_TOLERANCE_MS)
 }
 
 /// Returns the time that retention counts from, given the clock readings that the store has

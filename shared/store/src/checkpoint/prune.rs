@@ -13,10 +13,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use maniac_base::Version;
-use maniac_disk::{read_whole, replace_whole};
+
 use maniac_log::{CLOCK_TOLERANCE_MS, TARGET_BYTES, segment_path};
 
 use crate::checkpoint::references::referred_by;
+use crate::clock_file::ClockFile;
 use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::manifests::catalog;
@@ -27,8 +28,6 @@ use crate::timeline::confirmed_time;
 
 /// Checkpoints stay so long, since somebody may be copying the directory.
 pub(crate) const COPIED_MS: i64 = 60_000;
-
-const CLOCK: &str = "CLOCK";
 
 /// A clock that is briefly ahead expires versions at most this much too early.
 fn clock_margin_ms(retention: Retention) -> i64 {
@@ -81,17 +80,18 @@ impl Store {
 
     /// Records the clock of an idle store, which has no commits that could confirm a later reading.
     fn record_clock(&self) -> Result<(), StoreError> {
-        let (now_ms, path) = (self.now_ms(), self.path().join(CLOCK));
-        let recent = now_ms - clock_margin_ms(self.retention()?)..=now_ms;
-        if self.last_time_ms() < *recent.start() && !self.recorded_clock().is_some_and(|time| recent.contains(&time)) {
-            // Without the file, versions only expire later.
-            drop(replace_whole(&**self.log.disk(), &path, |file| file.write_all_at(&now_ms.to_le_bytes(), 0)));
+        let (now_ms, last_ms, before) = (self.now_ms(), self.last_time_ms(), ClockFile::read(&self.log));
+        let (recent, mut clock) = (now_ms - clock_margin_ms(self.retention()?)..=now_ms, before);
+        if last_ms < *recent.start() && !recent.contains(&clock.reading_ms) {
+            clock.reading_ms = now_ms;
+        }
+        if last_ms <= now_ms {
+            clock.backdated_until_ms = clock.backdated_until_ms.min(now_ms);
+        }
+        if clock != before {
+            clock.write(&self.log);
         }
         Ok(())
-    }
-
-    fn recorded_clock(&self) -> Option<i64> {
-        Some(i64::from_le_bytes(read_whole(&**self.log.disk(), &self.path().join(CLOCK), 8).ok()?.try_into().ok()?))
     }
 
     /// Removes what the newest checkpoints can do without, whatever is retained: of a store that only follows another one,
@@ -200,8 +200,14 @@ impl Store {
     fn expired(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<usize, StoreError> {
         let (retention, is_node) = (self.retention()?, self.log.is_replica());
         let now_ms = if is_node { self.last_time_ms() - slack_ms } else { self.log.disk().now_ms() };
-        let recorded = checkpoints.iter().map(|at| at.time_ms).chain([self.created_ms()]).chain(self.recorded_clock());
-
+        let clock = ClockFile::read(&self.log);
+        // A time that a later commit has contradicted confirms nothing.
+        let recorded = checkpoints
+            .iter()
+            .map(|at| at.time_ms)
+            .chain([self.created_ms()])
+            .map(|time| time.min(self.last_time_ms()));
+        let recorded = recorded.chain((clock.reading_ms > 0).then_some(clock.reading_ms));
         let confirmed_ms = confirmed_time(now_ms, clock_margin_ms(retention), recorded);
         let is_expired = |index: &usize| {
             let at = &checkpoints[*index];
@@ -212,7 +218,8 @@ impl Store {
                 Retention::Time(0) => at.time_ms <= now_ms,
                 // A checkpoint whose time has stepped back may be the one that is wrong.
                 Retention::Time(ms) => {
-                    at.time_ms.max(checkpoints[index.saturating_sub(1)].time_ms)
+                    let backdated_ms = if at.version >= clock.backdated { clock.backdated_until_ms } else { 0 };
+                    at.time_ms.max(checkpoints[index.saturating_sub(1)].time_ms).max(backdated_ms)
                         <= confirmed_ms.saturating_sub_unsigned(ms)
                 }
             }

@@ -1,0 +1,38 @@
+//! The file `CLOCK`: what a store knows about time beyond the times of its commits.
+
+use maniac_base::Version;
+use maniac_disk::{read_whole, replace_whole};
+use maniac_log::Log;
+
+const NAME: &str = "CLOCK";
+
+/// Times are in ms since 1970. The default stands for a missing file.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct ClockFile {
+    /// The clock at the last gc of an idle store.
+    pub reading_ms: i64,
+    /// The first version of the last commits whose clock was behind, so that their times are too early.
+    pub backdated: Version,
+    /// A time by which they had happened, or `i64::MAX` until the clock is right again.
+    pub backdated_until_ms: i64,
+}
+
+impl ClockFile {
+    pub fn read(log: &Log) -> ClockFile {
+        let bytes = read_whole(&**log.disk(), &log.path().join(NAME), 24).unwrap_or_default();
+        let &[reading, backdated, until] = bytes.as_chunks().0 else { return ClockFile::default() };
+        ClockFile {
+            reading_ms: i64::from_le_bytes(reading),
+            backdated: Version(u64::from_le_bytes(backdated)),
+            backdated_until_ms: i64::from_le_bytes(until),
+        }
+    }
+
+    /// The file is advisory, so a failure fails neither a commit nor a checkpoint.
+    pub fn write(self, log: &Log) {
+        let bytes =
+            [self.reading_ms.to_le_bytes(), self.backdated.0.to_le_bytes(), self.backdated_until_ms.to_le_bytes()]
+                .concat();
+        drop(replace_whole(&**log.disk(), &log.path().join(NAME), |file| file.write_all_at(&bytes, 0)));
+    }
+}
