@@ -101,6 +101,21 @@ pub fn prove(
     let is_open = |&(from, to): &(usize, usize)| columns[to].is_none() && !columns.contains(&Some(from));
     let overlap = |(from, to): (usize, usize)| old_data[from].sample.intersection(&new_data[to].sample).count();
     let is_asserted = renames.iter().any(|rename| rename.column_in(pair).is_some());
+    // Without values, a renamed column whose name was added again shows only in the order of the columns.
+    let is_reused = |&(from, to): &(usize, usize)| {
+        let is_last = columns[to + 1..].iter().all(Option::is_none);
+        from < to
+            && is_last
+            && has_same_name(from, to)
+            && columns[from].is_none()
+            && has_same_data(from, from)
+            && old.columns[from].declared_type.eq_ignore_ascii_case(&new.columns[from].declared_type)
+            && !(0..old.columns.len()).any(|other| has_same_name(other, from))
+    };
+    if let Some((from, _)) = guesses().find(is_reused).filter(|_| !is_asserted) {
+        let (name, to) = (old.columns[from].name.clone(), new.columns[from].name.clone());
+        return Err(HistoryError::AmbiguousRename { table: old.name.clone(), from: name.clone(), to, name });
+    }
     for (from, to) in guesses().filter(|pair| !is_asserted && is_open(pair) && has_same_name(pair.0, pair.1)) {
         let rivals = sources.iter().map(|other| (*other, to)).chain(targets.iter().map(|other| (from, *other)));
         if let Some(rival) = rivals.filter(is_open).find(|rival| overlap(*rival) > overlap((from, to))) {

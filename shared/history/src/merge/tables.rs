@@ -186,7 +186,10 @@ pub fn decide(
 /// cannot repeat it, because the log has no statements. Either policy accepts the rows as they are.
 fn incomplete_backfill(line: &Line, edited: &Edited) -> Option<String> {
     let (ours, theirs) = line.ours.as_ref().zip(line.theirs.as_ref())?;
-    let column = edited.columns_there.backfilled(theirs, ours).filter(|_| edited.columns_here.has_rows_of(ours))?;
+    let column = edited
+        .columns_there
+        .backfilled(line.base.as_ref()?, theirs, ours)
+        .filter(|_| edited.columns_here.has_rows_of(ours))?;
     Some(format!(
         "column \"{column}\" backfilled on the other branch, without the rows written on this one \
          (merge with a policy, then repeat the backfill)"

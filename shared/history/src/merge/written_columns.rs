@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use maniac_changeset::{ChangesetError, Item, Op, Reader, Target, push_value};
-use maniac_sqlite_format::Schema;
+use maniac_sqlite_format::{Schema, Table};
 
 use super::lines::Present;
 
@@ -52,13 +52,19 @@ impl WrittenColumns {
         self.0.get(&writer.table.name).is_some_and(|writes| !writes.is_empty())
     }
 
-    /// Returns a column that only `writer` has added, and has then set in several existing rows.
-    pub fn backfilled<'p>(&self, writer: &'p Present, other: &Present) -> Option<&'p str> {
+    /// Returns a column that `writer` has set in several existing rows, after it has added that column
+    /// alone, changed its affinity, or moved it to the end, as replacing it under its old name does.
+    pub fn backfilled<'p>(&self, base: &Table, writer: &'p Present, other: &Present) -> Option<&'p str> {
         let (writes, origins) = (self.0.get(&writer.table.name)?, writer.columns.as_ref()?);
-        let filled = (0..origins.len()).filter(|column| origins[*column].is_none() && writes.get(column) > Some(&1));
-        filled
-            .map(|column| writer.table.columns[column].name.as_str())
-            .find(|name| other.table.columns.iter().all(|column| !column.name.eq_ignore_ascii_case(name)))
+        let mut filled = writer.table.columns.iter().enumerate().filter(|(index, _)| writes.get(index) > Some(&1));
+        let found = filled.find(|(index, column)| match origins[*index] {
+            None => other.table.columns.iter().all(|known| !known.name.eq_ignore_ascii_case(&column.name)),
+            Some(origin) => {
+                base.columns[origin].affinity != column.affinity
+                    || origins[..*index].iter().any(|earlier| *earlier > Some(origin))
+            }
+        });
+        found.map(|(_, column)| column.name.as_str())
     }
 
     /// Returns the quoted names of the columns that `writer` has written to and `other` has dropped.
