@@ -98,6 +98,7 @@ impl Applier {
         let stored = stored.map_err(|why| Error::input(format!("config, maintenance.direct_writes: {why}")))?;
         let direct_writes = choices.direct_writes.or(stored).unwrap_or(true);
         let placement = choices.link.clone().filter(|link| link.lake == target).map(Placement::new);
+        let is_tiered = choices.link.is_some();
         let flushed = choices.link.as_ref().and_then(|link| link.survey());
         let connection = Connection { session, target, owner, branch: source.identity(), source: source.clone() };
         let mut applier = Applier {
@@ -124,6 +125,9 @@ impl Applier {
             Some(state) => {
                 let _turn = turn.map(Mutex::lock);
                 applier.read_config()?;
+                if choices.config.is_none() && !is_tiered {
+                    applier.check_not_superseded(state.version)?;
+                }
                 let Connection { session, target, .. } = applier.writer.connection();
                 applier.views = session.look_around(|session| Views::find(session, target))?;
                 let attached = applier.resume(&state, upkeep, choices.resync, progress)?;
@@ -213,7 +217,7 @@ impl Applier {
         let at = start.at.map_or_else(|| self.source.head(), Ok)?;
         self.follow_missed_migrations(at)?;
         let tables = self.fresh_tables(at, &FailedMappings::new(), start.has_own_mappings)?;
-        if tables.is_empty() {
+        if tables.is_empty() && self.mapped.stopped.is_empty() {
             self.refuse_empty_choice(at)?;
         }
         self.writer.pin_schema();

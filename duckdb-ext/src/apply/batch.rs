@@ -144,7 +144,9 @@ impl Applier {
     fn narrow(&mut self, index: usize, commits: &[Commit], at: Version) -> Result<bool> {
         let mut has_narrowed = false;
         if matches!(self.terms.on_mismatch, OnMismatch::Widen | OnMismatch::Round) {
-            for column in narrow::candidates(&self.tables[index], commits) {
+            // A wider number is harmless unless it has stopped a view, and a history may still need it.
+            let of_any_type = self.maintained.has_stopped() && self.tables[index].history().is_none();
+            for column in narrow::candidates(&self.tables[index], commits, of_any_type) {
                 let Some(narrow) = narrow::narrowed(&*self.source, at, &self.tables[index], column)? else { continue };
                 let (Connection { session, target, .. }, table) = (self.writer.connection(), self.tables.table(index));
                 table.columns[column] = narrow;

@@ -241,6 +241,9 @@ impl Applier {
             .ok_or_else(|| Error::input(format!("the mirror has no table {table} at version {}", self.version)))?;
         let mut mappings = Mappings::default();
         mappings.set(table, mapping.clone());
+        if let Some(reason) = self.lineage().leak(&mappings, &source) {
+            return Err(Error::HeldBack { table: source.name, reason });
+        }
         let Connection { session, target, .. } = self.writer.connection();
         let former = self.tables.place(&source.name).map(|place| &*self.tables[place]);
         Ok(form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {

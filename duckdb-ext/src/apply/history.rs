@@ -135,6 +135,11 @@ impl Applier {
             Some(keys) => self.maintained.around_history(self.writer.connection(), &table, keys, write)?,
             None => write().map(|()| self.maintained.copied_history(name))?,
         }
+        // The value that kept a column VARCHAR may have been overwritten just now.
+        if changed.is_none() && !has_versions {
+            self.shape_history(&table, kept)?;
+            self.writer.pin_schema();
+        }
         self.writer.choose_view_storage(false)
     }
 

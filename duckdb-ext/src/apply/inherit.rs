@@ -8,7 +8,7 @@ use super::Applier;
 use super::attach::Progress;
 use super::predecessor::{Definition, Predecessor};
 use crate::config::Config;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::host::columns;
 use crate::materialized::{Functions, MaintainedViews, ViewDefinitions};
 use crate::schema::{BACKUP_TABLE, History, STATE_TABLE};
@@ -45,6 +45,25 @@ impl Applier {
             !has_same_schema
         };
         Ok(if is_needed { version } else { start })
+    }
+
+    /// Fails if the mirror has moved to another database, and has excluded a column there.
+    pub(super) fn check_not_superseded(&self, version: Version) -> Result<()> {
+        let Connection { session, target, branch, .. } = self.writer.connection();
+        let other = session.look_around(|session| Predecessor::find(session, target, branch))?;
+        let Some(Predecessor { target: other, definition, .. }) =
+            other.filter(|other| other.definition.version >= version.0)
+        else {
+            return Ok(());
+        };
+        definition.lineage.revealed(&definition.mappings, self.mappings()).map_or(Ok(()), |column| {
+            Err(Error::input(format!(
+                "{} excludes {column}, which {} would show: give the mappings with config := ..., or drop the schema \
+                 that is out of date",
+                other.shown(),
+                target.shown()
+            )))
+        })
     }
 
     fn inherit_views(&mut self, views: &ViewDefinitions) -> Result<()> {

@@ -79,10 +79,14 @@ impl Applier {
         successors: impl IntoIterator<Item = (S, S)>,
     ) -> Result<()> {
         for (old, new) in successors {
-            if let Some((old, new)) = before.place(old.as_ref()).zip(self.tables.place(new.as_ref()))
-                && before[old].name != self.tables[new].name
-            {
-                self.maintained.renamed(&mut *self.writer, &before[old].name, &self.tables[new].name)?;
+            // A table that has stopped is not among the tables.
+            let target = self.mappings().get(new.as_ref()).and_then(|mapping| mapping.target.as_deref());
+            let name = |tables: &Tables, source: &str| {
+                tables.place(source).map_or(target.unwrap_or(source), |index| &tables[index].name).to_string()
+            };
+            let (from, to) = (name(before, old.as_ref()), name(&self.tables, new.as_ref()));
+            if from != to {
+                self.maintained.renamed(&mut *self.writer, &from, &to)?;
             }
         }
         Ok(())

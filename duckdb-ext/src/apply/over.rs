@@ -97,15 +97,19 @@ impl Applier {
         }
         (self.terms.selection, self.terms.on_mismatch) = (forked.selection.clone(), forked.on_mismatch);
         let head = self.source.head()?;
+        let renamed = self.source.renamed((&forked.of, forked.version), head)?;
         if self.mappings().is_empty() {
             for (table, mapping) in forked.mappings.iter() {
                 // Its name in another schema is taken.
                 Arc::make_mut(&mut self.mapped).config.tables.set(table, Mapping { schema: None, ..mapping.clone() });
             }
             Arc::make_mut(&mut self.mapped).lineage = forked.lineage.clone();
-            self.move_mappings(&self.source.renamed((&forked.of, forked.version), head)?);
+            self.move_mappings(&renamed);
         }
         self.maintained = forked.views.clone();
+        for (from, to) in renamed.into_iter().filter_map(|change| change.before.zip(change.after)) {
+            self.maintained.add_rename(&from, &to.name);
+        }
         let differing = self.source.differing((&forked.of, forked.version), head, MOST_DIFFERING)?;
         Ok(differing.map(|differing| Over { forked, differing }))
     }

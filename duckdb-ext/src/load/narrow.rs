@@ -10,9 +10,12 @@ const ROWS_AT_ONCE: usize = 2048;
 
 /// Returns the indexes of the widened VARCHAR columns from which the commits may have removed a
 /// mismatched value. A column that an expression reads keeps the type that it was written for.
-pub fn candidates(table: &MirrorTable, commits: &[Commit]) -> Vec<usize> {
+/// With `of_any_type`, other widened columns count too.
+pub fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
     let is_candidate = |(index, column): &(usize, &MirrorColumn)| {
-        let Some(declared) = column.narrower.first().filter(|_| column.column_type == ColumnType::Varchar) else {
+        let Some(declared) =
+            column.narrower.first().filter(|_| of_any_type || column.column_type == ColumnType::Varchar)
+        else {
             return false;
         };
         let removes_mismatch = |row: &RowChange| match row {
@@ -37,14 +40,15 @@ pub fn candidates(table: &MirrorTable, commits: &[Commit]) -> Vec<usize> {
     table.columns.iter().enumerate().filter(is_candidate).map(|(index, _)| index).collect()
 }
 
-/// Returns the column with its declared type, unless its values at a version still need VARCHAR.
+/// Returns the column with its declared type, unless its values at a version still need its type.
 /// The scan ends at the first value that does.
 pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: usize) -> Result<Option<MirrorColumn>> {
     let column_type = ColumnType::of_declared(&table.columns[index].declared);
     let column = MirrorColumn { column_type, narrower: Vec::new(), ..table.columns[index].clone() };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
     let (mut census, mut fits) = (Census::of(column_type, None), true);
-    while fits || !census.is_decided() {
+    let is_text = table.columns[index].column_type == ColumnType::Varchar;
+    while fits || is_text && !census.is_decided() {
         let count = reader.read(ROWS_AT_ONCE, &mut |_, rows| {
             for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
                 fits &= fit(&value, column_type).is_some();
@@ -56,5 +60,5 @@ pub fn narrowed(source: &dyn Source, at: Version, table: &MirrorTable, index: us
             break;
         }
     }
-    Ok((fits || census.next_type(&column, false) != ColumnType::Varchar).then_some(column))
+    Ok((fits || is_text && census.next_type(&column, false) != ColumnType::Varchar).then_some(column))
 }

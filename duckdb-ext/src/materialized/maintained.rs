@@ -226,11 +226,16 @@ impl MaintainedViews {
 
     /// Lets views find a table that they read under its new name.
     pub fn renamed(&mut self, writer: &mut dyn Writer, from: &str, to: &str) -> Result<()> {
+        if self.add_rename(from, to) { self.renames.write(writer) } else { Ok(()) }
+    }
+
+    /// Like `renamed`, for views that are not stored yet. Returns true if the rename concerns any.
+    pub fn add_rename(&mut self, from: &str, to: &str) -> bool {
         let mentions = |view: &View| {
             view.reads(from) || view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase())
         };
         let is_read = self.list.iter().any(mentions);
-        Arc::make_mut(&mut self.renames).add(writer, (from, to), is_read)
+        Arc::make_mut(&mut self.renames).add(from, to, is_read)
     }
 
     /// The same of a history.
@@ -471,6 +476,10 @@ impl MaintainedViews {
             view.standing = Standing::Due;
         }
         if self.list.is_empty() { Ok(()) } else { self.write(writer) }
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.list.iter().any(|view| matches!(view.standing, Standing::Stopped(_)))
     }
 
     /// Whether something is to be done without any change of rows.

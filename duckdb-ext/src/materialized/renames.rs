@@ -27,8 +27,8 @@ impl Renames {
         state::write_document(writer.connection(), RENAMES_TABLE, self).map(|()| writer.pin_schema())
     }
 
-    /// Records a rename in the current transaction. `is_read` is true if a view reads the table.
-    pub fn add(&mut self, writer: &mut dyn Writer, (from, to): (&str, &str), is_read: bool) -> Result<()> {
+    /// Records a rename, and returns true if that is a change. `is_read` is true if a view reads the table.
+    pub fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
         let before = self.clone();
         self.0
             .values_mut()
@@ -36,7 +36,7 @@ impl Renames {
             .for_each(|current| *current = to.into());
         self.0.extend(is_read.then(|| (from.to_ascii_lowercase(), to.into())));
         self.0.retain(|former, current| !former.eq_ignore_ascii_case(current));
-        if *self == before { Ok(()) } else { self.write(writer) }
+        *self != before
     }
 
     /// Returns the query with current names, or `None` if it is to be used as it is.

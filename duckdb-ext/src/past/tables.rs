@@ -12,7 +12,7 @@ use crate::host::Session;
 use crate::load::copy::{CopyJob, widen};
 use crate::load::expressions::{bind, form};
 use crate::mirror::Mirror;
-use crate::schema::{History, MirrorTable, Names, OnMismatch, Tables, keep_widened};
+use crate::schema::{History, Mapping, MirrorTable, Names, OnMismatch, Tables, keep_widened};
 use crate::source::Source;
 use crate::target::{Target, state};
 
@@ -60,9 +60,20 @@ impl PastTables {
             source.tables(at)?.into_iter().filter(|table| state.selection.has(&table.name)).collect();
         // As the mirror does it: names that are in use stay, and those that a user has chosen come before others.
         chosen.sort_by_key(|table| (now.place(&table.name).is_none(), report.mappings.get(&table.name).is_none()));
-        for table in chosen.iter().filter(|table| report.lineage.leak(&report.mappings, table).is_none()) {
+        // A table that was renamed since has the mapping, and the name, that it has now.
+        let mut mappings = report.mappings.clone();
+        for table in chosen.iter().filter(|table| report.mappings.get(&table.name).is_none()) {
+            let current = report
+                .lineage
+                .current_name(&table.name)
+                .filter(|name| chosen.iter().all(|other| !other.name.eq_ignore_ascii_case(name)));
+            if let Some((name, mapping)) = current.and_then(|name| Some((name, report.mappings.get(name)?.clone()))) {
+                mappings.set(&table.name, Mapping { target: mapping.target.clone().or(Some(name.into())), ..mapping });
+            }
+        }
+        for table in chosen.iter().filter(|table| report.lineage.leak(&mappings, table).is_none()) {
             let former = now.place(&table.name).map(|place| &*now[place]);
-            let past = match form(session, target, &report.mappings, table, former) {
+            let past = match form(session, target, &mappings, table, former) {
                 Ok(Some(form)) => form,
                 Ok(None) => {
                     let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);

@@ -18,6 +18,8 @@ pub struct Lineage {
     tables: BTreeMap<String, Vec<String>>,
     /// The current name of each mapped table, by its former names.
     renamed: BTreeMap<String, String>,
+    /// Tables that appeared when a table with concealed columns disappeared, with the name of that one.
+    suspects: BTreeMap<String, String>,
 }
 
 impl Lineage {
@@ -27,7 +29,22 @@ impl Lineage {
 
     /// Records that a table is mirrored with these columns.
     pub fn accept(&mut self, table: &SourceTable) {
+        self.suspects.remove(&lower(&table.name));
         self.tables.insert(lower(&table.name), columns_of(table));
+    }
+
+    /// Returns the current name of a mapped table that was renamed.
+    pub fn current_name(&self, former: &str) -> Option<&str> {
+        self.renamed.get(&lower(former)).map(String::as_str)
+    }
+
+    /// Returns a column, as `table.column`, that `strict` excludes and `lax` shows.
+    pub fn revealed(&self, strict: &Mappings, lax: &Mappings) -> Option<String> {
+        self.tables.iter().find_map(|(table, columns)| {
+            let column =
+                columns.iter().find(|column| !shows(strict.get(table), column) && shows(lax.get(table), column))?;
+            Some(format!("{table}.{column}"))
+        })
     }
 
     /// Returns the tables that were dropped and created, for a mirror that has missed the commits.
@@ -73,6 +90,17 @@ impl Lineage {
                 moves.push((old, table.name.clone()));
             }
         }
+        let conceals = |name: &&String| {
+            self.tables
+                .get(*name)
+                .is_some_and(|columns| columns.iter().any(|column| !shows(mappings.get(name), column)))
+        };
+        self.suspects.retain(|name, _| !dropped.contains(name));
+        if let Some(lost) = dropped.iter().find(conceals) {
+            let created =
+                changes.iter().filter(|change| change.before.is_none()).filter_map(|change| change.after.as_ref());
+            self.suspects.extend(created.map(|table| (lower(&table.name), lost.clone())));
+        }
         moves
     }
 
@@ -84,6 +112,9 @@ impl Lineage {
         let moved: Vec<_> =
             pairs.filter(|(from, to)| from != to).map(|(from, to)| (self.tables.remove(&from), from, to)).collect();
         for (columns, from, to) in moved {
+            if let Some(lost) = self.suspects.remove(&from) {
+                self.suspects.insert(to.clone(), lost);
+            }
             if mappings.get(&from).is_some() {
                 self.renamed
                     .values_mut()
@@ -112,14 +143,31 @@ impl Lineage {
         let is_new = |column: &String| !known.contains(column) && shows(own, column) && !is_listed(column);
         let columns = columns_of(table);
         let reason = |column: &str, hidden: &str, of: &str| {
-            format!(
-                "its column {column} may hold the values of {of}.{hidden}, which a mapping conceals. To mirror it, call \
-                 maniac_map for it with columns or exclude, such as columns := ['*', '{column}']"
-            )
+            let advice = match own {
+                Some(_) => format!(
+                    "Repeat its whole mapping with '{column}' added to exclude, or else to columns (after '*' for all)"
+                ),
+                None => "To mirror it, call maniac_map for it with exclude, or with columns := ['*']".to_string(),
+            };
+            format!("its column {column} may hold the values of {of}.{hidden}, which a mapping conceals. {advice}")
         };
+        if let Some(of) = self.suspects.get(&name).filter(|_| own.is_none()) {
+            return Some(format!(
+                "it appeared when the mapped table {of} disappeared. To mirror it, give it a mapping"
+            ));
+        }
+        let has_stayed = |hidden: &String| known.iter().zip(&columns).any(|pair| pair == (hidden, hidden));
         let remaining = known.iter().filter(|column| !shows(own, column) || columns.contains(column));
-        if let Some((hidden, column)) = remaining.zip(&columns).find(|(old, new)| !shows(own, old) && is_new(new)) {
+        if let Some((hidden, column)) = remaining
+            .zip(&columns)
+            .chain(known.iter().zip(&columns).filter(|(old, _)| !columns.contains(old)))
+            .find(|(old, new)| !shows(own, old) && !has_stayed(old) && is_new(new))
+        {
             return Some(reason(column, hidden, &table.name));
+        }
+        // Renaming a column that was mirrored reveals nothing.
+        if known.len() > 1 && known.len() == columns.len() && shared(known, &columns) + 1 == known.len() {
+            return None;
         }
         let keys =
             table.key.iter().filter(|_| !self.tables.contains_key(&name)).map(|key| lower(&table.columns[*key].name));

@@ -9,8 +9,8 @@
 //! A DATE, TIME or TIMESTAMP that holds numbers alone goes on as a BIGINT does: milliseconds since 1970, which Prisma writes, are
 //! numbers to everybody but Prisma.
 //!
-//! A column takes the first later type that holds all its values. Only VARCHAR is ever undone, in
-//! `load::narrow`. A DOUBLE holds integers up to 2^53.
+//! A column takes the first later type that holds all its values. `load::narrow` may undo that.
+//! A DOUBLE holds integers up to 2^53.
 
 use super::convert::{EXACT_IN_DOUBLE, fit};
 use super::decimal::{Decimal, MAX_WIDTH};

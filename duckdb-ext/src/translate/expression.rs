@@ -234,6 +234,10 @@ fn arithmetic(left: &Value, sign: &str, right: &Value) -> Outcome<Value> {
 
 fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
     let (class, sql) = match type_name.to_ascii_uppercase().as_str() {
+        "INT" | "INTEGER" | "BIGINT" if value.class == Class::Text => (
+            Class::Integer,
+            format!(r"CAST(regexp_replace({}, '(?s)^[\s\v]*([+-]?)(\d*).*', '\10\2') AS BIGINT)", value.sql),
+        ),
         "INT" | "INTEGER" | "BIGINT" => (Class::Integer, format!("CAST(trunc({}) AS BIGINT)", value.number()?.sql)),
         "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, value.real()?),
         "TEXT" | "VARCHAR" => (Class::Text, value.text()?),

@@ -105,7 +105,9 @@ impl Mapping {
         }
         // Another mapping's may have other types.
         match dice.chance(40).then(|| dice.below(1 << 20)) {
-            Some(number) if number % 3 == 0 => mapping.soft_deletes = Some(format!("{table}_all_{number}")),
+            Some(number) if number % 3 == 0 && columns[0].name != "_rowid_" => {
+                mapping.soft_deletes = Some(format!("{table}_all_{number}"))
+            }
             number => mapping.history = number.map(|number| format!("{table}_history_{number}")),
         }
         mapping.condition = dice.chance(50).then(|| Expression::random(dice, columns, &ABOUT_TEXTS, &ABOUT_NUMBERS));
