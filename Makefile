@@ -6,6 +6,7 @@ SHELL        := /bin/sh
 TARGET       := $(or $(CARGO_TARGET_DIR),target)
 PYTHON       := .venv/bin/python
 WORKSPACES   := Cargo.toml oracle/Cargo.toml torture/Cargo.toml
+PROTO        := shared/raft/src/transport
 MINUTES      := 30
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
@@ -14,7 +15,7 @@ export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release demo slt test-fast test verify check fix bench bench-full torture clean deny-tool
+.PHONY: help setup build release demo slt test-fast test verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
@@ -52,7 +53,7 @@ test: setup build ## run all tests; ONLY=text runs those whose names contain the
 
 verify: setup check test ## check format, clippy, licences and advisories, then run all tests
 
-check: deny-tool ## what `verify` does, without the tests
+check: deny-tool proto-check ## what `verify` does, without the tests
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
 	@for w in $(WORKSPACES); do echo "deny $$w"; $(DENY) --manifest-path $$w check --hide-inclusion-graph bans licenses sources || exit 1; done
@@ -64,6 +65,18 @@ check: deny-tool ## what `verify` does, without the tests
 fix: ## format, and apply what clippy can apply
 	@for w in $(WORKSPACES); do cargo fmt --manifest-path $$w --all && \
 	    (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged) || exit 1; done
+
+# The generated gRPC code is checked in, so that a build needs no protobuf compiler.
+proto: proto-generate ## regenerate the Rust code for raft.proto
+	cp $(TARGET)/protogen/maniac.rs $(PROTO)/proto.rs
+
+proto-check: proto-generate
+	@cmp $(TARGET)/protogen/maniac.rs $(PROTO)/proto.rs || { echo "proto.rs is out of date: run make proto"; exit 1; }
+
+proto-generate:
+	@mkdir -p $(TARGET)/protogen
+	cargo run --locked --manifest-path tools/protogen/Cargo.toml -- $(PROTO)/raft.proto $(TARGET)/protogen
+	@rustfmt --edition 2024 --config-path rustfmt.toml $(TARGET)/protogen/maniac.rs
 
 bench: ## every benchmark with a tenth of its work: target/bench/quick/RESULTS.md
 	MANIAC_BENCH_SCALE=10 bench/run.sh

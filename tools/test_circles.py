@@ -80,7 +80,7 @@ class Crate:
 
 class Circles(unittest.TestCase):
     def test_no_crate_has_any(self):
-        crates = [lib.parent for pattern in ("*/src/lib.rs", "shared/*/src/lib.rs") for lib in ROOT.glob(pattern)]
+        crates = [lib.parent for pattern in ("*/src/lib.rs", "[!.]*/*/src/lib.rs") for lib in ROOT.glob(pattern)]
         self.assertGreater(len(crates), 0)
         found = {str(crate.relative_to(ROOT)): Crate(crate).circles() for crate in crates}
         self.assertEqual({crate: circles for crate, circles in found.items() if circles}, {})

@@ -58,12 +58,12 @@ LONG = "MANIAC_STEPS=60"
 BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
 COPY_ALL = (
-    "cargo build --locked --workspace --lib --example header --features maniac-duckdb/copy-all"
+    "cargo build --locked --workspace --lib --example header --features maniac-sink/copy-all"
     f" && tools/dist.sh '{TARGET}/debug' '{TARGET}/copy-all'"
 )
 
 SUITES = {
-    "properties": tests("duckdb|chunk|seal|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"),
+    "properties": tests("duckdb|chunk|crypto|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"),
     "store_simulation": tests("store", "simulation::", CASES=300),
     "connection_simulation": tests("connection", "(model|simulation)::", CASES=300),
     "raft_simulation": tests("raft", "simulation::", CASES=40),
@@ -102,7 +102,7 @@ SUITES = {
     "mirror_numbers": sql("mirror_numbers::", CASES=1),
     "mapped_histories": sql("mapped_histories::", LONG, CASES=1),
     "branches_over": sql("branches_over::", LONG, CASES=1),
-    "maintained_views": sql("maintained_views::", LONG, CASES=1),
+    "materialized_views": sql("materialized_views::", LONG, CASES=1),
     "tier_times": sql("tier_times::", LONG, CASES=1),
     "tier_readers": sql("tier_readers::", ROUNDS=40),
     "lake_flushes": sql("lake_flushes::.*many_shapes", ROUNDS=5),

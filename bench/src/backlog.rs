@@ -1,5 +1,5 @@
-//! A mirror that was away comes back to a long backlog: transactions per second until it has caught up, and the most
-//! memory that its process took meanwhile.
+//! A mirror that was away comes back to a long backlog: transactions per second until it has caught
+//! up, and the most memory that its process took meanwhile.
 
 use std::time::Instant;
 
@@ -67,9 +67,10 @@ fn measure(backlog: &Backlog, table: &mut Table) -> Outcome<()> {
     for (name, lake, mut duckdb) in targets {
         eprintln!("backlog: {name}");
         let start = Instant::now();
-        duckdb.set_patience(std::time::Duration::from_secs(600));
-        duckdb
-            .run(&format!("CALL maniac_attach('shop.maniac'{lake}); CALL maniac_wait('shop', timeout_ms := 600000)"))?;
+        duckdb.set_timeout(std::time::Duration::from_secs(600));
+        duckdb.run(&format!(
+            "CALL maniac_attach('shop.maniac'{lake}); CALL maniac_wait('shop', timeout := '600 seconds')"
+        ))?;
         let seconds = start.elapsed().as_secs_f64();
         let peak = peak_bytes(duckdb.process_id().ok_or("duckdb runs")?)?;
         table.row(&[

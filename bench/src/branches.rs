@@ -12,9 +12,9 @@ const ROWS: u64 = 10_000_000;
 /// Rows that the branch has changed, and that `main` changes at once.
 const CHANGED: u64 = 1_000;
 const ROUNDS: u64 = 9;
-const PATIENCE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
-const MIRRORS: [(&str, &str); 2] = [("copied", ""), ("over", ", over := 'shop'")];
+const MIRRORS: [(&str, &str); 2] = [("copied", ""), ("over", ", base_mirror := 'shop'")];
 /// What is asked of `t`.
 const QUERIES: [(&str, &str); 3] = [
     ("a sum, ms", "SELECT sum(amount) FROM t"),
@@ -44,7 +44,7 @@ fn measure(in_lake: bool, by_text: bool) -> Outcome<String> {
 
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
     duckdb.open("olap.db")?;
-    duckdb.set_patience(PATIENCE);
+    duckdb.set_timeout(TIMEOUT);
     let (kind, lake) = if in_lake { ("DuckLake", ", lake := 'lake'") } else { ("native", "") };
     if in_lake {
         let extension = Tools::find().ducklake.display().to_string();
@@ -69,7 +69,8 @@ fn measure(in_lake: bool, by_text: bool) -> Outcome<String> {
         }
         figures.push(of_mirror);
     }
-    // Last, and without the mirror over that of `main` in the end: each change adds to what differs.
+    // Last, and without the mirror over that of `main` in the end: each change adds to what
+    // differs.
     for (round, ((name, _), of_mirror)) in MIRRORS.iter().zip(&mut figures).enumerate().rev() {
         let mut changes = Vec::new();
         for change in 0..ROUNDS {

@@ -1,5 +1,5 @@
-//! What the captured changes are good for, and what they cost: differences, merges and changesets of a store with a
-//! million rows.
+//! What the captured changes are good for, and what they cost: differences, merges and changesets
+//! of a store with a million rows.
 
 use std::path::Path;
 use std::time::Instant;
@@ -73,7 +73,7 @@ impl Bench {
 
     fn difference(&self, at_least: i64) -> Outcome<f64> {
         let start = Instant::now();
-        let mut select = self.main.prepare("SELECT \"table\", op, key, old, new FROM maniac_diff('main', 'dev')")?;
+        let mut select = self.main.prepare("SELECT table_name, op, key, old, new FROM maniac_diff('main', 'dev')")?;
         let mut rows = select.query([])?;
         let mut seen = 0;
         while let Some(row) = rows.next()? {

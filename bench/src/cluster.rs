@@ -1,6 +1,8 @@
-//! Three nodes on this machine, against one alone and against etcd, and how long writes stop when the leader is killed.
+//! Three nodes on this machine, against one alone and against etcd, and how long writes stop when
+//! the leader is killed.
 //!
-//! The leader runs in this process, and so do its writers, as in an application. All data is on one disk.
+//! The leader runs in this process, and so do its writers, as in an application. All data is on one
+//! disk.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +24,7 @@ use crate::{Outcome, Write, scale};
 const ROUNDS: usize = 3;
 const KILLS: usize = 20;
 const WRITERS: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const COMMITS: usize = 200;
 /// How many DuckDBs there are, and what they do.
@@ -37,7 +39,7 @@ const SETUPS: [(&str, usize, usize); 3] =
 #[derive(Clone, Copy, PartialEq)]
 enum Work {
     Mirror,
-    /// The mirror is paused, and its copy of the store goes on.
+    /// The mirror is paused, and its copy of the store continues.
     Receive,
     /// It mirrors in the time that is left over.
     Idle,
@@ -199,7 +201,7 @@ fn seconds() -> f64 {
     5.0 / scale() as f64
 }
 
-/// Has threads write for one round, each as its number says.
+/// Runs `writers` threads for one round. `writer` creates the work of each from its index.
 fn measure(writers: usize, writer: impl Fn(usize) -> Outcome<Write> + Sync) -> Outcome<Figures> {
     let (ready, length) = (AtomicUsize::new(0), Duration::from_secs_f64(seconds()));
     let run = |n: usize| -> Result<Vec<f64>, String> {
@@ -259,7 +261,7 @@ impl Leader {
     }
 }
 
-/// One who writes to a branch of a store of this process.
+/// Creates a writer for a branch of a local store.
 fn writer(directory: &Path, branch: usize) -> Outcome<Write> {
     writer_with(directory, branch, "FULL")
 }
@@ -267,7 +269,7 @@ fn writer(directory: &Path, branch: usize) -> Outcome<Write> {
 fn writer_with(directory: &Path, branch: usize, synchronous: &str) -> Outcome<Write> {
     let name = if branch == 0 { "main".to_owned() } else { format!("b{branch}") };
     let connection = Engine::Maniac.open_with(directory, "1", &format!("&branch={name}"))?;
-    connection.busy_timeout(PATIENCE)?;
+    connection.busy_timeout(TIMEOUT)?;
     connection.pragma_update(None, "synchronous", synchronous)?;
     Ok(Box::new(move || {
         let written = connection.prepare_cached("INSERT INTO t(v) VALUES (1)")?.execute([]);
@@ -279,13 +281,15 @@ fn writer_with(directory: &Path, branch: usize, synchronous: &str) -> Outcome<Wr
 /// A DuckDB that follows a node, as from a machine of its own.
 fn mirror(directory: &Path, address: &str, n: usize) -> Outcome<Session> {
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory);
-    let attach =
-        format!("CALL maniac_attach('maniac://{address}/main?cache=copy{n}', schema := 'shop', mode := 'streaming')");
+    let attach = format!(
+        "CALL maniac_attach('maniac://{address}/main?cache_dir=copy{n}', schema := 'shop', mode := 'streaming')"
+    );
     duckdb.run(&attach).map_err(|error| error.to_string())?;
     Ok(duckdb)
 }
 
-/// A DuckDB that commits a few rows at a time to a table of its own, as a mirror does, until it is killed.
+/// A DuckDB that commits a few rows at a time to a table of its own, as a mirror does, until it is
+/// killed.
 fn inserter(directory: &Path) -> Outcome<Session> {
     let script = directory.join("inserts.sql");
     if !script.exists() {
@@ -311,7 +315,8 @@ fn delay(cluster: &Leader, duckdb: &mut Session) -> Outcome<String> {
     Ok(number(median(&times)))
 }
 
-/// Kills the leader again and again. Gives the milliseconds until another node has committed something.
+/// Kills the leader again and again. Gives the milliseconds until another node has committed
+/// something.
 fn failover() -> Outcome<Vec<f64>> {
     let (directory, tools) = (scratch()?, Tools::find());
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
@@ -331,7 +336,8 @@ fn failover() -> Outcome<Vec<f64>> {
             }
         };
         let [leader, heir, busy] = nodes.get_disjoint_mut([leader, (leader + 1) % 3, (leader + 2) % 3])?;
-        // Without one a writer doesn't wait for its turn, and loses to the other one again and again.
+        // Without a busy timeout, a writer does not queue for the lease and keeps losing to the
+        // other one.
         for node in [&mut *heir, &mut *busy] {
             node.session.run("PRAGMA busy_timeout = 10000")?;
         }
@@ -350,8 +356,8 @@ fn failover() -> Outcome<Vec<f64>> {
     Ok(stops)
 }
 
-/// Kills the process that runs a node again and again; the first node leads. Gives the milliseconds until another process
-/// there has committed.
+/// Kills the process that runs a node again and again; the first node leads. Gives the milliseconds
+/// until another process there has committed.
 fn takeovers(place: usize) -> Outcome<Vec<f64>> {
     let directory = scratch()?;
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);

@@ -1,10 +1,11 @@
 //! From the return of a commit in SQLite until an answer of DuckDB shows it.
 //!
-//! A writer in this process commits one row every few milliseconds and notes when the commit returned. The `duckdb`
-//! command line, which has the mirror, is asked for the newest row again and again; a row's delay ends when the first
-//! answer that shows it has arrived. So the asking itself is part of the figure: how long a question takes is given too.
-//! On few cores it also takes the applier's time. Hence a second run, in which the reader waits for its own commit
-//! (`maniac_wait` with its version), notes when that returned, and only then asks.
+//! A writer in this process commits one row every few milliseconds and notes when the commit
+//! returned. The `duckdb` command line, which has the mirror, is asked for the newest row again and
+//! again; a row's delay ends when the first answer that shows it has arrived. So the asking itself
+//! is part of the figure: how long a question takes is given too. On few cores it also takes the
+//! applier's time. Hence a second run, in which the reader waits for its own commit (`maniac_wait`
+//! with its version), notes when that returned, and only then asks.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -147,7 +148,8 @@ fn ask(mut reader: Reader<'_>) -> Outcome<Measured> {
         let answered = Instant::now();
         measured.questions.push((answered - asked).as_secs_f64());
         let committed = reader.committed();
-        // A row may be seen before its commit has returned to the writer: that is no delay, and noted as soon as it has.
+        // A row may be seen before its commit has returned to the writer: that is no delay, and
+        // noted as soon as it has.
         for row in measured.delays.len()..newest.min(committed.len()) {
             measured.delays.push(answered.saturating_duration_since(committed[row]).as_secs_f64());
         }

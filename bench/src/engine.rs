@@ -1,4 +1,5 @@
-//! The two things that are compared: a store through the VFS, and a plain file in WAL mode, in one SQLite library.
+//! The two things that are compared: a store through the VFS, and a plain file in WAL mode, in one
+//! SQLite library.
 
 use std::path::{Path, PathBuf};
 
@@ -47,7 +48,8 @@ impl Engine {
 /// Loads the extension into this process. It stays, and loading it again does nothing.
 fn load_extension(tools: &Tools) -> Outcome<()> {
     let connection = Connection::open_in_memory()?;
-    // SAFETY: the extension is ours, built from this checkout; loading is switched off again right after.
+    // SAFETY: the extension is ours, built from this checkout; loading is switched off again right
+    // after.
     #[allow(unsafe_code)]
     unsafe {
         connection.load_extension_enable()?;

@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use crate::{Outcome, Write};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `etcdserverpb.PutRequest`
 #[derive(Clone, PartialEq, Message)]
@@ -64,7 +64,7 @@ impl Etcd {
         let etcd = Etcd { servers, clients: urls.into_iter().map(|(_, client)| client).collect() };
         let begun = Instant::now();
         while let Err(error) = etcd.writer(0).and_then(|mut put| put()) {
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > TIMEOUT {
                 return Err(error);
             }
             std::thread::sleep(Duration::from_millis(100));

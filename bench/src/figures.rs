@@ -20,7 +20,7 @@ pub fn percentile(values: &[f64], percent: f64) -> f64 {
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
-/// The median, and in brackets the least and the greatest.
+/// The median, and in brackets the minimum and maximum.
 pub fn spread(values: &[f64]) -> String {
     let [middle, least, greatest] = [50.0, 0.0, 100.0].map(|percent| number(percentile(values, percent)));
     format!("{middle} ({least} to {greatest})")

@@ -1,5 +1,5 @@
-//! What a stream of updates does to a lake, with and without the mirror's maintenance: files, bytes, snapshots, and how
-//! long a query takes, along 100,000 updated rows.
+//! What a stream of updates does to a lake, with and without the mirror's maintenance: files,
+//! bytes, snapshots, and how long a query takes, along 100,000 updated rows.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -19,8 +19,10 @@ const POINTS: u64 = 5;
 const QUERIES: usize = 9;
 
 /// As often and with as little kept as makes a minute show what a day does.
-const MODES: &[(&str, &str)] =
-    &[("without", "maintain_every_s := 0"), ("with", "maintain_every_s := 10, keep_snapshots_s := 10")];
+const MODES: &[(&str, &str)] = &[
+    ("without", "maintenance_interval := 0"),
+    ("with", "maintenance_interval := '10 seconds', snapshot_retention := '10 seconds'"),
+];
 
 pub fn run() -> Outcome<String> {
     let mut table =
@@ -63,7 +65,7 @@ fn measure(mode: &str, options: &str, table: &mut Table) -> Outcome<()> {
     for point in 0..=POINTS {
         duckdb.run("CALL maniac_wait('shop')")?;
         if mode == "with" {
-            duckdb.run("CALL maniac_maintain('shop', step := 'clean', older_than_s := 0)")?;
+            duckdb.run("CALL maniac_maintain('shop', step := 'clean', older_than := 0)")?;
         }
         table.row(&look(mode, point * updates / POINTS, directory.path(), &mut duckdb)?.each_ref().map(String::as_str));
         if point == POINTS {

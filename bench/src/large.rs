@@ -1,5 +1,5 @@
-//! One transaction that changes millions of rows, against a first copy of what it leaves: seconds and memory of the
-//! process that mirrors. The last step is a backlog of middle-sized ones.
+//! One transaction that changes millions of rows, against an initial load of what it leaves:
+//! seconds and memory of the process that mirrors. The last step is a backlog of middle-sized ones.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ fn measure(rows: u64, target: &Target, limit: &str, table: &mut Table) -> Outcom
         forget_peak(process)?;
         let own = Own::watch(process);
         let start = Instant::now();
-        mirror.run("CALL maniac_resume('shop'); CALL maniac_wait('shop', timeout_ms := 3600000)")?;
+        mirror.run("CALL maniac_resume('shop'); CALL maniac_wait('shop', timeout := '3600 seconds')")?;
         let seconds = start.elapsed().as_secs_f64();
         let (peak, own) = (peak_bytes(process)?, own.peak()?);
         let mut copies = Vec::with_capacity(COPIES);
@@ -120,7 +120,7 @@ fn commit(writer: &Connection, statements: &[String]) -> Outcome<()> {
 fn open(directory: &Path, name: &str, limit: &str) -> Outcome<Session> {
     let tools = Tools::find();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
-    duckdb.set_patience(Duration::from_secs(3600));
+    duckdb.set_timeout(Duration::from_secs(3600));
     duckdb.open(&format!("{name}.db"))?;
     duckdb.run(&format!(
         "SET memory_limit = '{limit}'; LOAD '{}'; ATTACH 'ducklake:{name}.ducklake' AS lake (DATA_PATH '{name} files')",
@@ -136,7 +136,7 @@ fn attach(duckdb: &mut Session, target: &Target) -> Outcome<f64> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// Has `VmHWM` start anew.
+/// Resets `VmHWM`, the peak resident memory.
 fn forget_peak(process: u32) -> Outcome<()> {
     Ok(std::fs::write(format!("/proc/{process}/clear_refs"), "5")?)
 }

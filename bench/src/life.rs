@@ -1,4 +1,5 @@
-//! What a store costs in the long run: after a million small commits, beside its checkpoints, and when it is opened.
+//! What a store costs in the long run: after a million small commits, beside its checkpoints, and
+//! when it is opened.
 
 use std::fs;
 use std::iter::once;
@@ -57,7 +58,8 @@ fn live(directory: &Path, compression: &str, retention: &str) -> Outcome<Lived> 
     Ok(Lived { commits: inserts + updates, rate, plain, course })
 }
 
-/// The same commits with a retention of one hour, as a process finds them whose clock is two hours ahead.
+/// The same commits with a retention of one hour, as a process finds them whose clock is two hours
+/// ahead.
 fn hours_later() -> Outcome<String> {
     let mut table = Table::new(&[
         "one hour retained",
@@ -101,7 +103,7 @@ fn long_life(compression: &str) -> Outcome<String> {
         return Err(format!("{damage} damaged places").into());
     }
     let checked = start.elapsed().as_secs_f64();
-    // A process that is killed leaves as much as this behind the last checkpoint, unless that was late.
+    // A killed process leaves at most this much log after a timely checkpoint.
     connection
         .execute_batch(&format!("PRAGMA synchronous = OFF; SELECT maniac_retain('1 hour'); {}", UPDATE.repeat(TAIL)))?;
     drop(connection);
@@ -271,7 +273,7 @@ fn opening() -> Outcome<String> {
                  INSERT INTO t SELECT i, printf('%01000d', i) FROM g;"
             ))?;
         }
-        // The log goes, and with it half of the room.
+        // Pruning the log halves the disk use.
         connection.query_row("SELECT maniac_retain(0), maniac_gc()", [], |_| Ok(()))?;
         drop(connection);
         let (seconds, index) = open(directory.path(), name)?;

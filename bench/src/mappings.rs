@@ -1,4 +1,5 @@
-//! What mappings cost a mirror that follows a writer which never rests, and how long it stands still when one changes.
+//! What mappings cost a mirror that follows a writer which never rests, and how long it stands
+//! still when one changes.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,8 @@ const TABLES: usize = 5;
 const ROUNDS: usize = 3;
 const WRITING_MS: u64 = 3_000;
 const ROWS: u64 = 5_000_000;
-const MAPPING: &str = "exclude := ['note'], rename := {id: 'order_id'}, computed := {day: 'created::DATE'}, \
-                       \"where\" := 'amount > 0'";
+const MAPPING: &str = "exclude_columns := ['note'], rename := {id: 'order_id'}, computed := {day: 'created::DATE'}, \
+                       filter := 'amount > 0'";
 const ROW: &str = "NULL, 'a note of some length', '2026-01-31 10:15', abs(random() % 100)";
 
 pub fn run() -> Outcome<String> {

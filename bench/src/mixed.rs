@@ -1,5 +1,5 @@
-//! A mixed load: one client commits without pause, another asks a mirror without pause. What each of them does in a second,
-//! by the kind of the mirror.
+//! A mixed load: one client commits without pause, another asks a mirror without pause. What each
+//! of them does in a second, by the kind of the mirror.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ const ROWS: u64 = 1_000_000;
 const MILLISECONDS: u64 = 12_000;
 const ROUNDS: usize = 3;
 const QUESTION: &str = "SELECT c % 10 AS g, count(*), sum(a), avg(d) FROM orders GROUP BY 1 ORDER BY 3 DESC";
-const QUICK: &str = ", batch_timeout_ms := 20";
-const SLOW: &str = ", batch_timeout_ms := 100";
+const QUICK: &str = ", batch_interval := '20 ms'";
+const SLOW: &str = ", batch_interval := '100 ms'";
 const LAKE: &str = ", lake := 'lake'";
 
 /// Their names, DuckDB's threads (0 for the writer alone), and the parameters of `maniac_attach`.
@@ -26,9 +26,9 @@ const MIRRORS: [(&str, u32, &[&str]); 9] = [
     ("native, 2 threads", 2, &[]),
     ("native, batches of 20 ms", 1, &[QUICK]),
     ("native, batches of 100 ms", 1, &[SLOW]),
-    ("tiered, all rows hot", 1, &[LAKE, ", hot := '24 hours'"]),
-    ("tiered, all rows hot, batches of 20 ms", 1, &[LAKE, ", hot := '24 hours'", QUICK]),
-    ("tiered, no row hot", 1, &[LAKE, ", hot := '0 seconds'"]),
+    ("tiered, all rows hot", 1, &[LAKE, ", hot_for := '24 hours'"]),
+    ("tiered, all rows hot, batches of 20 ms", 1, &[LAKE, ", hot_for := '24 hours'", QUICK]),
+    ("tiered, no row hot", 1, &[LAKE, ", hot_for := '0 seconds'"]),
     ("DuckLake", 1, &[LAKE]),
 ];
 

@@ -1,6 +1,6 @@
-//! Pages at rest: reading them from packs, however they are stored, against stock SQLite in WAL mode; and what encryption
-//! costs those who write. Everything is in the system's cache, and what counts is the processor's time: that of a thread
-//! is the same beside others.
+//! Checkpointed pages: reading them from packs, however they are stored, against stock SQLite in
+//! WAL mode; and what encryption costs those who write. Everything is in the system's cache, and
+//! what counts is the processor's time: that of a thread is the same beside others.
 
 use maniac_sql_tests::dice::Dice;
 use rusqlite::{Connection, params};
@@ -12,7 +12,8 @@ use crate::sizes::checkpoint;
 use crate::{Outcome, scale};
 
 const ROUNDS: usize = 7;
-/// The sides take so many turns at each piece of work: a machine's speed changes from one second to the next.
+/// The sides take so many turns at each piece of work: a machine's speed changes from one second to
+/// the next.
 const TURNS: u64 = 20;
 const NOTE: &str = "a note of some sixty bytes, as long as an address or a short comment";
 

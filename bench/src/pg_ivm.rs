@@ -30,7 +30,7 @@ impl PgIvm {
         Ok(self.ask(sql)?.0)
     }
 
-    /// Makes a view that is kept, and gives the seconds that it takes to compute its query anew.
+    /// Makes a view that is kept, and gives the seconds that it takes to compute its query again.
     pub fn view(&mut self, name: &str, query: &str) -> Outcome<f64> {
         let anew = self.seconds(&format!("CREATE UNLOGGED TABLE anew_{name} AS {query}"))?;
         self.seconds(&format!("SELECT pgivm.create_immv('{name}', '{query}'); ANALYZE {name}"))?;

@@ -1,5 +1,6 @@
-//! Copies of a store in object storage, against an S3 server on this machine: what they cost a writer, how far behind they
-//! are, how long it takes to have the store back, and how fast it is read where it is.
+//! Copies of a store in object storage, against an S3 server on this machine: what they cost a
+//! writer, how far behind they are, how long it takes to have the store back, and how fast it is
+//! read where it is.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -15,7 +16,7 @@ use crate::litestream::{self, Litestream};
 use crate::{Outcome, scale};
 
 /// Nothing here takes longer.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Of the steady writer.
 const COMMITS_PER_SECOND: u64 = 1_000;
@@ -86,7 +87,8 @@ fn connect(connection: &Connection, url: &str, options: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// Commits at a steady rate, and gives the microseconds that each took. `behind` gets how far the bucket is, in milliseconds.
+/// Commits at a steady rate, and gives the microseconds that each took. `behind` gets how far the
+/// bucket is, in milliseconds.
 fn write(connection: &Connection, mut behind: Option<&mut Vec<f64>>) -> Outcome<Vec<f64>> {
     let mut insert = connection.prepare("INSERT INTO t(x) VALUES (?1)")?;
     let text = "x".repeat(200);
@@ -101,14 +103,14 @@ fn write(connection: &Connection, mut behind: Option<&mut Vec<f64>>) -> Outcome<
         insert.execute([&text])?;
         took.push(began.elapsed().as_secs_f64() * 1e6);
         if let Some(behind) = behind.as_mut().filter(|_| n % 100 == 99) {
-            behind.push(connection.query_row("SELECT ms_behind FROM maniac_remote", [], |row| row.get(0))?);
+            behind.push(connection.query_row("SELECT lag_ms FROM maniac_remote", [], |row| row.get(0))?);
         }
     }
     Ok(took)
 }
 
-/// A store of so many rows of a kilobyte that is all in a bucket, and a profile for that. It keeps no log, so that a restore
-/// fetches all that is there.
+/// A store of so many rows of a kilobyte that is all in a bucket, and a profile for that. It keeps
+/// no log, so that a restore fetches all that is there.
 fn upload(directory: &Path, rows: u64, server: &str, url: &str, options: &str) -> Outcome<Connection> {
     let connection = Engine::Maniac.open(directory, "large")?;
     connection.execute_batch(&format!(
@@ -214,12 +216,13 @@ fn options(server: &str) -> String {
 /// A command line with a cache of its own.
 fn session(directory: &Path) -> Session {
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
-    session.set_variable("MANIAC_CACHE", &directory.join("cache").to_string_lossy());
-    session.set_patience(PATIENCE);
+    session.set_variable("MANIAC_CACHE_DIR", &directory.join("cache").to_string_lossy());
+    session.set_timeout(TIMEOUT);
     session
 }
 
-/// Fetches the objects whose names begin so with boto3: seconds and bytes. A file of that name is put there before.
+/// Fetches the objects whose names begin so with boto3: seconds and bytes. A file of that name is
+/// put there before.
 fn fetch(server: &str, bucket: &str, directory: &Path, prefix: &str) -> Outcome<(f64, f64)> {
     let script = format!(
         "import boto3, os, time\n\

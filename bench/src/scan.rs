@@ -1,5 +1,5 @@
-//! A table read and copied into DuckDB: straight from a store's pages, against `sqlite_scanner` on the same data in a
-//! plain file.
+//! A table read and copied into DuckDB: straight from a store's pages, against `sqlite_scanner` on
+//! the same data in a plain file.
 
 use std::time::Instant;
 
@@ -114,7 +114,8 @@ const COPIES: [&str; 4] = [
     "`CREATE TABLE AS` from a DuckDB table",
 ];
 
-/// Medians of the ways to get the table into a database, in milliseconds. Each starts with the others' tables gone.
+/// Medians of the ways to get the table into a database, in milliseconds. Each starts with the
+/// others' tables gone.
 fn copy(duckdb: &mut Session, place: &str, target: &str) -> Outcome<[f64; 4]> {
     let mut times = [const { Vec::new() }; 4];
     for round in 0..COPY_REPEATS {
@@ -129,7 +130,8 @@ fn copy(duckdb: &mut Session, place: &str, target: &str) -> Outcome<[f64; 4]> {
     Ok(times.map(|times| median(&times)))
 }
 
-/// Medians of the two statements, in milliseconds, taken in turns so that what else the machine does hits both.
+/// Medians of the two statements, in milliseconds, taken in turns so that what else the machine
+/// does hits both.
 fn compare(duckdb: &mut Session, sides: &[String; 2]) -> Outcome<[f64; 2]> {
     let mut times = [Vec::new(), Vec::new()];
     for _ in 0..QUERY_REPEATS {

@@ -1,5 +1,5 @@
-//! Changes of the schema beside more and more tables: what each costs the store, and mirrors natively and in a lake, against
-//! what SQLite, DuckDB and DuckLake take for the same statements.
+//! Changes of the schema beside more and more tables: what each costs the store, and mirrors
+//! natively and in a lake, against what SQLite, DuckDB and DuckLake take for the same statements.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::{Outcome, scale};
 const COUNTS: [u64; 3] = [10, 100, 1000];
 /// Changes of which the median is taken.
 const ROUNDS: u64 = 15;
-const PATIENCE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 struct Place {
     name: &'static str,
@@ -122,7 +122,7 @@ fn duckdb(kind: Kind, place: &Place, directory: &Path) -> Outcome<Session> {
     let tools = Tools::find();
     let mut duckdb = Session::new(kind, &tools, directory);
     duckdb.open("olap.db")?;
-    duckdb.set_patience(PATIENCE);
+    duckdb.set_timeout(TIMEOUT);
     if place.lake {
         let ducklake = tools.ducklake.display();
         duckdb.run(&format!("LOAD '{ducklake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"))?;
@@ -157,7 +157,7 @@ fn mirrored(place: &Place, count: u64) -> Outcome<Times> {
     duckdb.run(&format!("CALL maniac_detach('shop'); CALL maniac_attach('grown.maniac'{lake})"))?;
     let grow = seconds(|| {
         (0..count).try_for_each(|n| grown.execute_batch(&grow("", n, "INTEGER PRIMARY KEY")))?;
-        Ok(duckdb.run("CALL maniac_wait('grown', timeout_ms := 3600000)")?)
+        Ok(duckdb.run("CALL maniac_wait('grown', timeout := '3600 seconds')")?)
     })?;
     duckdb.exit()?;
     Ok(Times { copy, alter, grow })

@@ -1,5 +1,5 @@
-//! What a store takes on disk: TPC-H by how its pages are compressed, beside the plain file and `zstd -3` of the whole; and
-//! branches that have changed pages all over.
+//! What a store takes on disk: TPC-H by how its pages are compressed, beside the plain file and
+//! `zstd -3` of the whole; and branches that have changed pages all over.
 
 use std::path::Path;
 use std::process::Command;
@@ -81,8 +81,8 @@ fn at_rest(store: &Connection, place: &Path) -> Outcome<f64> {
 
 /// Until there is one of the head: the store may be making one by itself.
 pub fn checkpoint(store: &Connection) -> Outcome<()> {
-    let head: i64 = store.query_row("SELECT head FROM maniac_store", [], |row| row.get(0))?;
-    let behind = "SELECT coalesce(checkpoint, 0) < ?1 FROM maniac_store";
+    let head: i64 = store.query_row("SELECT latest_version FROM maniac_store", [], |row| row.get(0))?;
+    let behind = "SELECT coalesce(checkpoint_version, 0) < ?1 FROM maniac_store";
     while store.query_row(behind, [head], |row| row.get(0))? {
         store.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()))?;
         std::thread::sleep(std::time::Duration::from_millis(20));

@@ -1,4 +1,5 @@
-//! Preloaded into a process: each fsync takes a millisecond more, as on disks that have no cache of their own.
+//! Preloaded into a process: each fsync takes a millisecond more, as on disks that have no cache of
+//! their own.
 
 #![allow(unsafe_code)]
 

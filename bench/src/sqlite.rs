@@ -1,5 +1,5 @@
-//! A store against stock SQLite in WAL mode: the same statements through the same library, one engine after the other
-//! within each round, the order swapped from round to round.
+//! A store against stock SQLite in WAL mode: the same statements through the same library, one
+//! engine after the other within each round, the order swapped from round to round.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! What a store is for beyond one file: many writers, branches, opening; and the mixed work of an application.
+//! What a store is for beyond one file: many writers, branches, opening; and the mixed work of an
+//! application.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -108,7 +109,8 @@ fn many_writers(engine: Engine, directory: &Path) -> Outcome<f64> {
     Ok((each * WRITERS as u64) as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Megabytes a second of each engine. They take turns, each time with a new connection, which has mapped nothing yet.
+/// Megabytes a second of each engine. They take turns, each time with a new connection, which has
+/// mapped nothing yet.
 fn scans() -> Outcome<[Vec<f64>; 2]> {
     let (directory, mut scans) = (scratch()?, [const { Vec::new() }; 2]);
     for engine in Engine::BOTH {

@@ -1,5 +1,6 @@
-//! A writer that commits as fast as it can, and a mirror that follows meanwhile: what each of them does in a second, how
-//! far the mirror is behind, and how long it takes to be there once the writer has stopped.
+//! A writer that commits as fast as it can, and a mirror that follows meanwhile: what each of them
+//! does in a second, how far the mirror is behind, and how long it takes to be there once the
+//! writer has stopped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -130,7 +131,7 @@ fn follow(mirror: &Mirror, rows_each: u64, time: Duration) -> Outcome<Measured> 
     let writer = table_of_ticks(directory.path())?;
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db")?;
-    duckdb.set_patience(Duration::from_secs(600));
+    duckdb.set_timeout(Duration::from_secs(600));
     if mirror.lake {
         let ducklake = tools.ducklake.display();
         duckdb.run(&format!("LOAD '{ducklake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"))?;
@@ -161,7 +162,7 @@ fn follow(mirror: &Mirror, rows_each: u64, time: Duration) -> Outcome<Measured> 
         let applied = watch();
         stop.store(true, Ordering::Relaxed);
         let written = writing.join().map_err(|_| "the writer panicked")??;
-        duckdb.run("CALL maniac_wait('shop', timeout_ms := 600000)")?;
+        duckdb.run("CALL maniac_wait('shop', timeout := '600 seconds')")?;
         Ok((written.per_second, applied?, written.last.elapsed()))
     })?;
     let peak = peak_bytes(duckdb.process_id().ok_or("duckdb runs")?)?;

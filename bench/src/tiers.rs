@@ -1,4 +1,5 @@
-//! What a million changes cost the lake of a tiered mirror: bytes that are written, and requests to S3.
+//! What a million changes cost the lake of a tiered mirror: bytes that are written, and requests to
+//! S3.
 
 use std::time::{Duration, Instant};
 
@@ -74,15 +75,18 @@ fn measure(rows: u64, flushes: u64, case: &Case, folder: usize) -> Outcome<[f64;
     ))?;
     writer.execute_batch(&insert(rows))?;
     let url = format!("s3://{bucket}/tiers-{folder}");
-    let (data, cold) =
-        if is_cold { ("files", format!(", warm := '0 seconds', cold := '{url}'")) } else { (&*url, String::new()) };
+    let (data, cold) = if is_cold {
+        ("files", format!(", cold_after := '0 seconds', cold_path := '{url}'"))
+    } else {
+        (&*url, String::new())
+    };
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
-    duckdb.set_patience(Duration::from_secs(600));
+    duckdb.set_timeout(Duration::from_secs(600));
     duckdb.open("olap.db")?;
     duckdb.run(&format!(
         "LOAD '{}'; LOAD '{}'; CREATE SECRET (TYPE s3, KEY_ID 'test', SECRET 'test', ENDPOINT '{}', USE_SSL false, \
          URL_STYLE 'path', REGION 'us-east-1'); ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH '{data}/'); \
-         CALL maniac_attach('shop.maniac', lake := 'lake', hot := '0 seconds', maintain_every_s := 0{cold}); \
+         CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '0 seconds', maintenance_interval := 0{cold}); \
          CALL maniac_maintain('shop')",
         tools.ducklake.display(),
         tools.duckdb_tool("httpfs").display(),

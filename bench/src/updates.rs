@@ -12,7 +12,7 @@ use crate::{Outcome, scale};
 const SIZES: &[u64] = &[1_000_000, 10_000_000, 50_000_000];
 const LAKE: &str = ", lake := 'lake'";
 const TARGETS: [(&str, &str); 3] =
-    [("native", ""), ("DuckLake", LAKE), ("tiered", ", lake := 'lake', hot := '0 seconds'")];
+    [("native", ""), ("DuckLake", LAKE), ("tiered", ", lake := 'lake', hot_for := '0 seconds'")];
 const TRANSACTIONS: u64 = 200;
 const PER_TRANSACTION: u64 = 100;
 /// Then some rounds of so many times as many transactions.
@@ -89,7 +89,7 @@ fn measure(rows: u64, options: &str) -> Outcome<Measured> {
     ))?;
     writer.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()))?;
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
-    duckdb.set_patience(Duration::from_secs(600));
+    duckdb.set_timeout(Duration::from_secs(600));
     duckdb.open("olap.db")?;
     duckdb.run(&format!(
         "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); CALL maniac_attach('shop.maniac'{options}); \
@@ -130,14 +130,15 @@ fn measure(rows: u64, options: &str) -> Outcome<Measured> {
     Ok(Measured { rounds, singles, large, flushes })
 }
 
-/// Commits transactions while the mirror is paused, and gives the microseconds that it then takes for each of their rows.
+/// Commits transactions while the mirror is paused, and gives the microseconds that it then takes
+/// for each of their rows.
 fn catch_up(duckdb: &mut Session, transactions: u64, change: &mut impl FnMut(u64) -> Outcome<()>) -> Outcome<f64> {
     duckdb.run("CALL maniac_pause('shop')")?;
     for _ in 0..transactions {
         change(PER_TRANSACTION)?;
     }
     let start = Instant::now();
-    duckdb.run("CALL maniac_resume('shop'); CALL maniac_wait('shop', timeout_ms := 600000)")?;
+    duckdb.run("CALL maniac_resume('shop'); CALL maniac_wait('shop', timeout := '600 seconds')")?;
     Ok(start.elapsed().as_secs_f64() * 1e6 / (transactions * PER_TRANSACTION) as f64)
 }
 

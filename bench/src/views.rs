@@ -1,7 +1,7 @@
-//! What views that maintain themselves cost a mirror, against computing them anew at each batch.
+//! What materialized views cost a mirror, against computing them again at each batch.
 //!
-//! First a view that joins and sums two tables, under single-row commits. Then five views that sum one large table, under
-//! batches of many rows. pg_ivm does the same beside them.
+//! First a view that joins and sums two tables, under single-row commits. Then five views that sum
+//! one large table, under batches of many rows. pg_ivm does the same beside them.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ pub fn run() -> Outcome<String> {
     ))
 }
 
-/// How many times as long as the view's upkeep it takes to compute the view anew.
+/// How many times as long as the view's maintenance it takes to compute the view again.
 fn ratio(anew: f64, added: f64) -> String {
     if added <= 0.0 { "-".to_string() } else { format!("{}x", number(anew / added)) }
 }
@@ -119,7 +119,7 @@ fn fill_sales() -> String {
     )
 }
 
-/// The single-row change of that number. A new item gets the key behind the last one.
+/// The single-row change of that number. A new item gets the key after the last one.
 fn change(dice: &mut Dice, n: u64) -> String {
     let (order, item) = (dice.below(orders()) + 1, dice.below(orders() * ITEMS_PER_ORDER) + 1);
     match n % 2 {
@@ -138,7 +138,7 @@ fn mirror(directory: &std::path::Path, fill: &str, options: &str) -> Outcome<(Co
     let writer = Engine::Maniac.open(directory, "shop")?;
     writer.execute_batch(&format!("PRAGMA synchronous = OFF; {fill}"))?;
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
-    duckdb.set_patience(Duration::from_secs(600));
+    duckdb.set_timeout(Duration::from_secs(600));
     duckdb.open("olap.db")?;
     duckdb.run(&format!(
         "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \

@@ -1,4 +1,5 @@
-//! Processes, or threads of one, that write to one branch, or one file, as fast as they can; each commit is durable.
+//! Processes, or threads of one, that write to one branch, or one file, as fast as they can; each
+//! commit is durable.
 
 use std::io::{Read, Write};
 use std::path::Path;

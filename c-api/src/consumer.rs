@@ -7,28 +7,31 @@ use std::time::Duration;
 
 use maniac_base::{Kind, Version};
 use maniac_history::{Follower, HistoryError, Stream, TableRow, TableRows};
-use maniac_store::{Entry, Moment, OpenOptions, Store, StoreError};
+use maniac_store::{Entry, OpenOptions, Store, StoreError, VersionRef};
 
 use crate::cursor::Cursor;
 
+/// A failure of a [`Consumer`].
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and their fields")]
 pub enum ConsumerError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     History(#[from] HistoryError),
-    #[error("{path}: the cursor cannot be kept: {source}")]
+    #[error("{path}: cannot use the cursor file: {source}")]
     Cursor { path: PathBuf, source: io::Error },
     #[error("{0}")]
     Misuse(String),
 }
 
 impl ConsumerError {
+    /// Returns the category of the error.
     pub fn kind(&self) -> Kind {
         match self {
             ConsumerError::Store(error) => error.kind(),
             ConsumerError::History(error) => error.kind(),
-            // A file that is no cursor, or that can't be read or written.
+            // `InvalidData` means that the path names a file other than a cursor.
             ConsumerError::Cursor { source, .. } if source.kind() == io::ErrorKind::InvalidData => Kind::Input,
             ConsumerError::Cursor { source, .. } => Kind::of_io(source),
             ConsumerError::Misuse(_) => Kind::Input,
@@ -36,19 +39,23 @@ impl ConsumerError {
     }
 }
 
+/// Reads the transactions of a branch in commit order.
 pub struct Consumer {
     store: Arc<Store>,
     follower: Follower,
     cursor: Option<(PathBuf, Cursor)>,
-    /// The transaction at hand, and those of its rows that are left.
+    /// The current transaction and its remaining rows.
     rows: Option<(Version, TableRows)>,
 }
 
 impl Consumer {
-    /// Starts behind `from`, or behind what the cursor file says is acknowledged, whichever is newer.
+    /// Opens a consumer that starts after `from` or after the cursor's version, whichever is newer.
+    ///
+    /// # Errors
+    /// Fails if the store, branch or version does not exist, or the cursor file is invalid.
     pub fn open(path: &Path, branch: &str, cursor: Option<&Path>, from: Version) -> Result<Consumer, ConsumerError> {
         let store = Store::open(path, OpenOptions { create: false, ..OpenOptions::default() })?;
-        let branch = store.branch(branch)?.id;
+        let branch = store.refs().branch(branch)?.id;
         let cursor = cursor.map(|path| {
             let cursor =
                 Cursor::open(path).map_err(|source| ConsumerError::Cursor { path: path.to_owned(), source })?;
@@ -56,19 +63,25 @@ impl Consumer {
         });
         let cursor = cursor.transpose()?;
         let after = cursor.as_ref().map_or(from, |(_, cursor)| cursor.version().max(from));
-        // Refuses a version of the future: that of another store.
-        store.resolve(branch, Moment::Version(after))?;
+        // A version after the head must belong to another store, and is rejected.
+        store.refs().resolve(branch, VersionRef::Version(after))?;
         Ok(Consumer { follower: Stream::new(&store, branch).catch_up(after)?, store, cursor, rows: None })
     }
 
-    /// The branch's head.
+    /// Returns the head of the branch.
+    ///
+    /// # Errors
+    /// Fails if the branch was dropped, or a cluster cannot confirm its last commit.
     pub fn head(&self) -> Result<Version, ConsumerError> {
-        self.store.check_confirmed()?;
-        self.store.wait_for_held()?;
+        self.store.cluster_node().check_confirmed()?;
+        self.store.cluster_node().wait_for_pending()?;
         Ok(self.follower.stream().head()?)
     }
 
-    /// The next transaction, if there is one yet. Its rows follow by [`Consumer::next_row`].
+    /// Returns the next transaction, if there is one. [`Consumer::next_row`] returns its rows.
+    ///
+    /// # Errors
+    /// Fails if the transaction cannot be read or is no longer retained.
     pub fn next_transaction(&mut self) -> Result<Option<Entry>, ConsumerError> {
         self.rows = None;
         let Some((entry, rows)) = self.follower.poll()? else { return Ok(None) };
@@ -76,21 +89,30 @@ impl Consumer {
         Ok(Some(entry))
     }
 
-    /// The next changed row of the transaction at hand.
+    /// Returns the next changed row of the current transaction.
+    ///
+    /// # Errors
+    /// Fails if the changeset is corrupt.
     pub fn next_row(&mut self) -> Result<Option<TableRow>, ConsumerError> {
         let Some((version, rows)) = &mut self.rows else { return Ok(None) };
         let version = *version;
         rows.next().transpose().map_err(|source| HistoryError::Changeset { version, source }.into())
     }
 
-    /// Sleeps until there is a transaction that was not delivered; `false` after the time is up.
+    /// Waits for an undelivered transaction. Returns false on timeout.
+    ///
+    /// # Errors
+    /// Fails if the branch cannot be read.
     pub fn wait(&self, timeout: Option<Duration>) -> Result<bool, ConsumerError> {
         Ok(self.follower.wait(timeout)?)
     }
 
-    /// Notes durably that everything up to a version is done with.
+    /// Durably records that all transactions up to `version` have been processed.
+    ///
+    /// # Errors
+    /// Fails if the version was not delivered, or there is no writable cursor file.
     pub fn acknowledge(&mut self, version: Version) -> Result<(), ConsumerError> {
-        let delivered = self.follower.told();
+        let delivered = self.follower.last_version();
         if version > delivered {
             let message = format!("version {version} cannot be acknowledged: {delivered} was delivered last");
             return Err(ConsumerError::Misuse(message));

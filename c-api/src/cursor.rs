@@ -1,7 +1,6 @@
-//! Where a consumer is: a small file of its own that says which version it has acknowledged.
+//! The cursor file, which records the last version that a consumer acknowledged.
 //!
-//! The file holds the version in decimal and a line feed. It is replaced as a whole, so that it is there as it was or as
-//! it shall be, whatever happens.
+//! The file holds the version in decimal and a line feed. It is replaced atomically.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,7 +14,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// Reads the file; one that is not there yet stands at 0.
+    /// Reads the file. A missing file means version 0.
     pub fn open(path: &Path) -> io::Result<Cursor> {
         let version = match fs::read_to_string(path) {
             Ok(text) => text
@@ -34,17 +33,17 @@ impl Cursor {
         self.version
     }
 
-    /// Is on disk when it returns. It never goes back.
+    /// Durably records a newer version. Older versions are ignored.
     pub fn advance(&mut self, version: Version) -> io::Result<()> {
         if version <= self.version {
             return Ok(());
         }
-        let mut aside = self.path.clone().into_os_string();
-        aside.push(".new");
-        let mut file = File::create(&aside)?;
+        let mut temporary = self.path.clone().into_os_string();
+        temporary.push(".new");
+        let mut file = File::create(&temporary)?;
         writeln!(file, "{version}")?;
         file.sync_all()?;
-        fs::rename(&aside, &self.path)?;
+        fs::rename(&temporary, &self.path)?;
         let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
         File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?;
         self.version = version;
@@ -57,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stays_where_it_was_put() {
+    fn persists_and_never_moves_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cursor");
         let mut cursor = Cursor::open(&path).unwrap();
@@ -75,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_no_cursor() {
+    fn rejects_an_invalid_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cursor");
         fs::write(&path, "seven").unwrap();

@@ -1,54 +1,53 @@
-//! What C sees. Every function contains panics and leaves the words of a failure behind for its thread.
+//! The exported C functions. Each catches panics and stores its error message per thread.
 
 #![allow(unsafe_code)]
 #![allow(non_camel_case_types)]
 
 use std::cell::RefCell;
-use std::ffi::{CStr, CString, OsStr, c_char};
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::{CStr, CString, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 use std::ptr;
 use std::time::Duration;
 
 use maniac_base::{Kind, Version};
+use maniac_disk::os::path_from_bytes;
 use maniac_history::unreadable_reason;
 use maniac_store::Entry;
 
 use crate::consumer::{Consumer as Inner, ConsumerError};
 
-/// What a call came to.
+/// The result of a call.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum maniac_status {
     MANIAC_OK = 0,
-    /// There is nothing more: no change in this transaction, no transaction yet.
+    /// The transaction has no further change, or the branch has no further transaction yet.
     MANIAC_DONE = 1,
-    /// The time was up first.
+    /// The timeout expired.
     MANIAC_TIMEOUT = 2,
-    /// An argument that can't be; the call has to be changed.
+    /// An argument is invalid.
     MANIAC_MISUSE = 3,
     /// No such store, branch or version.
     MANIAC_NOT_FOUND = 4,
-    /// The operating system refused; trying again may help.
+    /// An I/O error occurred. A retry may succeed.
     MANIAC_IO = 5,
-    /// The store is damaged; trying again does not help.
+    /// The store is corrupt. A retry will not succeed.
     MANIAC_CORRUPT = 6,
     /// A defect of this library.
     MANIAC_INTERNAL = 7,
     /// Another version of Maniac wrote the store or has it open; use that one.
     MANIAC_NEWER_FORMAT = 8,
-    /// Another client was in the way; try again.
+    /// The call conflicted with another client and should be retried.
     MANIAC_RETRY = 9,
 }
 
-/// What happened to a row.
+/// The kind of a row change.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum maniac_op {
-    /// Nobody can tell what happened to the rows of this table, as when its row of sqlite_schema is nonsense after a `PRAGMA
-    /// writable_schema`. `new_values` has the reason, the key is NULL. As soon as the table can be read again, a
-    /// transaction has its changes since it could be.
+    /// The changes of this table cannot be decoded, for example because `PRAGMA writable_schema`
+    /// left its definition malformed. `new_values` holds the reason, and `key` is NULL. The
+    /// transaction that makes the table readable again contains all changes in between.
     MANIAC_UNREADABLE = 0,
     MANIAC_DELETE = 9,
     MANIAC_INSERT = 18,
@@ -61,15 +60,15 @@ pub struct maniac_transaction {
     pub version: u64,
     /// Milliseconds since 1970-01-01 UTC.
     pub time_ms: i64,
-    /// All changed rows in the format of SQLite's session extension; what sqlite3changeset_apply takes.
+    /// All changed rows, in the changeset format that sqlite3changeset_apply accepts.
     pub changeset: *const u8,
     pub changeset_len: usize,
-    /// The changed rows of sqlite_schema in the same format; length 0 if the schema stayed as it was.
+    /// The changed rows of sqlite_schema in the same format. The length is 0 if there are none.
     pub schema: *const u8,
     pub schema_len: usize,
-    /// Why nobody can tell all that it changed, else NULL: a reason for each change of MANIAC_UNREADABLE, which names the
-    /// table. If there is none, no table can be read: both changesets are empty then, and lead on from the last readable
-    /// transaction as soon as one is readable again.
+    /// The reasons why changes could not be decoded, or NULL. Each affected table has a change of
+    /// kind MANIAC_UNREADABLE. If there is no such change, the whole database is unreadable: both
+    /// changesets are empty, and the next readable transaction contains their changes.
     pub unreadable: *const c_char,
 }
 
@@ -80,20 +79,20 @@ pub struct maniac_change {
     pub table: *const c_char,
     /// The primary key's columns, or `_rowid_`; NULL for MANIAC_UNREADABLE.
     pub key: *const c_char,
-    /// The row of a DELETE, what the changed columns of an UPDATE held; NULL for an INSERT.
+    /// The deleted row, or the old values of the updated columns. NULL for an INSERT.
     pub old_values: *const c_char,
-    /// The row of an INSERT, what the changed columns of an UPDATE hold; NULL for a DELETE.
+    /// The inserted row, or the new values of the updated columns. NULL for a DELETE.
     pub new_values: *const c_char,
-    /// The virtual table that keeps its index in `table`, as FTS5 and R-Tree do; NULL for a table of its own.
+    /// The virtual table, such as FTS5, of which `table` is a shadow table. Otherwise NULL.
     pub shadow_of: *const c_char,
 }
 
-/// A place in a branch's stream of transactions.
+/// A position in a branch's stream of transactions.
 pub struct Consumer {
     inner: Inner,
     entry: Option<Entry>,
-    /// How many of the entry's unreadable tables were told.
-    told: usize,
+    /// The number of the entry's unreadable tables that have been reported.
+    reported: usize,
     transaction: maniac_transaction,
     unreadable: Option<CString>,
     texts: [Option<CString>; 5],
@@ -101,11 +100,11 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// The next table of the transaction at hand that can't be read, and why.
+    /// Returns the next unreadable table of the current transaction, with the reason.
     fn next_unreadable(&mut self) -> Option<(String, String)> {
         let mut named = self.entry.as_ref()?.unreadable.iter().filter(|unreadable| unreadable.table.is_some());
-        let unreadable = named.nth(self.told)?;
-        self.told += 1;
+        let unreadable = named.nth(self.reported)?;
+        self.reported += 1;
         Some((unreadable.table.clone()?, unreadable_reason(unreadable)))
     }
 }
@@ -116,7 +115,7 @@ thread_local! {
 
 fn c_text(text: impl Into<Vec<u8>>) -> CString {
     let mut bytes: Vec<u8> = text.into();
-    // C's texts end at the first NUL. JSON has none, and elsewhere a blank takes its place.
+    // A C string cannot contain NUL, so it is replaced by a space. JSON never contains one.
     bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = b' ');
     CString::new(bytes).unwrap_or_default()
 }
@@ -126,7 +125,7 @@ fn failed(status: maniac_status, message: &str) -> maniac_status {
     status
 }
 
-/// By their numbers.
+/// The statuses, indexed by their numeric values.
 const STATUSES: [maniac_status; 10] = {
     use maniac_status::*;
     [
@@ -147,12 +146,12 @@ fn status_of(kind: Kind) -> maniac_status {
     STATUSES[kind.codes().c.1 as usize]
 }
 
-/// The one way in: contains panics, and turns errors into a status and words.
+/// Runs an exported call, and converts an error or a panic into a status and a message.
 fn enter(call: impl FnOnce() -> Result<maniac_status, ConsumerError>) -> maniac_status {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(status)) => status,
         Ok(Err(error)) => failed(status_of(error.kind()), &error.to_string()),
-        Err(_) => failed(maniac_status::MANIAC_INTERNAL, "a defect of the library, which was contained"),
+        Err(_) => failed(maniac_status::MANIAC_INTERNAL, "the call panicked; this is a bug in Maniac"),
     }
 }
 
@@ -163,23 +162,24 @@ fn misuse<T>(message: &str) -> Result<T, ConsumerError> {
 /// # Safety
 /// The pointer is null or a text that ends in NUL and lives as long as the result.
 unsafe fn text<'a>(text: *const c_char) -> Option<&'a CStr> {
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) })
 }
 
 /// # Safety
 /// The pointer is null or an open consumer that no other thread uses.
 unsafe fn consumer<'a>(consumer: *mut Consumer) -> Result<&'a mut Consumer, ConsumerError> {
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     unsafe { consumer.as_mut() }.map_or_else(|| misuse("the consumer is NULL"), Ok)
 }
 
-/// Opens a branch of the store at `path` and starts behind version `from`, or behind what `cursor_file` says is
-/// acknowledged, whichever is newer. `branch` may be NULL for "main". `cursor_file` may be NULL: then nothing can be
-/// acknowledged; a file that is not there yet is made by the first acknowledgement. One cursor file serves one consumer.
+/// Opens a branch of the store at `path`. The consumer starts after version `from` or after the
+/// version in `cursor_file`, whichever is newer. A NULL `branch` means "main". With a NULL
+/// `cursor_file`, maniac_acknowledge fails. The first acknowledgement creates a missing cursor
+/// file. Consumers must not share a cursor file.
 ///
 /// # Safety
-/// Texts end in NUL; `out` is valid for a write.
+/// Strings are NUL-terminated, and `out` is valid for a write.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn maniac_open(
     path: *const c_char,
@@ -189,17 +189,18 @@ pub unsafe extern "C" fn maniac_open(
     out: *mut *mut Consumer,
 ) -> maniac_status {
     enter(|| {
-        // SAFETY: by the caller's word.
+        // SAFETY: guaranteed by the caller.
         let (path, branch, cursor) = unsafe { (text(path), text(branch), text(cursor_file)) };
         let (Some(path), false) = (path, out.is_null()) else { return misuse("the path or the result is NULL") };
-        let as_path = |text: &'_ CStr| Path::new(OsStr::from_bytes(text.to_bytes())).to_owned();
+        let as_path = |text: &'_ CStr| path_from_bytes(text.to_bytes()).to_owned();
         let Ok(branch) = branch.unwrap_or(c"main").to_str() else { return misuse("the branch's name is not UTF-8") };
         let cursor = cursor.map(as_path);
+        maniac_logging::init();
         let inner = Inner::open(&as_path(path), branch, cursor.as_deref(), Version(from))?;
         let opened = Box::new(Consumer {
             inner,
             entry: None,
-            told: 0,
+            reported: 0,
             transaction: maniac_transaction {
                 version: 0,
                 time_ms: 0,
@@ -220,13 +221,13 @@ pub unsafe extern "C" fn maniac_open(
                 shadow_of: ptr::null(),
             },
         });
-        // SAFETY: not null, and valid by the caller's word.
+        // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = Box::into_raw(opened) };
         Ok(maniac_status::MANIAC_OK)
     })
 }
 
-/// Ends a consumer. NULL is allowed.
+/// Closes a consumer. NULL is allowed.
 ///
 /// # Safety
 /// The consumer came from maniac_open and is not used again.
@@ -234,7 +235,7 @@ pub unsafe extern "C" fn maniac_open(
 pub unsafe extern "C" fn maniac_close(consumer: *mut Consumer) {
     enter(|| {
         if !consumer.is_null() {
-            // SAFETY: by the caller's word.
+            // SAFETY: guaranteed by the caller.
             drop(unsafe { Box::from_raw(consumer) });
         }
         Ok(maniac_status::MANIAC_OK)
@@ -251,14 +252,14 @@ pub unsafe extern "C" fn maniac_next_transaction(
     out: *mut *const maniac_transaction,
 ) -> maniac_status {
     enter(|| {
-        // SAFETY: by the caller's word.
+        // SAFETY: guaranteed by the caller.
         let consumer = unsafe { self::consumer(consumer)? };
         if out.is_null() {
             return misuse("the result is NULL");
         }
         let Some(entry) = consumer.inner.next_transaction()? else { return Ok(maniac_status::MANIAC_DONE) };
         let entry = consumer.entry.insert(entry);
-        consumer.told = 0;
+        consumer.reported = 0;
         let reasons: Vec<&str> = entry.unreadable.iter().map(|unreadable| unreadable.reason.as_str()).collect();
         consumer.unreadable = (!reasons.is_empty()).then(|| c_text(reasons.join("; ")));
         consumer.transaction = maniac_transaction {
@@ -270,20 +271,20 @@ pub unsafe extern "C" fn maniac_next_transaction(
             schema_len: entry.schema.len(),
             unreadable: consumer.unreadable.as_ref().map_or(ptr::null(), |text| text.as_ptr()),
         };
-        // SAFETY: not null, and valid by the caller's word.
+        // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = &raw const consumer.transaction };
         Ok(maniac_status::MANIAC_OK)
     })
 }
 
-/// The next changed row of the transaction at hand; MANIAC_DONE after the last.
+/// The next changed row of the current transaction; MANIAC_DONE after the last.
 ///
 /// # Safety
 /// As for maniac_next_transaction.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn maniac_next_change(consumer: *mut Consumer, out: *mut *const maniac_change) -> maniac_status {
     enter(|| {
-        // SAFETY: by the caller's word.
+        // SAFETY: guaranteed by the caller.
         let consumer = unsafe { self::consumer(consumer)? };
         if out.is_null() {
             return misuse("the result is NULL");
@@ -304,14 +305,14 @@ pub unsafe extern "C" fn maniac_next_change(consumer: *mut Consumer, out: *mut *
         let at = |n: usize| consumer.texts[n].as_ref().map_or(ptr::null(), |text| text.as_ptr());
         consumer.change =
             maniac_change { op, table: at(0), key: at(1), old_values: at(2), new_values: at(3), shadow_of: at(4) };
-        // SAFETY: not null, and valid by the caller's word.
+        // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = &raw const consumer.change };
         Ok(maniac_status::MANIAC_OK)
     })
 }
 
-/// Sleeps until there is a transaction that was not delivered yet, at most `timeout_ms` milliseconds; a negative number
-/// waits without end. MANIAC_OK if there is one, MANIAC_TIMEOUT if not.
+/// Waits at most `timeout_ms` milliseconds for an undelivered transaction. A negative timeout waits
+/// indefinitely. Returns MANIAC_OK or MANIAC_TIMEOUT.
 ///
 /// # Safety
 /// The consumer is open and used by this thread alone.
@@ -319,22 +320,22 @@ pub unsafe extern "C" fn maniac_next_change(consumer: *mut Consumer, out: *mut *
 pub unsafe extern "C" fn maniac_wait(consumer: *mut Consumer, timeout_ms: i64) -> maniac_status {
     enter(|| {
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
-        // SAFETY: by the caller's word.
+        // SAFETY: guaranteed by the caller.
         let more = unsafe { self::consumer(consumer)? }.inner.wait(timeout)?;
         Ok(if more { maniac_status::MANIAC_OK } else { maniac_status::MANIAC_TIMEOUT })
     })
 }
 
-/// Notes that everything up to `version` is done with: when it returns, that is on disk in the cursor file, and a
-/// consumer that is opened with this file later starts behind it. Only what was delivered can be acknowledged; going back
-/// does nothing.
+/// Durably records in the cursor file that all transactions up to `version` have been processed. A
+/// consumer that later opens this file starts after that version. The version must have been
+/// delivered. Acknowledging an older version has no effect.
 ///
 /// # Safety
 /// The consumer is open and used by this thread alone.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn maniac_acknowledge(consumer: *mut Consumer, version: u64) -> maniac_status {
     enter(|| {
-        // SAFETY: by the caller's word.
+        // SAFETY: guaranteed by the caller.
         unsafe { self::consumer(consumer)? }.inner.acknowledge(Version(version))?;
         Ok(maniac_status::MANIAC_OK)
     })
@@ -347,19 +348,19 @@ pub unsafe extern "C" fn maniac_acknowledge(consumer: *mut Consumer, version: u6
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn maniac_head(consumer: *mut Consumer, out: *mut u64) -> maniac_status {
     enter(|| {
-        // SAFETY: by the caller's word.
+        // SAFETY: guaranteed by the caller.
         let head = unsafe { self::consumer(consumer)? }.inner.head()?;
         if out.is_null() {
             return misuse("the result is NULL");
         }
-        // SAFETY: not null, and valid by the caller's word.
+        // SAFETY: `out` is not null, and the caller guarantees that it is valid.
         unsafe { *out = head.0 };
         Ok(maniac_status::MANIAC_OK)
     })
 }
 
-/// What went wrong in the last failed call of this thread; empty if none has failed. Valid until the next call that
-/// fails on this thread.
+/// Returns the message of this thread's last failed call, or an empty string. The pointer is valid
+/// until another call fails on this thread.
 #[unsafe(no_mangle)]
 pub extern "C" fn maniac_error_message() -> *const c_char {
     MESSAGE.with(|kept| kept.borrow().as_ptr())

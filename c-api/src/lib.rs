@@ -1,4 +1,7 @@
-//! The C library: a consumer of a branch's changes. [`consumer`] does the work, [`ffi`] is what C sees of it.
+//! The C library, which reads the changes of a branch. [`Consumer`] implements it, and the module
+//! `ffi` exports it to C.
+
+#![warn(missing_docs)]
 
 mod consumer;
 mod cursor;

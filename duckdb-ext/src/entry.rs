@@ -6,26 +6,27 @@ use std::sync::Arc;
 
 use libduckdb_sys as ffi;
 
-use crate::error::{Error, Result};
 use crate::functions;
-use crate::host::{self, Loans, Session};
 use crate::instance::Instance;
-use crate::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
+use maniac_host::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
+use maniac_host::{HandleRegistry, Session};
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::sql;
 
 /// Loads the extension into one database instance.
 ///
 /// # Safety
-/// To be called by DuckDB's extension loader alone, with the arguments that its C extension API promises.
+/// Only DuckDB's extension loader may call this, with the arguments of its C extension API.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn maniac_init_c_api(
     info: ffi::duckdb_extension_info,
     access: *const ffi::duckdb_extension_access,
 ) -> bool {
-    // SAFETY: by the caller.
-    unsafe { host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
+    // SAFETY: guaranteed by the caller.
+    unsafe { maniac_host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
 }
 
-/// DuckDB's defaults, and UTC.
+/// The settings of the extension's own connections: UTC, and otherwise DuckDB's defaults.
 const FIXED_SETTINGS: [&str; 5] = [
     "TimeZone = 'UTC'",
     "Calendar = 'gregorian'",
@@ -34,19 +35,23 @@ const FIXED_SETTINGS: [&str; 5] = [
     "ieee_floating_point_ops = true",
 ];
 
-fn start(mut sessions: Vec<Session>, loans: Arc<Loans>) -> Result<()> {
+fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
+    maniac_logging::init();
     for session in &sessions {
-        // What mappings and views make of a row must not depend on where and when that is done. Without DuckDB's ICU there are no
-        // other time zones and calendars.
+        // The results of mappings and views must not depend on the user's settings. The time zone
+        // and calendar settings exist only if ICU is loaded, so a failure is expected without it.
         for setting in FIXED_SETTINGS {
-            let _ = session.run(&format!("SET SESSION {setting}"));
+            if let Err(error) = session.run(&sql!("SET SESSION {setting}")) {
+                tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
+            }
         }
-        // DuckDB 1.5 prints the lambdas of a view's query in a form that it warns of.
+        // DuckDB 1.5 serializes lambdas in a syntax that it deprecates. Other versions may lack
+        // this setting.
         let _ = session.run("SET SESSION lambda_syntax = 'ENABLE_SINGLE_ARROW'");
     }
     let registrar = sessions.pop().ok_or_else(|| Error::input("no connection to register functions with"))?;
     crate::shutdown::on_load(&registrar)?;
-    let instance = Instance::start(sessions, loans)?;
+    let instance = Instance::start(sessions, handles)?;
     functions::register_all(&registrar, &instance)?;
     instance.sessions.keep(registrar);
     Ok(())

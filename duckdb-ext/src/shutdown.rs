@@ -1,8 +1,8 @@
 //! Prevents the checkpoint on shutdown, which could overwrite the commits of a later instance.
 //! See docs/design/073-closed-instances.md.
 
-use crate::error::{Error, Result};
-use crate::host::Session;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
 
 const DISABLE: &str = "PRAGMA disable_checkpoint_on_shutdown";
 
@@ -24,6 +24,7 @@ pub fn on_load(session: &Session) -> Result<()> {
 
 /// Disables the checkpoint in DuckDB 1.5, where doing so earlier would also affect `DETACH`.
 pub fn before_close(session: &Session) {
-    // This fails only if `on_load` has done it, or in an invalidated database, which writes nothing.
+    // This fails only if `on_load` has done it, or in an invalidated database, which writes
+    // nothing.
     let _ = session.run(DISABLE);
 }

@@ -1,7 +1,8 @@
 //! Changesets for `maniac_apply`, through the SQL function on a real store.
 //!
-//! An input picks a policy and edits a valid changeset. What is then applied succeeds, or fails with an error and changes
-//! nothing; the database stays whole, and the connection's settings as they were.
+//! An input picks a policy and edits a valid changeset. What is then applied succeeds, or fails
+//! with an error and changes nothing; the database stays whole, and the connection's settings as
+//! they were.
 
 use std::path::Path;
 use std::sync::{LazyLock, Mutex, PoisonError};

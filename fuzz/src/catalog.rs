@@ -9,10 +9,10 @@ use maniac_disk::os::Os;
 use maniac_store::{KeyChoice, OpenOptions, Retention, Store, StoreError};
 
 use crate::edit::Input;
-use crate::log::{commit, create, sealed_key};
+use crate::log::{commit, create, encrypted_key};
 
-/// The files of a small store, whose log has lost its beginning: two checkpoints, a branch, one that was dropped, and a tag.
-/// The second one is encrypted.
+/// The files of a small store, whose log has lost its beginning: two checkpoints, a branch, one
+/// that was dropped, and a tag. The second one is encrypted.
 static VALID: LazyLock<[Files; 2]> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let key = directory.path().join("key");
@@ -26,13 +26,21 @@ fn valid(key: &KeyChoice) -> Files {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let store = create(directory.path(), key);
     commit(&store, &[BranchId::MAIN], 1);
-    store.tag("one", BranchId::MAIN, None).expect("a tag");
-    let dev = store.branch_create("dev", "main", None).expect("a branch").id;
-    store.branch_create("gone", "dev", None).and_then(|_| store.branch_drop("gone")).expect("it has no children");
+    store.refs().create_tag("one", BranchId::MAIN, None).expect("a tag");
+    let dev = store.refs().create_branch("dev", "main", None).expect("a branch").id;
+    store
+        .refs()
+        .create_branch("gone", "dev", None)
+        .and_then(|_| store.refs().drop_branch("gone"))
+        .expect("it has no children");
     commit(&store, &[BranchId::MAIN, dev], 2);
-    store.retain(Retention::Versions(0)).and_then(|()| store.gc()).expect("room for a checkpoint");
+    store
+        .settings()
+        .set_retention(Retention::Versions(0))
+        .and_then(|()| store.garbage_collector().collect())
+        .expect("room for a checkpoint");
     commit(&store, &[dev], 3);
-    store.checkpoint().expect("room for a checkpoint");
+    store.checkpointer().run().expect("room for a checkpoint");
     commit(&store, &[BranchId::MAIN], 4);
     drop(store);
     let mut files = Vec::new();
@@ -49,12 +57,12 @@ fn valid(key: &KeyChoice) -> Files {
     files
 }
 
-/// Opens a store with an edited manifest, or an encrypted one with an edited pack or manifest, reads all of it, looks
-/// for damage, and has it put right.
+/// Opens a store with an edited manifest, or an encrypted one with an edited pack or manifest,
+/// reads all of it, looks for damage, and has it put right.
 pub fn catalog(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else { return };
-    let is_sealed = how & 0x40 != 0;
-    let mut files = VALID[usize::from(is_sealed)].clone();
+    let is_encrypted = how & 0x40 != 0;
+    let mut files = VALID[usize::from(is_encrypted)].clone();
     let is_manifest = |name: &Path| name.extension().is_some_and(|extension| extension == "manifest");
     let manifests: Vec<PathBuf> =
         files.iter().filter(|(name, _)| name.starts_with("catalog")).map(|(name, _)| name.clone()).collect();
@@ -63,7 +71,7 @@ pub fn catalog(data: &[u8]) {
         // Its copy beside the packs is edited alike, or is sound.
         let is_edited = name.file_name() == Some(&*edited) && (how & 4 != 0 || name.starts_with("catalog"));
         let is_pack = name.extension().is_some_and(|extension| extension == "pack");
-        let is_edited = if is_sealed && how & 0x80 != 0 { is_pack } else { is_edited && is_manifest(name) };
+        let is_edited = if is_encrypted && how & 0x80 != 0 { is_pack } else { is_edited && is_manifest(name) };
         if !is_edited {
             continue;
         }
@@ -79,13 +87,13 @@ pub fn catalog(data: &[u8]) {
         fs::create_dir_all(path.parent().expect("a directory")).expect("room for a directory");
         fs::write(path, bytes).expect("room for a store");
     }
-    let key = is_sealed.then(sealed_key);
+    let key = is_encrypted.then(encrypted_key);
     let Ok(store) = Store::open_on_with(Arc::new(Os), directory.path(), OpenOptions::default(), key.as_ref()) else {
         return;
     };
     let read = || -> Result<(), StoreError> {
-        let heads = store.branches()?.into_iter().map(|branch| (branch.id, branch.head));
-        let tags = store.tags()?.into_iter().map(|tag| (tag.branch, tag.version));
+        let heads = store.refs().branches()?.into_iter().map(|branch| (branch.id, branch.head));
+        let tags = store.refs().tags()?.into_iter().map(|tag| (tag.branch, tag.version));
         for (branch, at) in heads.chain(tags).chain([(BranchId::MAIN, Version(2))]) {
             let Ok(snapshot) = store.snapshot(branch, at) else { continue };
             for no in (1..=snapshot.page_count()).take(64) {
@@ -97,8 +105,8 @@ pub fn catalog(data: &[u8]) {
         Ok(())
     };
     let _ = read();
-    let _ = store.fsck();
-    let _ = store.rebuild();
-    let _ = store.gc();
+    let _ = store.fsck().check();
+    let _ = store.rebuilder().rebuild();
+    let _ = store.garbage_collector().collect();
     let _ = read();
 }

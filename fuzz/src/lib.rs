@@ -1,8 +1,8 @@
-//! One function for each thing that parses bytes. Whatever the bytes: a result or an error, and no panic, no endless loop,
-//! no reading beyond them.
+//! Fuzz targets, one for each decoder. Any input must give a result or an error, without a panic,
+//! an endless loop or an out-of-bounds read.
 //!
-//! Formats with checksums would turn everything away at the door. So inputs are edits of a valid thing (see `edit`), and
-//! where an edit asks for it the checksums around it are made right again.
+//! Checksums would reject nearly all random inputs. Inputs are therefore edits of valid data (see
+//! `edit`), and an edit can request that the checksums be recomputed.
 
 mod apply;
 mod bytes;
@@ -16,7 +16,7 @@ mod pages;
 pub use apply::apply;
 pub use bytes::{changeset, record};
 pub use catalog::catalog;
-pub use log::{log, sealed};
+pub use log::{encrypted, log};
 pub use message::message;
 pub use pack::pack;
 pub use pages::database;

@@ -17,23 +17,23 @@ const SEGMENT_HEADER: usize = 64;
 /// A segment of format 1.
 const FORMAT_1: &[u8] = include_bytes!("../../sql-tests/fixtures/format-1/log/0000000000000001.wals");
 
-/// The files of a small store: some transactions on two branches, one of them on both at once, a branch that was renamed
-/// and one that was dropped.
+/// The files of a small store: some transactions on two branches, one of them on both at once, a
+/// branch that was renamed and one that was dropped.
 static VALID: LazyLock<(Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
     let (segment, head, _) = small_store(&KeyChoice::None);
     (segment, head)
 });
 
 /// The same of an encrypted store, and its `KEY`.
-static SEALED: LazyLock<(Vec<u8>, Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
+static ENCRYPTED: LazyLock<(Vec<u8>, Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let key = directory.path().join("key");
     fs::write(&key, [7; 32]).expect("room for a key");
     small_store(&KeyChoice::File(key))
 });
 
-/// What opens it.
-pub(crate) fn sealed_key() -> GivenKey {
+/// Returns the key of the encrypted log.
+pub(crate) fn encrypted_key() -> GivenKey {
     let key = MasterKey::parse(&[7; 32]).expect("a key of 32 bytes");
     GivenKey { key, from: "the test".into(), choice: KeyChoice::None }
 }
@@ -45,10 +45,14 @@ fn small_store(key: &KeyChoice) -> (Vec<u8>, Vec<u8>, Vec<u8>) {
     for n in 1..=3 {
         commit(&store, &[BranchId::MAIN], n);
     }
-    let dev = store.branch_create("dev", "main", None).expect("a branch").id;
+    let dev = store.refs().create_branch("dev", "main", None).expect("a branch").id;
     commit(&store, &[BranchId::MAIN, dev], 4);
-    store.branch_create("gone", "dev", None).expect("a branch");
-    store.branch_rename("gone", "old").and_then(|()| store.branch_drop("old")).expect("it has no children");
+    store.refs().create_branch("gone", "dev", None).expect("a branch");
+    store
+        .refs()
+        .rename_branch("gone", "old")
+        .and_then(|()| store.refs().drop_branch("old"))
+        .expect("it has no children");
     commit(&store, &[dev], 5);
     drop(store);
     let read = |name| fs::read(path.join(name)).expect("a store's file");
@@ -86,7 +90,8 @@ pub(crate) fn commit(store: &Arc<Store>, branches: &[BranchId], fill: u8) {
     store.commit(&commits, Durability::Off, &mut |_, _| ()).expect("a commit");
 }
 
-/// Opens a store with an edited log, or with arbitrary bytes for one, and reads all of it. What opens takes a transaction.
+/// Opens a store with an edited log, or with arbitrary bytes for one, and reads all of it. What
+/// opens takes a transaction.
 pub fn log(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else { return };
     let (mut segment, head) = VALID.clone();
@@ -117,9 +122,9 @@ pub fn log(data: &[u8]) {
 }
 
 /// The same with an encrypted store: its log is edited, or its `KEY`.
-pub fn sealed(data: &[u8]) {
+pub fn encrypted(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else { return };
-    let (mut segment, head, mut key) = SEALED.clone();
+    let (mut segment, head, mut key) = ENCRYPTED.clone();
     if how & 1 == 0 {
         let _ = Input(rest).apply(&mut segment);
         if how & 0x10 != 0 {
@@ -139,7 +144,7 @@ pub fn sealed(data: &[u8]) {
     if how & 0x20 != 0 {
         fs::write(path.join("HEAD"), &head).expect("room for a head");
     }
-    if let Ok(store) = Store::open_on_with(Arc::new(Os), path, OpenOptions::default(), Some(&sealed_key())) {
+    if let Ok(store) = Store::open_on_with(Arc::new(Os), path, OpenOptions::default(), Some(&encrypted_key())) {
         let _ = read(&store);
     }
 }
@@ -176,7 +181,7 @@ fn mend(segment: &mut [u8]) {
 }
 
 fn read(store: &Arc<Store>) -> Result<(), StoreError> {
-    for branch in store.branches()? {
+    for branch in store.refs().branches()? {
         for entry in store.entries(branch.id, Version(0))? {
             let entry = entry?;
             let snapshot = store.snapshot(branch.id, entry.version)?;
@@ -190,7 +195,7 @@ fn read(store: &Arc<Store>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// A transaction on what was opened: taken or refused, and there again when opened anew.
+/// A transaction on what was opened: taken or refused, and there again when reopened.
 fn write(store: &Arc<Store>, path: &Path) {
     let Ok(base) = store.snapshot(BranchId::MAIN, store.head()) else { return };
     if base.page_size() != 512 {

@@ -30,7 +30,7 @@ pub fn message(data: &[u8]) {
             bytes
         }
     };
-    maniac_raft::read_messages(&bytes);
+    maniac_raft::fuzz_messages(&bytes);
 }
 
 fn entry(note: &[u8]) -> Vec<u8> {

@@ -18,7 +18,8 @@ const HEADER: usize = 64;
 const CHUNK: usize = 1560;
 const FOOTER: usize = 32;
 
-/// Packs 1 to 3 and the root of a database: a dictionary, all pages, and some that were changed since.
+/// Packs 1 to 3 and the root of a database: a dictionary, all pages, and some that were changed
+/// since.
 type Valid = ([Vec<u8>; 3], Root);
 static VALID: LazyLock<[Valid; 2]> = LazyLock::new(|| [Method::Lz4, Method::Zstd].map(valid));
 
@@ -82,7 +83,7 @@ fn mend(bytes: &mut [u8]) {
     if bytes.len() < HEADER + FOOTER {
         return;
     }
-    seal(&mut bytes[..HEADER]);
+    fix_checksum(&mut bytes[..HEADER]);
     let items = bytes.len() - FOOTER;
     for at in (HEADER..items).step_by(8) {
         let length = match &bytes[at..at + 4] {
@@ -93,7 +94,7 @@ fn mend(bytes: &mut [u8]) {
             _ => continue,
         };
         if at + length <= items {
-            seal(&mut bytes[at..at + length]);
+            fix_checksum(&mut bytes[at..at + length]);
         }
     }
     let (items, footer) = bytes.split_at_mut(items);
@@ -101,11 +102,11 @@ fn mend(bytes: &mut [u8]) {
     if let Some(start) = names.checked_mul(16).and_then(|length| items.len().checked_sub(length)) {
         footer[16..24].copy_from_slice(&checksum(&items[start..]).to_le_bytes());
     }
-    seal(footer);
+    fix_checksum(footer);
 }
 
-/// Puts the checksum of what is in front of them into the last eight bytes.
-fn seal(item: &mut [u8]) {
+/// Puts the checksum of what is before them into the last eight bytes.
+fn fix_checksum(item: &mut [u8]) {
     let end = item.len() - 8;
     let sum = checksum(&item[..end]).to_le_bytes();
     item[end..].copy_from_slice(&sum);

@@ -8,7 +8,8 @@ use maniac_sqlite_format::{Database, Rows, Schema, Selection};
 
 use crate::edit::Input;
 
-/// Two tables, one of them WITHOUT ROWID, an index, overflow pages, freelist and pointer map. Pages of 512 bytes.
+/// Two tables, one of them WITHOUT ROWID, an index, overflow pages, freelist and pointer map. Pages
+/// of 512 bytes.
 static VALID: &[u8] = include_bytes!("../seeds/tables.db");
 const PAGE: usize = 512;
 
@@ -30,8 +31,8 @@ impl PageSource for Pages {
     }
 }
 
-/// Reads every row of an edited database; then captures the edit as if a transaction had made it, and compares it with
-/// the valid one.
+/// Reads every row of an edited database; then captures the edit as if a transaction had made it,
+/// and compares it with the valid one.
 pub fn database(data: &[u8]) {
     let mut bytes = VALID.to_vec();
     let touched = Input(data).apply(&mut bytes);

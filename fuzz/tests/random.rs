@@ -1,7 +1,7 @@
 //! The fuzz targets with seeded random inputs, so that any toolchain exercises them.
 //!
-//! `MANIAC_SEED` sets the seed, `MANIAC_INPUTS` the number of inputs of each target. Before each input its seed is kept in
-//! mind; a failure prints it.
+//! `MANIAC_SEED` sets the seed, `MANIAC_INPUTS` the number of inputs of each target. Before each
+//! input its seed is kept in mind; a failure prints it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,7 +18,8 @@ fn next(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Mostly few edits: many of them leave nothing valid behind which something could go wrong.
+/// Most inputs have few edits, because heavily edited data is rejected before it reaches deeper
+/// code.
 fn input(seed: u64) -> Vec<u8> {
     let mut state = seed;
     let length = match next(&mut state) % 4 {
@@ -46,8 +47,8 @@ fn logs() {
 }
 
 #[test]
-fn sealed_logs_and_keys() {
-    try_many("sealed", 500, maniac_fuzz::sealed);
+fn encrypted_logs_and_keys() {
+    try_many("encrypted", 500, maniac_fuzz::encrypted);
 }
 
 #[test]

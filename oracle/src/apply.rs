@@ -8,8 +8,8 @@ use rusqlite::types::Value as SqlValue;
 use crate::dump::{columns, quote};
 use crate::session;
 
-/// Applies with stock SQLite what stock SQLite understands, and with SQL the rows whose declared key holds NULL. Those
-/// come first: they bring their rowid, the others take what is free.
+/// Applies with stock SQLite what stock SQLite understands, and with SQL the rows whose declared
+/// key holds NULL. Those come first: they bring their rowid, the others take what is free.
 ///
 /// Returns the kinds of the conflicts that stock SQLite met; a copy of the older snapshot has none.
 #[must_use]
@@ -57,7 +57,8 @@ fn apply_by_rowid(db: &Connection, table: &str, change: &Change<'_>) {
     let done = match change.op {
         Op::Delete => db.execute(&format!("DELETE FROM {table} WHERE _rowid_ = {rowid}"), []),
         Op::Insert => {
-            // A row with a key of its own may sit there by now: its rowid means nothing, so it moves.
+            // A row with a key of its own may sit there by now: its rowid means nothing, so it
+            // moves.
             let free = format!("(SELECT max(_rowid_) + 1 FROM {table})");
             db.execute(&format!("UPDATE {table} SET _rowid_ = {free} WHERE _rowid_ = {rowid}"), []).unwrap();
             let names: Vec<&str> = changed.iter().map(|(name, _)| name.as_str()).collect();

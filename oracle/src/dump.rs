@@ -23,7 +23,8 @@ pub struct ColumnInfo {
 pub struct TableDump {
     pub columns: Vec<ColumnInfo>,
     pub without_rowid: bool,
-    /// Rowid (none in WITHOUT ROWID tables) and the values of all columns that aren't generated, each encoded.
+    /// Rowid (none in WITHOUT ROWID tables) and the values of all columns that aren't generated,
+    /// each encoded.
     pub rows: Vec<(Option<i64>, Vec<Vec<u8>>)>,
 }
 
@@ -105,7 +106,8 @@ impl TableDump {
         self.columns.iter().any(|column| column.key > 0)
     }
 
-    /// The rows in an order of their own. Where a declared key names rows, the rowid is not part of what they hold.
+    /// The rows in an order of their own. Where a declared key names rows, the rowid is not part of
+    /// what they hold.
     pub fn content(&self) -> Vec<(Option<i64>, Vec<Vec<u8>>)> {
         self.sorted().into_iter().map(|(rowid, values)| (rowid, values.to_vec())).collect()
     }

@@ -34,13 +34,15 @@ pub struct History {
     /// What SQL reads.
     rows: Dumps,
     pub changes: usize,
-    /// Comparisons of spans, and those of them for which the part that the transactions name was enough.
+    /// Comparisons of spans, and those of them for which the part that the transactions name was
+    /// enough.
     pub spans: (usize, usize),
 }
 
-/// The session extension (3.54.1) hashes rowids in one way when it records a change and in another when its table of
-/// changes grows, after which it doesn't find a row of a table without a primary key again and records it twice. So such
-/// tables are compared with it in transactions that don't grow the table.
+/// The session extension (3.54.1) hashes rowids in one way when it records a change and in another
+/// when its table of changes grows, after which it doesn't find a row of a table without a primary
+/// key again and records it twice. So such tables are compared with it in transactions that don't
+/// grow the table.
 const SESSION_ROWID_LIMIT: u64 = 100;
 
 impl History {
@@ -156,7 +158,8 @@ impl History {
         None
     }
 
-    /// The pages that differ, and sometimes some more: a writer may report pages that it wrote without a change.
+    /// The pages that differ, and sometimes some more: a writer may report pages that it wrote
+    /// without a change.
     fn dirty(&mut self, pages: &FilePages) -> Vec<PageNo> {
         use maniac_base::PageSource;
         let mut dirty = pages.dirty_since(&self.pages);
@@ -169,9 +172,10 @@ impl History {
         dirty
     }
 
-    /// Whether the two schemas can be read in another way than the statements meant: a table that was created in place of a
-    /// dropped one looks like that one renamed, and so may a column. The changes of rows are those of one reading, and a
-    /// copy that ran the statements is in another state.
+    /// Whether the two schemas can be read in another way than the statements meant: a table that
+    /// was created in place of a dropped one looks like that one renamed, and so may a column. The
+    /// changes of rows are those of one reading, and a copy that ran the statements is in another
+    /// state.
     fn is_ambiguous(&self, pages: &FilePages, ddl: Option<&[String]>) -> bool {
         let count = |part: &str| ddl.into_iter().flatten().filter(|sql| sql.contains(part)).count();
         if count("DROP COLUMN") > 0 && count("RENAME COLUMN") + count("ADD COLUMN") > 0 {
@@ -254,15 +258,16 @@ impl History {
         assert!(ours == theirs, "the session says otherwise:\n{}{}", difference(&ours, &theirs), self.context());
     }
 
-    /// Applied to a copy of the older snapshot, the changes give the newer one, and inverted they take it back.
+    /// Applied to a copy of the older snapshot, the changes give the newer one, and inverted they
+    /// take it back.
     fn check_copy(&self, ddl: Option<&[String]>, captured: &Captured, before: &Dumps, after: &Dumps) {
         let db = self.pages.copy();
         db.execute_batch("BEGIN").unwrap();
         for sql in ddl.into_iter().flatten() {
             match db.execute_batch(sql) {
                 Ok(()) => (),
-                // SQLite looks at the default of a new column only where there are rows, and in the transaction there were
-                // none yet, or none any more.
+                // SQLite looks at the default of a new column only where there are rows, and in the
+                // transaction there were none yet, or none any more.
                 Err(error) if error.to_string() == "type mismatch on DEFAULT" => return,
                 Err(error) => panic!("{sql}: {error}\n{}", self.context()),
             }

@@ -2,8 +2,8 @@
 
 use maniac_changeset::{Item, NULL_KEY_PREFIX, Reader, Writer};
 
-/// One change: the table's header, the row's key, and all bytes of the change. SQLite writes rows in the order of its
-/// hash table, so changesets are compared as sorted lists of these.
+/// One change: the table's header, the row's key, and all bytes of the change. SQLite writes rows
+/// in the order of its hash table, so changesets are compared as sorted lists of these.
 pub type Entry = (String, Vec<u8>, Vec<u8>, Vec<u8>);
 
 pub fn entries(changeset: &[u8]) -> Vec<Entry> {

@@ -45,8 +45,8 @@ const DEFAULTS: [&str; 12] = [
 
 /// A column definition that ALTER TABLE ADD COLUMN takes on a table with rows.
 ///
-/// A whole number as the default of a REAL column is left out: of a row that was written before the column, SQL reads 5.0
-/// but the session extension records 5.
+/// A whole number as the default of a REAL column is left out: of a row that was written before the
+/// column, SQL reads 5.0 but the session extension records 5.
 pub fn added_column(rng: &mut Rng, name: &str) -> String {
     let declared = rng.pick(&TYPES);
     let real = matches!(declared, "REAL" | "DOUBLE PRECISION");
@@ -81,7 +81,8 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
     }
     let without_rowid = matches!(form, 5 | 6);
     let mut constraint = String::new();
-    // A column with INT affinity turns 1.5e0 and text digits to numbers, so keys have types that keep values apart.
+    // A column with INT affinity turns 1.5e0 and text digits to numbers, so keys have types that
+    // keep values apart.
     let key_types: &[&str] = if strict {
         &["ANY", "ANY COLLATE NOCASE"]
     } else {

@@ -1,4 +1,5 @@
-//! The session extension: the functions of it that the tests call, and what makes them safe to call.
+//! The session extension: the functions of it that the tests call, and what makes them safe to
+//! call.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
@@ -8,7 +9,7 @@ use rusqlite::ffi::{self, sqlite3};
 
 /// Record tables without a primary key, by their rowid.
 const OBJCONFIG_ROWID: c_int = 2;
-/// In a conflict handler: leave the row as it is and go on; let the change win; undo everything.
+/// In a conflict handler: leave the row as it is and continue; let the change win; undo everything.
 const CHANGESET_OMIT: c_int = 0;
 const CHANGESET_REPLACE: c_int = 1;
 const CHANGESET_ABORT: c_int = 2;
@@ -56,7 +57,8 @@ impl Session {
     /// Starts recording all tables but SQLite's own.
     pub fn start(db: &Connection) -> Session {
         let mut handle = ptr::null_mut();
-        // SAFETY: the connection is open, and the session is deleted before it: the tests drop it after each transaction.
+        // SAFETY: the connection is open, and the session is deleted before it: the tests drop it
+        // after each transaction.
         unsafe {
             check(sqlite3session_create(db.handle(), c"main".as_ptr(), &mut handle));
             let mut on: c_int = 1;
@@ -146,7 +148,8 @@ pub const CONSTRAINT: c_int = 4;
 struct Handler {
     policy: Policy,
     kinds: Vec<c_int>,
-    /// The changes that had a conflict of data. SQLite tells it again when it comes back to one that a constraint has held up.
+    /// The changes that had a data conflict. SQLite reports one again when it retries a change
+    /// after a constraint violation.
     told: Vec<Vec<Vec<u8>>>,
 }
 

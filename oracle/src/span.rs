@@ -27,7 +27,8 @@ impl Span {
         self.tables.extend(targets(&captured.changeset).into_iter().map(|(table, _)| table));
     }
 
-    /// Both ways tell the same of the span, forwards and back. Returns how often the part was enough, of two.
+    /// Checks that the partial and the full comparison agree in both directions. Returns in how
+    /// many of the two the partial one sufficed.
     pub fn check(&self, end: &FilePages) -> usize {
         let rowids = Vec::from_iter(self.rowids.iter().copied());
         let ways = [(&self.start, end), (end, &self.start)];

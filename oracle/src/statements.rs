@@ -36,7 +36,8 @@ impl Model {
         format!("{stem}{}", self.names)
     }
 
-    /// A change of rows. `bare`: nothing that the session extension records otherwise than it happened.
+    /// A change of rows. `bare`: nothing that the session extension records otherwise than it
+    /// happened.
     pub fn change_rows(&self, rng: &mut Rng, db: &Connection, bare: bool) {
         if self.tables.is_empty() {
             return;

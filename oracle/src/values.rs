@@ -4,8 +4,8 @@ use rusqlite::types::Value;
 
 use crate::rng::Rng;
 
-/// What a column takes, so that its key stays one value per row: a key column never changes between 1 and 1.0 or
-/// between the cases of a letter, which SQLite takes for the same key.
+/// What a column takes, so that its key stays one value per row: a key column never changes between
+/// 1 and 1.0 or between the cases of a letter, which SQLite takes for the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Domain {
     Any,

@@ -1,8 +1,10 @@
-//! `maniac_apply` against SQLite's own `sqlite3changeset_apply`: the same changeset on the same database, which has mostly
-//! gone another way since, with the same policy. The same conflicts, and the same rows afterwards.
+//! `maniac_apply` against SQLite's own `sqlite3changeset_apply`: the same changeset on the same
+//! database, which has mostly gone another way since, with the same policy. The same conflicts, and
+//! the same rows afterwards.
 //!
-//! Where a constraint refuses a row the two differ on purpose (`docs/merges.md`): Maniac makes changes that need each other
-//! together, and its `replace` removes what stands in the way. Then only the all-or-nothing and the integrity are compared.
+//! Where a constraint refuses a row the two differ on purpose (`docs/merges.md`): Maniac makes
+//! changes that need each other together, and its `replace` removes what stands in the way. Then
+//! only the all-or-nothing and the integrity are compared.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are.
 
@@ -152,7 +154,7 @@ fn run(seed: u64, counts: &mut Counts) {
 }
 
 #[test]
-fn what_is_applied_is_what_sqlite_makes_of_it() {
+fn sqlite_and_maniac_apply_changesets_alike() {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
     let (first, cases) = (number("MANIAC_SEED").unwrap_or(1), number("MANIAC_CASES").unwrap_or(200));
     println!("apply: MANIAC_SEED={first} MANIAC_CASES={cases}");

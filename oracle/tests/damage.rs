@@ -1,16 +1,18 @@
-//! Damaged databases: every outcome but an error or a result is a defect, and so is one that reads pages without end.
+//! Corrupted databases: every outcome but an error or a result is a defect, and so is one that
+//! reads pages without end.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use maniac_base::{PageError, PageNo, PageSource};
-use maniac_diff::{Readable, Tracker, Trees, Unsound, diff};
+use maniac_diff::{Readable, Tracker, Trees, UnreadableTable, diff};
 use maniac_oracle::case::Case;
 use maniac_oracle::rng::Rng;
 use maniac_sqlite_format::{Database, Rows, Schema, Selection};
 
-/// Reads of pages that one damaged database may take: a dozen times what any of these took (8,011).
-const MOST_READS: u64 = 100_000;
+/// Reads of pages that one corrupted database may take: a dozen times what any of these took
+/// (8,011).
+const MAX_READS: u64 = 100_000;
 
 /// Pages with some bytes changed.
 struct Damaged {
@@ -58,7 +60,7 @@ impl PageSource for Damaged {
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
         let reads = self.reads.fetch_add(1, Ordering::Relaxed);
-        assert!(reads < MOST_READS, "page {} is read after {reads} reads", no.0);
+        assert!(reads < MAX_READS, "page {} is read after {reads} reads", no.0);
         let page = self.pages.get((no.0 as usize).wrapping_sub(1));
         page.map(|page| Cow::Borrowed(&page[..])).ok_or_else(|| PageError::out_of_range(no, self.page_count()))
     }
@@ -77,21 +79,21 @@ fn read_everything(source: &dyn PageSource) -> usize {
     bytes
 }
 
-fn sound(source: &dyn PageSource, trees: Trees, left_out: &[Unsound]) -> Option<Readable> {
+fn sound(source: &dyn PageSource, trees: Trees, left_out: &[UnreadableTable]) -> Option<Readable> {
     Readable::read(source, Selection::Changeset, trees, left_out).ok()
 }
 
-/// Whatever is damaged, the sound tables of both sides can be compared.
+/// Whatever is corrupted, the sound tables of both sides can be compared.
 fn tell_what_is_sound(damaged: &dyn PageSource, whole: &dyn PageSource, pages: &[PageNo]) {
     let Some(before) = sound(damaged, Trees::All, &[]) else { return };
-    let mut faults = before.unsound().to_vec();
+    let mut faults = before.unreadable().to_vec();
     for table in &before.schema().tables {
-        faults.extend(before.fault(damaged, table).expect("pages in memory"));
+        faults.extend(before.check_table(damaged, table).expect("pages in memory"));
     }
     let (Some(before), Some(after)) = (sound(damaged, Trees::Tables, &faults), sound(whole, Trees::Tables, &[])) else {
         return;
     };
-    assert!(after.unsound().is_empty());
+    assert!(after.unreadable().is_empty());
     if let Err(error) = before.changes_to(damaged, (whole, &after), pages) {
         // That is no table's.
         assert!(error.to_string().contains("pointer map"), "{error}, faults {faults:?}");
@@ -102,7 +104,7 @@ fn tell_what_is_sound(damaged: &dyn PageSource, whole: &dyn PageSource, pages: &
 }
 
 #[test]
-fn damage_is_an_error_or_a_result() {
+fn corruption_causes_no_panic_or_hang() {
     let number = |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
     let (first, cases) = (number("MANIAC_SEED", 0), number("MANIAC_CASES", 1000));
     for pragma in ["", "PRAGMA auto_vacuum = FULL;", "PRAGMA encoding = 'UTF-16le';"] {

@@ -15,7 +15,7 @@ fn extents(case: &mut Case, sql: &str, unwanted: &str) -> (BTreeMap<String, Exte
     let before = case.pages.clone();
     case.run(sql);
     let mut extents = BTreeMap::new();
-    let captured = case.tracker.capture_wanted(&before, &case.pages, &case.dirty, &mut |table, extent| {
+    let captured = case.tracker.capture_filtered(&before, &case.pages, &case.dirty, &mut |table, extent| {
         extents.insert(table.name.clone(), extent);
         table.name != unwanted
     });
@@ -28,7 +28,7 @@ fn extents(case: &mut Case, sql: &str, unwanted: &str) -> (BTreeMap<String, Exte
 }
 
 #[test]
-fn extents_are_near_what_changed() {
+fn extents_approximate_the_changed_rows() {
     for page_size in [512, 4096, 65536] {
         let mut case = Case::new(&format!("PRAGMA page_size = {page_size}; {SETUP}"));
         for sql in [
@@ -50,7 +50,7 @@ fn extents_are_near_what_changed() {
 }
 
 #[test]
-fn rows_that_only_moved_are_none_that_changed() {
+fn moved_rows_do_not_count_as_changed() {
     let mut case = Case::new(SETUP);
     let captured = case.run("DELETE FROM t WHERE a % 10 = 0; DELETE FROM w WHERE b % 10 = 0");
     case.advance(captured);

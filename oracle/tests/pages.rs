@@ -21,7 +21,7 @@ fn an_overflow_page_may_change_alone() {
 
 /// The chains are noted at the first such commit and followed from then on.
 #[test]
-fn noted_chains_stay_true() {
+fn cached_overflow_chains_stay_valid() {
     let mut case = Case::new(LONG);
     let tail =
         |id: u32, c: char| format!("UPDATE t SET body = substr(body, 1, length(body) - 1) || '{c}' WHERE id = {id}");
@@ -62,7 +62,8 @@ fn truncating_a_table_deletes_every_row() {
     case.advance(captured);
 }
 
-/// The root keeps its page: it becomes interior when it overflows, and a leaf again when the tree shrinks.
+/// The root keeps its page: it becomes interior when it overflows, and a leaf again when the tree
+/// shrinks.
 #[test]
 fn a_root_grows_and_shrinks_in_place() {
     let mut case =
@@ -105,7 +106,8 @@ fn a_small_change_reads_few_pages() {
     assert!(reads < 30, "{reads} reads");
 }
 
-/// A change of the schema costs the pages on the way to the rows of `sqlite_schema` that it changed, however many there are.
+/// A change of the schema costs the pages on the way to the rows of `sqlite_schema` that it
+/// changed, however many there are.
 #[test]
 fn a_change_of_the_schema_reads_few_pages() {
     let tables: String = (0..1000).map(|n| format!("CREATE TABLE t{n}(a INTEGER PRIMARY KEY, b); ")).collect();
@@ -174,7 +176,8 @@ fn vacuum_changes_no_row() {
     }
 }
 
-/// A table without any key or index may get new rowids from VACUUM, and the rowid is what its rows are known by.
+/// A table without any key or index may get new rowids from VACUUM, and the rowid is what its rows
+/// are known by.
 #[test]
 fn vacuum_may_renumber_rows_without_a_key() {
     let mut case = Case::new("CREATE TABLE p(a); INSERT INTO p VALUES('a'), ('b'), ('c'); DELETE FROM p WHERE a = 'a'");

@@ -22,7 +22,7 @@ fn run(seed: u64, steps: u64) -> [usize; 3] {
 }
 
 #[test]
-fn what_is_captured_is_what_sqlite_says() {
+fn captured_changes_match_the_session_extension() {
     let steps = number("MANIAC_STEPS").unwrap_or(30);
     let first = number("MANIAC_SEED").unwrap_or(1);
     let seeds = first..first + number("MANIAC_CASES").unwrap_or(60);

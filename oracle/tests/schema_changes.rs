@@ -94,7 +94,7 @@ fn a_dropped_table_has_no_rows_and_a_new_one_only_inserts() {
 
 /// The same name with another key is another table.
 #[test]
-fn a_table_made_anew_with_another_key_starts_empty() {
+fn a_table_rebuilt_with_another_key_starts_empty() {
     let mut case = Case::new(SETUP);
     let ddl = "DROP TABLE t; CREATE TABLE t(id TEXT PRIMARY KEY, a) WITHOUT ROWID";
     let captured = case.run_and_copy(&format!("{ddl}; INSERT INTO t VALUES('x', 1)"), ddl);
@@ -102,7 +102,8 @@ fn a_table_made_anew_with_another_key_starts_empty() {
     case.advance(captured);
 }
 
-/// The way that SQLite's documentation gives for changes that ALTER TABLE can't make: the rows are the same in the end.
+/// The way that SQLite's documentation gives for changes that ALTER TABLE can't make: the rows are
+/// the same in the end.
 #[test]
 fn a_table_copied_into_its_successor_changes_what_differs() {
     let mut case = Case::new(SETUP);
@@ -130,8 +131,8 @@ fn indexes_views_and_triggers_are_rows_of_the_schema() {
     case.advance(captured);
 }
 
-/// A virtual table takes a table that is there already for its shadow, whose own row of the schema stays as it is. The table that
-/// it is an index of is none, whatever it is called.
+/// A virtual table takes a table that is there already for its shadow, whose own row of the schema
+/// stays as it is. The table that it is an index of is none, whatever it is called.
 #[test]
 fn a_table_may_become_a_shadow() {
     let mut case = Case::new(
@@ -151,7 +152,8 @@ fn a_table_may_become_a_shadow() {
     }
 }
 
-/// A definition longer than a page, changed in its last bytes: the leaf of `sqlite_schema` with it is not page 1.
+/// A definition longer than a page, changed in its last bytes: the leaf of `sqlite_schema` with it
+/// is not page 1.
 #[test]
 fn a_long_definition_may_change_in_its_overflow_pages_alone() {
     let many: String = (0..60).map(|i| format!("CREATE TABLE filler{i}(a, b, c); ")).collect();
@@ -163,7 +165,8 @@ fn a_long_definition_may_change_in_its_overflow_pages_alone() {
     assert_eq!(case.tracker.schema().table("wide").unwrap().columns.last().unwrap().name, "tail");
 }
 
-/// The same bytes mean another value in a column of another type, whether the rows were written anew or not.
+/// The same bytes mean another value in a column of another type, whether the rows were rewritten
+/// or not.
 #[test]
 fn equal_bytes_may_mean_another_value() {
     for sql in [

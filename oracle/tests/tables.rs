@@ -27,7 +27,8 @@ fn a_row_with_null_in_its_key_is_not_lost() {
 #[test]
 fn shadow_tables_are_rows_and_virtual_tables_are_not() {
     let mut case = Case::new("");
-    // Creating a virtual table writes first rows into its shadow tables, so a copy that runs the same statement has them.
+    // Creating a virtual table writes first rows into its shadow tables, so a copy that runs the
+    // same statement has them.
     let captured =
         case.run("CREATE VIRTUAL TABLE docs USING fts5(title, body); CREATE VIRTUAL TABLE box USING rtree(id, x0, x1)");
     assert!(targets(&captured.changeset).contains(&("docs_config".to_string(), false)));
@@ -86,7 +87,8 @@ fn a_row_that_moved_to_another_rowid_is_one_update() {
     case.advance(captured);
 }
 
-/// Keys that a collation takes for equal are two keys in a changeset: the old one goes before the new one comes.
+/// Keys that a collation takes for equal are two keys in a changeset: the old one goes before the
+/// new one comes.
 #[test]
 fn a_key_may_change_within_its_collation() {
     for options in ["", " WITHOUT ROWID"] {
@@ -99,7 +101,8 @@ fn a_key_may_change_within_its_collation() {
     }
 }
 
-/// A collation that only the application knows: the order of the tree is unknown here, the rows are found all the same.
+/// A collation that only the application knows: the order of the tree is unknown here, the rows are
+/// found all the same.
 #[test]
 fn a_collation_of_the_applications_own() {
     let mut case = Case::new("");

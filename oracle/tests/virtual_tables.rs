@@ -1,5 +1,6 @@
-//! Merges of virtual tables with the options of the newest SQLite that the stock command line may lack: afterwards the
-//! merging connection, which has used the indexes before, finds everything, and the indexes are sound.
+//! Merges of virtual tables with the options of the newest SQLite that the stock command line may
+//! lack: afterwards the merging connection, which has used the indexes before, finds everything,
+//! and the indexes are sound.
 
 use std::path::{Path, PathBuf};
 
@@ -93,7 +94,7 @@ fn documents_come_with_every_option() {
 }
 
 #[test]
-fn what_cannot_be_merged_comes_over_whole_or_is_refused() {
+fn unmergeable_tables_are_copied_whole_or_refused() {
     load();
     for (options, columns) in [
         ("content = ''", "a"),

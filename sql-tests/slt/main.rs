@@ -11,7 +11,8 @@ use maniac_sql_tests::lakes::Lake;
 use maniac_sql_tests::script::{Config, run_file};
 use maniac_sql_tests::{Tools, number};
 
-/// The ways to run the suite, and the folders that each runs (none named: all). The first one's tests carry no prefix.
+/// The ways to run the suite, and the folders that each runs (none named: all). The first one's
+/// tests carry no prefix.
 const CONFIGS: &[(Config, &[&str])] = &[
     (Config::DEFAULT, &[]),
     (Config::STOCK, &["vfs"]),
@@ -35,7 +36,8 @@ const OF_CATALOGS: [&str; 9] = [
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
-    // Two processes per test and more: a few at once keep a small machine responsive enough for the watchdogs.
+    // Two processes per test and more: a few at once keep a small machine responsive enough for the
+    // watchdogs.
     arguments.test_threads.get_or_insert(std::thread::available_parallelism().map_or(2, |cores| cores.get().min(4)));
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = slt_files(folder);

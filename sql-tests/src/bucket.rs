@@ -40,7 +40,7 @@ impl Bucket {
         self.home.path()
     }
 
-    /// A `sqlite3` that has a store open, with more parameters behind `&`.
+    /// A `sqlite3` that has a store open, with more parameters after `&`.
     pub fn open(&self, store: &str, more: &str) -> Session {
         let mut session = Session::new(Kind::Sqlite, &Tools::find(), self.home());
         session.open(&format!("file:{store}?vfs=maniac{more}")).unwrap();
@@ -49,7 +49,7 @@ impl Bucket {
 
     /// The statement that has a store copied here.
     pub fn connect(&self) -> String {
-        format!(r#"SELECT maniac_remote('{}', '{{"flush_interval": "20ms"}}')"#, self.url)
+        format!(r#"SELECT maniac_remote('{}', '{{"upload_interval": "20ms"}}')"#, self.url)
     }
 
     /// Restores the newest version, and opens it.

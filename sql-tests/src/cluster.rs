@@ -18,7 +18,7 @@ use crate::value::Value;
 pub const PAUSE: Duration = Duration::from_millis(20);
 
 /// Settings with which the first node keeps the lead, also on a machine that stalls.
-pub const STEADY: &str = r#", "election_ms": 20000"#;
+pub const STEADY: &str = r#", "election_timeout": "20 seconds""#;
 
 /// Pauses, again and again. The limit only keeps a failure from hanging.
 pub fn pauses(what: &str) -> impl FnMut() + '_ {
@@ -83,8 +83,8 @@ impl Node {
         number(&mut self.session, &format!("SELECT {function}('{config}')"))
     }
 
-    /// Writes a row that nobody else writes, however often it takes. A write whose end is not known may be there, and then
-    /// its key is taken.
+    /// Inserts a row with a unique key, retrying until it is committed. After an unknown outcome, a
+    /// duplicate key means success.
     pub fn insert(&mut self, key: usize) {
         let mut pause = pauses("a commit");
         loop {
@@ -107,11 +107,12 @@ impl Node {
     }
 
     pub fn leads(&mut self) -> bool {
-        number(&mut self.session, "SELECT count(*) FROM maniac_cluster WHERE is_here AND role = 'leader'").unwrap() == 1
+        number(&mut self.session, "SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'").unwrap()
+            == 1
     }
 }
 
-/// Makes a cluster of nodes, with what the first one has; `more` settings, each behind a comma.
+/// Makes a cluster of nodes, with what the first one has; `more` settings, each after a comma.
 pub fn unite(nodes: &mut [Node], more: &str) {
     let (first, others) = nodes.split_first_mut().expect("there are nodes");
     first.try_start(None, more).unwrap();
@@ -123,7 +124,8 @@ pub fn unite(nodes: &mut [Node], more: &str) {
     }
 }
 
-/// A cluster of so many nodes with an empty table `t`, and with what `sql` does before there is one.
+/// A cluster of so many nodes with an empty table `t`, and with what `sql` does before there is
+/// one.
 pub fn cluster_of(count: usize, directory: &Path, sql: &str, more: &str) -> Vec<Node> {
     let mut nodes: Vec<Node> = (1..=count).map(|id| Node::new(&Tools::find(), directory, id)).collect();
     nodes[0].session.run(&format!("CREATE TABLE t(k INTEGER PRIMARY KEY, x); {sql}")).unwrap();
@@ -180,8 +182,8 @@ pub fn agree(nodes: &mut [Node], keys: &BTreeSet<usize>) {
     assert!(all.iter().all(|one| *one == all[0]));
 }
 
-/// Authorities `ca` and `other`, and what they have signed: `by-ca` and `by-other` for this machine and its namespaces, `far` for another one,
-/// and `old`, which is valid no more.
+/// Authorities `ca` and `other`, and what they have signed: `by-ca` and `by-other` for this machine
+/// and its namespaces, `far` for another one, and `old`, which is valid no more.
 const CERTIFICATES: &str = r#"
 new="openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
 for ca in ca other; do

@@ -1,9 +1,9 @@
 //! Row by row, types included: a table in SQLite against its mirror in DuckDB.
 //!
-//! Both sides are brought to one canonical text per value, which names the storage class: `I:5`, `R:0.5`, `T:abc`.
-//! What a value must look like follows from the DuckDB column's type, so an INTEGER that arrived as text, or a REAL
-//! that lost a bit, differs. Rows are compared as multisets: neither side promises an order,
-//! and tables without a key may hold equal rows.
+//! Both sides are brought to one canonical text per value, which names the storage class: `I:5`,
+//! `R:0.5`, `T:abc`. What a value must look like follows from the DuckDB column's type, so an
+//! INTEGER that arrived as text, or a REAL that lost a bit, differs. Rows are compared as
+//! multisets: neither side promises an order, and tables without a key may hold equal rows.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,8 @@ const ROWID: &str = "_rowid_";
 /// Rows shown per side when tables differ.
 const SHOWN: usize = 5;
 
-/// Compares one table. `target` is the DuckDB name, quoted where it must be: `shop.items`, `lake.shop."odd name"`.
+/// Compares one table. `target` is the DuckDB name, quoted where it must be: `shop.items`,
+/// `lake.shop."odd name"`.
 pub fn table(sqlite: &mut Session, source: &str, duckdb: &mut Session, target: &str) -> Result<(), Failure> {
     let mut columns = sqlite_columns(sqlite, source)?;
     let mirrored = duckdb_columns(duckdb, target)?;
@@ -64,8 +65,9 @@ pub fn table(sqlite: &mut Session, source: &str, duckdb: &mut Session, target: &
     )))
 }
 
-/// Compares every ordinary table of the SQLite database with the tables of a DuckDB schema (`schema` or
-/// `catalog.schema`), which must hold the same tables and, apart from the mirror's state, no others. Returns how many.
+/// Compares every ordinary table of the SQLite database with the tables of a DuckDB schema
+/// (`schema` or `catalog.schema`), which must hold the same tables and, apart from the mirror's
+/// state, no others. Returns how many.
 pub fn all(sqlite: &mut Session, duckdb: &mut Session, schema: &str) -> Result<usize, Failure> {
     let listed = sqlite.run(
         "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name",
@@ -100,8 +102,8 @@ struct Mirrored {
 
 fn sqlite_columns(session: &mut Session, table: &str) -> Result<Vec<String>, Failure> {
     let literal = table.replace('\'', "''");
-    // Hidden columns of virtual tables (1) and virtual generated ones (2) are not stored; generated ones that are (3) are data
-    // like any other.
+    // Hidden columns of virtual tables (1) and virtual generated ones (2) are not stored; generated
+    // ones that are (3) are data like any other.
     let rows = session.run(&format!("SELECT name FROM pragma_table_xinfo('{literal}') WHERE hidden IN (0, 3)"))?;
     if rows.is_empty() {
         return Err(different(format!("SQLite has no table {table}")));
@@ -124,7 +126,8 @@ enum ColumnKind {
     Double,
     Decimal,
     Blob,
-    /// DATE, TIME and TIMESTAMP: the text forms that SQLite writes differ in `T`, `Z` and trailing zeroes.
+    /// DATE, TIME and TIMESTAMP: the text forms that SQLite writes differ in `T`, `Z` and trailing
+    /// zeroes.
     Moment,
     /// VARCHAR, JSON, UUID, and whatever else prints as text.
     Text,
@@ -178,7 +181,8 @@ impl ColumnKind {
     fn sqlite_text(self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Null) => "NULL".into(),
-            // A NUMERIC column stores 5.0 as 5; in a DOUBLE column that is the same number, if it is exact.
+            // A NUMERIC column stores 5.0 as 5; in a DOUBLE column that is the same number, if it
+            // is exact.
             (Self::Double, Value::Integer(digits)) => match digits.parse::<i64>().map(|number| (number, number as f64))
             {
                 Ok((number, float)) if float as i64 == number => real(float),

@@ -1,4 +1,4 @@
-//! What tests expect of a command line. Everything here panics where it is disappointed.
+//! Assertions on a command-line session. All of them panic on failure.
 
 use std::time::Duration;
 

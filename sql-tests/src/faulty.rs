@@ -1,4 +1,5 @@
-//! A proxy in front of a server that speaks HTTP, through which requests fail in all the ways that networks know.
+//! A proxy before a server that speaks HTTP, through which requests fail in all the ways that
+//! networks know.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -31,7 +32,7 @@ enum Fault {
 const FAULTS: [Fault; 6] =
     [Fault::Closed, Fault::Refused, Fault::AnswerCut, Fault::RequestCut, Fault::Delayed, Fault::Repeated];
 
-/// What a server under load, or one whose keys are being changed, says though nothing is wrong with the request.
+/// Transient errors that a server returns under load or during credential rotation.
 const REFUSALS: [(u16, &str); 4] =
     [(500, "InternalError"), (503, "SlowDown"), (403, "AccessDenied"), (412, "PreconditionFailed")];
 
@@ -46,8 +47,7 @@ pub struct Proxy {
     trap: Arc<Trap>,
 }
 
-/// What happens to connections by a test's will. It kills a process at a certain piece of what that says to the server or hears
-/// from it; the piece gets lost.
+/// Kills a process at a chosen chunk of its traffic with the server. That chunk is dropped.
 #[derive(Default)]
 struct Trap {
     /// Pieces until then, 0 for never, and the process.
@@ -66,7 +66,8 @@ struct Trap {
 }
 
 impl Trap {
-    /// Notes a piece that begins a request, holds it back while it is stalled, and says whether it is forbidden.
+    /// Notes a piece that begins a request, holds it back while it is stalled, and says whether it
+    /// is forbidden.
     fn forbids(&self, piece: &[u8]) -> bool {
         let line = String::from_utf8_lossy(piece.split(|byte| *byte == b'\r').next().unwrap_or_default());
         let Some(request) = line.strip_suffix(" HTTP/1.1") else { return false };

@@ -1,7 +1,8 @@
-//! The places where a DuckLake can have its catalog and its data, and the servers that two of them need.
+//! The places where a DuckLake can have its catalog and its data, and the servers that two of them
+//! need.
 //!
-//! A server is started by the first test that asks for it. It watches its standard input and ends when that closes, which
-//! it does with this process, however that ends.
+//! A server is started by the first test that asks for it. It watches its standard input and ends
+//! when that closes, which it does with this process, however that ends.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -33,7 +34,7 @@ static S3: OnceLock<Result<Server, String>> = OnceLock::new();
 static LAKES: AtomicU32 = AtomicU32::new(0);
 
 /// How long a server may take to start, and to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BUCKET: &str = "lake";
 
 struct Server {
@@ -43,7 +44,8 @@ struct Server {
 }
 
 impl Lake {
-    /// The statements that attach a new lake as `lake`, or in the same directory the same one again.
+    /// The statements that attach a new lake as `lake`, or in the same directory the same one
+    /// again.
     pub fn attach(self, tools: &Tools, name: u32) -> Result<String, String> {
         let load = |extension: &str| format!("LOAD '{}'", tools.duckdb_tool(extension).display());
         let (ducklake, data) = (format!("LOAD '{}'", tools.ducklake.display()), "DATA_PATH 'lake_files'");
@@ -115,7 +117,7 @@ fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> io::Result<T
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
-            Err(error) if start.elapsed() > PATIENCE => return Err(io::Error::other(error)),
+            Err(error) if start.elapsed() > TIMEOUT => return Err(io::Error::other(error)),
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
     }
@@ -196,7 +198,7 @@ fn start_s3s_fs(program: &str, port: u16) -> io::Result<Server> {
 
 fn make_bucket(address: &str) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     // The server doesn't check who asks, but tells by this header that S3 is meant.
     let authorization =
         "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0";

@@ -1,4 +1,5 @@
-//! Tests from the outside: the real `sqlite3` and `duckdb` processes, the built extensions, and SQL.
+//! Tests from the outside: the real `sqlite3` and `duckdb` processes, the built extensions, and
+//! SQL.
 //!
 //! ```text
 //!   .slt file ──> script ──> step ──> session ──> process ══pipes══> sqlite3 / duckdb
@@ -6,8 +7,8 @@
 //!                   └─ sqllogictest: parsing, expected results, expected errors
 //! ```
 //!
-//! `README.md` in this folder describes the language of the .slt files. The process tests in `tests/` use [`Session`]
-//! directly, for what needs a loop or a clock.
+//! `README.md` in this folder describes the language of the .slt files. The process tests in
+//! `tests/` use [`Session`] directly, for what needs a loop or a clock.
 
 pub mod bucket;
 pub mod cluster;

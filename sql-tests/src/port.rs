@@ -6,7 +6,8 @@ use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt};
 
-/// As long as it is there, the system gives its port to nobody who asks for any. A server that asks for this one gets it.
+/// Reserves a port. The kernel does not assign it as an ephemeral port, but a server can bind it
+/// explicitly.
 pub struct Port {
     pub address: SocketAddr,
     _bound: OwnedFd,

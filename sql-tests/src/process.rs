@@ -1,8 +1,9 @@
-//! A child process spoken to over pipes: send input, read until a marker comes back, never wait forever.
+//! A child process spoken to over pipes: send input, read until a marker comes back, never wait
+//! forever.
 //!
-//! All three pipes are served by one `poll` loop. Standard error is drained once more after the marker has arrived on
-//! standard output: what the process wrote to it before the marker is in the pipe by then, so an error message can
-//! neither be missed nor be taken for the next statement's.
+//! All three pipes are served by one `poll` loop. Standard error is drained once more after the
+//! marker has arrived on standard output: what the process wrote to it before the marker is in the
+//! pipe by then, so an error message can neither be missed nor be taken for the next statement's.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -40,13 +41,14 @@ pub struct Process {
     stdin: Option<ChildStdin>,
     stdout: ChildStdout,
     stderr: ChildStderr,
-    /// Read but not yet handed out: bytes that came behind a marker.
+    /// Read but not yet handed out: bytes that came after a marker.
     out: Vec<u8>,
     err: Vec<u8>,
 }
 
 impl Process {
-    /// Starts `program` in `directory`, with a home of its own so that no start-up file of the user takes part.
+    /// Starts `program` in `directory`, with a home of its own so that no start-up file of the user
+    /// takes part.
     pub fn spawn(
         program: &Path,
         arguments: &[&str],
@@ -78,12 +80,14 @@ impl Process {
         self.child.id()
     }
 
-    /// Writes `input` without waiting for what it does. For a statement that is to be running when the next step comes.
+    /// Writes `input` without waiting for what it does. For a statement that is to be running when
+    /// the next step comes.
     pub fn send(&mut self, input: &str, limit: Duration) -> Result<(), Lost> {
         self.pump(input.as_bytes(), None, limit).map(|_| ())
     }
 
-    /// Writes `input`, then reads until `marker` stands in standard output, and returns what came before it.
+    /// Writes `input`, then reads until `marker` stands in standard output, and returns what came
+    /// before it.
     pub fn exchange(&mut self, input: &str, marker: &str, limit: Duration) -> Result<Output, Lost> {
         let end = self.pump(input.as_bytes(), Some(marker.as_bytes()), limit)?;
         let stdout = self.out.drain(..end).collect::<Vec<u8>>();
@@ -91,7 +95,8 @@ impl Process {
         Ok(Output { stdout: text(&stdout), stderr: text(&std::mem::take(&mut self.err)) })
     }
 
-    /// SIGKILL, and waits until the process is gone. Returns what it had written and nobody had read.
+    /// SIGKILL, and waits until the process is gone. Returns what it had written and nobody had
+    /// read.
     pub fn kill(&mut self) -> Output {
         // An error means that it has ended already, which is what is wanted.
         let _ = self.child.kill();
@@ -118,8 +123,8 @@ impl Process {
         }
     }
 
-    /// Serves the pipes until all of `input` is written and, if there is one, `marker` has arrived. Returns the
-    /// marker's offset in `out` (0 without a marker).
+    /// Serves the pipes until all of `input` is written and, if there is one, `marker` has arrived.
+    /// Returns the marker's offset in `out` (0 without a marker).
     fn pump(&mut self, mut input: &[u8], marker: Option<&[u8]>, limit: Duration) -> Result<usize, Lost> {
         let deadline = Instant::now() + limit;
         // Searching only what is new keeps a long answer linear.
@@ -171,12 +176,13 @@ impl Process {
 
     fn wait_readable(&self, limit: Duration) -> io::Result<()> {
         wait_for(&[(self.stdout.as_fd(), PollFlags::IN)], limit)?;
-        // A closed pipe is always ready: without this pause the loop above would spin until the process is reaped.
+        // A closed pipe is always ready: without this pause the loop above would spin until the
+        // process is reaped.
         std::thread::sleep(Duration::from_millis(1));
         Ok(())
     }
 
-    /// Takes what lies in the pipes. Errors are left for the next call that has somebody to tell.
+    /// Drains the pipes. Errors are left for the next call that can report them.
     fn drain(&mut self) {
         let _ = read_into(&mut self.stdout, &mut self.out);
         let _ = read_into(&mut self.stderr, &mut self.err);

@@ -1,5 +1,5 @@
-//! DuckDB inside Python, in the versions that `make setup` puts under `.venv/hosts/`: for what needs several connections in
-//! one process, and for hosts' own ways to close and end.
+//! DuckDB inside Python, in the versions that `make setup` puts under `.venv/hosts/`: for what
+//! needs several connections in one process, and for hosts' own ways to close and end.
 
 use std::process::{Command, Output};
 
@@ -8,7 +8,8 @@ use tempfile::TempDir;
 use crate::tools::{python, workspace_root};
 use crate::{Kind, Session, Tools};
 
-/// Every version that the tests run in, as `tools/setup.sh` pins them. The packages of DuckLake end at the first.
+/// Every version that the tests run in, as `tools/setup.sh` pins them. The packages of DuckLake end
+/// at the first.
 pub const VERSIONS: [&str; 3] = [WITH_DUCKLAKE, "1.5.6", "2.0.1"];
 pub const WITH_DUCKLAKE: &str = "1.5.5";
 
@@ -27,12 +28,13 @@ def write(sql):
     subprocess.run([os.environ['SQLITE']], input=script, text=True, check=True)
 ";
 
-/// A mirror in a lake, which rests until it is told to do something, another connection, and commits to its store.
+/// A mirror in a lake, which rests until it is told to do something, another connection, and
+/// commits to its store.
 pub const LAKE: &str = "
 con = connect('olap.db')
 con.execute(f\"LOAD '{os.environ['DUCKLAKE']}'\")
 con.execute(\"ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')\")
-con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake', maintain_every_s := 0)\")
+con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)\")
 other = con.cursor()
 other.execute('SET enable_progress_bar = false')
 def commit(sql):
@@ -103,7 +105,8 @@ pub fn prints(output: &Output, expected: &str) {
     assert_eq!((stdout.trim(), stderr.trim()), (expected, ""));
 }
 
-/// Runs a program of `hosts/` for each case, in a directory of its own, with the SQLite extension and the case as its arguments.
+/// Runs a program of `hosts/` for each case, in a directory of its own, with the SQLite extension
+/// and the case as its arguments.
 pub fn run_cases(program: &str, cases: &[&str]) {
     let failure = |case: &&str| {
         let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Runs one .slt file: parsing, expectations and retries are sqllogictest's; connections, steps and variables are ours.
+//! Runs one .slt file: parsing, expectations and retries are sqllogictest's; connections, steps and
+//! variables are ours.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,8 +24,8 @@ pub struct Config {
     pub store_options: &'static str,
     /// For `onlyif` and `skipif`, beside the name.
     pub labels: &'static [&'static str],
-    /// The oracle: stock SQLite on plain files in WAL mode instead of the extension and its stores. What a file expects
-    /// of a store must hold there too.
+    /// The oracle: stock SQLite on plain files in WAL mode instead of the extension and its stores.
+    /// What a file expects of a store must hold there too.
     pub stock: bool,
     /// What `${LAKE}` attaches.
     pub lake: Lake,
@@ -38,7 +39,8 @@ impl Config {
     pub const S3_DATA: Self = Self { name: "s3-data", lake: Lake::S3, ..Self::DEFAULT };
 }
 
-/// Runs a file in a fresh temporary directory. The error says where and what; `MANIAC_SLT_KEEP=1` keeps the directory.
+/// Runs a file in a fresh temporary directory. The error says where and what; `MANIAC_SLT_KEEP=1`
+/// keeps the directory.
 pub fn run_file(path: &Path, tools: &Tools, config: &Config) -> Result<(), String> {
     let records = sqllogictest::parse_file::<Column>(path).map_err(|error| error.to_string())?;
     run_records(records, tools, config)
@@ -136,8 +138,8 @@ impl Script {
         };
         match self.substitute(text) {
             Ok(done) => *text = done,
-            // Under a condition the `let` may have been skipped as this record will be; if it runs, the program will
-            // refuse the bare variable.
+            // Under a condition the `let` may have been skipped as this record will be; if it runs,
+            // the program will refuse the bare variable.
             Err(_) if !conditions.is_empty() => {}
             Err(error) => return Err(error),
         }

@@ -1,7 +1,7 @@
 //! A named connection: a `sqlite3` or `duckdb` process that takes statements and gives rows.
 //!
-//! A session that has ended, by [`Session::kill`] or [`Session::exit`], starts again with the next statement and opens
-//! what it had open.
+//! A session that has ended, by [`Session::kill`] or [`Session::exit`], starts again with the next
+//! statement and opens what it had open.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -12,7 +12,7 @@ use crate::tools::Tools;
 use crate::value::{Dialect, Value, parse_rows};
 
 /// A watchdog, not a measurement: nothing that a test does takes anywhere near as long.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Which program, and whether it has the extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub struct Session {
     sent: u64,
     /// A statement was sent whose answer nobody has read.
     pending: bool,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Session {
@@ -87,13 +87,13 @@ impl Session {
             process: None,
             sent: 0,
             pending: false,
-            patience: PATIENCE,
+            timeout: TIMEOUT,
         }
     }
 
     /// How long a statement may take before the process is taken for hung and killed.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.patience = patience;
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
     /// Sets an environment variable of the processes that start from now on.
@@ -101,7 +101,7 @@ impl Session {
         self.variables.push((name.into(), value.into()));
     }
 
-    /// Has the next process see another time of day, such as `+2h` or `-400d`, by libfaketime.
+    /// Skews the clock of the next process with libfaketime, for example by `+2h` or `-400d`.
     pub fn set_clock(&mut self, skew: &str) {
         self.set_variable("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
         self.set_variable("FAKETIME", skew);
@@ -118,7 +118,8 @@ impl Session {
         self.process.as_ref().map(Process::id)
     }
 
-    /// Runs one or more statements, or a dot-command of the program, and returns the rows that it printed.
+    /// Runs one or more statements, or a dot-command of the program, and returns the rows that it
+    /// printed.
     pub fn run(&mut self, sql: &str) -> Result<Vec<Vec<Value>>, Failure> {
         if self.pending {
             return Err(Failure::Usage("a sent statement is still unanswered: receive it first".into()));
@@ -130,8 +131,8 @@ impl Session {
     /// Starts a statement and returns at once.
     pub fn send(&mut self, sql: &str) -> Result<(), Failure> {
         let input = complete(sql);
-        let patience = self.patience;
-        self.process()?.send(&input, patience)?;
+        let timeout = self.timeout;
+        self.process()?.send(&input, timeout)?;
         self.pending = true;
         Ok(())
     }
@@ -145,7 +146,8 @@ impl Session {
         self.rows(&output)
     }
 
-    /// Opens a database: a URI or path for SQLite; for DuckDB the file that the process is started with.
+    /// Opens a database: a URI or path for SQLite; for DuckDB the file that the process is started
+    /// with.
     pub fn open(&mut self, what: &str) -> Result<(), Failure> {
         match self.kind.dialect() {
             Dialect::Sqlite => {
@@ -170,13 +172,14 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the process the way a user does, by end of input, and insists that it ends well. Nothing happens when none
-    /// runs.
+    /// Ends the process the way a user does, by end of input, and insists that it ends well.
+    /// Nothing happens when none runs.
     pub fn exit(&mut self) -> Result<(), Failure> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         self.pending = false;
-        let (status, output) = process.finish(self.patience)?;
-        // Both programs exit with 1 after any failed statement, so that says nothing; a signal says much.
+        let (status, output) = process.finish(self.timeout)?;
+        // Both programs exit with 1 after any failed statement, so that says nothing; a signal says
+        // much.
         if ended_badly(status) || !output.stderr.trim().is_empty() {
             let program = format!("{:?} at its end", self.kind);
             return Err(Lost::Ended { program, status, output }.into());
@@ -193,8 +196,8 @@ impl Session {
         self.sent += 1;
         let marker = format!("@@answered {}@@", self.sent);
         let input = format!("{input}.print \"{marker}\"\n");
-        let patience = self.patience;
-        let outcome = self.process()?.exchange(&input, &format!("{marker}\n"), patience);
+        let timeout = self.timeout;
+        let outcome = self.process()?.exchange(&input, &format!("{marker}\n"), timeout);
         if outcome.is_err() {
             self.process = None;
         }

@@ -15,7 +15,8 @@ pub(crate) struct Sessions {
     by_name: BTreeMap<String, Session>,
     /// See `Config::stock`.
     stock: bool,
-    /// Set when a process was lost or a step makes no sense: the file has failed, whatever its record expected.
+    /// Set when a process was lost or a step makes no sense: the file has failed, whatever its
+    /// record expected.
     pub fatal: Option<String>,
 }
 
@@ -64,7 +65,8 @@ impl Sessions {
         Ok(Vec::new())
     }
 
-    /// `\compare SQLITE-CONNECTION TABLE DUCKDB-TABLE`, or `\compare SQLITE-CONNECTION * SCHEMA`, on a duckdb one.
+    /// `\compare SQLITE-CONNECTION TABLE DUCKDB-TABLE`, or `\compare SQLITE-CONNECTION * SCHEMA`,
+    /// on a duckdb one.
     fn compare(&mut self, name: &str, what: &str) -> Result<(), Failure> {
         let words: Vec<&str> = what.split_whitespace().collect();
         let [source, table, target] = words[..] else {

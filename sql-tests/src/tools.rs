@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The programs and files that a test run needs. Each has an environment variable that overrides its place.
+/// The programs and files that a test run needs. Each has an environment variable that overrides
+/// its place.
 #[derive(Debug, Clone)]
 pub struct Tools {
     /// `MANIAC_SQLITE3`; else `sqlite3` from the search path.
@@ -12,7 +13,8 @@ pub struct Tools {
     pub duckdb: PathBuf,
     /// `MANIAC_DUCKLAKE`; else what `make setup` linked.
     pub ducklake: PathBuf,
-    /// `MANIAC_DIST`: the folder with `maniac.so` and `maniac.duckdb_extension`; else `dist/` of this checkout.
+    /// `MANIAC_DIST`: the folder with `maniac.so` and `maniac.duckdb_extension`; else `dist/` of
+    /// this checkout.
     pub dist: PathBuf,
 }
 
@@ -48,7 +50,8 @@ pub fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("sql-tests/ lies in the workspace").to_path_buf()
 }
 
-/// A Python whose sqlite3 module can load extensions, which some are built without. `MANIAC_PYTHON` names another.
+/// A Python whose sqlite3 module can load extensions, which some are built without. `MANIAC_PYTHON`
+/// names another.
 pub fn python() -> PathBuf {
     if let Some(given) = std::env::var_os("MANIAC_PYTHON") {
         return given.into();

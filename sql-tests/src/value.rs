@@ -16,7 +16,8 @@ pub enum Value {
     Blob(Vec<u8>),
 }
 
-/// A column of a `query` record: the letter that stands for it, or none when every value is NULL or there is no row.
+/// A column of a `query` record: the letter that stands for it, or none when every value is NULL or
+/// there is no row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Column {
     /// `I` integer, `R` real, `D` decimal, `B` boolean, `T` text, `X` blob.
@@ -102,12 +103,14 @@ impl fmt::Display for Value {
 
 /// A real as the decimal of 15 significant digits that SQLite shows, without an exponent.
 pub fn shown_decimal(number: f64) -> String {
-    // No other decimal of so few digits is as near to the same double, so that it is the shortest text of that one.
+    // No other decimal of so few digits is as near to the same double, so that it is the shortest
+    // text of that one.
     format!("{number:.14e}").parse::<f64>().map_or_else(|_| number.to_string(), |shown| shown.to_string())
 }
 
-/// How numbers are to be read: both print integers alike, but a number with decimals is a REAL in SQLite and may be a
-/// DECIMAL in DuckDB, where a DOUBLE always has a fraction, an exponent or a name.
+/// How numbers are to be read: both print integers alike, but a number with decimals is a REAL in
+/// SQLite and may be a DECIMAL in DuckDB, where a DOUBLE always has a fraction, an exponent or a
+/// name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     Sqlite,
@@ -120,7 +123,8 @@ pub struct Unreadable {
     near: String,
 }
 
-/// Reads rows of comma-separated values, one row per line except where a quoted text contains a line break.
+/// Reads rows of comma-separated values, one row per line except where a quoted text contains a
+/// line break.
 pub fn parse_rows(printed: &str, dialect: Dialect) -> Result<Vec<Vec<Value>>, Unreadable> {
     let mut rows = Vec::new();
     let mut rest = printed;
@@ -166,8 +170,8 @@ fn parse_value(text: &str, dialect: Dialect) -> Option<(Value, &str)> {
         "true" => Value::Boolean(true),
         "false" => Value::Boolean(false),
         _ if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) => Value::Integer(word.into()),
-        // `Inf` and `-Inf`, `inf`, `nan`, fractions and exponents. DuckDB prints DECIMAL and DOUBLE alike; a test that
-        // wants to know asks typeof().
+        // `Inf` and `-Inf`, `inf`, `nan`, fractions and exponents. DuckDB prints DECIMAL and DOUBLE
+        // alike; a test that wants to know asks typeof().
         _ => match (word.parse::<f64>(), dialect) {
             (Ok(value), Dialect::Sqlite) => Value::Real(value),
             (Ok(value), Dialect::Duckdb) if format!("{value:?}") == word || !value.is_finite() => Value::Real(value),
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_row_is_named() {
+    fn a_malformed_row_is_reported() {
         for broken in ["'open", "X'0", "X'0g'", "'a'b", "hello world", "1,,2"] {
             assert!(parse_rows(broken, Dialect::Sqlite).is_err(), "{broken}");
         }

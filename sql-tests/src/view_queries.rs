@@ -1,5 +1,5 @@
-//! Random queries over a few related tables, and random changes of these: keys and values are few, so that rows meet, groups
-//! empty and come back, and NULLs are everywhere.
+//! Random queries over a few related tables, and random changes of these: keys and values are few,
+//! so that rows meet, groups empty and come back, and NULLs are everywhere.
 
 use crate::dice::Dice;
 
@@ -106,7 +106,8 @@ pub fn tables() -> Vec<Relation> {
     ]
 }
 
-/// A random query within what views that maintain themselves follow, and its columns. `joins` is how many it has at most.
+/// A random query within what materialized views follow, and its columns. `joins` is how many it
+/// has at most.
 pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Vec<(String, Fill)>) {
     if dice.chance(12) {
         return union(dice, relations, joins);
@@ -144,7 +145,8 @@ pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Ve
             let having = match query.dice.below(10) {
                 0 => " HAVING count(*) > 1".to_string(),
                 1 => format!(" HAVING {} IS NOT NULL", query.aggregate(true).0),
-                // Tables that are views have a column of that name too. DuckDB refuses it if two of them do.
+                // Tables that are views have a column of that name too. DuckDB refuses it if two of
+                // them do.
                 2 if query
                     .tables
                     .iter()

@@ -104,7 +104,7 @@ fn every_copy_has_every_branch_and_tag() {
         }
     }
     for node in &nodes {
-        retry(&bucket, node, "main", "SELECT count(*) FROM t; SELECT maniac_wait_remote(NULL, 60000)");
+        retry(&bucket, node, "main", "SELECT count(*) FROM t; SELECT maniac_wait_remote(NULL, '1 minute')");
         copies.push((format!("{}.maniac", node.id), expected.clone()));
     }
     bucket.restore("restored", KEY);

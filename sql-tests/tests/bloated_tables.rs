@@ -1,13 +1,14 @@
-//! A native table whose rows change again and again, a few of them at a time, takes no more room than twice its rows, and some.
+//! A native table whose rows change again and again, a few of them at a time, takes no more room
+//! than twice its rows, and some.
 
 use maniac_sql_tests::{Kind, Session, Tools, Value};
 
 const ROWS: i64 = 9_900;
-/// So many of its rows are gone before a table is copied anew.
+/// So many of its rows are gone before a table is reloaded.
 const TOLERATED: i64 = 500_000;
 
 #[test]
-fn a_table_whose_rows_change_again_and_again_is_copied_anew() {
+fn a_table_whose_rows_change_again_and_again_is_reloaded() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());

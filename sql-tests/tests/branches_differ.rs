@@ -1,5 +1,5 @@
-//! Two branches written to at random: `maniac_diff` says what SQL says, a changeset applied to an older state gives the
-//! newer one, and merging both ways makes the branches equal.
+//! Two branches written to at random: `maniac_diff` says what SQL says, a changeset applied to an
+//! older state gives the newer one, and merging both ways makes the branches equal.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools};

@@ -1,9 +1,11 @@
-//! Random histories of two branches, the mirror of one standing over that of the other: both go on, with changes of the schema,
-//! pauses, detaches and kills. Whatever version a mirror shows, its tables are those of SQLite in its branch at that version, and
-//! `maniac_query_at` shows those of any other. What `maniac_branch_diff` tells of the two is what a comparison of all rows finds.
-//! Every third case is in a lake.
+//! Random histories of two branches, the mirror of one standing over that of the other: both
+//! continue, with changes of the schema, pauses, detaches and kills. Whatever version a mirror
+//! shows, its tables are those of SQLite in its branch at that version, and `maniac_query_at` shows
+//! those of any other. What `maniac_branch_diff` tells of the two is what a comparison of all rows
+//! finds. Every third case is in a lake.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -19,8 +21,8 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Branches and the schemas of their mirrors.
 const BRANCHES: [(&str, &str); 2] = [("main", "shop"), ("side", "shop__side")];
 
-/// How often in a row a reader may meet what passes with its transaction.
-const MOST_RETRIES: usize = 3;
+/// The maximum number of consecutive transient errors of a reader.
+const MAX_RETRIES: usize = 3;
 
 struct Case {
     dice: Dice,
@@ -156,8 +158,8 @@ impl Case {
             return;
         }
         let (branch, schema) = BRANCHES[place];
-        let over = if place == 1 && self.attached[0] { ", over := 'shop'" } else { "" };
-        let mode = self.dice.pick(&["", ", mode := 'streaming'", ", batch_size := 3, batch_timeout_ms := 20"]);
+        let over = if place == 1 && self.attached[0] { ", base_mirror := 'shop'" } else { "" };
+        let mode = self.dice.pick(&["", ", mode := 'streaming'", ", batch_size := 3, batch_interval := '20 ms'"]);
         let lake = if self.lake.is_some() { ", lake := 'lake'" } else { "" };
         let sql =
             format!("CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode}{lake})");
@@ -213,8 +215,9 @@ impl Case {
             (0..2).for_each(|place| self.write(place));
         }
         let shown = match content::shown(&mut self.duckdb, schema, "") {
-            // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035). The next transaction is well.
-            Err(error) if error.to_string().contains("ducklake_inlined_") && self.retries < MOST_RETRIES => {
+            // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035).
+            // The next transaction is well.
+            Err(error) if error.to_string().contains("ducklake_inlined_") && self.retries < MAX_RETRIES => {
                 self.retries += 1;
                 self.duck("ROLLBACK");
                 return self.check(place, false);
@@ -266,7 +269,7 @@ impl Case {
             match self.duckdb.run(&sql) {
                 Ok(count) => assert_eq!(integer(&count[0][0]), 0, "{sql}"),
                 // Keys hold NULL.
-                Err(error) => assert!(error.to_string().contains("can't be told"), "{sql}: {error}"),
+                Err(error) => assert!(error.to_string().contains("cannot be determined"), "{sql}: {error}"),
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Uploads and restores whose process is killed at each piece of what it says to the bucket or hears from it: what was told
-//! to be safe is there, and who comes next goes on.
+//! Kills uploads and restores at each chunk of their traffic. Versions that were reported as
+//! uploaded must be restorable, and the next process must resume the work.
 //!
-//! `MANIAC_STRIDE` sets how many pieces lie between two kills; the last one comes when there are no more.
+//! `MANIAC_STRIDE` sets the number of chunks between two kills.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ impl Place {
     fn new() -> Place {
         let proxy = Proxy::before(lakes::s3().unwrap().0, 1).unwrap();
         let options = format!(
-            r#"{{"endpoint": "http://{}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "flush_interval": "10ms"}}"#,
+            r#"{{"endpoint": "http://{}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "upload_interval": "10ms"}}"#,
             proxy.address
         );
         Place { tools: Tools::find(), directory: tempfile::tempdir().unwrap(), proxy, options }
@@ -45,8 +45,8 @@ impl Place {
         session
     }
 
-    /// A store whose log has lost its beginning, so that a bucket needs the checkpoint that it begins with: in several
-    /// parts.
+    /// A store whose log has lost its beginning, so that a bucket needs the checkpoint that it
+    /// begins with: in several parts.
     fn store(&self, name: &str) -> Session {
         let mut writer = self.session(name);
         let sql = "CREATE TABLE t(n INTEGER PRIMARY KEY, x); INSERT INTO t(x) VALUES (randomblob(9000000)); \
@@ -80,7 +80,7 @@ impl Place {
 }
 
 #[test]
-fn uploads_go_on_after_a_kill() {
+fn uploads_continue_after_a_kill() {
     let (place, bucket) = (Place::new(), lakes::s3().unwrap().1);
     let steps = [
         "INSERT INTO t(x) VALUES ('small')",
@@ -107,7 +107,7 @@ fn uploads_go_on_after_a_kill() {
                 None => {
                     assert!(!killed, "piece {piece}: {step} failed by itself");
                     killed = true;
-                    // What is safe stays so, whoever asks and before anybody goes on.
+                    // Uploaded versions can be restored even before the upload is resumed.
                     let there = format!("SELECT maniac_restore('{url}', 'there.maniac', NULL, '{}')", place.options);
                     if safe > 0 {
                         let restored = number(&mut place.session(":memory:"), &there).unwrap();
@@ -133,7 +133,7 @@ fn uploads_go_on_after_a_kill() {
 }
 
 #[test]
-fn restores_go_on_after_a_kill() {
+fn restores_continue_after_a_kill() {
     let (place, bucket) = (Place::new(), lakes::s3().unwrap().1);
     let url = format!("s3://{bucket}/kills/{}-restored", std::process::id());
     let mut writer = place.store("shop.maniac");

@@ -9,7 +9,8 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Expect, Session, Tools};
 
 const WAIT: &str = "SELECT maniac_wait_remote()";
-/// Bytes that no round changes but for a few rows, and bytes that each one changes. Neither can be compressed.
+/// Bytes that no round changes but for a few rows, and bytes that each one changes. Neither can be
+/// compressed.
 const COLD: u64 = 12 << 20;
 const HOT: u64 = 1 << 20;
 
@@ -57,7 +58,7 @@ impl Cluster {
         let next = (self.leader + 1) % 3;
         self.leader().text(&format!("SELECT maniac_cluster_transfer_leader({})", next + 1));
         self.leader = next;
-        self.leader().comes_to("SELECT count(*) FROM maniac_cluster WHERE is_here AND role = 'leader'");
+        self.leader().comes_to("SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'");
     }
 
     /// The objects in a folder of the bucket, and their bytes.
@@ -67,7 +68,8 @@ impl Cluster {
         whole.filter_map(|file| Some((file.path(), file.metadata().ok()?.len()))).collect()
     }
 
-    /// Writes until the bucket has another checkpoint, and gives the bytes of the packs that came with it.
+    /// Writes until the bucket has another checkpoint, and gives the bytes of the packs that came
+    /// with it.
     fn next_checkpoint(&mut self) -> u64 {
         let (manifests, packs) = (self.objects("catalog").len(), self.objects("chunks"));
         let mut pause = pauses("a checkpoint in the bucket");
@@ -131,7 +133,8 @@ fn leaders_send_only_what_has_changed(key: &'static str, settings: &str) {
         views.retain(|view| round < 4 || view != "&branch=twig");
         views.push(view.to_owned());
         cluster.change_rows("&branch=side");
-        // What is hot is sent once for `main`, and once for a version of it that is kept. Compaction may copy one of these.
+        // What is hot is sent once for `main`, and once for a version of it that is kept.
+        // Compaction may copy one of these.
         let bytes = cluster.next_checkpoint();
         assert!((HOT..4 * HOT).contains(&bytes), "round {round}: packs of {bytes} bytes were sent");
         cluster.check(&views);
@@ -148,7 +151,7 @@ fn a_new_leader_sends_no_page_that_is_there() {
 }
 
 #[test]
-fn nor_one_of_an_encrypted_store_that_retains_nothing() {
+fn a_new_leader_of_an_encrypted_store_without_retention_resends_no_page() {
     leaders_send_only_what_has_changed("&keyfile=key", "SELECT maniac_retain(0), maniac_compress('zstd')");
 }
 
@@ -187,7 +190,7 @@ fn halve(path: &Path) {
 }
 
 #[test]
-fn a_leader_sends_its_own_packs_where_those_in_the_bucket_are_damaged() {
+fn a_leader_sends_its_own_packs_where_those_in_the_bucket_are_corrupted() {
     let mut cluster = Cluster::new("", "SELECT maniac_retain('1 day')");
     cluster.objects("chunks").keys().for_each(|pack| halve(pack));
     cluster.hand_over();
@@ -197,7 +200,7 @@ fn a_leader_sends_its_own_packs_where_those_in_the_bucket_are_damaged() {
 }
 
 #[test]
-fn no_node_takes_a_log_without_its_checkpoint_for_safe() {
+fn a_log_without_its_checkpoint_is_not_reported_as_uploaded() {
     let mut machine = Bucket::new("beginning");
     let folder = machine.home().join("bucket");
     machine.url = format!("file://{}", folder.display());
@@ -209,7 +212,7 @@ fn no_node_takes_a_log_without_its_checkpoint_for_safe() {
     nodes.iter_mut().for_each(|node| drop(node.text(&machine.connect())));
     nodes[0].comes_to("SELECT failures > 0 FROM maniac_remote");
     let asked: u64 = nodes[1].text("SELECT requests FROM maniac_remote").parse().unwrap();
-    nodes[1].comes_to(&format!("SELECT requests > {asked} + 3 OR versions_behind = 0 FROM maniac_remote"));
+    nodes[1].comes_to(&format!("SELECT requests > {asked} + 3 OR lag_versions = 0 FROM maniac_remote"));
     assert_eq!(nodes[1].text("SELECT ifnull(version, 0) FROM maniac_remote"), "0");
     std::fs::remove_file(folder.join("chunks")).unwrap();
     nodes[1].text(WAIT);

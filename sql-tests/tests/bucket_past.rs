@@ -1,4 +1,4 @@
-//! Branches and tags of versions in front of a bucket's newest checkpoint.
+//! Branches and tags of versions before a bucket's newest checkpoint.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +9,7 @@ use maniac_sql_tests::{Expect, Session, SetOnDrop};
 const WAIT: &str = "SELECT maniac_wait_remote()";
 const SHOWN: &str = "SELECT group_concat(x) FROM t";
 
-/// A store with a row for each of its versions 2 to 4, and a bucket with a checkpoint behind those.
+/// A store with a row for each of its versions 2 to 4, and a bucket with a checkpoint after those.
 fn with_a_checkpoint() -> (Bucket, Session) {
     let mut bucket = Bucket::new("past");
     bucket.url = format!("file://{}/bucket", bucket.home().display());
@@ -31,14 +31,14 @@ fn check(bucket: &Bucket, store: &str) {
 }
 
 #[test]
-fn they_are_restored_and_read_and_outlast_the_retention() {
+fn refs_to_old_versions_are_restored_and_outlast_the_retention() {
     let (bucket, mut writer) = with_a_checkpoint();
     let mut reader = bucket.open(&bucket.url, "&mode=ro");
     writer.text("SELECT maniac_branch_create('old', 'main', 3), maniac_tag('first', 2)");
     writer.text(&format!("INSERT INTO t VALUES (10); INSERT INTO t VALUES (11); {WAIT}"));
     bucket.restore("newest.maniac", "").text("SELECT maniac_checkpoint()");
     check(&bucket, "newest.maniac");
-    // In front of the checkpoint that has them, most likely.
+    // Before the checkpoint that has them, most likely.
     writer.text(&format!("SELECT maniac_restore('{}', 'then.maniac', 9)", bucket.url));
     check(&bucket, "then.maniac");
 
@@ -50,7 +50,7 @@ fn they_are_restored_and_read_and_outlast_the_retention() {
 }
 
 #[test]
-fn what_the_checkpoint_has_needs_no_other() {
+fn a_checkpointed_version_needs_no_new_checkpoint() {
     let (bucket, mut writer) = with_a_checkpoint();
     let before = checkpoints(&bucket);
     writer.text(&format!("SELECT maniac_branch_create('new'), maniac_tag('now'); {WAIT}"));
@@ -58,7 +58,7 @@ fn what_the_checkpoint_has_needs_no_other() {
 }
 
 #[test]
-fn uploads_keep_up_with_one_after_the_other() {
+fn uploads_keep_up_with_successive_refs() {
     let (bucket, mut writer) = with_a_checkpoint();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -1,7 +1,8 @@
-//! Readers of a bucket, who never talk to its writer: they see whole transactions in order, catch up, and go on when any of
-//! them or the writer is killed and the network fails.
+//! Readers of a bucket, who never talk to its writer: they see whole transactions in order, catch
+//! up, and continue when any of them or the writer is killed and the network fails.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use maniac_sql_tests::faulty::Proxy;
 use maniac_sql_tests::{Expect, Kind, Session, Tools, lakes, number};
 
 /// A watchdog: nothing here takes anywhere near as long.
-const PATIENCE: Duration = Duration::from_secs(80);
+const TIMEOUT: Duration = Duration::from_secs(80);
 
 /// Asks until the answer is the one that is wanted.
 fn becomes(session: &mut Session, sql: &str, wanted: &str) {
@@ -21,7 +22,7 @@ fn becomes(session: &mut Session, sql: &str, wanted: &str) {
         if found == wanted {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "{sql}: {found}, and not {wanted}");
+        assert!(start.elapsed() < TIMEOUT, "{sql}: {found}, and not {wanted}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -31,7 +32,7 @@ const SUM: &str = "SELECT sum(amount) FROM accounts";
 const SHOWN: &str = "SELECT count(*), sum(id * amount), hex(substr(max(note), 1, 20)) FROM accounts";
 
 #[test]
-fn they_follow_the_writer() {
+fn replicas_follow_the_writer() {
     let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 2), number("MANIAC_STEPS", 40));
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
@@ -49,7 +50,7 @@ fn they_follow_the_writer() {
             "CREATE TABLE accounts(id INTEGER PRIMARY KEY, amount INTEGER, note BLOB); SELECT maniac_retain(0); \
                  INSERT INTO accounts WITH RECURSIVE g(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM g WHERE i < 1000) \
                    SELECT i, 100, randomblob(500) FROM g; \
-                 SELECT maniac_remote('{url}', '{{\"flush_interval\": \"20ms\"}}'); SELECT maniac_wait_remote()"
+                 SELECT maniac_remote('{url}', '{{\"upload_interval\": \"20ms\"}}'); SELECT maniac_wait_remote()"
         ));
         let mut readers = [Kind::Sqlite, Kind::Sqlite].map(|kind| Session::new(kind, &tools, directory));
         for reader in &mut readers {
@@ -66,7 +67,8 @@ fn they_follow_the_writer() {
                 0 => drop(writer.kill()),
                 1 => drop(readers[dice.below(2) as usize].kill()),
                 2 => drop(writer.text("SELECT maniac_gc() IS NOT NULL")),
-                // Enough for a checkpoint to be copied, and for the log to go that a reader may be about to take.
+                // Enough for a checkpoint to be copied, and for the log to go that a reader may be
+                // about to take.
                 3 => drop(writer.text(
                     "UPDATE accounts SET note = randomblob(110000) WHERE id % 3 = 0; SELECT maniac_gc() IS NOT NULL",
                 )),
@@ -95,7 +97,7 @@ fn they_follow_the_writer() {
         let refused = readers[0].run("DELETE FROM accounts").unwrap_err().to_string();
         assert!(refused.contains("readonly database"), "{refused}");
 
-        // A mirror has its first copy and all that follows from the bucket alone.
+        // A mirror has its initial load and all that follows from the bucket alone.
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
         duckdb.text(&format!("CALL maniac_attach('{url}', schema := 'bank')"));
         let sum = "SELECT count(*)::BIGINT, sum(id * amount)::BIGINT FROM bank.accounts";
@@ -118,7 +120,8 @@ fn a_mirror_says_that_its_bucket_is_out_of_reach() {
     // One follows the bucket, and the other one only reads the cache.
     let mut mirrors = [Kind::Duckdb, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
     mirrors.iter_mut().for_each(|mirror| drop(mirror.text(&format!("CALL maniac_attach('{url}', schema := 'shop')"))));
-    let status = "SELECT state, ifnull(last_error LIKE '%is not followed for now%', false) FROM maniac_status()";
+    let status =
+        "SELECT state, ifnull(last_error LIKE '%is currently not being replicated%', false) FROM maniac_status()";
     for (is_closed, wanted) in [(true, "Error|true"), (false, "Streaming|false")] {
         proxy.close(is_closed);
         mirrors.iter_mut().for_each(|mirror| becomes(mirror, status, wanted));
@@ -150,7 +153,7 @@ fn buckets_of_one_name_on_two_servers_have_a_cache_each() {
     let cache = one.home().join("cache");
     let readers = [&one, &other].map(|machine| {
         let mut reader = Session::new(Kind::Sqlite, &Tools::find(), machine.home());
-        reader.set_variable("MANIAC_CACHE", cache.to_str().unwrap());
+        reader.set_variable("MANIAC_CACHE_DIR", cache.to_str().unwrap());
         reader.open(&format!("file:{}?vfs=maniac&mode=ro", machine.url)).unwrap();
         reader.text("SELECT path FROM maniac_store")
     });

@@ -22,7 +22,7 @@ fn open(directory: &Path, store: &str) -> Session {
 /// Sets a folder as the bucket. Only waiting and closing upload to it.
 fn connect(directory: &Path) -> String {
     let url = format!("file://{}/bucket", directory.display());
-    format!(r#"SELECT maniac_remote('{url}', '{{"flush_interval": "1h"}}'); SELECT maniac_wait_remote()"#)
+    format!(r#"SELECT maniac_remote('{url}', '{{"upload_interval": "1h"}}'); SELECT maniac_wait_remote()"#)
 }
 
 fn restore(directory: &Path) -> Session {

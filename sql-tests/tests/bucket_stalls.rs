@@ -1,4 +1,4 @@
-//! A bucket that takes requests and answers none: who waits for it, for how long, and what is left of their work.
+//! Tests timeouts, interrupts and resumption with a bucket that accepts requests and never answers.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use maniac_sql_tests::{Expect, Session, Tools, workspace_root};
 
 const BYTES: &str = "SELECT sum(length(hex(x))) / 2 FROM t";
 
-/// A bucket with a pack of so many megabytes and no log in front of it, and its writer.
+/// A bucket with a pack of so many megabytes and no log before it, and its writer.
 fn filled(prefix: &str, megabytes: u32) -> (Bucket, Session) {
     let bucket = Bucket::new(prefix);
     let mut writer = bucket.open("shop.maniac", "");
@@ -39,7 +39,7 @@ fn await_requests(bucket: &Bucket, word: &str, count: usize) -> usize {
 }
 
 #[test]
-fn a_read_of_a_page_gives_up() {
+fn a_page_read_times_out() {
     let (bucket, mut writer) = filled("timeout", 3);
     writer.text(&restore(&bucket, "on_demand"));
     let mut reader = bucket.open("again.maniac", "");
@@ -95,7 +95,7 @@ fn a_read_of_a_page_is_interrupted() {
 }
 
 #[test]
-fn readers_and_writers_go_on_and_the_copying_can_be_ended() {
+fn readers_and_writers_continue_and_the_copying_can_be_ended() {
     let (bucket, mut writer) = filled("stalled", 1);
     let mut reader = bucket.open(&bucket.url, "&mode=ro");
     assert_eq!(reader.text(BYTES), "1000000");
@@ -106,7 +106,7 @@ fn readers_and_writers_go_on_and_the_copying_can_be_ended() {
     assert_eq!(writer.text("INSERT INTO t VALUES ('and more'); SELECT count(*) FROM t"), "3");
     assert_eq!(reader.text(&format!("PRAGMA shrink_memory; {BYTES}")), "1000000");
     writer.text("SELECT maniac_remote(NULL)");
-    // Whoever had waited for the upload would have seen its request time out, and be sent again.
+    // If a call had waited for the upload, the request would have timed out and been retried.
     assert!(bucket.proxy.requests().iter().all(|request| !request.contains("PUT ")));
 }
 
@@ -123,7 +123,7 @@ fn the_rest_arrives_while_a_store_is_open() {
 }
 
 #[test]
-fn a_restore_shows_how_far_it_is_and_goes_on_from_there() {
+fn a_restore_reports_progress_and_resumes() {
     let (bucket, _writer) = filled("resumed", 90);
     let (tools, sql) = (Tools::find(), restore(&bucket, "now"));
     let packs = || bucket.proxy.requests().iter().filter(|request| request.contains(".pack")).count();
@@ -133,7 +133,8 @@ fn a_restore_shows_how_far_it_is_and_goes_on_from_there() {
     let all = packs();
     std::fs::remove_dir_all(bucket.home().join("again.maniac")).unwrap();
 
-    // Eight requests are under way at a time: when there are three more, those three have arrived.
+    // Eight requests are in progress at a time: when there are three more, those three have
+    // arrived.
     bucket.proxy.stall(".pack", 3);
     host.send(&sql).unwrap();
     await_requests(&bucket, ".pack", 11);

@@ -1,4 +1,5 @@
-//! Who writes to a bucket: one directory at a time, and of a cluster its leader. Readers go on when that changes.
+//! Who writes to a bucket: one directory at a time, and of a cluster its leader. Readers continue
+//! when that changes.
 
 use maniac_sql_tests::bucket::Bucket;
 use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, leader, unite};
@@ -17,10 +18,10 @@ fn the_second_of_two_writers_fences_the_first() {
     second.text(&format!("{connect}; INSERT INTO t VALUES ('second'); {WAIT}"));
     first.text("INSERT INTO t VALUES ('first')");
     first.refuses(WAIT, "has taken over");
-    first.refuses(&connect, "went another way");
+    first.refuses(&connect, "has diverged");
     // Nor does it help to have forgotten where.
     third.text("INSERT INTO t VALUES ('third'); SELECT maniac_retain(0), maniac_gc()");
-    third.refuses(&connect, "went another way");
+    third.refuses(&connect, "has diverged");
     assert_eq!(bucket.restore("again.maniac", "").text(ROWS), "second");
 }
 
@@ -50,7 +51,7 @@ fn a_process_that_was_there_before_uploads_too() {
 }
 
 #[test]
-fn a_restored_store_goes_on_with_another_key() {
+fn a_restored_store_continues_with_another_key() {
     let bucket = Bucket::new("rekeyed");
     let set_key = |byte: &str| std::fs::write(bucket.home().join("key"), byte.repeat(32)).unwrap();
     set_key("ab");
@@ -62,8 +63,8 @@ fn a_restored_store_goes_on_with_another_key() {
     let rekey = |byte: &str| format!("SELECT maniac_rekey('{}'), maniac_checkpoint()", byte.repeat(32));
     second.text(&format!("{}; INSERT INTO t VALUES ('new'); {connect}; {WAIT}", rekey("cd")));
     other.text(&format!("{}; INSERT INTO t VALUES ('other'); INSERT INTO t VALUES ('more')", rekey("ef")));
-    other.refuses(&connect, "went another way");
-    // A reader is told, and goes on when it has the key.
+    other.refuses(&connect, "has diverged");
+    // A reader is told, and continues when it has the key.
     while reader.run(ROWS).is_ok() {}
     assert!(reader.last_error().contains("gave key"), "{}", reader.last_error());
     set_key("cd");
@@ -71,7 +72,7 @@ fn a_restored_store_goes_on_with_another_key() {
 }
 
 #[test]
-fn a_bucket_that_was_read_opens_while_it_is_away() {
+fn a_bucket_that_was_read_opens_while_it_is_unreachable() {
     let bucket = Bucket::new("offline");
     let sql = format!("CREATE TABLE t(x); INSERT INTO t VALUES ('cached'); {}; {WAIT}", bucket.connect());
     bucket.open("shop.maniac", "").text(&sql);
@@ -82,14 +83,14 @@ fn a_bucket_that_was_read_opens_while_it_is_away() {
 }
 
 #[test]
-fn of_a_cluster_the_leader_writes_whichever_that_is() {
+fn the_current_leader_uploads() {
     let bucket = Bucket::new("cluster");
     let mut nodes = cluster_of(3, bucket.home(), "INSERT INTO t VALUES (0, 'before')", "");
     for node in &mut nodes {
         node.text(&bucket.connect());
     }
     nodes[1].text(WAIT);
-    assert_eq!(nodes[1].text("SELECT bytes_sent, versions_behind FROM maniac_remote"), "0|0");
+    assert_eq!(nodes[1].text("SELECT sent_bytes, lag_versions FROM maniac_remote"), "0|0");
     let mut reader = bucket.open(&bucket.url, "&mode=ro");
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), bucket.home());
     duckdb.text(&format!("CALL maniac_attach('{}', schema := 'shop')", bucket.url));
@@ -117,7 +118,7 @@ fn of_a_cluster_the_leader_writes_whichever_that_is() {
 }
 
 #[test]
-fn a_new_leader_goes_on_with_what_is_there() {
+fn a_new_leader_continues_with_what_is_there() {
     for key in ["", "&keyfile=key"] {
         let bucket = Bucket::new(&format!("succession{}", key.len()));
         std::fs::write(bucket.home().join("key"), "ab".repeat(32)).unwrap();
@@ -132,10 +133,11 @@ fn a_new_leader_goes_on_with_what_is_there() {
         nodes.iter_mut().for_each(|node| drop(node.text(&bucket.connect())));
         let mut reader = bucket.open(&bucket.url, &format!("&mode=ro{key}"));
         let (mut dice, mut past) = (Dice::new("succession", 1), Vec::new());
-        let (sum, sent) = ("SELECT count(*), sum(k), sum(length(x)) FROM t", "SELECT bytes_sent FROM maniac_remote");
+        let (sum, sent) = ("SELECT count(*), sum(k), sum(length(x)) FROM t", "SELECT sent_bytes FROM maniac_remote");
         for round in 0..9 {
             let (old, new) = (round % 3, (round + 1) % 3);
-            // Each node ends its segments elsewhere, sometimes at the very end of the log. Some leaders commit nothing.
+            // Each node ends its segments elsewhere, sometimes at the very end of the log. Some
+            // leaders commit nothing.
             for _ in 0..if round % 4 == 2 { 0 } else { 4 } {
                 nodes[old].text("INSERT INTO t(x) VALUES (randomblob(300000))");
                 nodes[dice.below(3) as usize].text("SELECT maniac_gc()");
@@ -146,7 +148,7 @@ fn a_new_leader_goes_on_with_what_is_there() {
             past.push((nodes[old].text(WAIT), nodes[old].text(sum)));
             let before: u64 = nodes[new].text(sent).parse().unwrap();
             nodes[old].text(&format!("SELECT maniac_cluster_transfer_leader({})", new + 1));
-            nodes[new].comes_to("SELECT count(*) FROM maniac_cluster WHERE is_here AND role = 'leader'");
+            nodes[new].comes_to("SELECT count(*) FROM maniac_cluster WHERE is_local AND role = 'leader'");
             nodes[new].text(&format!("PRAGMA maniac_read = linearizable; {sum}; {WAIT}"));
             // The root may have had 128 KiB of the log.
             let bytes = nodes[new].text(sent).parse::<u64>().unwrap() - before;

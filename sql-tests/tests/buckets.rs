@@ -1,7 +1,8 @@
-//! Stores that are copied to an S3 server over a network that fails, by processes that are killed: whatever was told to be
-//! safe is restored, and every version is what it was.
+//! Stores that are copied to an S3 server over a network that fails, by processes that are killed:
+//! whatever was reported as uploaded is restored, and every version is what it was.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use std::path::Path;
 
@@ -90,7 +91,7 @@ impl Case<'_> {
                 1 => drop(writer.run("SELECT maniac_gc() IS NOT NULL").unwrap()),
                 2 => {
                     // It is called by the version that makes it.
-                    let name = writer.text("SELECT 'b' || (head + 1) FROM maniac_store");
+                    let name = writer.text("SELECT 'b' || (latest_version + 1) FROM maniac_store");
                     let from = if self.forgets || step % 2 == 0 { "" } else { ", 'main', maniac_head() / 2 + 1" };
                     writer.text(&format!(
                         "SELECT maniac_branch_create('{name}'{from}); ATTACH 'file:shop.maniac?branch={name}' AS b; \
@@ -131,7 +132,7 @@ impl Case<'_> {
 }
 
 #[test]
-fn what_is_safe_there_is_restored() {
+fn uploaded_versions_are_restored() {
     let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 3), number("MANIAC_STEPS", 40));
     println!("buckets: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let tools = Tools::find();
@@ -142,7 +143,7 @@ fn what_is_safe_there_is_restored() {
         let proxy = Proxy::before(server, seed).unwrap();
         let address = &proxy.address;
         let options = format!(
-            r#"{{"endpoint": "http://{address}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "flush_interval": "20ms"}}"#
+            r#"{{"endpoint": "http://{address}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "upload_interval": "20ms"}}"#
         );
         let url = format!("s3://{bucket}/stores/{}-{seed}", std::process::id());
         let (dice, forgets) = (Dice::seeded(seed), seed % 2 == 0);

@@ -1,5 +1,5 @@
-//! The C library from the outside: its example, compiled with the header and the library from `dist/`, follows a store
-//! that the real sqlite3 writes to.
+//! The C library from the outside: its example, compiled with the header and the library from
+//! `dist/`, follows a store that the real sqlite3 writes to.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -70,7 +70,7 @@ fn the_example_follows_a_store() {
     let told = output(&mut follow(directory, &arguments));
     assert!(told.ends_with("  delete t {\"id\":2} {\"id\":2,\"v\":2.5} -> nothing\n"), "{told}");
 
-    // Of a schema of nonsense it says so, and goes on with the difference.
+    // Of a schema of nonsense it says so, and continues with the difference.
     sqlite(
         &tools,
         directory,
@@ -109,7 +109,7 @@ fn the_example_is_woken_by_a_commit_and_says_what_is_wrong() {
     for (arguments, reason) in [
         (["nowhere.maniac", "main", "cursor", "0"], "no such store"),
         (["shop.maniac", "nobranch", "cursor", "0"], "no branch \"nobranch\""),
-        (["shop.maniac", "main", "follow", "0"], "the cursor cannot be kept"),
+        (["shop.maniac", "main", "follow", "0"], "cannot use the cursor file"),
     ] {
         let refused = follow(directory, &arguments).output().unwrap();
         let stderr = String::from_utf8_lossy(&refused.stderr);
@@ -117,7 +117,8 @@ fn the_example_is_woken_by_a_commit_and_says_what_is_wrong() {
     }
 }
 
-/// Its key comes from the environment. After a change of key the consumer goes on, and the next one takes the new key.
+/// Its key comes from the environment. After a change of key the consumer continues, and the next
+/// one takes the new key.
 #[test]
 fn the_example_follows_an_encrypted_store() {
     let tools = Tools::find();

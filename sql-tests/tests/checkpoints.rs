@@ -1,5 +1,5 @@
-//! DuckDB's write-ahead log doesn't grow without end beside readers that never leave a gap, and a reader that never ends doesn't
-//! stop a mirror.
+//! DuckDB's write-ahead log doesn't grow without end beside readers that never leave a gap, and a
+//! reader that never ends doesn't stop a mirror.
 
 use maniac_sql_tests::python::{Host, VERSIONS, WITH_DUCKLAKE, prints};
 
@@ -57,7 +57,7 @@ fn everywhere(script: &str) {
 }
 
 #[test]
-fn the_log_is_emptied_though_somebody_is_always_reading() {
+fn the_wal_is_checkpointed_despite_constant_readers() {
     everywhere(
         "
 older, largest = first, 0

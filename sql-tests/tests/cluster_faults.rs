@@ -1,4 +1,4 @@
-//! What a node has to stand: strangers who talk to it, a disk that is full, and transactions that are too large.
+//! Tests nodes with invalid requests, a full disk and large transactions.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -11,7 +11,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Expect, Tools};
 
 /// What a node can be asked.
-const PATHS: [&str; 17] = [
+const PATHS: [&str; 19] = [
     "Append",
     "Vote",
     "PreVote",
@@ -28,6 +28,8 @@ const PATHS: [&str; 17] = [
     "Has",
     "Nodes",
     "Lease",
+    "Hold",
+    "Bucket",
     "Other",
 ];
 
@@ -57,10 +59,10 @@ fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn strangers_do_no_harm() {
+fn invalid_requests_do_no_harm() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
-    let mut dice = Dice::new("strangers_do_no_harm", 20_261_222);
+    let mut dice = Dice::new("invalid_requests_do_no_harm", 20_261_222);
     let [mut node, mut other] = [1, 2].map(|id| Node::new(&tools, directory.path(), id));
     for node in [&mut node, &mut other] {
         node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
@@ -75,7 +77,8 @@ fn strangers_do_no_harm() {
     let known = ask(&node.address, "Identify", &[], &framed(&[]), "60");
     let store: String = known[7..23].iter().map(|byte| format!("{byte:02x}")).collect();
     let headers = [format!("maniac-store: {store}"), "maniac-node: 1".to_owned()];
-    // The reason is in the answer's headers. curl drops an answer that comes while it still sends, so it sends no message.
+    // The reason is in the answer's headers. curl drops an answer that comes while it still sends,
+    // so it sends no message.
     let refusal = request(&node.address, "Nodes", 999, &headers).arg("--include").output().expect("curl").stdout;
     let refusal = String::from_utf8_lossy(&refusal);
     assert!(refusal.contains("grpc-message") && refusal.contains("protocol"), "{refusal}");
@@ -88,10 +91,11 @@ fn strangers_do_no_harm() {
         ask(&node.address, path, &headers, &[&[0, 255, 255, 255, 255], &random(200)[..]].concat(), "1");
         ask(&node.address, path, &headers[1..], &framed(&random(200)), "1");
     }
-    // A leader of the last term that there is: behind it nobody could be elected.
+    // A leader with the maximum term would prevent all later elections.
     let last_term = [&[10, 15, 8][..], &[255; 9], &[1, 16, 2, 24, 1]].concat();
-    for path in ["Append", "Vote"] {
-        ask(&node.address, path, &headers, &framed(&last_term), "1");
+    let fragment = [&[10, last_term.len() as u8][..], &last_term].concat();
+    for (path, message) in [("Append", &fragment), ("Vote", &last_term)] {
+        ask(&node.address, path, &headers, &framed(message), "1");
     }
     let add = format!("SELECT maniac_cluster_add(2, '{}')", other.address);
     let error = node.session.run(&add).unwrap_err().to_string();
@@ -108,7 +112,7 @@ fn strangers_do_no_harm() {
 }
 
 #[test]
-fn a_spare_follower_steps_in_for_one_that_stands_still() {
+fn a_spare_follower_replaces_a_frozen_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     let (mut keys, [leader, followers @ ..]) = (BTreeSet::new(), &mut nodes[..]) else { unreachable!() };
@@ -137,7 +141,7 @@ fn a_large_transaction_commits_from_any_node() {
 }
 
 #[test]
-fn a_node_goes_on_when_its_disk_has_room_again() {
+fn a_node_continues_when_its_disk_has_room_again() {
     let mounts = |option: &str| {
         let mut command = Command::new("unshare");
         command.args([option, "mount", "-t", "tmpfs", "tmpfs", "/mnt"]).stderr(Stdio::null());

@@ -1,5 +1,5 @@
-//! DuckDB on a machine that is no node follows a cluster: every commit once, whichever node is lost, and whether or not its
-//! own process is.
+//! DuckDB on a machine that is no node follows a cluster: every commit once, whichever node is
+//! lost, and whether or not its own process is.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -16,7 +16,7 @@ fn nodes(tools: &Tools, directory: &std::path::Path) -> (Vec<Node>, String) {
     nodes[0].session.run(tables).unwrap();
     unite(&mut nodes, "");
     let addresses: Vec<&str> = nodes.iter().map(|node| &*node.address).collect();
-    let location = format!("maniac://{}/main?cache=copies", addresses.join(","));
+    let location = format!("maniac://{}/main?cache_dir=copies", addresses.join(","));
     (nodes, location)
 }
 
@@ -38,7 +38,7 @@ fn equal(node: &mut Node, duckdb: &mut Session) {
 }
 
 #[test]
-fn a_mirror_has_every_commit_once_whoever_is_killed() {
+fn a_mirror_has_every_commit_once_whichever_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, tools) = (directory.path(), Tools::find());
     let (mut nodes, location) = nodes(&tools, directory);
@@ -66,7 +66,8 @@ fn a_mirror_has_every_commit_once_whoever_is_killed() {
         agree(&mut nodes, &keys);
     }
 
-    // The process that has written the copy is gone: the other one goes on with it, and the mirror where it stopped.
+    // The process that has written the copy is gone: the other one continues with it, and the
+    // mirror where it stopped.
     duckdb.kill().unwrap();
     for key in 1000..1050 {
         nodes[key % 3].insert(key);
@@ -85,7 +86,7 @@ fn a_mirror_leaves_a_node_that_was_taken_out() {
     let (mut nodes, _) = nodes(&tools, directory);
     let gone = (leader(&mut nodes) + 1) % 3;
     let stays = (gone + 1) % 3;
-    let location = format!("maniac://{},{}/main?cache=copies", nodes[gone].address, nodes[stays].address);
+    let location = format!("maniac://{},{}/main?cache_dir=copies", nodes[gone].address, nodes[stays].address);
     let mut duckdb = mirror(&tools, directory, "one.db", &location);
     nodes[(gone + 2) % 3].text(&format!("SELECT maniac_cluster_remove({})", gone + 1));
     for key in 0..2 {
@@ -104,15 +105,15 @@ fn memory(node: &Node) -> u64 {
 }
 
 #[test]
-fn a_mirror_that_stands_still_costs_no_memory_and_goes_on_when_its_log_is_gone() {
+fn a_mirror_that_is_frozen_costs_no_memory_and_continues_when_its_log_is_gone() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, tools) = (directory.path(), Tools::find());
     let mut node = Node::new(&tools, directory, 1);
     node.text(
         "CREATE TABLE t(k INTEGER PRIMARY KEY, x BLOB); CREATE TABLE notes(n INTEGER); INSERT INTO t VALUES (0, NULL)",
     );
-    node.try_start(None, r#", "timeout_ms": 60000"#).unwrap();
-    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache=copies", node.address));
+    node.try_start(None, r#", "timeout": "60 seconds""#).unwrap();
+    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache_dir=copies", node.address));
     let process = Pid::from_raw(duckdb.process_id().unwrap() as i32).unwrap();
     let write = |node: &mut Node, times| node.text(&"UPDATE t SET x = randomblob(300000);".repeat(times));
 
@@ -134,12 +135,12 @@ fn a_mirror_that_stands_still_costs_no_memory_and_goes_on_when_its_log_is_gone()
         pause();
     }
     node.text("INSERT INTO notes VALUES (2)");
-    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache=copies", node.address));
+    let mut duckdb = mirror(&tools, directory, "one.db", &format!("maniac://{}/main?cache_dir=copies", node.address));
     equal(&mut node, &mut duckdb);
 }
 
 #[test]
-fn what_a_copy_cannot_be_is_said() {
+fn invalid_replica_requests_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, tools) = (directory.path(), Tools::find());
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
@@ -148,14 +149,14 @@ fn what_a_copy_cannot_be_is_said() {
         assert!(error.contains(reason), "{error}");
     };
     let schema = ", schema := 'shop'";
-    refused("maniac://127.0.0.1:1/main?cache=copies", schema, "no node of the cluster answers at 127.0.0.1:1");
+    refused("maniac://127.0.0.1:1/main?cache_dir=copies", schema, "no node of the cluster answers at 127.0.0.1:1");
     refused("maniac://127.0.0.1/main", schema, "has no port");
 
     let mut node = Node::new(&tools, directory, 1);
     node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
     node.start(None);
     node.insert(1);
-    let location = format!("maniac://{}/main?cache=copies", node.address);
+    let location = format!("maniac://{}/main?cache_dir=copies", node.address);
     refused(&location, "", "gives no name for the mirror");
     refused(&location.replace("main", "dev"), schema, "no branch");
     let mut reader = mirror(&tools, directory, "one.db", &location);
@@ -187,7 +188,7 @@ fn an_encrypted_cluster_is_followed_with_its_key() {
         "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(x); INSERT INTO notes VALUES ('secret 1')";
     nodes[0].session.run(tables).unwrap();
     unite(&mut nodes, "");
-    let location = format!("maniac://{},{}/main?cache=copies", nodes[0].address, nodes[1].address);
+    let location = format!("maniac://{},{}/main?cache_dir=copies", nodes[0].address, nodes[1].address);
     let attach = |duckdb: &mut Session, key: &str| {
         duckdb
             .run(&format!("CALL maniac_attach('{location}', schema := 'shop'{key})"))
@@ -219,7 +220,7 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
     let (directory, tools) = (directory.path(), Tools::find());
     certificates(directory);
     fn files<'a>(name: &'a str, authority: &'a str) -> [(&'static str, &'a str, &'static str); 3] {
-        [("certificate", name, "pem"), ("key", name, "key"), ("authority", authority, "pem")]
+        [("tls_cert", name, "pem"), ("tls_key", name, "key"), ("tls_ca", authority, "pem")]
     }
     let start = |id: usize, name: &str| {
         let mut node = Node::new(&tools, directory, id);
@@ -231,7 +232,7 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
     };
     let location = |node: &Node, name: &str, authority: &str| {
         let settings = files(name, authority).map(|(setting, name, kind)| format!("&{setting}={name}.{kind}"));
-        format!("maniac://{}/main?cache=copies{}", node.address, settings.concat())
+        format!("maniac://{}/main?cache_dir=copies{}", node.address, settings.concat())
     };
     let mut node = start(1, "by-ca");
     let mut duckdb = mirror(&tools, directory, "one.db", &location(&node, "by-ca", "ca"));
@@ -242,10 +243,10 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
         let error = duckdb.run(&format!("CALL maniac_attach('{location}', schema := 'shop')")).unwrap_err().to_string();
         assert!(error.contains(reason), "{location}: {error}");
     };
-    refused(&format!("maniac://{}/main?cache=copies", node.address), "or only to those who have a certificate");
+    refused(&format!("maniac://{}/main?cache_dir=copies", node.address), "or requires a client certificate");
     refused(&location(&node, "none", "ca"), "cannot read none.pem");
     for (name, authority) in [("by-other", "ca"), ("old", "ca"), ("by-ca", "other")] {
-        refused(&location(&node, name, authority), &format!("{name}.pem, which fails the check by"));
+        refused(&location(&node, name, authority), &format!("{name}.pem, which fails verification against"));
     }
     refused(&location(&node, "by-ca", "other"), "UnknownIssuer");
     for (id, name, reason) in [(2, "far", "certificate not valid for name"), (3, "old", "xpired")] {
@@ -256,7 +257,7 @@ fn only_mirrors_with_a_certificate_of_the_authority_get_anything() {
 const TABLES: &str = "CREATE TABLE t(k INTEGER PRIMARY KEY, x); CREATE TABLE notes(n INTEGER)";
 
 fn location_of(node: &Node) -> String {
-    format!("maniac://{}/main?cache=copies", node.address)
+    format!("maniac://{}/main?cache_dir=copies", node.address)
 }
 
 /// A cluster of one node, with rows.
@@ -314,7 +315,7 @@ fn a_mirror_begins_before_the_first_table() {
 }
 
 #[test]
-fn a_wait_ends_while_the_writer_of_the_copy_stands_still() {
+fn a_wait_ends_while_the_writer_of_the_copy_is_frozen() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, tools) = (directory.path(), Tools::find());
     let mut node = alone(&tools, directory);
@@ -327,12 +328,12 @@ fn a_wait_ends_while_the_writer_of_the_copy_stands_still() {
     let waited = second.run("CALL maniac_wait('shop')");
     kill_process(process, Signal::CONT).unwrap();
     let error = waited.unwrap_err().to_string();
-    assert!(error.contains("another process writes to it, and brings nothing"), "{error}");
+    assert!(error.contains("the process that updates it makes no progress"), "{error}");
     equal(&mut node, &mut second);
 }
 
 #[test]
-fn a_copy_goes_on_with_the_addresses_of_later_calls() {
+fn a_copy_continues_with_the_addresses_of_later_calls() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, tools) = (directory.path(), Tools::find());
     let (mut nodes, _) = nodes(&tools, directory);
@@ -361,7 +362,7 @@ fn a_mirror_that_is_cut_off_says_so_and_one_of_a_quiet_cluster_does_not() {
     kill_process(process, Signal::STOP).unwrap();
     for duckdb in &mut mirrors {
         duckdb.comes_to(
-            "SELECT (state = 'Error' AND last_error LIKE '%no node knows what is committed%')::INTEGER FROM maniac_status()",
+            "SELECT (state = 'Error' AND last_error LIKE '%no node can confirm the latest commit%')::INTEGER FROM maniac_status()",
         );
         assert_eq!(number(duckdb, "SELECT count(*) FROM shop.t").unwrap(), 5);
     }

@@ -3,7 +3,7 @@
 use maniac_sql_tests::cluster::{Node, STEADY, cluster_of, unite};
 use maniac_sql_tests::{Expect, Tools};
 
-const IMPATIENT: &str = r#", "election_ms": 20000, "timeout_ms": 2000"#;
+const IMPATIENT: &str = r#", "election_timeout": "20 seconds", "timeout": "2 seconds""#;
 
 #[test]
 fn a_store_keeps_its_id() {
@@ -25,22 +25,22 @@ fn only_a_member_is_joined() {
     let [mut waiting, mut new] = [2, 3].map(|id| Node::new(&Tools::find(), directory.path(), id));
     waiting.start(Some(&nodes[0].address));
     let error = new.try_start(Some(&waiting.address), IMPATIENT).unwrap_err();
-    assert!(error.contains("is no member of a cluster"), "{error}");
+    assert!(error.contains("is not a member of a cluster"), "{error}");
 }
 
 #[test]
-fn a_majority_stays() {
+fn membership_changes_preserve_a_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     nodes[2].session.kill().unwrap();
-    nodes[0].comes_to("SELECT silent_ms > 300 FROM maniac_cluster WHERE node = 3");
+    nodes[0].comes_to("SELECT last_contact_ms > 300 FROM maniac_cluster WHERE node = 3");
     nodes[0].refuses("SELECT maniac_cluster_remove(2)", "no majority would be left, since node 3 does not answer");
     nodes[0].text("SELECT maniac_cluster_remove(3), maniac_cluster_remove(2)");
     let mut learner = Node::new(&Tools::find(), directory.path(), 4);
     learner.try_start(Some(&nodes[0].address), STEADY).unwrap();
     nodes[0].text(&format!("SELECT maniac_cluster_add(4, '{}', 'learner')", learner.address));
     learner.session.kill().unwrap();
-    nodes[0].comes_to("SELECT silent_ms > 300 FROM maniac_cluster WHERE node = 4");
+    nodes[0].comes_to("SELECT last_contact_ms > 300 FROM maniac_cluster WHERE node = 4");
     nodes[0].refuses("SELECT maniac_cluster_promote(4)", "node 4 does not answer");
     nodes[0].insert(1);
 }
@@ -76,7 +76,7 @@ fn a_leader_keeps_the_address_that_it_was_added_with() {
     let name = second.address.replace("127.0.0.1", "localhost");
     assert_ne!(name, second.address);
     first.text(&format!("SELECT maniac_cluster_add(2, '{name}'), maniac_cluster_transfer_leader(2)"));
-    second.comes_to("SELECT role = 'leader' FROM maniac_cluster WHERE is_here");
+    second.comes_to("SELECT role = 'leader' FROM maniac_cluster WHERE is_local");
     third.try_start(Some(&first.address), STEADY).unwrap();
     second.text(&format!("SELECT maniac_cluster_add(3, '{}')", third.address));
     assert_eq!(second.text("SELECT address FROM maniac_cluster WHERE node = 2"), name);
@@ -87,7 +87,7 @@ fn a_leader_that_has_removed_itself_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(2, directory.path(), "SELECT 1", IMPATIENT);
     nodes[0].text("SELECT maniac_cluster_remove(1)");
-    nodes[0].comes_to("SELECT count(*) = 0 FROM maniac_cluster WHERE is_here");
+    nodes[0].comes_to("SELECT count(*) = 0 FROM maniac_cluster WHERE is_local");
     for sql in ["INSERT INTO t VALUES (1, 1)", "PRAGMA maniac_read = 'linearizable'; SELECT * FROM t"] {
         nodes[0].refuses(sql, "disk I/O error");
         assert!(nodes[0].last_error().contains("node 1 is not in the cluster"), "{}", nodes[0].last_error());
@@ -123,9 +123,9 @@ fn no_branch_is_made_of_what_a_silent_node_may_have_removed() {
     nodes[0].insert(0);
     let old = nodes[0].text("SELECT maniac_head()");
     (1..5).for_each(|key| nodes[0].insert(key));
-    nodes[0].comes_to("SELECT versions_behind = 0 FROM maniac_cluster WHERE node = 3");
+    nodes[0].comes_to("SELECT lag_versions = 0 FROM maniac_cluster WHERE node = 3");
     nodes[2].session.kill().unwrap();
-    nodes[0].refuses(&format!("SELECT maniac_branch_create('old', 'main', {old})"), "does not say whether it has");
+    nodes[0].refuses(&format!("SELECT maniac_branch_create('old', 'main', {old})"), "did not confirm that it has");
     nodes[0].text("SELECT maniac_branch_create('recent', 'main', maniac_head() - 1)");
 }
 
@@ -157,7 +157,7 @@ fn a_change_of_the_key_is_finished_first() {
 }
 
 #[test]
-fn a_merge_or_import_whose_fate_is_open_says_so() {
+fn a_merge_or_import_reports_an_unknown_outcome() {
     let tables = "SELECT maniac_branch_create('dev'); \
                   SELECT maniac_export('empty.db'); ATTACH 'file:1.maniac?vfs=maniac&branch=dev' AS dev; \
                   INSERT INTO dev.t VALUES (1, 1); DETACH dev; INSERT INTO t VALUES (2, 2)";

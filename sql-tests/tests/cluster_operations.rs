@@ -9,7 +9,7 @@ use maniac_sql_tests::{Expect, Tools};
 fn nodes_are_restarted_in_turn() {
     let directory = tempfile::tempdir().unwrap();
     let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", ""), BTreeSet::new());
-    nodes[0].refuses("SELECT maniac_cluster_transfer_leader(99)", "node 99 is none of those that vote");
+    nodes[0].refuses("SELECT maniac_cluster_transfer_leader(99)", "node 99 is not a voter");
     for _ in 0..3 {
         let [node, next, writer] = &mut nodes[..] else { unreachable!() };
         under_load(writer, &mut keys, || {
@@ -30,7 +30,7 @@ fn nodes_are_restarted_in_turn() {
 fn a_dead_node_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     // No election because the machine stalls, and one soon enough when the leader is killed.
-    let settings = r#", "election_ms": 3000"#;
+    let settings = r#", "election_timeout": "3 seconds""#;
     let (mut nodes, mut keys) = (cluster_of(3, directory.path(), "SELECT 1", settings), BTreeSet::new());
     nodes[2].session.kill().unwrap();
     std::fs::remove_dir_all(directory.path().join("3.maniac")).unwrap();
@@ -40,7 +40,7 @@ fn a_dead_node_is_replaced() {
     let roles = "SELECT group_concat(node || ' ' || role, ', ') FROM maniac_cluster";
     let [first, writer, new] = &mut nodes[..] else { unreachable!() };
     under_load(writer, &mut keys, || {
-        first.comes_to("SELECT versions_behind > 10 AND silent_ms > 200 FROM maniac_cluster WHERE node = 3");
+        first.comes_to("SELECT lag_versions > 10 AND last_contact_ms > 200 FROM maniac_cluster WHERE node = 3");
         new.try_start(Some(&first.address), settings).unwrap();
         new.session.send("SELECT maniac_serve()").unwrap();
         first.session.run(&format!("SELECT maniac_cluster_add(4, '{}', 'learner')", new.address)).unwrap();
@@ -83,10 +83,10 @@ fn a_node_that_lags_gets_the_log_up_to_a_limit_and_then_what_it_lacks() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let before = "CREATE TABLE large AS SELECT randomblob(30000000); CREATE TABLE more(x); SELECT maniac_retain(0)";
-    let mut nodes = cluster_of(3, directory, before, &format!(r#"{STEADY}, "catch_up_mb": 2"#));
+    let mut nodes = cluster_of(3, directory, before, &format!(r#"{STEADY}, "catch_up_size": "2 MB""#));
     assert!(bytes_written(&nodes[0]) > 110_000_000, "its log, its pack, and that for two nodes");
     nodes[0].insert(0);
-    nodes[0].comes_to("SELECT max(versions_behind) = 0 FROM maniac_cluster");
+    nodes[0].comes_to("SELECT max(lag_versions) = 0 FROM maniac_cluster");
     let had: u64 = nodes[0].text("SELECT maniac_head()").parse().unwrap();
     nodes[2].session.kill().unwrap();
     // Some looks of the leader's at what may go.
@@ -116,7 +116,7 @@ fn no_branch_is_made_of_what_a_node_lacks() {
     let mut nodes = cluster_of(2, directory.path(), before, STEADY);
     // Unless it is late with its answer.
     let mut refusals = (0..30).map(|_| nodes[0].refuses("SELECT maniac_branch_create('old', 'main', 4)", "node 2"));
-    let refusal = refusals.find(|refusal| !refusal.contains("does not say")).unwrap();
+    let refusal = refusals.find(|refusal| !refusal.contains("did not confirm")).unwrap();
     assert!(refusal.contains("node 2 does not have version 4"), "{refusal}");
     nodes[0].insert(2);
     let version = nodes[0].text("SELECT maniac_head()");
@@ -169,7 +169,7 @@ fn a_backup_in_the_place_of_a_node_is_another_cluster() {
     nodes[0].start(None);
     let first = leader(&mut nodes[1..]) + 1;
     let add = format!("SELECT maniac_cluster_add(1, '{}')", nodes[0].address);
-    nodes[first].refuses(&add, "of another cluster");
+    nodes[first].refuses(&add, "belongs to another cluster");
     nodes[0].insert(1);
     nodes[1].insert(2);
     agree(&mut nodes[1..], &BTreeSet::from([2]));
@@ -235,7 +235,7 @@ fn nodes_of_an_encrypted_store_join_with_its_key() {
     withdrawn.text("SELECT maniac_key(NULL)");
     for (mut node, words) in [
         (with_key(3, 8), "the cluster's store has key"),
-        (Node::new(&Tools::find(), directory, 4), "is plain"),
+        (Node::new(&Tools::find(), directory, 4), "is not encrypted, but"),
         (withdrawn, "its key has been withdrawn"),
     ] {
         let error = node.try_start(Some(&nodes[0].address), "").unwrap_err();

@@ -51,7 +51,7 @@ fn a_copy_of_a_node_shows_every_commit_or_refuses() {
 fn a_cluster_is_recovered_from_one_survivor_with_all_of_its_log() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    let mut nodes = cluster_of(2, directory, "SELECT 1", &format!(r#"{STEADY}, "timeout_ms": 1000"#));
+    let mut nodes = cluster_of(2, directory, "SELECT 1", &format!(r#"{STEADY}, "timeout": "1 second""#));
     (0..10).for_each(|key| nodes[0].insert(key));
     nodes[0].text("BEGIN IMMEDIATE; INSERT INTO t VALUES (10, 'in doubt')");
     nodes[1].session.kill().unwrap();

@@ -6,10 +6,10 @@ use maniac_sql_tests::cluster::{Node, STEADY, agree, cluster_of, pauses, under_l
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
 /// The leader stays, and gives up on a commit soon.
-const IMPATIENT: &str = r#", "election_ms": 20000, "timeout_ms": 3000"#;
+const IMPATIENT: &str = r#", "election_timeout": "20 seconds", "timeout": "3 seconds""#;
 
 #[test]
-fn whoever_reads_after_a_commit_sees_it() {
+fn a_read_after_a_commit_sees_it() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
@@ -45,7 +45,7 @@ fn whoever_reads_after_a_commit_sees_it() {
 }
 
 #[test]
-fn only_off_does_without_a_majority_and_not_for_long() {
+fn only_off_commits_without_a_quorum_and_only_briefly() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('side')", IMPATIENT);
     let mut side = Node::new(&Tools::find(), directory.path(), 1);

@@ -1,4 +1,4 @@
-//! Writers on several nodes at once, and what they are told.
+//! Tests concurrent writers on several nodes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use maniac_sql_tests::{Expect, SetOnDrop, Tools};
 
 const LINEARIZABLE: &str = "PRAGMA maniac_read = 'linearizable'";
 
-/// Has all nodes do something at the same time.
+/// Runs a function on all nodes concurrently.
 fn all<T: Send>(nodes: &mut [Node], run: impl Fn(&mut Node) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = nodes.iter_mut().map(|node| scope.spawn(|| run(node))).collect();
@@ -34,12 +34,12 @@ fn writers_of_all_nodes_take_turns() {
     let refused = refused.concat();
     nodes[2].session.run(LINEARIZABLE).unwrap();
     assert_eq!(nodes[2].text("SELECT x FROM t"), (300 - refused.len()).to_string());
-    // Turns go with their leader.
+    // Only a change of leader may revoke a lease.
     assert!(refused.is_empty() || nodes[2].text(term) != before, "{refused:?}");
 }
 
 #[test]
-fn a_turn_ends_with_its_transaction_or_its_process() {
+fn a_write_lease_ends_with_its_transaction_or_process() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "SELECT maniac_branch_create('dev')", STEADY);
     nodes[1].session.run("BEGIN IMMEDIATE").unwrap();
@@ -76,7 +76,7 @@ fn branches_are_made_on_all_nodes_at_once() {
     }
 }
 
-/// Has a leader that is alone begin a commit, and gives the call that will tell its fate.
+/// Starts a commit on a leader without a quorum, and returns the call that reports its outcome.
 fn commit_alone(node: &mut Node, key: usize) -> Option<String> {
     let refusal = node.session.run(&format!("INSERT INTO t VALUES ({key}, 'open')")).unwrap_err().to_string();
     let error = node.last_error();
@@ -90,9 +90,9 @@ fn commit_alone(node: &mut Node, key: usize) -> Option<String> {
 }
 
 #[test]
-fn the_fate_of_a_commit_can_be_asked_for() {
+fn the_outcome_of_a_commit_can_be_queried() {
     let directory = tempfile::tempdir().unwrap();
-    let short = r#", "timeout_ms": 1000"#;
+    let short = r#", "timeout": "1 second""#;
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", short);
     let mut keys = (1..).step_by(3);
     for survives in [true, false] {
@@ -107,8 +107,10 @@ fn the_fate_of_a_commit_can_be_asked_for() {
                 None => nodes[1..].iter_mut().for_each(|node| node.start(None)),
             }
         };
-        nodes[0].comes_to("SELECT written > committed AND durable = written FROM maniac_durability");
-        // With one other node it has the longer log. Without it, the other two go on.
+        nodes[0].comes_to(
+            "SELECT written_version > committed_version AND durable_version = written_version FROM maniac_durability",
+        );
+        // With one other node it has the longer log. Without it, the other two continue.
         if !survives {
             nodes[0].session.kill().unwrap();
             nodes[2].start(None);
@@ -119,17 +121,17 @@ fn the_fate_of_a_commit_can_be_asked_for() {
         for node in &mut nodes {
             node.comes_to(&format!("SELECT ({call} IS NOT NULL) = {survives}"));
             assert_eq!(node.text(&format!("SELECT count(*) = {survives} FROM t WHERE k = {key}")), "1");
-            node.comes_to("SELECT written = committed FROM maniac_durability");
+            node.comes_to("SELECT written_version = committed_version FROM maniac_durability");
         }
     }
-    nodes[0].refuses("SELECT maniac_committed('7')", "is not the id of a commit");
+    nodes[0].refuses("SELECT maniac_committed('7')", "is not a commit id");
 }
 
 /// The log that has a commit may be gone before its writer has been told.
 #[test]
-fn commits_are_told_beside_garbage_collection() {
+fn commits_are_acknowledged_during_garbage_collection() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(1, directory.path(), "SELECT maniac_retain(0)", r#", "timeout_ms": 60000"#);
+    let mut nodes = cluster_of(1, directory.path(), "SELECT maniac_retain(0)", r#", "timeout": "60 seconds""#);
     let (mut guest, ends) = (Node::new(&Tools::find(), directory.path(), 1), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -147,7 +149,7 @@ fn commits_are_told_beside_garbage_collection() {
 }
 
 #[test]
-fn a_node_tells_where_it_is_reached_and_what_is_at_rest() {
+fn a_node_reports_its_address_and_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = [1, 2].map(|id| Node::new(&Tools::find(), directory.path(), id));
     let [first, second] = &mut nodes;
@@ -159,7 +161,7 @@ fn a_node_tells_where_it_is_reached_and_what_is_at_rest() {
     first.text(&format!("SELECT maniac_cluster_add(2, '{}')", second.address));
     second.insert(1);
     assert_eq!(second.text("SELECT address FROM maniac_cluster WHERE node = 1"), by_name);
-    let at_rest = "SELECT checkpointed IS committed FROM maniac_durability WHERE branch = 'main'";
+    let at_rest = "SELECT checkpoint_version IS committed_version FROM maniac_durability WHERE branch = 'main'";
     assert_eq!(second.text(at_rest), "0");
     second.text("SELECT maniac_checkpoint()");
     assert_eq!(second.text(at_rest), "1");
@@ -173,7 +175,7 @@ fn a_node_tells_where_it_is_reached_and_what_is_at_rest() {
 #[test]
 fn writers_take_turns_across_an_election() {
     let directory = tempfile::tempdir().unwrap();
-    let settings = r#", "election_ms": 1500, "timeout_ms": 60000"#;
+    let settings = r#", "election_timeout": "1500 ms", "timeout": "60 seconds""#;
     let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 0)", settings);
     let first = leader(&mut nodes);
     nodes.remove(first).session.kill().unwrap();
@@ -199,7 +201,7 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
         }
         std::thread::scope(|scope| {
             scope.spawn(|| alone.text("PRAGMA busy_timeout = 120000; BEGIN IMMEDIATE; ROLLBACK"));
-            // Longer than `timeout_ms`.
+            // Longer than `timeout`.
             sleep(Duration::from_secs(7));
             others.iter().for_each(|node| node.signal("CONT"));
         });
@@ -211,7 +213,7 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
 #[test]
 fn a_change_of_branches_that_takes_long_is_proposed_once() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = cluster_of(4, directory.path(), "SELECT 1", &format!(r#"{STEADY}, "timeout_ms": 60000"#));
+    let mut nodes = cluster_of(4, directory.path(), "SELECT 1", &format!(r#"{STEADY}, "timeout": "60 seconds""#));
     nodes[3].session.kill().unwrap();
     nodes[2].session.kill().unwrap();
     nodes[1].session.send("SELECT maniac_branch_create('slow')").unwrap();
@@ -220,24 +222,27 @@ fn a_change_of_branches_that_takes_long_is_proposed_once() {
     nodes[1].session.receive().unwrap();
 }
 
-/// That takes a version of its own, which must not be one that undoes another node's change of the retention.
+/// That takes a version of its own, which must not be one that undoes another node's change of the
+/// retention.
 #[test]
 fn a_follower_compacts_its_newest_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(2, directory.path(), "SELECT 1", STEADY);
-    // Too little of the first pack is wasted for a checkpoint to mind, and enough for the collection.
+    // Too little of the first pack is wasted for a checkpoint to mind, and enough for the
+    // collection.
     nodes[1].text("INSERT INTO t VALUES (1, randomblob(80000)), (2, randomblob(40000)); SELECT maniac_checkpoint()");
     nodes[1].text("UPDATE t SET x = randomblob(80000) WHERE k = 1; SELECT maniac_checkpoint()");
-    let committed = "SELECT version FROM maniac_cluster WHERE is_here";
+    let committed = "SELECT version FROM maniac_cluster WHERE is_local";
     let before: u64 = nodes[1].text(committed).parse().unwrap();
     nodes[1].text("SELECT maniac_gc()");
     nodes[0].comes_to(&format!("SELECT ({committed}) = {before} + 1"));
     nodes[0].insert(3);
 }
 
-/// Both commits count the same change in page 1, which must not make the later one look as if it had changed nothing.
+/// Both commits count the same change in page 1, which must not make the later one look as if it
+/// had changed nothing.
 #[test]
-fn a_writer_that_has_lost_its_turn_is_told() {
+fn a_writer_that_has_lost_its_lease_gets_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 'old'), (2, 'old')", STEADY);
     let mut beside = Node::new(&Tools::find(), directory.path(), 3);

@@ -1,4 +1,5 @@
-//! Three `sqlite3` processes as a cluster: each writes, the leader is killed, and in the end all show the same.
+//! Three `sqlite3` processes as a cluster: each writes, the leader is killed, and in the end all
+//! show the same.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -9,7 +10,7 @@ use maniac_sql_tests::cluster::{self, Node, PAUSE, STEADY, agree, certificates, 
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value};
 
 #[test]
-fn three_processes_agree_whoever_is_killed() {
+fn three_processes_agree_whichever_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
@@ -61,7 +62,7 @@ fn a_writer_begins_with_what_others_have_committed() {
         node.insert(1000 + node.address.len() * 10 + node.id);
     }
     let before = number(&mut nodes[0].session, "SELECT count(*) FROM t").unwrap();
-    // One after the other, no write is in vain.
+    // One after the other, no write fails.
     for n in 0..60 {
         let session = &mut nodes[n * 3 % 5].session;
         match n % 2 {
@@ -81,18 +82,19 @@ fn reads_are_as_fresh_as_a_connection_asks() {
     let tools = Tools::find();
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&tools, directory.path(), id)).collect();
     nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
-    unite(&mut nodes, r#", "timeout_ms": 1000"#);
+    unite(&mut nodes, r#", "timeout": "1 second""#);
     let mut guest = Node::new(&tools, directory.path(), 2);
     let count = |node: &mut Node| number(&mut node.session, "SELECT count(*) FROM t");
     nodes[1].session.run("PRAGMA maniac_read = linearizable").unwrap();
     guest.session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
     nodes[2].session.run("PRAGMA maniac_read = 1").unwrap();
-    // On a machine that stalls, a read may say that it can't tell in time. It may never give an old answer.
+    // On a machine that stalls, a read may say that it can't tell in time. It may never give an old
+    // answer.
     let mut pause = pauses("an answer");
     let mut answer = |node: &mut Node| loop {
         match count(node) {
             Ok(count) => break count,
-            Err(error) => assert!(node.last_error().contains("can't tell within"), "{error}"),
+            Err(error) => assert!(node.last_error().contains("cannot confirm the latest commit within"), "{error}"),
         }
         pause();
     };
@@ -108,7 +110,7 @@ fn reads_are_as_fresh_as_a_connection_asks() {
     assert_eq!(says(&mut nodes[1]), Value::Text("linearizable".into()));
     assert_eq!(says(&mut nodes[2]), Value::Text("1".into()));
     let error = guest.session.run("PRAGMA maniac_read = 'fresh'").unwrap_err().to_string();
-    assert!(error.contains("a number of milliseconds, not 'fresh'"), "{error}");
+    assert!(error.contains("a duration such as '500 ms', not 'fresh'"), "{error}");
 
     // One alone doesn't know what is committed, and says so.
     for other in nodes[1..].iter_mut().chain([&mut guest]) {
@@ -119,7 +121,7 @@ fn reads_are_as_fresh_as_a_connection_asks() {
     let error = count(&mut nodes[0]).unwrap_err();
     assert!(error.contains("disk I/O error"), "{error}");
     match &nodes[0].session.run("SELECT maniac_last_error()").unwrap()[0][0] {
-        Value::Text(reason) => assert!(reason.contains("can't tell within 1000 ms what is committed"), "{reason}"),
+        Value::Text(reason) => assert!(reason.contains("cannot confirm the latest commit within 1000 ms"), "{reason}"),
         other => panic!("{other:?}"),
     }
     nodes[0].session.run("PRAGMA maniac_read = 'local'").unwrap();
@@ -127,10 +129,10 @@ fn reads_are_as_fresh_as_a_connection_asks() {
 }
 
 #[test]
-fn a_read_that_may_be_old_asks_nobody_until_it_would_be_older() {
+fn a_read_within_its_staleness_bound_is_local() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster::cluster_of(3, directory.path(), "INSERT INTO t VALUES (1, 1)", STEADY);
-    assert_eq!(nodes[2].text("PRAGMA maniac_read = 3600000; SELECT count(*) FROM t"), "3600000|1");
+    assert_eq!(nodes[2].text("PRAGMA maniac_read = '1 hour'; SELECT count(*) FROM t"), "3600000|1");
     nodes[..2].iter_mut().for_each(|node| node.session.kill().unwrap());
     assert_eq!(nodes[2].text("SELECT count(*) FROM t"), "1");
     std::thread::sleep(cluster::PAUSE);
@@ -141,7 +143,7 @@ fn a_read_that_may_be_old_asks_nobody_until_it_would_be_older() {
 fn the_process_that_takes_a_leader_over_waits_for_no_election() {
     let directory = tempfile::tempdir().unwrap();
     // A write gives up long before an election would begin.
-    let settings = r#", "election_ms": 60000, "timeout_ms": 30000"#;
+    let settings = r#", "election_timeout": "60 seconds", "timeout": "30 seconds""#;
     let mut nodes = cluster::cluster_of(3, directory.path(), "SELECT 1", settings);
     let mut guest = Node::new(&Tools::find(), directory.path(), 1);
     for round in 0..3 {
@@ -155,7 +157,7 @@ fn the_process_that_takes_a_leader_over_waits_for_no_election() {
 }
 
 #[test]
-fn a_branch_that_has_rested_is_written_to() {
+fn an_idle_branch_accepts_writes() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
@@ -240,7 +242,7 @@ fn every_process_on_a_nodes_machine_writes_and_one_takes_over() {
     guests.push(owners.pop().unwrap());
     agree(&mut guests, &keys);
 
-    // A process that starts the node as before has it run already, and goes on with it when its turn comes.
+    // A process that starts a running node stands by, and takes over later.
     let mut back = Node::new(&tools, directory.path(), 1);
     back.address = first;
     back.start(None);
@@ -258,12 +260,12 @@ fn every_process_on_a_nodes_machine_writes_and_one_takes_over() {
 }
 
 #[test]
-fn nobody_runs_a_node_that_was_stopped_nor_a_copy() {
+fn no_process_takes_over_a_stopped_node_or_a_copy() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();
     let [mut owner, mut guest] = [1, 1].map(|id| Node::new(&tools, directory.path(), id));
     owner.session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
-    owner.try_start(None, r#", "timeout_ms": 700"#).unwrap();
+    owner.try_start(None, r#", "timeout": "700 ms""#).unwrap();
     guest.insert(1);
     let copied = Command::new("cp").args(["-r", "1.maniac", "2.maniac"]).current_dir(directory.path()).status();
     assert!(copied.unwrap().success());
@@ -280,7 +282,7 @@ fn nobody_runs_a_node_that_was_stopped_nor_a_copy() {
 
     owner.session.run("SELECT maniac_cluster_stop()").unwrap();
     let reason = refused(&mut guest);
-    // Whoever does what it says can write.
+    // Following the message's advice makes the store writable.
     let (_, command) = reason.split_once(": run ").expect(&reason);
     guest.session.run(command).unwrap();
     assert!(runs_here(&mut guest));
@@ -295,15 +297,15 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     let tools = Tools::find();
     let mut nodes: Vec<Node> = (1..=5).map(|id| Node::new(&tools, directory.path(), id)).collect();
     let with = |name: &str, authority: &str| {
-        format!(r#", "certificate": "{name}.pem", "key": "{name}.key", "authority": "{authority}.pem""#)
+        format!(r#", "tls_cert": "{name}.pem", "tls_key": "{name}.key", "tls_ca": "{authority}.pem""#)
     };
     nodes[0].session.run("CREATE TABLE t(k INTEGER PRIMARY KEY, x)").unwrap();
     nodes[0].try_start(None, &with("by-ca", "ca")).unwrap();
     let first = nodes[0].address.clone();
     for (n, more, why) in [
-        (2, String::new(), "only to those who have a certificate"),
+        (2, String::new(), "requires a client certificate"),
         (3, with("by-other", "ca"), "/ca.pem (invalid peer certificate: UnknownIssuer)"),
-        (3, with("old", "ca"), "old.pem, which fails the check by"),
+        (3, with("old", "ca"), "old.pem, which fails verification against"),
         (4, with("by-other", "other"), "invalid peer certificate: UnknownIssuer"),
     ] {
         let error = nodes[n].try_start(Some(&first), &more).unwrap_err();
@@ -314,7 +316,7 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     far.try_start(None, &with("far", "ca")).unwrap();
     let error = nodes[3].try_start(Some(&far.address), &with("by-ca", "ca")).unwrap_err();
     assert!(error.contains("certificate not valid for name"), "{error}");
-    // Who shows none doesn't keep a connection.
+    // A client that presents no certificate is disconnected.
     let mut silent = std::net::TcpStream::connect(&first).unwrap();
     silent.set_read_timeout(Some(std::time::Duration::from_secs(80))).unwrap();
     std::io::Read::read_to_end(&mut silent, &mut Vec::new()).unwrap();
@@ -326,13 +328,13 @@ fn only_nodes_with_a_certificate_of_the_authority_get_in() {
     // Before it is taken in, it doesn't become a cluster of its own by mistake.
     nodes[1].session.run("SELECT maniac_cluster_stop()").unwrap();
     let error = nodes[1].try_start(None, &with("by-ca", "ca")).unwrap_err();
-    assert!(error.contains("has not taken it in"), "{error}");
+    assert!(error.contains("has not been added to its cluster yet"), "{error}");
     nodes[1].try_start(Some(&first), &with("by-ca", "ca")).unwrap();
     let add = format!("SELECT maniac_cluster_add(2, '{}')", nodes[1].address);
     nodes[0].session.run(&add).unwrap();
     nodes[0].insert(1);
     agree(&mut nodes[..2], &BTreeSet::from([1]));
-    // A node that has stopped writes nothing, and goes on when it starts again.
+    // A node that has stopped writes nothing, and continues when it starts again.
     nodes[1].session.run("SELECT maniac_cluster_stop()").unwrap();
     let error = nodes[1].session.run("INSERT INTO t VALUES (2, 'alone')").unwrap_err().to_string();
     assert!(error.contains("disk I/O error"), "{error}");

@@ -13,7 +13,8 @@ struct Shop {
 }
 
 impl Shop {
-    /// Has 100 orders of a day, which is NULL or in quotes. Without `cold` old files go to the bucket.
+    /// Has 100 orders of a day, which is NULL or in quotes. Without `cold` old files go to the
+    /// bucket.
     fn new(day: &str, cold: Option<&str>, mapping: &str) -> Shop {
         let (tools, directory, number) = (Tools::find(), tempfile::tempdir().unwrap(), Lake::next());
         let [mut sqlite, mut duckdb] =
@@ -25,8 +26,8 @@ impl Shop {
         ));
         let in_bucket = format!("s3://{}/cold{number}", lakes::s3().unwrap().1);
         duckdb.text(&format!(
-            "{}; CALL maniac_attach('shop.maniac', lake := 'lake', hot := '0 seconds', age_by := {{orders: 'day'}}, \
-             cold := '{}', maintain_every_s := 0); {mapping}; CALL maniac_flush('shop')",
+            "{}; CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '0 seconds', age_column := {{orders: 'day'}}, \
+             cold_path := '{}', maintenance_interval := 0); {mapping}; CALL maniac_flush('shop')",
             Lake::S3.attach(&tools, number).unwrap(),
             cold.unwrap_or(&in_bucket)
         ));
@@ -69,11 +70,11 @@ fn rows_without_an_age_are_old() {
 }
 
 #[test]
-fn snapshots_expire_while_cold_storage_is_away() {
+fn snapshots_expire_while_cold_storage_is_unreachable() {
     let mut shop = Shop::new("'2010-01-01'", Some("/proc/cold"), "SELECT 1");
     shop.flush("DELETE FROM orders WHERE id = 1");
     let marked = "SELECT count(*) FROM lake.snapshots() WHERE author IS NOT NULL";
     let before: u32 = shop.duckdb.text(marked).parse().unwrap();
-    shop.duckdb.refuses("CALL maniac_maintain('shop', older_than_s := 0)", "step move");
+    shop.duckdb.refuses("CALL maniac_maintain('shop', older_than := 0)", "step move");
     assert!(shop.duckdb.text(marked).parse::<u32>().unwrap() < before);
 }

@@ -1,4 +1,5 @@
-//! A first copy that takes a moment says on a terminal how far it is, and leaves the line as it was.
+//! An initial load that takes a moment says on a terminal how far it is, and leaves the line as it
+//! was.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,7 +19,8 @@ fn a_terminal_shows_the_rows_copied_so_far() {
         ))
         .unwrap();
     let mut text = attach_on_a_terminal(&tools, directory.path());
-    // A copy that is done within a moment says nothing: however fast the machine, a larger one takes longer.
+    // A copy that is done within a moment says nothing: however fast the machine, a larger one
+    // takes longer.
     while !text.contains(LINE) && count < 50_000_000 {
         assert!(text.contains(&count.to_string()), "{text}");
         writer.run(&format!("INSERT INTO orders SELECT id + {count}, note FROM orders")).unwrap();
@@ -37,11 +39,12 @@ fn a_terminal_shows_the_rows_copied_so_far() {
 /// What comes before the number of rows.
 const LINE: &str = "maniac: copying orders: ";
 
-/// What a terminal shows of a mirror's first copy.
+/// What a terminal shows of a mirror's initial load.
 fn attach_on_a_terminal(tools: &Tools, directory: &Path) -> String {
     let sql = format!("LOAD '{}';\nCALL maniac_attach('shop.maniac');\n", tools.duckdb_extension().display());
     std::fs::write(directory.join("attach.sql"), sql).unwrap();
-    // `script` gives the command a terminal of its own; without a mode DuckDB would ask it for its colours.
+    // `script` gives the command a terminal of its own; without a mode DuckDB would ask it for its
+    // colours.
     let output = Command::new("script")
         .args(["-qec", &format!("'{}' -unsigned -dark-mode -f attach.sql", tools.duckdb.display()), "/dev/null"])
         .current_dir(directory)

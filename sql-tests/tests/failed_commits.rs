@@ -1,4 +1,5 @@
-//! Commits over several databases that fail, and what SQLite's rollback leaves of each. The cases are in `hosts/failed_commits.py`.
+//! Commits over several databases that fail, and what SQLite's rollback leaves of each. The cases
+//! are in `hosts/failed_commits.py`.
 
 use maniac_sql_tests::python::run_cases;
 

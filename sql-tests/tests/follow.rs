@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_connection::{Database, InStore, Level, Process, Target};
+use maniac_connection::{Database, Level, Process, StoreCommitter, Target};
 use maniac_history::{Follower, HistoryError, Stream};
 use maniac_sql_tests::{Kind, Session, Tools};
 use maniac_store::{OpenOptions, Store, StoreError, Unreadable};
@@ -32,7 +32,7 @@ fn open(directory: &Path) -> Arc<Store> {
 fn all(follower: &mut Follower) -> Vec<String> {
     let mut lines = Vec::new();
     while let Some((entry, rows)) = follower.poll().unwrap() {
-        assert_eq!(follower.told(), entry.version);
+        assert_eq!(follower.last_version(), entry.version);
         for Unreadable { table, reason, .. } in &entry.unreadable {
             let table = table.as_deref().unwrap_or("NULL");
             lines.push(format!("{}|UNREADABLE|{table}|NULL|NULL|{{\"reason\":\"{reason}\"}}", entry.version));
@@ -67,12 +67,12 @@ const STEPS: [&str; 14] = [
 ];
 
 #[test]
-fn following_goes_on_from_everywhere() {
+fn a_stream_resumes_from_every_version() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = sqlite(directory.path(), "main");
     run(&mut writer, "SELECT maniac_head()");
     let store = open(directory.path());
-    let branch = store.branch("main").unwrap().id;
+    let branch = store.refs().branch("main").unwrap().id;
     let stream = Stream::new(&store, branch);
     let mut live = stream.follow(Version(0)).unwrap();
     let mut lines = Vec::new();
@@ -80,9 +80,9 @@ fn following_goes_on_from_everywhere() {
     for step in STEPS {
         run(&mut writer, step);
         lines.extend(all(&mut live));
-        positions.push((live.told(), lines.len()));
+        positions.push((live.last_version(), lines.len()));
     }
-    let sql = "SELECT version, op, coalesce(\"table\", 'NULL'), coalesce(key, 'NULL'), coalesce(old, 'NULL'), \
+    let sql = "SELECT version, op, coalesce(table_name, 'NULL'), coalesce(key, 'NULL'), coalesce(old, 'NULL'), \
                coalesce(new, 'NULL') FROM maniac_changes";
     assert_eq!(lines, run(&mut writer, sql));
     assert!(lines.iter().any(|line| line.contains("UNREADABLE")), "{lines:?}");
@@ -100,7 +100,7 @@ fn following_goes_on_from_everywhere() {
 /// Writes a page without a look at what it says; gives what it said before.
 fn put_page(store: &Arc<Store>, branch: BranchId, page: u64, bytes: &[u8]) -> Vec<u8> {
     let target = Target { branch, at: None, read_only: false };
-    let mut database = Database::open(&Process::new(|_| ()), Arc::new(InStore), store.clone(), target);
+    let mut database = Database::open(&Process::new(|_| ()), Arc::new(StoreCommitter), store.clone(), target);
     database.lock(Level::Reserved, None).unwrap();
     let mut before = vec![0; bytes.len()];
     database.read(&mut before, page * PAGE as u64).unwrap();
@@ -124,10 +124,10 @@ fn page_with(store: &Arc<Store>, branch: BranchId, text: &str) -> u64 {
     u64::from(found.next().expect("a page with the text").0) - 1
 }
 
-/// A leaf is damaged, and mended later, with commits of other leaves in between. Wherever a consumer began, it is told the
-/// same from there on, and has the same rows in the end.
+/// A leaf is corrupted, and repaired later, with commits of other leaves in between. Wherever a
+/// consumer began, it is told the same from there on, and has the same rows in the end.
 #[test]
-fn a_damaged_leaf_is_passed_over_from_everywhere() {
+fn a_corrupted_leaf_is_skipped_from_everywhere() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = sqlite(directory.path(), "main");
     run(
@@ -137,13 +137,13 @@ fn a_damaged_leaf_is_passed_over_from_everywhere() {
          SELECT i, printf('needle %03d %99d', i, i) FROM n",
     );
     let store = open(directory.path());
-    let branch = store.branch("main").unwrap().id;
+    let branch = store.refs().branch("main").unwrap().id;
     let stream = Stream::new(&store, branch);
     let mut live = stream.follow(Version(0)).unwrap();
     let (mut lines, mut positions) = (Vec::new(), Vec::new());
     let mut look = |lines: &mut Vec<String>| {
         lines.extend(all(&mut live));
-        positions.push((live.told(), lines.len()));
+        positions.push((live.last_version(), lines.len()));
     };
     look(&mut lines);
     run(&mut writer, "UPDATE t SET b = 'needle 200 before' WHERE a = 200");
@@ -178,10 +178,10 @@ fn only_transactions_count_as_pending() {
     let mut writer = sqlite(directory.path(), "main");
     run(&mut writer, "CREATE TABLE t(a)");
     let store = open(directory.path());
-    let stream = Stream::new(&store, store.branch("main").unwrap().id);
+    let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
     let mut follower = stream.follow(Version(0)).unwrap();
     all(&mut follower);
-    let start = follower.told();
+    let start = follower.last_version();
     run(&mut writer, "SELECT maniac_branch_create('dev'); INSERT INTO t VALUES (1)");
     run(&mut writer, "SELECT maniac_branch_rename('dev', 'old'); INSERT INTO t VALUES (2)");
     let mut dev = sqlite(directory.path(), "old");
@@ -190,8 +190,8 @@ fn only_transactions_count_as_pending() {
     assert_eq!((pending, since.is_some()), (2, true));
     assert!(follower.wait(Some(Duration::ZERO)).unwrap());
     assert_eq!(all(&mut follower).len(), 2);
-    assert_eq!(stream.pending(follower.told(), 100).unwrap(), (0, None));
-    assert_eq!(follower.told(), stream.head().unwrap());
+    assert_eq!(stream.pending(follower.last_version(), 100).unwrap(), (0, None));
+    assert_eq!(follower.last_version(), stream.head().unwrap());
     // Another branch's commit is none of this one's.
     run(&mut dev, "INSERT INTO t VALUES (4)");
     assert!(!follower.wait(Some(Duration::ZERO)).unwrap());
@@ -199,22 +199,22 @@ fn only_transactions_count_as_pending() {
 }
 
 #[test]
-fn joined_transactions_have_what_is_left_of_them() {
+fn coalesced_transactions_have_their_net_changes() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = sqlite(directory.path(), "main");
     run(&mut writer, "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'one'), (2, 'two')");
     let store = open(directory.path());
-    let stream = Stream::new(&store, store.branch("main").unwrap().id);
+    let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
     let start = stream.head().unwrap();
-    assert!(stream.ahead(start).unwrap().is_none());
+    assert!(stream.backlog(start).unwrap().is_none());
     run(&mut writer, "UPDATE t SET b = 'uno' WHERE a = 1");
-    assert!(stream.ahead(start).unwrap().is_none(), "a single one");
+    assert!(stream.backlog(start).unwrap().is_none(), "a single one");
     run(&mut writer, "CREATE TABLE other(x); INSERT INTO t VALUES (3, 'three'); DELETE FROM t WHERE a > 1");
     run(&mut writer, "UPDATE t SET b = 'eins' WHERE a = 1; INSERT INTO other VALUES (5)");
-    let ahead = stream.ahead(start).unwrap().unwrap();
+    let ahead = stream.backlog(start).unwrap().unwrap();
     assert_eq!((ahead.first, ahead.transactions), (Version(start.0 + 1), 6));
     let mut asked = Vec::new();
-    let joined = ahead.joined(&mut |at, table, extent| {
+    let joined = ahead.coalesce(&mut |at, table, extent| {
         asked.push((at, table.name.clone(), extent.rows));
         ControlFlow::Continue(table.name == "t")
     });
@@ -227,19 +227,19 @@ fn joined_transactions_have_what_is_left_of_them() {
     let told: Vec<_> = rows.map(|row| (row.op.name(), row.key, row.new)).collect();
     let update = ("UPDATE", "{\"a\":1}".to_string(), Some("{\"b\":\"eins\"}".to_string()));
     assert_eq!(told, [("DELETE", "{\"a\":2}".to_string(), None), update]);
-    let refused = stream.ahead(start).unwrap().unwrap().joined(&mut |_, _, _| ControlFlow::Break(()));
+    let refused = stream.backlog(start).unwrap().unwrap().coalesce(&mut |_, _, _| ControlFlow::Break(()));
     assert!(refused.unwrap().is_none());
     writer.exit().unwrap();
 }
 
 #[test]
-fn what_could_not_be_read_comes_again() {
+fn a_failed_read_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = sqlite(directory.path(), "main");
     run(&mut writer, "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'needle in the log')");
     run(&mut writer, "INSERT INTO t VALUES (2, 'behind it')");
     let store = open(directory.path());
-    let stream = Stream::new(&store, store.branch("main").unwrap().id);
+    let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
     let segments = fs::read_dir(directory.path().join("shop.maniac/log")).unwrap();
     let segment = segments.map(|file| file.unwrap().path()).max().unwrap();
     let whole = fs::read(&segment).unwrap();
@@ -251,12 +251,12 @@ fn what_could_not_be_read_comes_again() {
 
     let mut follower = stream.follow(Version(0)).unwrap();
     follower.poll().unwrap().expect("the table");
-    let position = follower.told();
+    let position = follower.last_version();
     damage(b'N');
     for _ in 0..2 {
         let error = follower.poll().err().expect("a checksum that is wrong").to_string();
-        assert!(error.contains("damaged"), "{error}");
-        assert_eq!(follower.told(), position);
+        assert!(error.contains("corrupt"), "{error}");
+        assert_eq!(follower.last_version(), position);
     }
     damage(b'n');
     let lines = all(&mut follower);
@@ -265,7 +265,7 @@ fn what_could_not_be_read_comes_again() {
     writer.exit().unwrap();
 }
 
-/// Whoever gives its place a tag finds the difference there, however long it is away.
+/// A consumer that tags its position can catch up after any time.
 #[test]
 fn a_tagged_version_is_caught_up_from() {
     let directory = tempfile::tempdir().unwrap();
@@ -274,7 +274,7 @@ fn a_tagged_version_is_caught_up_from() {
         &mut writer,
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'one'), (2, 'two'), (3, 'three')",
     );
-    // Whoever has a store open keeps what it had then, so that each look is that of somebody who has come since.
+    // An open store can still read pruned files, so each check opens the store again.
     let come = || Stream::new(&open(directory.path()), BranchId::MAIN);
     let place = come().head().unwrap();
     run(&mut writer, "SELECT maniac_tag('mine')");
@@ -286,10 +286,10 @@ fn a_tagged_version_is_caught_up_from() {
     let stream = come();
     assert!(matches!(
         stream.follow(place).unwrap().next(),
-        Some(Err(HistoryError::Store(StoreError::Forgotten { .. })))
+        Some(Err(HistoryError::Store(StoreError::HistoryPruned { .. })))
     ));
     assert_eq!(stream.pending(place, 10).unwrap().0, 1);
-    assert!(stream.ahead(place).unwrap().is_none(), "there is one transaction, and nothing to join");
+    assert!(stream.backlog(place).unwrap().is_none(), "there is one transaction, and nothing to join");
     let mut follower = stream.catch_up(place).unwrap();
     let head = stream.head().unwrap();
     let difference = [

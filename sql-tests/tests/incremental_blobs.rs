@@ -1,5 +1,6 @@
-//! Blobs read and written piece by piece, through apsw: the same bytes as in a plain file, in other connections too, and a
-//! change of the row in the stream, though most of the pieces touch nothing but overflow pages.
+//! Blobs read and written piece by piece, through apsw: the same bytes as in a plain file, in other
+//! connections too, and a change of the row in the stream, though most of the pieces touch nothing
+//! but overflow pages.
 
 use std::process::Command;
 
@@ -67,7 +68,7 @@ print("the same")
 "#;
 
 #[test]
-fn pieces_of_blobs_are_written_as_in_a_plain_file_and_told() {
+fn incremental_blob_writes_match_a_plain_file_and_are_captured() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let output = Command::new(workspace_root().join(".venv/bin/python"))
         .args(["-c", SCRIPT])

@@ -1,4 +1,5 @@
-//! Ctrl-C ends the functions that wait, also in a SQLite that has no call to tell of it. It leaves no merge half done.
+//! Ctrl-C ends the functions that wait, also in a SQLite that has no call to tell of it. It leaves
+//! no merge half done.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -10,7 +11,8 @@ use maniac_sql_tests::cluster::Node;
 use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::{Expect, Tools};
 
-/// Runs a statement that would never end in a `sqlite3` of its own, interrupts it, and returns when that has ended.
+/// Runs a statement that would never end in a `sqlite3` of its own, interrupts it, and returns when
+/// that has ended.
 fn interrupt(home: &Path, store: &str, sql: &str) {
     let tools = Tools::find();
     let (load, open) =
@@ -20,12 +22,13 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
     let mut shell = shell.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut output = BufReader::new(shell.stdout.take().unwrap());
     output.read_line(&mut String::new()).unwrap();
-    // The shell ends by itself at the third signal. One that comes in front of the statement is without effect.
-    for patience in [50, 600] {
+    // The shell ends by itself at the third signal. One that comes before the statement is without
+    // effect.
+    for timeout in [50, 600] {
         std::thread::sleep(Duration::from_millis(300));
         assert!(shell.try_wait().unwrap().is_none(), "{sql} has ended by itself");
         Command::new("kill").args(["-INT", &shell.id().to_string()]).status().unwrap();
-        for _ in 0..patience {
+        for _ in 0..timeout {
             if let Some(status) = shell.try_wait().unwrap() {
                 assert!(status.code().is_some(), "{sql}: the signal has killed the shell");
                 return;
@@ -38,7 +41,7 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
 }
 
 #[test]
-fn the_wait_for_a_bucket_that_is_away_ends() {
+fn the_wait_for_a_bucket_that_is_unreachable_ends() {
     let bucket = Bucket::new("interrupts");
     let mut writer = bucket.open("shop.maniac", "");
     writer.text(&format!("CREATE TABLE t(x); {}; SELECT maniac_wait_remote()", bucket.connect()));

@@ -1,8 +1,9 @@
-//! The writing sqlite3 is killed at random moments, again and again. What it had acknowledged is all there, what it had
-//! begun is not there in part, and the database is whole.
+//! The writing sqlite3 is killed at random moments, again and again. What it had acknowledged is
+//! all there, what it had begun is not there in part, and the database is whole.
 //!
-//! Every transaction is a batch of rows that know how many they are, in two tables, with values long enough for
-//! overflow pages. Between them, garbage is collected now and then. `MANIAC_ROUNDS` makes the loop longer.
+//! Every transaction is a batch of rows that know how many they are, in two tables, with values
+//! long enough for overflow pages. Between them, garbage is collected now and then. `MANIAC_ROUNDS`
+//! makes the loop longer.
 
 use std::time::Duration;
 
@@ -58,7 +59,8 @@ fn acknowledged_commits_survive_and_none_is_partial() {
     let mut begun = 0;
     let mut survived = 0;
     for round in 0..rounds() {
-        // Levels of durability differ in what a power cut may take, not in what a killed process may.
+        // Levels of durability differ in what a power cut may take, not in what a killed process
+        // may.
         let level = ["FULL", "NORMAL", "OFF"][(round % 3) as usize];
         writer.run(&format!("PRAGMA synchronous = {level}; PRAGMA cache_size = {};", 10 + dice.below(200))).unwrap();
         let acknowledged = run_until_killed(&mut writer, &mut dice, &mut begun);
@@ -67,7 +69,7 @@ fn acknowledged_commits_survive_and_none_is_partial() {
         let mut reader = Session::new(Kind::Sqlite, &tools, directory.path());
         reader.open(STORE).unwrap();
         check(&mut reader, round, acknowledged, begun);
-        // The one under way when the kill came may be there, wholly, or not: nobody was told.
+        // The one in progress when the kill came may be there, wholly, or not: nobody was told.
         let newest = number(&mut reader, "SELECT ifnull(max(batch), 0) FROM batches");
         survived += u64::from(newest == begun);
         begun = newest;
@@ -76,8 +78,8 @@ fn acknowledged_commits_survive_and_none_is_partial() {
     println!("{begun} batches; of {} killed transactions {survived} had reached the log", rounds());
 }
 
-/// Writes transactions until a SIGKILL after a random while ends the process. Returns the last acknowledged batch;
-/// `begun` is then the last one sent.
+/// Writes transactions until a SIGKILL after a random while ends the process. Returns the last
+/// acknowledged batch; `begun` is then the last one sent.
 fn run_until_killed(writer: &mut Session, dice: &mut Dice, begun: &mut i64) -> i64 {
     let process = writer.process_id().expect("the writer has just run a statement");
     let process = rustix::process::Pid::from_raw(process as i32).expect("a process id is positive");

@@ -1,8 +1,10 @@
-//! What a mirror writes into a lake's catalog itself is what DuckLake would have written. Two lakes have a mirror of the
-//! same store: one in a DuckDB file, where small batches of new rows go past DuckLake, one in a SQLite file, where
-//! everything goes through it. After each step of a random history both have the same rows and statistics; at the end
-//! every snapshot shows the rows and columns that the store had at its version, also to a process that has seen nothing of
-//! it. And while the process is killed again and again, and others write to the lake, transactions over two tables stay whole.
+//! What a mirror writes into a lake's catalog itself is what DuckLake would have written. Two lakes
+//! have a mirror of the same store: one in a DuckDB file, where small batches of new rows go past
+//! DuckLake, one in a SQLite file, where everything goes through it. After each step of a random
+//! history both have the same rows and statistics; at the end every snapshot shows the rows and
+//! columns that the store had at its version, also to a process that has seen nothing of it. And
+//! while the process is killed again and again, and others write to the lake, transactions over two
+//! tables stay whole.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -93,7 +95,7 @@ fn catalogs_say_the_same_with_and_without_ducklake() {
     let mut duckdb = host(&tools, directory.path());
     for lake in ["direct", "plain"] {
         let attach = format!(
-            "CALL maniac_attach('shop.maniac', lake := '{lake}', schema := '{lake}', mode := 'streaming', maintain_every_s := 0)"
+            "CALL maniac_attach('shop.maniac', lake := '{lake}', schema := '{lake}', mode := 'streaming', maintenance_interval := 0)"
         );
         duckdb.run(&format!("{attach}; CREATE TABLE {lake}.main.foreign_one(v INTEGER)")).unwrap();
     }
@@ -160,14 +162,15 @@ fn catalogs_say_the_same_with_and_without_ducklake() {
     duckdb.exit().unwrap();
     let mut duckdb = host(&tools, directory.path());
     compare::all(&mut writer, &mut duckdb, "direct.direct").unwrap();
-    // What statistics answer, and what files are passed over by, is right.
+    // What statistics answer, and what files are skipped by, is right.
     let questions = "SELECT count(*), min(n), max(n), min(\"at\"), max(day), max(x), min(v), count(flag) FROM direct.direct.t \
                      WHERE n BETWEEN -900000 AND 900000";
     assert_eq!(duckdb.run(questions).unwrap(), duckdb.run(&questions.replace("direct.direct", "plain.plain")).unwrap());
     travel(&mut duckdb, &history);
     duckdb.exit().unwrap();
 
-    // DuckLake alone, of the one pinned release that there is one for, reads, compacts and travels in the lake.
+    // DuckLake alone, of the one pinned release that there is one for, reads, compacts and travels
+    // in the lake.
     let mut ducklake = Session::new(Kind::PlainDuckdb, &tools, directory.path());
     let attach = format!(
         "LOAD '{}'; ATTACH 'ducklake:direct.ducklake' AS direct (DATA_PATH 'direct_files'); \
@@ -183,7 +186,7 @@ fn catalogs_say_the_same_with_and_without_ducklake() {
     }
     ducklake.exit().unwrap();
 
-    // And the mirror goes on.
+    // And the mirror continues.
     let mut duckdb = host(&tools, directory.path());
     duckdb.run("CALL maniac_attach('shop.maniac', lake := 'direct', schema := 'direct')").unwrap();
     writer.run("DELETE FROM t WHERE id % 2 = 0; UPDATE few SET v = 'last'").unwrap();
@@ -240,7 +243,8 @@ fn new_rows_of_two_tables_come_together_through_kills_and_other_writers() {
             let attach = "CALL maniac_attach('shop.maniac', lake := 'direct', mode := 'streaming')";
             duckdb.run(attach).unwrap_or_else(|error| panic!("round {round}: {error}"));
             let until = Instant::now() + Duration::from_millis(800 + dice.below(600));
-            // However slow the machine is, until some batches have been seen that went past DuckLake.
+            // However slow the machine is, until some batches have been seen that went past
+            // DuckLake.
             let is_early = |seen: u64| round < rounds && seen < 3 * (round + 1) && until.elapsed().as_secs() < 60;
             while Instant::now() < until || is_early(past_ducklake) {
                 let same = "SELECT (SELECT count(*) FROM direct.shop.a) = (SELECT count(*) FROM direct.shop.b), \
@@ -253,7 +257,8 @@ fn new_rows_of_two_tables_come_together_through_kills_and_other_writers() {
                 queries += 1;
                 // Others come late: after them everything goes through DuckLake for a while.
                 if round == rounds && dice.below(8) == 0 {
-                    // DuckLake gives up where too many commits come in between, and then nothing is written.
+                    // DuckLake gives up where too many commits come in between, and then nothing is
+                    // written.
                     match duckdb.run("INSERT INTO direct.main.foreign_one VALUES (1)") {
                         Ok(_) => others += 1,
                         Err(error) => assert!(error.to_string().contains("maximum retry count"), "{error}"),

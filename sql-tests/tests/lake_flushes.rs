@@ -1,6 +1,7 @@
-//! Flushes of a lake whose commit DuckLake 1.5.5 has to start over, since somebody else has committed to any table meanwhile:
-//! it then brings deleted rows back for good, without an error. A mirror's own flushes are not started over; what those of
-//! others have done to its tables is noticed, and copied anew.
+//! Flushes of a lake whose commit DuckLake 1.5.5 has to start over, since another client has
+//! committed to any table meanwhile: it then brings deleted rows back permanently, without an
+//! error. A mirror's own flushes are not started over; what those of others have done to its tables
+//! is noticed, and reloaded.
 //!
 //! `MANIAC_ROUNDS` sets how often a table of many shapes is flushed.
 
@@ -58,7 +59,7 @@ while round < 3 or round < 40 and time.time() < end:
     try:
         con.execute(\"CALL maniac_maintain('shop', step := 'flush')\")
     except duckdb.Error as error:
-        # A flush is refused rather than started over; what comes before and behind it is tried ten times.
+        # A flush is refused rather than started over; what comes before and after it is tried ten times.
         assert 'Exceeded the maximum retry count' in str(error), error
         refused[0] += 1
     shown = rows(con)
@@ -75,7 +76,7 @@ print(con.execute('SELECT repaired_tables FROM maniac_status()').fetchone())
 }
 
 #[test]
-fn damage_by_somebody_elses_flush_is_noticed_and_mended() {
+fn drift_from_an_external_flush_is_repaired() {
     let script = "
 before = rows(con)
 for round in range(5):
@@ -107,9 +108,9 @@ print(damaged(), con.execute('SELECT repaired_tables FROM maniac_status()').fetc
     );
 }
 
-/// The mirror's own tables are damaged too, once they are in files.
+/// The mirror's own tables are corrupted too, once they are in files.
 #[test]
-fn damage_to_what_a_mirror_remembers_is_mended_while_it_is_attached_and_when_it_is_attached_again() {
+fn metadata_drift_is_repaired_while_attached_and_on_attach() {
     let script = "
 for again in [False, True]:
     con.execute(\"CALL maniac_maintain('shop', step := 'flush')\")
@@ -120,7 +121,7 @@ for again in [False, True]:
     flush()
     print('_maniac_columns' in damaged())
     if again:
-        con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake', maintain_every_s := 0)\")
+        con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)\")
     else:
         con.execute(\"CALL maniac_resume('shop')\")
         wait_for_repair()
@@ -132,14 +133,17 @@ for again in [False, True]:
     prints(&output, "True\n[] True (6, 6) [('Streaming', 0)]\nTrue\n[] True (10, 10) [('Streaming', 0)]");
 }
 
-/// DuckLake has a pipeline for each shape, and corrupts the heap now and then if two threads end theirs at once.
+/// DuckLake has a pipeline for each shape, and corrupts the heap now and then if two threads end
+/// theirs at once.
 #[test]
 fn a_table_of_many_shapes_is_flushed_by_one_thread() {
     let rounds = std::env::var("MANIAC_ROUNDS").map_or(5, |rounds| rounds.parse().unwrap());
     let (mut host, tools) = (Host::new(), Tools::find());
     let mut duckdb = Session::new(Kind::Duckdb, &tools, host.directory.path());
     duckdb.run(&Lake::File.attach(&tools, 0).unwrap()).unwrap();
-    duckdb.run("SET threads = 4; CALL maniac_attach('shop.maniac', lake := 'lake', maintain_every_s := 0)").unwrap();
+    duckdb
+        .run("SET threads = 4; CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)")
+        .unwrap();
     for shape in 0..8 {
         host.writer.run(&format!("ALTER TABLE t ADD COLUMN c{shape}; INSERT INTO t(v) VALUES ('new')")).unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();

@@ -1,5 +1,6 @@
-//! Mirrors in a lake that others use too, in ways that DuckLake 1.5.5 does not take by itself (design note 024): another mirror,
-//! and a user who has snapshots expire. `python_hosts` has a user who writes meanwhile.
+//! Mirrors in a lake that others use too, in ways that DuckLake 1.5.5 does not take by itself
+//! (design note 024): another mirror, and a user who has snapshots expire. `python_hosts` has a
+//! user who writes meanwhile.
 
 use std::path::Path;
 use std::time::Duration;
@@ -46,8 +47,8 @@ fn churn(round: usize) -> String {
     )
 }
 
-/// What a transaction that makes a table refers to belongs to a cache, which lets go of it when a snapshot expires that has the
-/// same tables.
+/// What a transaction that makes a table refers to belongs to a cache, which releases it when a
+/// snapshot expires that has the same tables.
 #[test]
 fn tables_are_made_while_ducklake_forgets_what_it_has_read() {
     const TABLES: usize = 40;
@@ -80,7 +81,7 @@ fn tables_are_made_while_ducklake_forgets_what_it_has_read() {
             if integer(&mut duckdb, "SELECT applied_version FROM maniac_status()") >= head {
                 break;
             }
-            // Not so often that it expires while the mirror reads it anew.
+            // Not so often that it expires while the mirror reads it again.
             std::thread::sleep(Duration::from_millis(30));
         }
         duckdb.run("CALL maniac_wait('shop')").unwrap();

@@ -1,5 +1,5 @@
-//! A large native table gets its primary key when it changes in small batches again and again, and not for large ones. The
-//! database can be opened after a kill whatever happens around that.
+//! A large native table gets its primary key when it changes in small batches again and again, and
+//! not for large ones. The database can be opened after a kill whatever happens around that.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ fn a_mirror_with_little_lag_has_its_keys_from_the_start() {
     writer.open(STORE).unwrap();
     writer.run("CREATE TABLE large AS SELECT value FROM generate_series(1, 150000)").unwrap();
     for (how, has_key) in
-        [("mode := 'streaming'", true), ("batch_timeout_ms := 20", true), ("batch_timeout_ms := 100", false)]
+        [("mode := 'streaming'", true), ("batch_interval := '20 ms'", true), ("batch_interval := '100 ms'", false)]
     {
         let mut mirror = Session::new(Kind::Duckdb, &tools, directory.path());
         mirror.run(&format!("CALL maniac_attach('shop.maniac', {how})")).unwrap();
@@ -73,7 +73,8 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         );
     }
     assert!(batches > 10, "after {batches} batches");
-    // What changed in the batch that came with the key changes again, and the database has no checkpoint when it is opened.
+    // What changed in the batch that came with the key changes again, and the database has no
+    // checkpoint when it is opened.
     let (key, row) = (batches * 1000, batches * 7);
     batch(
         &mut mirror,

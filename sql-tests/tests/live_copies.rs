@@ -1,5 +1,5 @@
-//! Copies and backups of a store that others write to meanwhile: each opens, whole, and has what was committed before it was
-//! begun.
+//! Copies and backups of a store that others write to meanwhile: each opens, whole, and has what
+//! was committed before it was begun.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,8 @@ use std::time::Duration;
 use maniac_sql_tests::value::Value;
 use maniac_sql_tests::{Kind, Session, Tools};
 
-/// Copies `shop.maniac` to a directory: by a script of the shell, or with `maniac_backup` where there is none.
+/// Copies `shop.maniac` to a directory: by a script of the shell, or with `maniac_backup` where
+/// there is none.
 const WAYS: [(&str, &str); 4] = [
     ("backup", ""),
     ("cp", "cp -r shop.maniac $0"),
@@ -87,10 +88,10 @@ fn a_backup_whose_process_is_killed_is_not_there() {
             .unwrap();
     }
     let target = directory.path().join("b.maniac");
-    for patience in [0, 3, 10, 30, 60, 100] {
+    for timeout in [0, 3, 10, 30, 60, 100] {
         let mut reader = session(&tools, directory.path(), "shop.maniac");
         reader.send("SELECT maniac_backup('b.maniac')").unwrap();
-        std::thread::sleep(Duration::from_millis(patience));
+        std::thread::sleep(Duration::from_millis(timeout));
         reader.kill().unwrap();
         if target.exists() {
             let mut copy = session(&tools, directory.path(), "b.maniac");

@@ -1,5 +1,6 @@
-//! One process writes a store; two other sqlite3 processes and one DuckDB, with a native mirror and one in a DuckLake,
-//! look at it at the same time. After each step all four see the same rows, types included.
+//! One process writes a store; two other sqlite3 processes and one DuckDB, with a native mirror and
+//! one in a DuckLake, look at it at the same time. After each step all four see the same rows,
+//! types included.
 
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 

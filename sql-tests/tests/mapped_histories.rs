@@ -1,9 +1,11 @@
-//! Random mappings over random histories: columns that are left out, renamed, cast and computed, and rows that enter, leave and come
-//! back. At each version that is read, a mapped table is what the same query gives over SQLite's rows of that version, `EXCEPT ALL`
-//! both ways, natively and in a lake, through other mappings, evolutions, changes of the schema, pauses and kills. A table whose
-//! mapping no longer fits shows what it had before, until it fits again.
+//! Random mappings over random histories: columns that are left out, renamed, cast and computed,
+//! and rows that enter, leave and come back. At each version that is read, a mapped table is what
+//! the same query gives over SQLite's rows of that version, `EXCEPT ALL` both ways, natively and in
+//! a lake, through other mappings, evolutions, changes of the schema, pauses and kills. A table
+//! whose mapping no longer fits shows what it had before, until it fits again.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,8 +27,8 @@ const DEFINITIONS: &str = "
 /// Names of mirrors, and where their tables are.
 const MIRRORS: [(&str, &str); 2] = [("shop", "shop"), ("laked", "lake.laked")];
 
-/// How often in a row a reader may meet what passes with its transaction.
-const MOST_RETRIES: usize = 3;
+/// The maximum number of consecutive transient errors of a reader.
+const MAX_RETRIES: usize = 3;
 
 struct Case {
     dice: Dice,
@@ -60,7 +62,7 @@ impl Case {
             reader: session(Kind::Sqlite),
             duckdb: session(Kind::Duckdb),
             attach: [
-                "CALL maniac_attach('shop.maniac', batch_timeout_ms := 20)".to_string(),
+                "CALL maniac_attach('shop.maniac', batch_interval := '20 ms')".to_string(),
                 format!(
                     "{lake}; CALL maniac_attach('shop.maniac', schema := 'laked', lake := 'lake', mode := 'streaming')"
                 ),
@@ -96,7 +98,8 @@ impl Case {
         }
         for (mirror, (name, _)) in MIRRORS.into_iter().enumerate() {
             self.duck(&format!("CALL maniac_wait('{name}')"));
-            // Commits that change nothing there leave no snapshot in a lake, which has the head's rows all the same.
+            // Commits that change nothing there leave no snapshot in a lake, which has the head's
+            // rows all the same.
             let head = self.head();
             assert!(self.check(mirror, head) == head || mirror > 0);
         }
@@ -215,7 +218,7 @@ impl Case {
         }
         let status = format!("SELECT state, error FROM maniac_evolve_status('{name}', wait := true)");
         assert_eq!(
-            self.duck(&format!("{status} WHERE \"table\" = '{table}'")),
+            self.duck(&format!("{status} WHERE table_name = '{table}'")),
             [[Value::Text(end.into()), Value::Null]]
         );
         let head = self.head();
@@ -262,10 +265,11 @@ impl Case {
 
     /// Compares what a mirror shows, wherever it is, and returns its version.
     fn check(&mut self, mirror: usize, least: i64) -> i64 {
-        for _ in 0..MOST_RETRIES {
+        for _ in 0..MAX_RETRIES {
             match self.compare(mirror, least) {
                 Ok(version) => return version,
-                // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035). The next transaction is well.
+                // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note
+                // 035). The next transaction is well.
                 Err(error) if error.to_string().contains("ducklake_inlined_") => drop(self.duck("ROLLBACK")),
                 Err(error) => panic!("{}: {error}", MIRRORS[mirror].1),
             }
@@ -273,7 +277,8 @@ impl Case {
         panic!("{} can't be read", MIRRORS[mirror].1)
     }
 
-    /// Compares at the version that the mirror tells, which it returns, or at `least` if that is later.
+    /// Compares at the version that the mirror tells, which it returns, or at `least` if that is
+    /// later.
     fn compare(&mut self, mirror: usize, least: i64) -> Result<i64, Failure> {
         let (name, schema) = MIRRORS[mirror];
         let version = match mirror {

@@ -1,9 +1,11 @@
-//! Random histories with changes of the schema, mirrored into native tables, a DuckLake and tiers through random batches, pauses,
-//! flushes, maintenance, detaches and kills; some with many tables, some with transactions of thousands of rows, some with misfits that are all
-//! numbers. Whatever version a mirror shows, its tables, columns, types and rows are those of SQLite at that version. What it
-//! shows is read in one transaction, also while the mirror follows.
+//! Random histories with changes of the schema, mirrored into native tables, a DuckLake and tiers
+//! through random batches, pauses, flushes, maintenance, detaches and kills; some with many tables,
+//! some with transactions of thousands of rows, some with type mismatches that are all numbers.
+//! Whatever version a mirror shows, its tables, columns, types and rows are those of SQLite at that
+//! version. What it shows is read in one transaction, also while the mirror follows.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,14 +20,15 @@ use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
-/// A flush behind a backlog of schema changes takes half a minute of a processor, and its thread gives way to others.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// A flush after a backlog of schema changes takes half a minute of a processor, and its thread
+/// gives way to others.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How often in a row a reader may meet what passes with its transaction.
-const MOST_RETRIES: usize = 3;
+/// The maximum number of consecutive transient errors of a reader.
+const MAX_RETRIES: usize = 3;
 
 /// So many versions of the source are kept in memory.
-const MOST_SOURCES: usize = 10;
+const MAX_SOURCES: usize = 10;
 
 /// A mirror, its name and where its tables are.
 const MIRRORS: [(&str, &str); 3] = [("shop", "shop"), ("laked", "lake.laked"), ("tiered", "tiered")];
@@ -54,7 +57,8 @@ struct Case {
     terms: [Terms; 3],
     /// Where the tiered mirror's old files go.
     cold: std::path::PathBuf,
-    /// DuckDB's threads. Most cases have one: with more, each of a lake's many small queries is handed from one to another.
+    /// DuckDB's threads. Most cases have one: with more, each of a lake's many small queries is
+    /// handed from one to another.
     threads: u64,
     lake_loaded: bool,
     sources: BTreeMap<i64, Rc<Source>>,
@@ -121,7 +125,7 @@ impl Case {
         }
         case.writer.run("SELECT maniac_branch_create('side')").unwrap();
         case.brancher.open(&format!("{STORE}&branch=side")).unwrap();
-        case.duckdb.set_patience(PATIENCE);
+        case.duckdb.set_timeout(TIMEOUT);
         case.duckdb.open("olap.db").unwrap();
         case
     }
@@ -206,23 +210,26 @@ impl Case {
         let dice = &mut self.dice;
         let mut sql =
             format!("CALL maniac_attach('shop.maniac', schema := '{name}', on_mismatch := '{}'", self.policies[place]);
-        sql +=
-            &format!(", batch_size := {}, batch_timeout_ms := {}", 1 + dice.below(50), dice.pick(&[0, 1, 10, 50, 200]));
+        sql += &format!(
+            ", batch_size := {}, batch_interval := '{} ms'",
+            1 + dice.below(50),
+            dice.pick(&[0, 1, 10, 50, 200])
+        );
         if dice.chance(40) {
             sql += ", mode := 'streaming'";
         }
         if place >= LAKED {
-            sql += &format!(", lake := 'lake', maintain_every_s := {}", dice.pick(&[0, 0, 1]));
+            sql += &format!(", lake := 'lake', maintenance_interval := '{} seconds'", dice.pick(&[0, 0, 1]));
         }
         if place == TIERED {
             let (hot, rows, dirty) =
                 (dice.pick(&[0, 0, 0, 2, 3600]), dice.pick(&[5, 50, 20_000]), dice.pick(&[0, 5, 50]));
-            sql += &format!(", hot := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}");
+            sql += &format!(", hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}");
             if dice.chance(40) {
-                sql += &format!(", warm := '{} seconds', cold := '{}'", dice.below(3), self.cold.display());
+                sql += &format!(", cold_after := '{} seconds', cold_path := '{}'", dice.below(3), self.cold.display());
             }
             if dice.chance(30) {
-                sql += ", temperature := '2 seconds'";
+                sql += ", temperature_half_life := '2 seconds'";
             }
         }
         sql + ")"
@@ -327,14 +334,15 @@ impl Case {
         self.duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// Waits for a mirror, as long as it comes nearer: a busy machine may take minutes for a backlog.
+    /// Waits for a mirror, as long as it comes nearer: a busy machine may take minutes for a
+    /// backlog.
     fn wait(&mut self, place: usize, arguments: &str) {
         let (name, _) = MIRRORS[place];
         let sql = format!("CALL maniac_wait('{name}'{arguments})");
         self.log.add(format!("-- duckdb: {sql}"));
         let mut before = None;
         while let Err(error) = self.duckdb.run(&sql) {
-            let status = format!("SELECT applied_version FROM maniac_status() WHERE name = '{name}'");
+            let status = format!("SELECT applied_version FROM maniac_status() WHERE mirror = '{name}'");
             assert!(error.to_string().contains("and not yet"), "{sql}: {error}");
             let applied = Some(integer(&self.duckdb.run(&status).unwrap()[0][0]));
             assert!(applied != before, "{sql}: {error}");
@@ -350,7 +358,7 @@ impl Case {
         self.reader.open(&format!("{STORE}&at={version}")).unwrap();
         let source = Rc::new(content::source(&mut self.reader).unwrap());
         // Some have thousands of rows.
-        if self.sources.len() == MOST_SOURCES {
+        if self.sources.len() == MAX_SOURCES {
             self.sources.clear();
         }
         self.sources.insert(version, source.clone());
@@ -376,7 +384,7 @@ impl Case {
             self.duckdb.run(if shown.is_ok() { "COMMIT" } else { "ROLLBACK" }).unwrap();
             match shown {
                 Ok(shown) => break (state, shown),
-                Err(error) if passes(&error) && attempts < MOST_RETRIES => attempts += 1,
+                Err(error) if passes(&error) && attempts < MAX_RETRIES => attempts += 1,
                 Err(error) => panic!("{schema}: {error}"),
             }
         };
@@ -405,7 +413,8 @@ impl Case {
         }
     }
 
-    /// The version that the lake's snapshot shows: the newest that a mark of the mirror names up to there.
+    /// The version that the lake's snapshot shows: the newest that a mark of the mirror names up to
+    /// there.
     fn version_of_snapshot(&mut self, name: &str, snapshot: i64) -> i64 {
         let info = "TRY_CAST(commit_extra_info AS JSON)";
         let rows = self.duckdb.run(&format!(
@@ -466,7 +475,7 @@ impl Case {
             let shown = loop {
                 match content::shown(&mut self.duckdb, schema, "") {
                     Ok(shown) => break shown,
-                    Err(error) if passes(&error) && attempts < MOST_RETRIES => attempts += 1,
+                    Err(error) if passes(&error) && attempts < MAX_RETRIES => attempts += 1,
                     Err(error) => panic!("{schema}: {error}"),
                 }
             };
@@ -474,7 +483,7 @@ impl Case {
             let strays = content::strays(&mut self.duckdb, schema, &shown).unwrap();
             assert!(strays.is_empty(), "{schema} has or lacks the tables {strays:?}");
             let status = self.duckdb.run(&format!(
-                "SELECT state, errors, last_error, repaired_tables, widened_columns, rejected_values FROM maniac_status() WHERE name = '{name}'"
+                "SELECT state, errors, last_error, repaired_tables, widened_columns, rejected_values FROM maniac_status() WHERE mirror = '{name}'"
             ));
             let status = status.unwrap();
             let [Value::Text(state), errors, last, repaired, widened, rejected] = status[0].as_slice() else {
@@ -502,8 +511,8 @@ impl Case {
             let at = format!(" AT (VERSION => {snapshot})");
             match content::shown(&mut self.duckdb, "lake.laked", &at) {
                 Ok(shown) => self.compare(LAKED, version, &shown),
-                // Of what a transaction of this test's has read of that version before a flush, and read again after it: open in
-                // design note 035.
+                // Of what a transaction of this test's has read of that version before a flush, and
+                // read again after it: open in design note 035.
                 Err(error) if error.to_string().contains("ducklake_inlined_data_") => {}
                 Err(error) => panic!("snapshot {snapshot}, version {version}: {error}"),
             }
@@ -511,8 +520,8 @@ impl Case {
     }
 }
 
-/// DuckLake 1.5.5 has just seen the first inline deletion of a table, or is dropping a table of inlined rows (design note 035). The
-/// next transaction is well.
+/// DuckLake 1.5.5 has just seen the first inline deletion of a table, or is dropping a table of
+/// inlined rows (design note 035). The next transaction is well.
 fn passes(error: &impl std::fmt::Display) -> bool {
     let error = error.to_string();
     let passes = error.contains("ducklake_inlined_");

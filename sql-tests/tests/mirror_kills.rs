@@ -1,6 +1,7 @@
-//! A mirror is killed again and again while transactions that change two tables stream in. No query ever sees one half
-//! of a transaction, and what was attached again ends equal to the source: nothing twice, nothing missing. Others are killed
-//! while they apply a batch of changes of the schema, or a transaction of very many rows, and show one version afterwards.
+//! A mirror is killed again and again while transactions that change two tables stream in. No query
+//! ever sees one half of a transaction, and what was attached again ends equal to the source:
+//! nothing twice, nothing missing. Others are killed while they apply a batch of changes of the
+//! schema, or a transaction of very many rows, and show one version afterwards.
 //!
 //! `MANIAC_ROUNDS` makes the loops longer, `MANIAC_ROWS` the large transactions larger.
 
@@ -25,8 +26,8 @@ fn open(tools: &Tools, directory: &Path) -> Session {
     session
 }
 
-/// Money moves between two tables, and every move is noted in a third: the sum over the first two never changes, and
-/// the newest note says how many there are.
+/// Money moves between two tables, and every move is noted in a third: the sum over the first two
+/// never changes, and the newest note says how many there are.
 fn transfer(dice: &mut Dice) -> String {
     let (from, to, amount) = (dice.below(ACCOUNTS), dice.below(ACCOUNTS), dice.below(50));
     format!(
@@ -125,7 +126,7 @@ fn a_native_mirror_shows_whole_transactions_through_kills() {
 
 #[test]
 fn a_native_mirror_in_micro_batches_does_too() {
-    stream_and_kill("batch_kills", "shop", false, ", batch_timeout_ms := 20", rounds(2));
+    stream_and_kill("batch_kills", "shop", false, ", batch_interval := '20 ms'", rounds(2));
 }
 
 #[test]
@@ -249,7 +250,7 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
     let mut writer = open(&tools, directory.path());
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     for session in [&mut writer, &mut duckdb] {
-        session.set_patience(Duration::from_secs(600));
+        session.set_timeout(Duration::from_secs(600));
     }
     writer
         .run(

@@ -1,8 +1,10 @@
-//! Random numbers, and now and then a text, in columns of all numeric types: whatever type a mirror's column has by then, it shows
-//! the numbers that SQLite shows, natively and in a lake, and it has become text only where there is no other way.
+//! Random numbers, and now and then a text, in columns of all numeric types: whatever type a
+//! mirror's column has by then, it shows the numbers that SQLite shows, natively and in a lake, and
+//! it has become text only where there is no other way.
 //!
-//! What SQLite shows is its own text for the value. Which type a first copy takes is told by a model that knows the rules of
-//! `docs/types.md` and those texts. `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are.
+//! What SQLite shows is its own text for the value. Which type an initial load takes is told by a
+//! model that knows the rules of `docs/types.md` and those texts. `MANIAC_SEED` sets the first
+//! case, `MANIAC_CASES` how many there are.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +32,8 @@ fn a_mirror_shows_the_numbers_that_sqlite_shows() {
     assert!(compared > 0);
 }
 
-/// A number as it is shown: its digits without zeroes at either end, and the power of ten behind them.
+/// A number as it is shown: its digits without zeroes at either end, and the power of ten behind
+/// them.
 #[derive(Clone, Debug, PartialEq)]
 struct Shown {
     negative: bool,
@@ -232,7 +235,7 @@ impl Case {
         held.collect()
     }
 
-    /// Compares the column types of a first copy with the model's, and all values.
+    /// Compares the column types of an initial load with the model's, and all values.
     fn check_first_types(&mut self, place: usize) {
         self.check(place);
         for n in 0..self.columns.len() {
@@ -302,7 +305,7 @@ fn is_shown(held: &Held, shown: &str, mirror: &str, rounds: bool) -> bool {
     }
 }
 
-/// Digits before and behind the point of a DECIMAL.
+/// Digits before and after the point of a DECIMAL.
 fn digits_of(decimal: &str) -> (i64, i64) {
     let digits = decimal.strip_prefix("DECIMAL(").and_then(|rest| rest.strip_suffix(')')).unwrap();
     let (width, scale) = digits.split_once(',').unwrap();

@@ -1,12 +1,14 @@
-//! Random changes, many of values that do not fit, in mirrors with `on_mismatch := 'null'`: the mirror and its rejects
-//! together always have what the source has, whatever was netted, deleted, repaired, renamed or caught up with.
+//! Random changes, many of values that do not fit, in mirrors with `on_mismatch := 'null'`: the
+//! mirror and its rejects together always have what the source has, whatever was netted, deleted,
+//! repaired, renamed or caught up with.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools};
 
 const ROUNDS: u64 = 25;
 
-/// Tables with each form of key, the same columns otherwise: the name, its definition and its key as JSON.
+/// Tables with each form of key, the same columns otherwise: the name, its definition and its key
+/// as JSON.
 const TABLES: &[(&str, &str, &str)] = &[
     ("by_rowid", "(k INTEGER PRIMARY KEY, p INTEGER, n INTEGER, s TEXT)", "json_object('k', k)"),
     ("by_text", "(k TEXT, p INTEGER, n INTEGER, s TEXT, PRIMARY KEY (p, k))", "json_object('k', k, 'p', p)"),

@@ -1,6 +1,7 @@
-//! A history with every kind of statement, step by step, in a native mirror and in a DuckLake: after each step both equal
-//! the source, for all tables, columns and types. Every few steps the mirrors are detached and attached again, or the
-//! process is killed, so that each kind of step is also caught up with.
+//! A history with every kind of statement, step by step, in a native mirror and in a DuckLake:
+//! after each step both equal the source, for all tables, columns and types. Every few steps the
+//! mirrors are detached and attached again, or the process is killed, so that each kind of step is
+//! also caught up with.
 
 use maniac_sql_tests::{Kind, Session, Tools, compare};
 

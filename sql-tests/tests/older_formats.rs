@@ -1,7 +1,8 @@
-//! Stores of older formats open, and go on in the newest one.
+//! Stores of older formats open, and continue in the newest one.
 //!
-//! `fixtures/format-1` is a log that a build of format 1 wrote, without the zeroes behind it. `fixtures/encrypted` is a store
-//! with a checkpoint, a branch and a tag, from before files said which data key they are sealed with.
+//! `fixtures/format-1` is a log that a build of format 1 wrote, without the zeroes after it.
+//! `fixtures/encrypted` is a store with a checkpoint, a branch and a tag, from before files said
+//! which data key they are encrypted with.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +18,9 @@ fn text(session: &mut Session, sql: &str) -> String {
     rows.iter().map(line).collect::<Vec<_>>().join(", ")
 }
 
-/// A session whose clock shows the day when `fixtures/format-1` was written. By today's clock its past is overdue, and a
-/// checkpoint in the background takes it away at some moment behind the first commit.
+/// A session whose clock shows the day when `fixtures/format-1` was written. By today's clock its
+/// past is overdue, and a checkpoint in the background takes it away at some moment behind the
+/// first commit.
 fn back_then(tools: &Tools, directory: &Path) -> Session {
     const WRITTEN: u64 = 1_795_822_604;
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
@@ -28,7 +30,7 @@ fn back_then(tools: &Tools, directory: &Path) -> Session {
 }
 
 #[test]
-fn a_store_of_format_1_opens_and_goes_on() {
+fn a_store_of_format_1_opens_and_continues() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("shop.maniac/log");
@@ -80,7 +82,7 @@ fn a_store_of_format_1_opens_and_goes_on() {
     duckdb.run("CALL maniac_attach('shop.maniac')").unwrap();
     assert_eq!(text(&mut duckdb, "SELECT id, name, price FROM shop.shop ORDER BY id"), last);
 
-    // Once its pages are at rest, nothing of format 1 is left.
+    // Once its pages are checkpointed, nothing of format 1 is left.
     main.run("SELECT maniac_retain(0), maniac_gc()").unwrap();
     assert!(!log.join(NAME).exists());
     assert_eq!(text(&mut main, "SELECT count(*) FROM maniac_fsck"), "0");
@@ -140,15 +142,15 @@ fn an_older_encrypted_store_opens_and_gets_another_key() {
     assert_eq!(text(&mut duckdb, "SELECT id, name, price FROM shop.shop ORDER BY id"), expected[0]);
 }
 
-/// A checkpoint, and the log behind it in the root.
+/// A checkpoint, and the log after it in the root.
 #[test]
-fn a_bucket_of_format_1_is_restored_and_goes_on() {
+fn a_bucket_of_format_1_is_restored_and_continues() {
     restore_and_go_on("fixtures/bucket");
 }
 
-/// The same store, with a piece of the log behind the checkpoint.
+/// The same store, with a piece of the log after the checkpoint.
 #[test]
-fn a_bucket_of_format_2_is_restored_and_goes_on() {
+fn a_bucket_of_format_2_is_restored_and_continues() {
     restore_and_go_on("fixtures/bucket-2");
 }
 

@@ -1,9 +1,10 @@
-//! The SQL of README.md and of the pages in docs/ works when it is pasted: a page's blocks are run in order in an empty
-//! directory, and what the page shows is what comes back.
+//! The SQL of README.md and of the pages in docs/ works when it is pasted: a page's blocks are run
+//! in order in an empty directory, and what the page shows is what comes back.
 //!
-//! Blocks that begin with ```` ```sql sqlite ```` or ```` ```sql duckdb ```` go to a session each, started as the pages
-//! say. A page with more sessions names them: ```` ```sql sqlite two ````. A ```` ```text ```` block right behind one is what that one prints at its end, and ```` ```text error ```` what it
-//! prints to standard error, which is nothing otherwise.
+//! Blocks that begin with ```` ```sql sqlite ```` or ```` ```sql duckdb ```` go to a session each,
+//! started as the pages say. A page with more sessions names them: ```` ```sql sqlite two ````. A
+//! ```` ```text ```` block right after one is what that one prints at its end, and ```` ```text
+//! error ```` what it prints to standard error, which is nothing otherwise.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +13,7 @@ use std::process::Command;
 use maniac_sql_tests::Tools;
 use maniac_sql_tests::port::Port;
 use maniac_sql_tests::process::{Output, Process};
-use maniac_sql_tests::session::PATIENCE;
+use maniac_sql_tests::session::TIMEOUT;
 use maniac_sql_tests::tools::workspace_root;
 
 #[derive(Debug, PartialEq)]
@@ -48,7 +49,7 @@ fn blocks(markdown: &str) -> Vec<Block> {
 fn paste(process: &mut Process, place: &str, block: &Block) -> Output {
     let marker = format!("@@line {}@@", block.line);
     let input = format!("{}.print \"{marker}\"\n", block.text);
-    process.exchange(&input, &format!("{marker}\n"), PATIENCE).unwrap_or_else(|error| panic!("{place}: {error}"))
+    process.exchange(&input, &format!("{marker}\n"), TIMEOUT).unwrap_or_else(|error| panic!("{place}: {error}"))
 }
 
 /// The line that a script's errors name is not there when a person pastes the statement.
@@ -82,7 +83,7 @@ fn run(page: &str) -> usize {
     let text = on_free_ports(&std::fs::read_to_string(workspace_root().join(page)).unwrap(), &ports);
     let text = text.replace("/tmp/maniac-bucket", &directory.path().join("bucket").to_string_lossy());
     // A page shows who leads, and that must hold on a machine that stalls.
-    let text = text.replace(r#""listen":"#, r#""election_ms": 20000, "listen":"#);
+    let text = text.replace(r#""listen":"#, r#""election_timeout": "20 seconds", "listen":"#);
     let blocks = blocks(&text);
     let start = |program: &Path, arguments: &[&str]| Process::spawn(program, arguments, directory.path(), &[]).unwrap();
     let mut sessions: BTreeMap<&str, Process> = BTreeMap::new();
@@ -101,7 +102,7 @@ fn run(page: &str) -> usize {
         let error = shown("text error").map_or("", |error| &error.text);
         assert_eq!(without_lines(&printed.stderr), error, "{place}: errors (left), and what is shown of them");
         if let Some(shown) = shown("text") {
-            // Only the end: a CALL in front of the query prints a table of its own.
+            // Only the end: a CALL before the query prints a table of its own.
             let end = printed.stdout.trim_end().lines().rev().take(shown.text.lines().count()).collect::<Vec<_>>();
             let end: String = end.into_iter().rev().map(|line| format!("{line}\n")).collect();
             assert_eq!(end, shown.text, "{page}:{}: what is printed (left), what is shown", shown.line);
@@ -111,7 +112,7 @@ fn run(page: &str) -> usize {
     // A shell whose input had an error says so at its end.
     let fails = blocks.iter().any(|block| block.label == "text error");
     for (name, mut process) in sessions {
-        let (status, output) = process.finish(PATIENCE).unwrap();
+        let (status, output) = process.finish(TIMEOUT).unwrap();
         assert!(
             status.success() || fails && status.code() == Some(1),
             "{page}: {name} ends with {status}: {}",

@@ -1,7 +1,9 @@
-//! Stores that are restored at once and have most of their pages in a bucket: they show what whole ones do, take what is
-//! written to them, and bear that they are killed and damaged while pages arrive over a network that fails.
+//! Stores that are restored at once and have most of their pages in a bucket: they show what whole
+//! ones do, take what is written to them, and bear that they are killed and corrupted while pages
+//! arrive over a network that fails.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -23,7 +25,7 @@ fn open(tools: &Tools, directory: &Path, name: &str) -> Session {
 
 const STORE: &str = "file:part.maniac?vfs=maniac";
 
-/// Puts a store into a bucket, which has its log only behind the newest checkpoint.
+/// Puts a store into a bucket, which has its log only after the newest checkpoint.
 fn upload(tools: &Tools, directory: &Path, url: &str) -> i64 {
     let mut writer = open(tools, directory, "file:shop.maniac?vfs=maniac");
     rows(
@@ -62,14 +64,14 @@ fn damage(chunks: &Path, dice: &mut Dice) {
     let Some(path) = files.first() else { return };
     let file = fs::File::options().write(true).open(path).unwrap();
     let length = file.metadata().unwrap().len();
-    // Behind the table's header, which is on disk when the store is there.
+    // After the table's header, which is on disk when the store is there.
     let at = 32 + dice.below(length - 32);
     let zeroes = vec![0; dice.below(100_000).min(length - at) as usize];
     file.write_all_at(&zeroes, at).unwrap();
 }
 
 #[test]
-fn they_show_what_whole_ones_do() {
+fn partial_stores_match_complete_ones() {
     let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 3), number("MANIAC_STEPS", 60));
     let tools = Tools::find();
     let (server, bucket) = lakes::s3().unwrap();
@@ -141,13 +143,13 @@ fn a_read_that_fails_names_the_bucket() {
     let error = part.run("SELECT sum(length(x)) FROM t").unwrap_err().to_string();
     assert!(error.contains("disk I/O error"), "{error}");
     let why = rows(&mut part, "SELECT maniac_last_error()")[0][0].to_string();
-    assert!(why.contains(&url) && why.contains("it is not there any more"), "{why}");
-    // And goes on when the bucket is back.
+    assert!(why.contains(&url) && why.contains("the object does not exist"), "{why}");
+    // And continues when the bucket is back.
     fs::rename(directory.join("away"), directory.join("bucket")).unwrap();
     assert_eq!(rows(&mut part, "SELECT count(*) FROM t WHERE length(x) > 0")[0][0].to_string(), "20000");
 }
 
-/// An upload that is killed leaves objects behind; and somebody else's are nobody's business here.
+/// The orphans of a killed upload are removed, and unrelated objects are kept.
 #[test]
 fn orphans_go_after_an_hour() {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());

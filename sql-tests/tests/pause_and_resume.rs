@@ -1,11 +1,12 @@
-//! Pausing right behind a resume, before the mirror's thread has woken from the pause before, ends like any pause.
+//! Pausing right after a resume, before the mirror's thread has woken from the pause before, ends
+//! like any pause.
 
 use maniac_sql_tests::{Kind, Session, Tools, Value};
 
 const ROUNDS: usize = 3000;
 
 #[test]
-fn a_pause_behind_a_resume_ends() {
+fn a_pause_directly_after_a_resume_returns() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
     let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());

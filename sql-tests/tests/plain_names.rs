@@ -1,5 +1,5 @@
-//! Hosts that name a database by a file's name, after `maniac_default_vfs()`: Node, PHP, Ruby and Go, each with its own copy
-//! of SQLite or the system's. `make setup` installs them.
+//! Hosts that name a database by a file's name, after `maniac_default_vfs()`: Node, PHP, Ruby and
+//! Go, each with its own copy of SQLite or the system's. `make setup` installs them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -63,7 +63,7 @@ before: 0
 write: SQLITE_READONLY attempt to write a readonly database
 missing: SQLITE_CANTOPEN unable to open database file
 branch: SQLITE_CANTOPEN unable to open database file
-because maniac: no branch \"none\" in ./shop.maniac; its branches are: main, dev
+because maniac: not found: no branch \"none\" in ./shop.maniac; its branches are: main, dev
 plain: wal
 both: 1 4
 copy: 1

@@ -1,5 +1,5 @@
-//! DuckDB inside Python, in every version that matters: live mirrors never keep a process or a file from closing, and a
-//! host that is too old is told so instead of crashing.
+//! DuckDB inside Python, in every version that matters: live mirrors never keep a process or a file
+//! from closing, and a host that is too old is told so instead of crashing.
 //!
 //! `make setup` puts the versions under `.venv/hosts/`.
 
@@ -9,7 +9,7 @@ use maniac_sql_tests::python::{Host, LAKE, VERSIONS, WITH_DUCKLAKE, prints};
 fn a_closed_file_can_be_opened_again_at_once() {
     let mut host = Host::streaming();
     for version in VERSIONS {
-        // Around the moment in which the extension lets go of its connections, too.
+        // Around the moment in which the extension releases its connections, too.
         let script = format!(
             "
 import time
@@ -116,7 +116,7 @@ time.sleep(0.5)
 # Its table goes too.
 other.close()
 con.execute(\"SET memory_limit = '1GB'\")
-print(con.execute('SELECT name, state FROM maniac_status()').fetchall())
+print(con.execute('SELECT mirror, state FROM maniac_status()').fetchall())
 write('DELETE FROM t WHERE id > 1')
 con.execute(\"CALL maniac_wait('shop')\")
 print(con.execute('SELECT count(*) FROM shop.t').fetchall())
@@ -133,7 +133,7 @@ fn two_databases_in_one_process_keep_their_mirrors_apart() {
 one, two = connect('one.db'), connect(':memory:')
 one.execute(\"CALL maniac_attach('shop.maniac')\")
 two.execute(\"CALL maniac_attach('shop.maniac', schema := 'other')\")
-print(one.execute('SELECT name FROM maniac_status()').fetchall(), two.execute('SELECT name FROM maniac_status()').fetchall())
+print(one.execute('SELECT mirror FROM maniac_status()').fetchall(), two.execute('SELECT mirror FROM maniac_status()').fetchall())
 one.close()
 print(two.execute(\"CALL maniac_wait('other')\").fetchone()[1], two.execute('SELECT count(*) FROM other.t').fetchone())
 ";
@@ -169,7 +169,7 @@ print('done')
 }
 
 #[test]
-fn a_detach_from_another_connection_ends_a_first_copy() {
+fn a_detach_from_another_connection_ends_an_initial_load() {
     let mut host = Host::new();
     let rows = 3_000_000;
     host.writer
@@ -208,7 +208,8 @@ print(other.execute(\"CALL maniac_attach('shop.maniac')\").fetchall()[0][1])
 fn every_duckdb_loads_the_same_file() {
     let mut host = Host::new();
     host.writer.run("UPDATE t SET v = NULL WHERE id <= 10; DELETE FROM t WHERE id > 900").unwrap();
-    // Strings that lie in a vector and that don't, NULLs, and a batch of more keys than a list holds.
+    // Strings that lie in a vector and that don't, NULLs, and a batch of more keys than a list
+    // holds.
     let script = "
 write('''DROP TABLE IF EXISTS kinds; CREATE TABLE kinds(id INTEGER PRIMARY KEY, s TEXT, made DATETIME, r REAL);
 INSERT INTO kinds WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 6000)
@@ -238,7 +239,7 @@ fn every_duckdb_maps_tables() {
     let script = "
 con = connect(f'{duckdb.__version__}.db')
 con.execute(\"CALL maniac_attach('shop.maniac')\")
-call = '''CALL maniac_map('shop', 't', target := 'mapped', computed := {{u: '{}'}}, \"where\" := 'id + 1 < 12')'''
+call = '''CALL maniac_map('shop', 't', target := 'mapped', computed := {{u: '{}'}}, filter := 'id + 1 < 12')'''
 con.execute(call.format(\"upper(v) || year(DATE ''2026-01-01'')\"))
 print(con.execute(\"SELECT count(*), bool_and(u = upper(v) || '2026') FROM shop.mapped\").fetchone())
 con.execute(\"CREATE TYPE mood AS ENUM ('good')\")
@@ -266,7 +267,8 @@ except duckdb.Error as error:
     prints(&host.python("1.4.4", script), "True");
 }
 
-/// A compaction whose commit has to start over because of somebody else's made the database unusable.
+/// A compaction whose commit has to start over because of another client's made the database
+/// unusable.
 #[test]
 fn a_mirror_is_maintained_while_its_lake_is_written_to() {
     let host = Host::streaming();
@@ -309,8 +311,9 @@ print(failed, con.execute('SELECT count(*) > 0 FROM lake.own').fetchone())
     prints(&output, "[] (True,)");
 }
 
-/// A flush drops the tables that hold the inlined rows of a table's older shapes, and DuckLake mixes up what an open
-/// transaction and a later one know of them: the one missed rows, or the other one failed.
+/// A flush drops the tables that hold the inlined rows of a table's older shapes, and DuckLake
+/// mixes up what an open transaction and a later one know of them: the one missed rows, or the
+/// other one failed.
 #[test]
 fn an_open_transaction_reads_the_same_after_a_mirror_is_maintained() {
     let script = "
@@ -329,8 +332,9 @@ for round, first in enumerate([other, con]):
     prints(&output, "True True True\nTrue 1002\nTrue True True\nTrue 1004");
 }
 
-/// When somebody else flushes, what DuckLake then keeps for the whole process may name tables that are gone: the mirror
-/// follows nevertheless, and is maintained, after which the lake can be read again.
+/// When another client flushes, what DuckLake then keeps for the whole process may name tables that
+/// are gone: the mirror follows nevertheless, and is maintained, after which the lake can be read
+/// again.
 #[test]
 fn a_mirror_outlives_what_ducklake_wrongly_remembers_of_a_flush() {
     let script = "

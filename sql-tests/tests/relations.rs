@@ -1,4 +1,5 @@
-//! What a store tells about itself is the same in SQLite and in DuckDB: columns, their order and types, and every value.
+//! What a store tells about itself is the same in SQLite and in DuckDB: columns, their order and
+//! types, and every value.
 
 use std::path::Path;
 
@@ -30,7 +31,7 @@ const HISTORY: &[&str] = &[
     "SELECT maniac_tag('first', 3); SELECT maniac_tag('ünï'); SELECT maniac_retain('90 minutes')",
 ];
 
-/// A relation, its arguments in SQLite, and those in DuckDB behind the store.
+/// A relation, its arguments in SQLite, and those in DuckDB after the store.
 const CALLS: &[(&str, &str, &str)] = &[
     ("maniac_branches", "", ""),
     ("maniac_tags", "", ""),
@@ -38,12 +39,13 @@ const CALLS: &[(&str, &str, &str)] = &[
     ("maniac_log", "", ""),
     ("maniac_log", "('dev')", ", branch := 'dev'"),
     ("maniac_changes", "", ""),
-    ("maniac_changes", "(3, 9)", ", \"from\" := 3, \"to\" := 9"),
-    ("maniac_changes", "(-5, NULL, 'dev')", ", \"from\" := -5, branch := 'dev'"),
-    ("maniac_diff", "(1)", ", a := 1"),
-    ("maniac_diff", "('main', 'dev')", ", a := 'main', b := 'dev'"),
-    ("maniac_diff", "(5, 9, 't')", ", a := 5, b := 9, \"table\" := 't'"),
-    ("maniac_diff", "('3', '12')", ", a := '3', b := '12'"),
+    ("maniac_changes", "(3, 9)", ", from_version := 3, to_version := 9"),
+    ("maniac_changes", "(-5, NULL, 'dev')", ", from_version := -5, branch := 'dev'"),
+    ("maniac_changes", "('first', 'ünï')", ", from_version := 'first', to_version := 'ünï'"),
+    ("maniac_diff", "(1)", ", from_version := 1"),
+    ("maniac_diff", "('main', 'dev')", ", from_version := 'main', to_version := 'dev'"),
+    ("maniac_diff", "(5, 9, 't')", ", from_version := 5, to_version := 9, table_name := 't'"),
+    ("maniac_diff", "('3', '12')", ", from_version := '3', to_version := '12'"),
     ("maniac_tables", "", ""),
     ("maniac_tables", "('dev')", ", branch := 'dev'"),
     ("maniac_store", "", ""),
@@ -53,16 +55,16 @@ const CALLS: &[(&str, &str, &str)] = &[
 /// Calls that both refuse, and a part of the reason.
 const REFUSED: &[(&str, &str, &str, &str)] = &[
     ("maniac_log", "('nowhere')", ", branch := 'nowhere'", "no branch \"nowhere\""),
-    ("maniac_changes", "(0, 999)", ", \"to\" := 999", "is in the future"),
-    ("maniac_diff", "", "", "what to compare: a branch, a version or a time"),
+    ("maniac_changes", "(0, 999)", ", to_version := 999", "is in the future"),
+    ("maniac_diff", "", "", "from_version is required: give a branch, version, time or tag"),
     (
         "maniac_diff",
         "('someday')",
-        ", a := 'someday'",
-        "\"someday\" is no branch, no tag, no version and no ISO-8601 time",
+        ", from_version := 'someday'",
+        "\"someday\" is not a branch, tag, version or ISO-8601 time",
     ),
-    ("maniac_diff", "(1, 999)", ", a := 1, b := 999", "is in the future"),
-    ("maniac_diff", "('2001-01-01')", ", a := '2001-01-01'", "has nothing at 2001-01-01"),
+    ("maniac_diff", "(1, 999)", ", from_version := 1, to_version := 999", "is in the future"),
+    ("maniac_diff", "('2001-01-01')", ", from_version := '2001-01-01'", "has nothing at 2001-01-01"),
     ("maniac_tables", "('nowhere')", ", branch := 'nowhere'", "no branch \"nowhere\""),
 ];
 
@@ -83,7 +85,7 @@ fn sessions(directory: &Path) -> (Session, Session) {
 }
 
 #[test]
-fn both_hosts_tell_the_same() {
+fn both_hosts_return_the_same_rows() {
     let directory = tempfile::tempdir().unwrap();
     let (mut sqlite, mut duckdb) = sessions(directory.path());
     HISTORY.iter().for_each(|sql| drop(rows(&mut sqlite, sql)));
@@ -102,11 +104,11 @@ fn both_hosts_tell_the_same() {
                 kinds => panic!("{relation}.{name}: {kinds:?}"),
             });
         }
-        // What only mirrors know stands behind.
+        // The columns that only DuckDB has come last.
         let own = if *relation == "maniac_tables" { all.len() - 4 } else { all.len() };
         assert_eq!(shared.len(), own, "{relation}: {shared:?} {all:?}");
         let told = rows(&mut sqlite, &format!("SELECT * FROM {call}"));
-        // Of a store that is whole, and copied nowhere, there is nothing to tell.
+        // An intact store without a bucket has no rows in these relations.
         assert_eq!(told.is_empty(), ["maniac_fsck", "maniac_remote"].contains(relation), "{call}");
         assert_eq!(told, rows(&mut duckdb, &format!("SELECT {} FROM {from}", columns.join(", "))), "{call}");
     }

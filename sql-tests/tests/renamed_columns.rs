@@ -1,4 +1,5 @@
-//! Values stay in their columns through random renames and merges. The histories are made by `hosts/renamed_columns.py`.
+//! Values stay in their columns through random renames and merges. The histories are made by
+//! `hosts/renamed_columns.py`.
 
 use maniac_sql_tests::python::run_cases;
 

@@ -1,7 +1,8 @@
-//! A test runner that passes everything is worse than none: each kind of failure must be told, with its reason.
+//! A test runner that passes everything is worse than none: each kind of failure must be told, with
+//! its reason.
 
 use maniac_sql_tests::script::{Config, run_text};
-use maniac_sql_tests::session::PATIENCE;
+use maniac_sql_tests::session::TIMEOUT;
 use maniac_sql_tests::{Kind, Session, Tools};
 
 #[track_caller]
@@ -65,11 +66,11 @@ fn a_process_that_hangs_is_killed_and_named() {
     let endless =
         "SELECT count(*) FROM (WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n)";
     let mut session = Session::new(Kind::PlainSqlite, &tools, directory.path());
-    session.set_patience(std::time::Duration::from_millis(300));
+    session.set_timeout(std::time::Duration::from_millis(300));
     let error = session.run(endless).unwrap_err().to_string();
     assert!(error.contains("gave no answer within"), "{error}");
     assert_eq!(session.process_id(), None, "the hung process is gone");
 
-    session.set_patience(PATIENCE);
+    session.set_timeout(TIMEOUT);
     assert_eq!(session.run("SELECT 1").unwrap().len(), 1, "the session starts anew");
 }

@@ -1,5 +1,5 @@
-//! Two branches change the schema, and rows with it, at random; then each is merged into the other. Whatever the pair of
-//! changes is,
+//! Two branches change the schema, and rows with it, at random; then each is merged into the other.
+//! Whatever the pair of changes is,
 //!
 //! - both directions have the same conflicts, or give the same tables, rows and objects;
 //! - what a merge leaves is sound: SQLite's integrity check passes, every view, trigger and index that compiled before does,
@@ -62,7 +62,8 @@ fn columns(session: &mut Session, table: &str) -> Vec<String> {
     names.unwrap_or_default().iter().filter_map(|row| row.first()).map(ToString::to_string).collect()
 }
 
-/// A change of a schema that has some tables, as statements that are made together. SQLite may refuse it.
+/// A change of a schema that has some tables, as statements that are made together. SQLite may
+/// refuse it.
 fn change(session: &mut Session, dice: &mut Dice) -> String {
     const NEW_COLUMNS: [&str; 3] = ["n1", "n2", "a"];
     const DEFINITIONS: [&str; 6] =
@@ -95,7 +96,8 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
             let sql = dice.pick(&["(id INTEGER PRIMARY KEY, a)", "(k, v)", "(  id integer primary key, a )"]);
             format!("CREATE TABLE {fresh}{sql}; INSERT INTO {fresh} VALUES ({}, 'new')", dice.below(3))
         }
-        // A migration that copies a table: into one with another key, with a column that no row may lack, or as it was.
+        // A migration that copies a table: into one with another key, with a column that no row may
+        // lack, or as it was.
         11 | 12 => {
             let list: Vec<String> = all.iter().map(|name| quote(name)).collect();
             let (list, rest) = (list.join(", "), list[1..].join(", "));
@@ -146,8 +148,8 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
     }
 }
 
-/// What a branch holds, as far as it is the same whichever branch merged the other: columns without their order, rows without
-/// the rowids that nothing refers to.
+/// What a branch holds, as far as it is the same whichever branch merged the other: columns without
+/// their order, rows without the rowids that nothing refers to.
 fn state(session: &mut Session) -> Vec<String> {
     let mut state = Vec::new();
     for table in tables(session) {
@@ -200,7 +202,8 @@ fn faults(session: &mut Session) -> BTreeSet<String> {
     let mut check = |session: &mut Session, what: String, sql: String| {
         if let Err(error) = session.run(&sql) {
             let words = error.to_string();
-            // The reason stands behind the line's number. Tables may have other names before the merge.
+            // The reason stands after the line's number. Tables may have other names before the
+            // merge.
             let reason =
                 words.split_once("line ").and_then(|(_, rest)| rest.split_once(": ")).map_or("", |found| found.1);
             if !words.contains("cannot modify") {
@@ -227,7 +230,7 @@ fn faults(session: &mut Session) -> BTreeSet<String> {
     }
     let alter = "SAVEPOINT probe; CREATE TABLE probe(x); ALTER TABLE probe RENAME TO probed;";
     check(session, "ALTER TABLE".into(), alter.into());
-    // The command line goes on behind a failure; without the savepoint there is nothing to undo.
+    // The command line continues after a failure; without the savepoint there is nothing to undo.
     let _ = session.run("ROLLBACK TO probe; RELEASE probe");
     faults
 }
@@ -356,7 +359,8 @@ impl Case {
                 let sql = change(&mut self.session, dice);
                 let done = self.session.run(&format!("BEGIN; {sql}"));
                 let refused = done.is_err();
-                // SQLite lets a table go that a view needs. A branch that is broken itself is a case of its own.
+                // SQLite lets a table go that a view needs. A branch that is broken itself is a
+                // case of its own.
                 let broken = !refused && !faults(&mut self.session).is_empty();
                 let kept = !refused && (!broken || dice.chance(3));
                 self.broken |= kept && broken;

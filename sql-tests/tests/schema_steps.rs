@@ -1,7 +1,8 @@
-//! Transactions of every kind beside many tables, changes of the schema above all. `maniac_diff` has the difference that one
-//! of them made from the log, and compares the tables that the log names where there are several, on one branch or on two.
-//! Either way it says what a comparison of all tables finds, row by row and in the same order. `maniac_log` of some versions
-//! is that part of the whole.
+//! Transactions of every kind beside many tables, changes of the schema above all. `maniac_diff`
+//! has the difference that one of them made from the log, and compares the tables that the log
+//! names where there are several, on one branch or on two. Either way it says what a comparison of
+//! all tables finds, row by row and in the same order. `maniac_log` of some versions is that part
+//! of the whole.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools};
@@ -27,7 +28,8 @@ fn create(n: u64) -> String {
     format!("CREATE TABLE T_{n}{columns}; INSERT INTO t_{n} VALUES ({n}, 'first', 1), ({n} + 1, 'second', 2);")
 }
 
-/// A step that every other one may follow: tables that it renames, drops or gives other columns are its own.
+/// A step that every other one may follow: tables that it renames, drops or gives other columns are
+/// its own.
 fn change(dice: &mut Dice, n: u64) -> String {
     let (table, own) = (dice.below(TABLES), TABLES + n);
     let rows =
@@ -66,7 +68,8 @@ fn columns(n: u64, count: u64) -> String {
     (0..count).map(|column| format!("c{column} INTEGER DEFAULT {n}")).collect::<Vec<_>>().join(", ")
 }
 
-/// A point, and another one of the same content of which the log has so much to tell that all tables are compared.
+/// A point, and another one of the same content of which the log has so much to tell that all
+/// tables are compared.
 struct Point {
     name: String,
     twin: String,
@@ -106,7 +109,7 @@ fn run(session: &mut Session, change: &str) {
 }
 
 #[test]
-fn what_the_log_says_of_transactions_is_what_a_comparison_finds() {
+fn logged_changes_match_a_full_comparison() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
     let mut dice = Dice::new("schema_steps", 12);

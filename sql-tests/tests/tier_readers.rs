@@ -1,5 +1,6 @@
-//! What two tables of a tiered mirror say together holds for a reader at any time: while rows change all over, the lake is flushed
-//! and compacted, and rows and files move between the tiers. The same holds for a reader of the lake alone.
+//! What two tables of a tiered mirror say together holds for a reader at any time: while rows
+//! change all over, the lake is flushed and compacted, and rows and files move between the tiers.
+//! The same holds for a reader of the lake alone.
 //!
 //! `MANIAC_ROUNDS` sets how many times 100 transactions there are.
 
@@ -40,8 +41,8 @@ fn payments_and_balances_add_up_in_every_query() {
     duckdb.open("olap.db").unwrap();
     let attach = format!(
         "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
-         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot := '1 second', flush_rows := 150, \
-           warm := '1 second', cold := '{}', maintain_every_s := 1)",
+         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot_for := '1 second', flush_rows := 150, \
+           cold_after := '1 second', cold_path := '{}', maintenance_interval := '1 second')",
         tools.ducklake.display(),
         directory.path().join("cold").display()
     );
@@ -61,7 +62,7 @@ fn payments_and_balances_add_up_in_every_query() {
             assert_eq!(value(&sum), format!("{ACCOUNTS} {}", ACCOUNTS * 100), "{schema} in round {round}");
         }
         sqlite.receive().unwrap();
-        // The rest goes on by itself; this makes sure of some of it on any machine.
+        // The rest continues by itself; this makes sure of some of it on any machine.
         if round % 10 == 9 {
             value("SELECT count(*) FROM maniac_flush('shop')");
             value("SELECT count(*) FROM maniac_maintain('shop')");

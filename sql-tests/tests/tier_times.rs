@@ -1,8 +1,10 @@
-//! Tables of a tiered mirror whose keys are not their rowids, under random changes: their rows leave the hot tier and come back by
-//! their times, which change too, and by their temperature. The mirror is flushed, maintained, killed, and attached with other rules. After every step its
+//! Tables of a tiered mirror whose keys are not their rowids, under random changes: their rows
+//! leave the hot tier and come back by their times, which change too, and by their temperature. The
+//! mirror is flushed, maintained, killed, and attached with other rules. After every step its
 //! tables are those of SQLite.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools, compare, number};
@@ -37,13 +39,13 @@ fn attach(dice: &mut Dice, tools: &Tools) -> String {
         dice.chance(80).then(|| format!("{table}: '{column}'"))
     });
     let ages = ages.collect::<Vec<_>>().join(", ");
-    let ages = if ages.is_empty() { ages } else { format!(", age_by := {{{ages}}}") };
-    let season = if dice.chance(20) { ", warm_up := {texts: 'n = 3'}" } else { "" };
-    let temperature = if dice.chance(30) { ", temperature := '2 seconds'" } else { "" };
+    let ages = if ages.is_empty() { ages } else { format!(", age_column := {{{ages}}}") };
+    let season = if dice.chance(20) { ", keep_hot := {texts: 'n = 3'}" } else { "" };
+    let temperature = if dice.chance(30) { ", temperature_half_life := '2 seconds'" } else { "" };
     format!(
         "LOAD '{}'; SET threads = 1; ATTACH IF NOT EXISTS 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); \
-         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot := '{} days', flush_rows := {}, \
-         maintain_every_s := {}{ages}{season}{temperature})",
+         CALL maniac_attach('shop.maniac', lake := 'lake', mode := 'streaming', hot_for := '{} days', flush_rows := {}, \
+         maintenance_interval := '{} seconds'{ages}{season}{temperature})",
         tools.ducklake.display(),
         dice.pick(&[0, 0, 1, 10, 10, 1000]),
         dice.pick(&[5, 30, 20_000]),
@@ -86,7 +88,7 @@ fn run(seed: u64, steps: u64) -> u64 {
             _ => "SELECT 1".to_string(),
         };
         println!("{statements}\n-- {call}");
-        // Changes go on beside it.
+        // Changes continue beside it.
         sqlite.send(&changes(&mut dice, 3)).unwrap();
         duckdb.run(&call).unwrap();
         sqlite.receive().unwrap();

@@ -1,5 +1,5 @@
-//! TPC-H in a store: the mirrors, native and in a lake, answer its 22 queries as DuckDB's own tables do, before and after
-//! SQLite's arithmetic has changed a DECIMAL column.
+//! TPC-H in a store: the mirrors, native and in a lake, answer its 22 queries as DuckDB's own
+//! tables do, before and after SQLite's arithmetic has changed a DECIMAL column.
 
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
@@ -43,8 +43,8 @@ const TABLES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The queries, each answered by DuckDB's own tables and then by the mirrors. Rows are compared as multisets: where two are
-/// equal in what a query orders by, it leaves their order open.
+/// The queries, each answered by DuckDB's own tables and then by the mirrors. Rows are compared as
+/// multisets: where two are equal in what a query orders by, it leaves their order open.
 fn compare_queries(duckdb: &mut Session, when: &str) {
     let answer = |duckdb: &mut Session, schema: &str, query: usize| {
         let rows = duckdb.run(&format!("USE {schema}; PRAGMA tpch({query})"));

@@ -1,5 +1,6 @@
-//! A view's query means what it means to DuckDB. The extension takes a query apart and has to find out by itself what its names
-//! stand for, so `maniac_view_check`, which runs what the extension has understood, is no oracle here: the query itself is.
+//! A view's query means what it means to DuckDB. The extension takes a query apart and has to find
+//! out by itself what its names stand for, so `maniac_view_check`, which runs what the extension
+//! has understood, is no oracle here: the query itself is.
 
 use maniac_sql_tests::{Kind, Session, Tools};
 
@@ -17,7 +18,8 @@ const CHANGES: [&str; 5] = [
 ];
 
 const FOLLOWED: [&str; 23] = [
-    // In a HAVING, a column that GROUP BY names comes before what the SELECT calls so, in whichever case.
+    // In a HAVING, a column that GROUP BY names comes before what the SELECT calls so, in whichever
+    // case.
     "SELECT k AS g, sum(x) AS k FROM t GROUP BY k HAVING K > 1",
     "SELECT T.K AS g, median(x) AS k FROM t GROUP BY 1 HAVING k > 1",
     "SELECT k, sum(x) AS s FROM t GROUP BY K",
@@ -52,14 +54,14 @@ const FOLLOWED: [&str; 23] = [
 
 const REFUSED: [(&str, &str); 9] = [
     ("SELECT k % 2 AS g, count(*) AS n FROM t GROUP BY ALL HAVING k % 2 >= 0", "a column in HAVING has to be among"),
-    ("SELECT 5 AS a, count(*) AS n FROM t GROUP BY 0.1", "what a view is grouped by has to be among"),
+    ("SELECT 5 AS a, count(*) AS n FROM t GROUP BY 0.1", "each GROUP BY expression has to be among"),
     ("SELECT [e FOR e IN [1]] AS a, count(*) AS n FROM t GROUP BY ALL", "without groups"),
     ("SELECT id, [rowid FOR e IN [1]] AS r FROM t", "there is no column rowid"),
     ("SELECT id, rowid.abs() AS r FROM t", "there is no column rowid"),
     ("SELECT id, [t + x FOR t IN [1]] AS r FROM t", "t is a table too"),
     ("SELECT unnest({'a': x}) FROM t", "makes columns of its own"),
     ("SELECT DISTINCT unnest({'a': x}) FROM t", "makes columns of its own"),
-    ("SELECT k, grouping(k) AS g FROM t GROUP BY k", "GROUPING is not followed"),
+    ("SELECT k, grouping(k) AS g FROM t GROUP BY k", "GROUPING is not incremental"),
 ];
 
 #[test]
@@ -96,7 +98,7 @@ fn a_query_means_what_it_means_to_duckdb() {
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
-    // A statement that fails has its view computed anew, which hides the failure.
+    // A statement that fails has its view recomputed, which hides the failure.
     assert_eq!(duckdb.run("SELECT repaired_tables + errors FROM maniac_status()").unwrap()[0][0].to_string(), "0");
     duckdb.exit().unwrap();
     writer.exit().unwrap();

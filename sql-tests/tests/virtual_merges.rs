@@ -1,6 +1,7 @@
-//! Branches that change FTS5, FTS4, R-Tree and ordinary tables at random are merged at random. After each merge every
-//! table holds what a model by document says, every index finds what is there, and all of SQLite's checks pass: on the
-//! connection that merged, which had used the indexes before, and on a new one.
+//! Branches that change FTS5, FTS4, R-Tree and ordinary tables at random are merged at random.
+//! After each merge every table holds what a model by document says, every index finds what is
+//! there, and all of SQLite's checks pass: on the connection that merged, which had used the
+//! indexes before, and on a new one.
 //!
 //! `MANIAC_SEED` chooses the first history, `MANIAC_CASES` how many there are.
 

@@ -1,17 +1,17 @@
-//! Changes that could not be applied as they are, for `maniac_conflicts`.
+//! Describes the conflicts that `maniac_conflicts` lists.
 
 use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::JsonObject;
 
-/// What to do about them.
+/// The `on_conflict` policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// Nothing is changed at all.
+    /// Roll back all changes.
     Abort,
-    /// The changes win.
+    /// The incoming changes win.
     Replace,
-    /// What is there wins.
+    /// The existing rows win.
     Omit,
 }
 
@@ -19,19 +19,19 @@ pub enum Policy {
 pub enum Kind {
     /// The row to update or delete holds other values than the change expects.
     Data,
-    /// The row to update or delete is not there.
+    /// The row to update or delete does not exist.
     NotFound,
-    /// A row with the key of the one to insert is there.
+    /// A row with the inserted key already exists.
     Conflict,
-    /// A constraint refuses the row.
+    /// The row violates a constraint.
     Constraint,
-    /// A foreign key would refer to nothing.
+    /// The row would lose its parent row.
     ForeignKey,
-    /// Both branches changed a row since they parted.
+    /// Both branches changed the row since they diverged.
     Both,
     /// Both branches changed the same table, index, view or trigger.
     Schema,
-    /// What both branches have would not be a schema together, whichever of them is preferred.
+    /// The merged schema would be invalid under every policy.
     Broken,
     /// A virtual table whose content can't be merged.
     VirtualTable,
@@ -57,15 +57,15 @@ pub struct Conflict {
     pub table: String,
     pub op: Option<Op>,
     pub kind: Kind,
-    /// JSON, as are the next three.
+    /// The row's key as JSON. The next three fields are JSON too.
     pub key: String,
-    /// What the change expects to find.
+    /// The values that the change expects.
     pub old: Option<String>,
     pub new: Option<String>,
-    /// The row as it is.
+    /// The existing row.
     pub current: Option<String>,
     pub resolution: Resolution,
-    /// In words, where the kind alone doesn't say it.
+    /// An explanation, if the kind is not enough.
     pub reason: Option<String>,
 }
 
@@ -86,7 +86,7 @@ impl Resolution {
     }
 }
 
-/// The key of a conflict about an object of the schema.
+/// Returns the JSON key of a conflict about a schema object.
 pub fn object_key(kind: &str, name: &str) -> String {
     let mut key = JsonObject::default();
     key.add("type", &Value::text(kind));

@@ -1,4 +1,4 @@
-//! From a connection to the store that it has open.
+//! Finds the store that a connection has open.
 
 #![allow(unsafe_code)]
 
@@ -9,32 +9,32 @@ use rusqlite::{Connection, ffi};
 use crate::errors::{VfsError, VfsResult};
 use crate::vfs::{Database, database_of};
 
-/// Does something with the store's database that this connection works on: `main`, or, when that is something else,
-/// the first attached one that lies in a store.
+/// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
+/// one.
 ///
 /// # Safety
-/// `db` is an open connection, and the call comes from inside one of its functions or virtual tables.
+/// `db` is an open connection, and the call comes from one of its functions or virtual tables.
 pub unsafe fn with_database<T>(
     db: *mut ffi::sqlite3,
     call: impl FnOnce(&mut Database) -> VfsResult<T>,
 ) -> VfsResult<T> {
-    // SAFETY: by the caller's word; a connection's files are used by the thread that is inside the connection, and no
-    // other reference to the database is held while SQL functions run.
+    // SAFETY: guaranteed by the caller; a connection's files are used by the thread that is inside
+    // the connection, and no other reference to the database is held while SQL functions run.
     unsafe {
         let schema = schema_of(db)?;
         let database = CString::new(schema).ok().and_then(|name| database_named(db, &name));
         let database = database.ok_or_else(no_store)?;
-        database.store().wait_for_held()?;
+        database.store().cluster_node().wait_for_pending()?;
         call(database)
     }
 }
 
-/// The name under which the connection has the store's database that it works on.
+/// Returns the schema name of the database that [`with_database`] uses.
 ///
 /// # Safety
 /// As for [`with_database`].
 pub unsafe fn schema_of(db: *mut ffi::sqlite3) -> VfsResult<String> {
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         if database_named(db, c"main").is_some() {
             return Ok("main".into());
@@ -48,12 +48,12 @@ pub unsafe fn schema_of(db: *mut ffi::sqlite3) -> VfsResult<String> {
 
 fn no_store() -> VfsError {
     let message = "this connection has no store open; open one with file:NAME.maniac?vfs=maniac";
-    VfsError::new(ffi::SQLITE_ERROR, message)
+    VfsError::input(message)
 }
 
 unsafe fn database_named<'a>(db: *mut ffi::sqlite3, schema: &CStr) -> Option<&'a mut Database> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let out = (&raw mut file).cast();
         let code = ffi::sqlite3_file_control(db, schema.as_ptr(), ffi::SQLITE_FCNTL_FILE_POINTER, out);

@@ -1,4 +1,5 @@
-//! `sqlite3_maniac_init`: called when the extension is loaded, and again for each connection opened afterwards.
+//! `sqlite3_maniac_init`: called when the extension is loaded, and again for each connection opened
+//! afterwards.
 
 #![allow(unsafe_code)]
 
@@ -8,12 +9,13 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 
 use rusqlite::{Connection, ffi};
 
-use crate::last_error::Known;
+use crate::last_error::Registration;
 use crate::{functions, tables, vfs};
 
 type EntryPoint = unsafe extern "C" fn(*mut ffi::sqlite3, *mut *mut c_char, *mut ffi::sqlite3_api_routines) -> c_int;
 
-/// The SQLite library that loaded the extension. Its function table is kept in statics, so there can be only one.
+/// The SQLite library that loaded the extension. Its function table is kept in statics, so there
+/// can be only one.
 static HOST: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 
 /// # Safety
@@ -25,7 +27,8 @@ pub unsafe extern "C" fn sqlite3_maniac_init(
     api: *mut ffi::sqlite3_api_routines,
 ) -> c_int {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        // SAFETY: every SQLite's function table begins with the same functions, this one among them.
+        // SAFETY: every SQLite's function table begins with the same functions, this one among
+        // them.
         if let Some(message) = unsafe { (*api).libversion_number }.and_then(|version| too_old(unsafe { version() })) {
             // SAFETY: `error` is null or takes a string of this host's allocator.
             unsafe { set_error(error, api, &message) };
@@ -35,7 +38,7 @@ pub unsafe extern "C" fn sqlite3_maniac_init(
         let host = unsafe { (*api).malloc }.map_or(std::ptr::null_mut(), |function| function as *mut c_void);
         // SAFETY: as above.
         if let Some(version) = unsafe { (*api).libversion_number } {
-            // SAFETY: the table is that of the version.
+            // SAFETY: the version was read from this function table.
             unsafe { vfs::find_is_interrupted(api, version()) };
         }
         let earlier = HOST.compare_exchange(std::ptr::null_mut(), host, Ordering::AcqRel, Ordering::Acquire);
@@ -50,7 +53,7 @@ pub unsafe extern "C" fn sqlite3_maniac_init(
     outcome.unwrap_or(ffi::SQLITE_INTERNAL)
 }
 
-/// What to tell a host whose function table ends before functions that are called here.
+/// Returns an error message if the host is too old to have all functions that the extension calls.
 fn too_old(version: c_int) -> Option<CString> {
     let dotted = |number: c_int| format!("{}.{}.{}", number / 1_000_000, number / 1000 % 1000, number % 1000);
     let needed = ffi::SQLITE_VERSION_NUMBER;
@@ -60,8 +63,8 @@ fn too_old(version: c_int) -> Option<CString> {
     })
 }
 
-/// What later connections run. An auto-extension that returns anything but SQLITE_OK has failed: SQLite calls no further
-/// ones, and a host that asked for extended result codes sees its `sqlite3_open` fail.
+/// The entry point for later connections. An auto-extension must return exactly `SQLITE_OK`:
+/// otherwise SQLite skips the remaining ones, and `sqlite3_open` fails with extended result codes.
 ///
 /// # Safety
 /// Called by SQLite with a connection and its function table.
@@ -70,7 +73,7 @@ unsafe extern "C" fn auto_init(
     error: *mut *mut c_char,
     api: *mut ffi::sqlite3_api_routines,
 ) -> c_int {
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     match unsafe { sqlite3_maniac_init(db, error, api) } {
         ffi::SQLITE_OK_LOAD_PERMANENTLY => ffi::SQLITE_OK,
         code => code,
@@ -78,7 +81,7 @@ unsafe extern "C" fn auto_init(
 }
 
 unsafe fn set_error(error: *mut *mut c_char, api: *mut ffi::sqlite3_api_routines, text: &std::ffi::CStr) {
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         if let (false, Some(format)) = (error.is_null(), (*api).mprintf) {
             *error = format(c"%s".as_ptr(), text.as_ptr());
@@ -86,17 +89,18 @@ unsafe fn set_error(error: *mut *mut c_char, api: *mut ffi::sqlite3_api_routines
     }
 }
 
-/// Makes one connection ready; the first time also the process. `true` keeps the library loaded for good, as the VFS
-/// must outlive the connection that loaded it.
+/// Initializes a connection, and on the first call the process. Returning `true` keeps the library
+/// loaded permanently, because the VFS outlives the connection that loaded it.
 fn set_up(connection: Connection) -> rusqlite::Result<bool> {
+    maniac_logging::init();
     vfs::register()?;
-    maniac_remote::bring_here(vfs::is_reader_interrupted);
-    // SAFETY: the handle is looked at as a number.
-    let known = Known::new(unsafe { connection.handle() });
-    tables::register(&connection, &known.newest)?;
-    functions::register(&connection, known)?;
-    // SAFETY: SQLite declares auto-extensions without arguments and calls them with those of an entry point, as its
-    // documentation says; the list takes each function once.
+    maniac_remote::set_interrupt_check(vfs::is_reader_interrupted);
+    // SAFETY: only the handle's address is used.
+    let registration = Registration::new(unsafe { connection.handle() });
+    tables::register(&connection, &registration.error_slot)?;
+    functions::register(&connection, registration)?;
+    // SAFETY: SQLite declares auto-extensions without arguments and calls them with those of an
+    // entry point, as its documentation says; the list takes each function once.
     let code = unsafe {
         let entry_point = auto_init as EntryPoint;
         ffi::sqlite3_auto_extension(Some(std::mem::transmute::<EntryPoint, unsafe extern "C" fn()>(entry_point)))
@@ -109,7 +113,7 @@ mod tests {
     use super::too_old;
 
     #[test]
-    fn an_old_host_is_told_what_is_needed() {
+    fn an_old_host_gets_the_required_version() {
         let message = too_old(3_033_000).expect("3.33.0 is too old");
         assert_eq!(message.to_str(), Ok("maniac needs SQLite 3.34.1 or newer, and this is 3.33.0"));
         assert_eq!(too_old(3_034_001), None);

@@ -1,8 +1,10 @@
-//! From what went wrong to SQLite's codes, and to where a person can read it.
+//! Converts errors to SQLite's result codes and messages.
 
 #![allow(unsafe_code)]
 
+use std::error::Error;
 use std::ffi::{CString, c_int};
+use std::fmt::Display;
 
 use maniac_base::Kind;
 use maniac_connection::ConnectionError;
@@ -11,9 +13,10 @@ use maniac_remote::RemoteError;
 use maniac_store::StoreError;
 use rusqlite::ffi;
 
-/// A failure inside the VFS: the code for SQLite, and the words that SQLite's codes have no room for.
+/// An error with its kind, its SQLite result code and a detailed message.
 #[derive(Debug)]
 pub struct VfsError {
+    pub kind: Kind,
     pub code: c_int,
     pub message: String,
 }
@@ -21,43 +24,69 @@ pub struct VfsError {
 pub type VfsResult<T> = Result<T, VfsError>;
 
 impl VfsError {
-    pub fn new(code: c_int, message: impl Into<String>) -> VfsError {
-        VfsError { code, message: message.into() }
+    /// Returns an error with the result code that `docs/errors.md` lists for `kind`.
+    pub fn new(kind: Kind, message: impl Display) -> VfsError {
+        VfsError { kind, code: kind.codes().sqlite.1, message: message.to_string() }
     }
 
-    fn of(kind: Kind, error: &dyn std::fmt::Display) -> VfsError {
-        VfsError::new(kind.codes().sqlite.1, error.to_string())
+    /// Returns an error that the caller can fix by changing the call.
+    pub fn input(message: impl Display) -> VfsError {
+        VfsError::new(Kind::Input, message)
     }
 
-    /// A database could not be opened: SQLite's code for that, unless another one says more.
+    /// Prepends what was being done to the message.
+    pub fn context(self, context: impl Display) -> VfsError {
+        VfsError { message: format!("{context}: {}", self.message), ..self }
+    }
+
+    /// Replaces the generic `SQLITE_ERROR` with `SQLITE_CANTOPEN`.
     pub fn on_opening(self) -> VfsError {
         let code = if self.code == ffi::SQLITE_ERROR { ffi::SQLITE_CANTOPEN } else { self.code };
         VfsError { code, ..self }
     }
 
-    /// Another connection stands in the way, for now.
+    /// Returns true for `SQLITE_BUSY` and its extended codes.
     pub fn is_busy(&self) -> bool {
         self.code & 0xff == ffi::SQLITE_BUSY
     }
 
-    /// As users read it.
-    pub fn shown(&self) -> String {
-        format!("maniac: {}", self.message)
+    /// Returns the message with its kind, as users see it.
+    pub fn labelled(&self) -> String {
+        self.kind.label(&self.message)
     }
 
-    /// An error of SQL that was run here, or of another part that knows no codes.
-    pub fn sql(error: impl std::error::Error) -> VfsError {
-        VfsError::new(ffi::SQLITE_ERROR, error.to_string())
+    /// Converts the error of a statement that the extension ran, or of a library without error
+    /// kinds.
+    pub fn sql(error: impl Error + 'static) -> VfsError {
+        let text = error.to_string();
+        let code = (&error as &dyn Error).downcast_ref().and_then(rusqlite::Error::sqlite_error);
+        let (kind, message) = Kind::split_label(&text).unwrap_or((code.map_or(Kind::Input, kind_of), &text));
+        VfsError { code: ffi::SQLITE_ERROR, ..VfsError::new(kind, message) }
+    }
+}
+
+fn kind_of(error: &ffi::Error) -> Kind {
+    match (error.extended_code, error.extended_code & 0xff) {
+        (ffi::SQLITE_BUSY_SNAPSHOT, _) => Kind::Stale,
+        (ffi::SQLITE_IOERR_DATA, _) | (_, ffi::SQLITE_CORRUPT) => Kind::Corrupt,
+        (_, ffi::SQLITE_BUSY | ffi::SQLITE_LOCKED) => Kind::Busy,
+        (_, ffi::SQLITE_INTERRUPT) => Kind::Interrupted,
+        (_, ffi::SQLITE_CANTOPEN) => Kind::NotFound,
+        (_, ffi::SQLITE_READONLY) => Kind::ReadOnly,
+        (_, ffi::SQLITE_IOERR | ffi::SQLITE_NOMEM) => Kind::Unavailable,
+        (_, ffi::SQLITE_FULL) => Kind::Full,
+        _ => Kind::Input,
     }
 }
 
 impl From<StoreError> for VfsError {
     fn from(error: StoreError) -> VfsError {
-        let mut shown = VfsError::of(error.kind(), &error);
+        let mut converted = VfsError::new(error.kind(), &error);
         if let StoreError::PlainFile { path } = &error {
-            shown.message += &format!("; to use it beside a store, ATTACH 'file:{}?vfs=unix'", path.display());
+            converted.message +=
+                &format!("; to use it together with a store, ATTACH 'file:{}?vfs=unix'", path.display());
         }
-        shown
+        converted
     }
 }
 
@@ -65,14 +94,14 @@ impl From<ConnectionError> for VfsError {
     fn from(error: ConnectionError) -> VfsError {
         match error {
             ConnectionError::Store(error) => error.into(),
-            error => VfsError::of(error.kind(), &error),
+            error => VfsError::new(error.kind(), &error),
         }
     }
 }
 
 impl From<HistoryError> for VfsError {
     fn from(error: HistoryError) -> VfsError {
-        VfsError::of(error.kind(), &error)
+        VfsError::new(error.kind(), &error)
     }
 }
 
@@ -80,17 +109,17 @@ impl From<RemoteError> for VfsError {
     fn from(error: RemoteError) -> VfsError {
         match error {
             RemoteError::Store(error) => error.into(),
-            error => VfsError::of(error.kind(), &error),
+            error => VfsError::new(error.kind(), &error),
         }
     }
 }
 
-/// Tells the host's log what is no failure.
+/// Writes a warning to SQLite's error log.
 pub fn warn(message: &str) {
     log(ffi::SQLITE_WARNING, &format!("maniac: {message}"));
 }
 
-/// Hands words to the host's log.
+/// Writes a message to SQLite's error log.
 pub fn log(code: c_int, message: &str) {
     if let Ok(text) = CString::new(message.replace('\0', " ")) {
         // SAFETY: both are C strings, and the format takes one.
@@ -98,9 +127,14 @@ pub fn log(code: c_int, message: &str) {
     }
 }
 
-/// An SQL function's failure.
+/// Converts an error to the result of an SQL function.
 pub fn sql(error: impl Into<VfsError>) -> rusqlite::Error {
-    rusqlite::Error::UserFunctionError(error.into().shown().into())
+    rusqlite::Error::UserFunctionError(error.into().labelled().into())
+}
+
+/// Returns the error of an SQL function that was called incorrectly.
+pub fn invalid_call(message: impl Display) -> rusqlite::Error {
+    sql(VfsError::input(message))
 }
 
 #[cfg(test)]

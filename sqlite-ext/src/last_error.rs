@@ -1,11 +1,8 @@
-//! The newest failure, for `maniac_last_error()`.
+//! Records errors for `maniac_last_error()`.
 //!
-//! A failure is kept by what it belongs to; a connection is told the newer of the two:
-//!
-//! ```text
-//!   the connection     its functions and tables, and what SQLite does with its files: reading, writing, committing, pragmas
-//!   the thread         opening a database, and deleting a super-journal: SQLite doesn't say for which connection
-//! ```
+//! Most errors are recorded per connection. Errors in opening a database or deleting a
+//! super-journal are recorded per thread, because SQLite does not identify the connection there.
+//! `maniac_last_error()` returns the more recent of the two.
 
 #![allow(unsafe_code)]
 
@@ -20,14 +17,14 @@ use rusqlite::ffi;
 
 use crate::errors::{VfsError, log};
 
-/// A place for the newest failure. Clones share it.
+/// A slot for the most recent error. Clones share it.
 #[derive(Clone, Default)]
-pub struct Newest(Arc<Mutex<Failures>>);
+pub struct ErrorSlot(Arc<Mutex<Failures>>);
 
 #[derive(Default)]
 struct Failures {
-    certain: Option<Failure>,
-    /// `SQLITE_BUSY`, which is no failure if SQLite waits and then gets the lock.
+    last: Option<Failure>,
+    /// The last `SQLITE_BUSY`. It is discarded if SQLite retries and gets the lock.
     busy: Option<Failure>,
 }
 
@@ -37,83 +34,80 @@ struct Failure {
     message: String,
 }
 
-/// Places of open connections, by their handles: SQLite tells a VFS nothing else of a connection.
-static CONNECTIONS: Mutex<BTreeMap<usize, Newest>> = Mutex::new(BTreeMap::new());
+/// The slots of open connections, by handle address, which is all that a VFS knows of a connection.
+static CONNECTIONS: Mutex<BTreeMap<usize, ErrorSlot>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
-    /// What belongs to no connection that is known.
-    static OF_THREAD: Newest = Newest::default();
+    /// The slot for errors without a known connection.
+    static OF_THREAD: ErrorSlot = ErrorSlot::default();
 }
 
-impl Newest {
-    /// The place of this thread; a place that nobody reads while the thread ends.
-    pub fn of_thread() -> Newest {
-        OF_THREAD.try_with(Newest::clone).unwrap_or_default()
+impl ErrorSlot {
+    /// Returns this thread's slot, or a throwaway slot while the thread exits.
+    pub fn of_thread() -> ErrorSlot {
+        OF_THREAD.try_with(ErrorSlot::clone).unwrap_or_default()
     }
 
-    /// The place of a connection; that of the thread if it is not known.
+    /// Returns a connection's slot, or the thread's if the connection is unknown.
     ///
     /// # Safety
-    /// `connection` is null, or where a connection's handle stands.
-    pub unsafe fn of(connection: *mut *mut ffi::sqlite3) -> Newest {
-        // SAFETY: by the caller's word.
+    /// `connection` is null or points to a connection handle.
+    pub unsafe fn of(connection: *mut *mut ffi::sqlite3) -> ErrorSlot {
+        // SAFETY: guaranteed by the caller.
         let handle = if connection.is_null() { 0 } else { unsafe { (*connection).addr() } };
-        let known = CONNECTIONS.lock().get(&handle).cloned();
-        known.unwrap_or_else(Newest::of_thread)
+        let slot = CONNECTIONS.lock().get(&handle).cloned();
+        slot.unwrap_or_else(ErrorSlot::of_thread)
     }
 
-    /// Keeps the words of a failure, and gives them.
-    pub fn keep(&self, error: VfsError) -> String {
-        let message = error.shown();
-        self.note(message.clone());
+    /// Records an error, and returns its message.
+    pub fn record(&self, error: VfsError) -> String {
+        let message = error.labelled();
+        *self.0.lock() = Failures { last: Some(Failure { at: Instant::now(), message: message.clone() }), busy: None };
         message
     }
 
-    pub fn note(&self, message: String) {
-        *self.0.lock() = Failures { certain: Some(Failure { at: Instant::now(), message }), busy: None };
-    }
-
-    /// The connection has the lock that it was refused before.
-    pub fn forget_busy(&self) {
+    /// Discards the last `SQLITE_BUSY`, after the connection has obtained the lock.
+    pub fn clear_busy(&self) {
         self.0.lock().busy = None;
     }
 
     fn get(&self) -> Option<Failure> {
         let failures = self.0.lock();
-        failures.busy.as_ref().or(failures.certain.as_ref()).cloned()
+        failures.busy.as_ref().or(failures.last.as_ref()).cloned()
     }
 }
 
-/// Keeps the words of a failure, hands them to the host's log, and gives the code. A writer that has to wait is not
-/// logged.
-pub fn report(error: VfsError, newest: &Newest) -> c_int {
+/// Records an error and returns its code. Also logs it, unless it is `SQLITE_BUSY`.
+pub fn report(error: VfsError, error_slot: &ErrorSlot) -> c_int {
     let code = error.code;
     if error.is_busy() {
-        newest.0.lock().busy = Some(Failure { at: Instant::now(), message: error.shown() });
+        error_slot.0.lock().busy = Some(Failure { at: Instant::now(), message: error.labelled() });
     } else {
-        log(code, &newest.keep(error));
+        tracing::debug!(code, kind = error.kind.codes().name, "file operation failed");
+        log(code, &error_slot.record(error));
     }
     code
 }
 
-/// A connection whose failures are kept, as long as this lives.
-pub struct Known {
+/// Keeps a connection's slot registered until it is dropped.
+pub struct Registration {
     handle: usize,
-    pub newest: Newest,
+    pub error_slot: ErrorSlot,
 }
 
-impl Known {
-    pub fn new(connection: *mut ffi::sqlite3) -> Known {
-        let known = Known { handle: connection.addr(), newest: Newest::default() };
-        CONNECTIONS.lock().insert(known.handle, known.newest.clone());
-        known
+impl Registration {
+    pub fn new(connection: *mut ffi::sqlite3) -> Registration {
+        let registration = Registration { handle: connection.addr(), error_slot: ErrorSlot::default() };
+        CONNECTIONS.lock().insert(registration.handle, registration.error_slot.clone());
+        registration
     }
+}
 
-    /// The words of the newest failure of the connection or of this thread.
-    pub fn message(&self) -> Option<String> {
-        let failures = self.newest.get().into_iter().chain(Newest::of_thread().get());
-        failures.max_by_key(|failure| failure.at).map(|failure| failure.message)
-    }
+/// Returns the message of the last failure of the connection or of this thread.
+pub fn message(connection: ConnectionId) -> Option<String> {
+    let own = CONNECTIONS.lock().get(&connection.0).cloned();
+    let failures = own.and_then(|own| own.get()).into_iter().chain(ErrorSlot::of_thread().get());
+    failures.max_by_key(|failure| failure.at).map(|failure| failure.message)
 }
 
 pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
@@ -121,35 +115,37 @@ pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
     ConnectionId(unsafe { connection.handle() }.addr())
 }
 
-/// Runs SQL of our own on a connection. If the VFS fails it, tells the VFS's reason and not SQLite's "disk I/O error": in a cluster
-/// that says whether the transaction may count, and how to ask.
-pub fn with_reason<T>(connection: ConnectionId, run: impl FnOnce() -> rusqlite::Result<T>) -> rusqlite::Result<T> {
+/// Runs the extension's own SQL, and replaces SQLite's "disk I/O error" with the VFS's message. In
+/// a cluster, that message says whether the commit is in doubt and how to resolve it.
+pub fn with_vfs_message<T>(connection: ConnectionId, run: impl FnOnce() -> rusqlite::Result<T>) -> rusqlite::Result<T> {
     let began = Instant::now();
     run().map_err(|error| {
-        let newest = CONNECTIONS.lock().get(&connection.0).cloned().unwrap_or_else(Newest::of_thread);
-        match (error, newest.get().filter(|failure| failure.at >= began)) {
+        let error_slot = CONNECTIONS.lock().get(&connection.0).cloned().unwrap_or_else(ErrorSlot::of_thread);
+        match (error, error_slot.get().filter(|failure| failure.at >= began)) {
             (rusqlite::Error::SqliteFailure(code, _), Some(Failure { message, .. }))
                 if code.code == ffi::ErrorCode::SystemIoFailure =>
             {
-                rusqlite::Error::SqliteFailure(code, Some(message.trim_start_matches("maniac: ").into()))
+                rusqlite::Error::SqliteFailure(code, Some(message))
             }
             (error, _) => error,
         }
     })
 }
 
-/// Calls with a connection that stays open meanwhile. `None` if it isn't open any more, or not known.
+/// Runs `call` while preventing the connection from being freed. Returns `None` if it is closed or
+/// unknown.
 pub fn while_open<T>(connection: *mut ffi::sqlite3, call: impl FnOnce(*mut ffi::sqlite3) -> T) -> Option<T> {
-    // SQLite frees a connection after its functions, one of which has the `Known`: that needs the lock to go.
+    // SQLite destroys a connection's functions before freeing it. That drops the `Registration`,
+    // which needs this lock.
     let connections = CONNECTIONS.lock();
     connections.contains_key(&connection.addr()).then(|| call(connection))
 }
 
-impl Drop for Known {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = CONNECTIONS.lock();
-        // The extension may have been loaded into the connection once more, which made another place.
-        if connections.get(&self.handle).is_some_and(|newest| Arc::ptr_eq(&newest.0, &self.newest.0)) {
+        // Loading the extension again on the same connection replaces the slot.
+        if connections.get(&self.handle).is_some_and(|error_slot| Arc::ptr_eq(&error_slot.0, &self.error_slot.0)) {
             connections.remove(&self.handle);
         }
     }
@@ -160,11 +156,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_is_closed_is_left_alone() {
+    fn a_closed_connection_is_not_used() {
         let connection = std::ptr::without_provenance_mut(8);
-        let known = Known::new(connection);
+        let registration = Registration::new(connection);
         assert_eq!(while_open(connection, |connection| connection.addr()), Some(8));
-        drop(known);
+        drop(registration);
         assert_eq!(while_open(connection, |_| panic!("it is closed")), None::<()>);
         assert_eq!(while_open(std::ptr::null_mut(), |_| panic!("there is none")), None::<()>);
     }

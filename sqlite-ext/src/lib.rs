@@ -3,6 +3,8 @@
 //! A shell around `maniac-connection` and `maniac-history`: it registers, converts and maps errors.
 //! `apply` runs the statements of merges and changesets, which need the host's SQL.
 
+#![warn(missing_docs)]
+
 mod apply;
 mod conflict_report;
 mod connection;

@@ -1,4 +1,5 @@
-//! What a statement gave: rows, or an error with its extended code. Made so that two of them can be compared.
+//! What a statement gave: rows, or an error with its extended code. Made so that two of them can be
+//! compared.
 
 use rusqlite::types::Value;
 use rusqlite::{Connection, Error};
@@ -11,7 +12,7 @@ pub enum Answer {
 }
 
 /// Rows that are read of one statement; more only cost time.
-const MOST_ROWS: usize = 20_000;
+const MAX_ROWS: usize = 20_000;
 
 impl Answer {
     pub fn from_error(error: &Error) -> Answer {
@@ -46,7 +47,7 @@ pub fn query(connection: &Connection, sql: &str) -> rusqlite::Result<Vec<Vec<Val
     let mut rows = statement.query(())?;
     let mut out = Vec::new();
     while let Some(row) = rows.next()? {
-        if out.len() < MOST_ROWS {
+        if out.len() < MAX_ROWS {
             out.push((0..columns).map(|column| row.get(column)).collect::<rusqlite::Result<_>>()?);
         }
     }

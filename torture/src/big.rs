@@ -1,5 +1,6 @@
-//! A database of several gigabytes, past the page at 1 GiB that SQLite never writes, made by transactions far larger than
-//! any cache, while another branch keeps committing. Memory stays bounded.
+//! A database of several gigabytes, past the page at 1 GiB that SQLite never writes, made by
+//! transactions far larger than any cache, while another branch keeps committing. Memory stays
+//! bounded.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -12,11 +13,11 @@ use crate::engine::{Engine, scratch};
 /// Bytes in a row's filler.
 const FILLER: u64 = 3000;
 const ROWS_PER_GIGABYTE: u64 = (1 << 30) / 3100;
-/// Memory of the process that belongs to no file, in MiB: SQLite's caches, a transaction's pages up to where they go to a
-/// file, the index of the log, and what the allocator keeps.
-const MOST_MEMORY: u64 = 400;
+/// Memory of the process that belongs to no file, in MiB: SQLite's caches, a transaction's pages up
+/// to where they go to a file, the index of the log, and what the allocator keeps.
+const MAX_MEMORY: u64 = 400;
 
-/// What goes on meanwhile.
+/// The concurrent workload.
 #[derive(Default)]
 struct Meanwhile {
     over: AtomicBool,
@@ -49,10 +50,11 @@ pub fn run(gigabytes: u64) -> Result<(), String> {
     look(directory.path(), gigabytes).map_err(said)?;
     let memory = meanwhile.memory.load(SeqCst) >> 10;
     println!("memory that belongs to no file: at most {memory} MiB");
-    if memory > MOST_MEMORY { Err(format!("more than {MOST_MEMORY} MiB of memory")) } else { Ok(()) }
+    if memory > MAX_MEMORY { Err(format!("more than {MAX_MEMORY} MiB of memory")) } else { Ok(()) }
 }
 
-/// One transaction for all rows, one that changes a column of every row, and one that is rolled back.
+/// One transaction for all rows, one that changes a column of every row, and one that is rolled
+/// back.
 fn grow(connection: &Connection, gigabytes: u64, meanwhile: &Meanwhile) -> rusqlite::Result<()> {
     let rows = gigabytes * ROWS_PER_GIGABYTE;
     let step = |name: &str, sql: &str| -> rusqlite::Result<()> {
@@ -83,7 +85,8 @@ fn keep_committing(directory: &Path, meanwhile: &Meanwhile) -> rusqlite::Result<
     Ok(())
 }
 
-/// Samples the memory that is the process's own: pages of mapped files are the system's to take back.
+/// Samples the memory that is the process's own: pages of mapped files are the system's to take
+/// back.
 fn watch(meanwhile: &Meanwhile) {
     while !meanwhile.over.load(SeqCst) {
         let status = std::fs::read_to_string("/proc/self/status").expect("a Linux system");

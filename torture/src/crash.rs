@@ -1,5 +1,5 @@
-//! A round of a crash test: writers, a reader, and in every other round somebody who makes checkpoints and collects garbage
-//! without a pause, in processes of their own, killed in the middle of it all.
+//! One round of a crash test. Writers, a reader and, in every other round, a process that
+//! checkpoints and collects garbage run concurrently and are killed.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -13,7 +13,7 @@ use maniac_sql_tests::dice::Dice;
 use crate::host::worker;
 use crate::ledger::{BRANCHES, check, damage};
 
-/// Who writes where: a branch of its own, and one that is also somebody else's.
+/// Each writer's own branch, and a branch that it shares with another writer.
 const WRITERS: [(&str, &str); 3] = [("main", "dev"), ("dev", "left"), ("left", "right")];
 /// Batches of a writer in a round lie this far apart from the next one's.
 const STRIDE: i64 = 1_000_000;
@@ -24,7 +24,7 @@ pub type Acknowledged = BTreeSet<(String, i64)>;
 pub struct Round<'a> {
     pub store: &'a Path,
     pub number: i64,
-    /// What starts the processes; empty for nothing in between.
+    /// The command that wraps the processes, or an empty list.
     pub wrapper: &'a [String],
     pub synchronous: &'a str,
     pub large: u64,
@@ -106,7 +106,8 @@ fn kill(child: &mut Child) {
     child.wait().expect("a child");
 }
 
-/// All that was acknowledged is there, on every branch, and everything is whole. Gives the number of batches.
+/// All that was acknowledged is there, on every branch, and everything is whole. Gives the number
+/// of batches.
 pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize {
     let found: Vec<_> = BRANCHES.iter().map(|branch| check(store, branch, what)).collect();
     assert_eq!(damage(store), "", "{what}");

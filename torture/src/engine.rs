@@ -1,4 +1,5 @@
-//! The two things that are compared: a store through the VFS, and a plain file, in one SQLite library.
+//! The two things that are compared: a store through the VFS, and a plain file, in one SQLite
+//! library.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +35,8 @@ impl Engine {
 /// Loads the extension into this process. It stays, and loading it again does nothing.
 pub fn load_extension() -> rusqlite::Result<()> {
     let connection = Connection::open_in_memory()?;
-    // SAFETY: the extension is ours, built from this checkout; loading is switched off again right after.
+    // SAFETY: the extension is ours, built from this checkout; loading is switched off again right
+    // after.
     #[allow(unsafe_code)]
     unsafe {
         connection.load_extension_enable()?;

@@ -1,5 +1,5 @@
-//! Processes that have SQLite in them, all driven in the same way: the command line, Python's module, apsw with a SQLite
-//! of its own, and a program in Rust.
+//! Processes that have SQLite in them, all driven in the same way: the command line, Python's
+//! module, apsw with a SQLite of its own, and a program in Rust.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -39,8 +39,8 @@ impl Host {
         Host::start_under(kind, directory, &[])
     }
 
-    /// A process that another program starts: the first of `wrapper`, with the rest and then the host's own command line
-    /// as its arguments. Not for the command line.
+    /// A process that another program starts: the first of `wrapper`, with the rest and then the
+    /// host's own command line as its arguments. Not for the command line.
     pub fn start_under(kind: HostKind, directory: &Path, wrapper: &[&str]) -> Host {
         let tools = Tools::find();
         let root = tools::workspace_root();
@@ -162,7 +162,8 @@ fn text(value: &Value) -> String {
 
 /// The program that the tests start to do things in other processes.
 pub fn worker() -> PathBuf {
-    // Beside the directory of the test that is running: cargo names it for tests only, not for a library.
+    // Beside the directory of the test that is running: cargo names it for tests only, not for a
+    // library.
     let test = std::env::current_exe().expect("a test knows its own file");
     test.parent().and_then(Path::parent).expect("deps/ lies in the build directory").join("torture-worker")
 }

@@ -1,8 +1,9 @@
 //! What crash tests write, and how they know that all of it is there.
 //!
-//! Every transaction is a batch: a row that names it, rows that it must come with, and a transfer between two accounts of
-//! the same branch. Some transactions do so on two branches at once. A writer says on its output which batches were
-//! acknowledged, each with its branch; the test compares after the crash.
+//! Every transaction is a batch: a row that names it, rows that it must come with, and a transfer
+//! between two accounts of the same branch. Some transactions do so on two branches at once. A
+//! writer says on its output which batches were acknowledged, each with its branch; the test
+//! compares after the crash.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -46,7 +47,8 @@ fn open_uri(uri: &str) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-/// A store with the accounts and, for the others, branches of `main`. Small pages: a large transaction has many.
+/// A store with the accounts and, for the others, branches of `main`. Small pages: a large
+/// transaction has many.
 pub fn prepare(store: &Path) -> rusqlite::Result<()> {
     let connection = open(store, "main")?;
     connection.execute_batch(&format!(
@@ -72,7 +74,7 @@ pub struct Writer<'a> {
     pub synchronous: &'a str,
     /// One transaction in so many is large.
     pub large: u64,
-    /// In an encrypted store, the data key changes behind one transaction in so many; 0 for never.
+    /// In an encrypted store, the data key changes after one transaction in so many; 0 for never.
     pub rekeys: u64,
 }
 
@@ -85,7 +87,8 @@ impl Writer<'_> {
     fn write(&self) -> rusqlite::Result<()> {
         let mut dice = Dice::seeded(self.first as u64);
         let alone = open(self.store, self.branch)?;
-        // SQLite commits on several databases in three ways; it depends on the first one of a connection.
+        // SQLite commits on several databases in three ways; it depends on the first one of a
+        // connection.
         let plain = self.store.with_file_name(format!("{}-beside.db", self.branch));
         let (both, first) = match dice.below(3) {
             0 => (open(self.store, self.branch)?, "main"),

@@ -1,8 +1,9 @@
 //! A machine that stops: of what was written and not synced, some is on the disk and some is not.
 //!
-//! It works from the notes that the shim has taken (`faults/src/notes.rs`). First everything that was not synced is taken
-//! back, newest first; then, oldest first, each piece of at most 4 KiB comes back or does not, as the dice fall. A new name
-//! that its directory's fsync has not made lasting may go back to the old one.
+//! It works from the notes that the shim has taken (`faults/src/notes.rs`). First everything that
+//! was not synced is taken back, newest first; then, oldest first, each piece of at most 4 KiB
+//! comes back or does not, as the dice fall. A new name that its directory's fsync has not made
+//! lasting may go back to the old one.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -24,18 +25,18 @@ enum Note {
 
 /// What happened to the store.
 #[derive(Debug, Default)]
-pub struct Losses {
+pub struct TruncationCount {
     /// Changes that were not synced when the machine stopped.
     pub unsynced: usize,
     /// Pieces of them that are gone.
     pub lost: usize,
 }
 
-/// Stops the machine. Nobody may have the store open. `HEAD` is memory between processes: it is taken away, or, as after
-/// a crash that kept it, belongs to another boot.
-pub fn stop(store: &Path, notes: &Path, dice: &mut Dice) -> Losses {
+/// Stops the machine. Nobody may have the store open. `HEAD` is memory between processes: it is
+/// taken away, or, as after a crash that kept it, belongs to another boot.
+pub fn stop(store: &Path, notes: &Path, dice: &mut Dice) -> TruncationCount {
     let notes = parse(&fs::read(notes).unwrap_or_default());
-    let mut losses = Losses::default();
+    let mut losses = TruncationCount::default();
     let unsynced = unsynced(&notes);
     losses.unsynced = unsynced.len();
     let places = places(&notes);
@@ -108,7 +109,8 @@ fn places(notes: &[Note]) -> HashMap<usize, PathBuf> {
     places
 }
 
-/// The changes that no later fsync of the same file, or for names of its directory, has put on disk. `HEAD` apart.
+/// The changes that no later fsync of the same file, or for names of its directory, has put on
+/// disk. `HEAD` apart.
 fn unsynced(notes: &[Note]) -> Vec<usize> {
     let places = places(notes);
     let mut synced: Vec<&Path> = Vec::new();

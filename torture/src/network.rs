@@ -16,7 +16,7 @@ fn ip(arguments: &str) -> Result<(), String> {
     if ran.status.success() { Ok(()) } else { Err(complaint()) }
 }
 
-/// What a machine's card would have.
+/// Returns the MAC address of a machine.
 fn hardware(machine: usize) -> String {
     format!("02:00:00:00:00:{machine:02x}")
 }
@@ -52,7 +52,8 @@ impl Network {
         format!("10.77.0.{machine}")
     }
 
-    /// Where machines send what is for each other. What goes to a card that nobody has is lost, and nobody is told.
+    /// Sets the MAC address to which one machine sends packets for another. Packets to an unused
+    /// address are dropped silently.
     fn route(&self, from: usize, to: usize, card: usize) -> Result<(), String> {
         let (namespace, address, card) = (self.namespace(from), Network::address(to), hardware(card));
         ip(&format!("-n {namespace} neighbour replace {address} lladdr {card} dev card nud permanent"))

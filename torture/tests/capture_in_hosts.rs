@@ -1,5 +1,6 @@
-//! What is captured doesn't depend on the SQLite that wrote it: the same statements in the command line, in Python's
-//! module, in apsw with its own newer SQLite and in a program in Rust leave the same changes behind.
+//! What is captured doesn't depend on the SQLite that wrote it: the same statements in the command
+//! line, in Python's module, in apsw with its own newer SQLite and in a program in Rust leave the
+//! same changes behind.
 
 use std::process::Command;
 
@@ -54,9 +55,9 @@ const HISTORY: &[&str] = &[
 /// What each function tells of the history. Times are the hosts' own.
 const ASKED: &[&str] = &[
     "SELECT maniac_head()",
-    "SELECT version, \"table\", op, key, old, new, shadow_of FROM maniac_changes",
+    "SELECT version, table_name, op, key, old, new, shadow_of FROM maniac_changes",
     "SELECT version, kind, tables, rows FROM maniac_log",
-    "SELECT \"table\", op, key, old, new FROM maniac_diff(9) WHERE \"table\" <> 'sqlite_schema'",
+    "SELECT table_name, op, key, old, new FROM maniac_diff(9) WHERE table_name <> 'sqlite_schema'",
     "SELECT hex(maniac_changeset(0, maniac_head()))",
     "SELECT hex(maniac_changeset(l.version - 1, l.version)) FROM maniac_log AS l WHERE l.version > 0",
 ];

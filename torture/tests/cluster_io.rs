@@ -70,11 +70,11 @@ fn far_apart(count: usize, directory: &Path) -> Option<(Vec<Node>, Network)> {
     };
     let mut nodes: Vec<Node> = (1..=count).map(node).collect();
     nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
-    unite(&mut nodes, &format!(r#"{STEADY}, "certificate": "by-ca.pem", "key": "by-ca.key", "authority": "ca.pem""#));
+    unite(&mut nodes, &format!(r#"{STEADY}, "tls_cert": "by-ca.pem", "tls_key": "by-ca.key", "tls_ca": "ca.pem""#));
     Some((nodes, network))
 }
 
-/// A node that stands still answers nothing, while its machine takes what comes.
+/// A node that is frozen answers nothing, while its machine takes what comes.
 #[test]
 fn a_batch_goes_to_another_machine_before_the_last_is_answered() {
     const BYTES: u64 = 10_000;

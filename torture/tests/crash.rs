@@ -1,5 +1,6 @@
-//! Writers on several branches and a reader are killed, again and again. Every acknowledged transaction is there, none in
-//! part, and no reader has ever seen one in part. Every other store is encrypted, and its data key changes meanwhile.
+//! Writers on several branches and a reader are killed, again and again. Every acknowledged
+//! transaction is there, none in part, and no reader has ever seen one in part. Every other store
+//! is encrypted, and its data key changes meanwhile.
 //!
 //! `MANIAC_ROUNDS` sets the number of rounds; `make torture` asks for a thousand.
 

@@ -1,7 +1,9 @@
-//! Every call that changes a file fails once: with a full disk, a broken one, a write cut short. The transaction fails
-//! with the right code, nothing of it is there, and the store goes on, in the same process and in the next one.
+//! Every call that changes a file fails once: with a full disk, a broken one, a write cut short.
+//! The transaction fails with the right code, nothing of it is there, and the store continues, in
+//! the same process and in the next one.
 //!
-//! `MANIAC_STRIDE=1` takes each call; by default it is one in four, and not the same ones in each test.
+//! `MANIAC_STRIDE=1` takes each call; by default it is one in four, and not the same ones in each
+//! test.
 
 use std::path::Path;
 
@@ -16,7 +18,8 @@ const FULL: i32 = 13;
 const IOERR: i32 = 10;
 const CANTOPEN: i32 = 14;
 
-/// Statements that commit once each; each puts a number into a table of its branch, and some pages beside it.
+/// Statements that commit once each; each puts a number into a table of its branch, and some pages
+/// beside it.
 const WORKLOAD: &[&str] = &[
     "CREATE TABLE log(n INTEGER PRIMARY KEY, filler)",
     "INSERT INTO log VALUES (1, zeroblob(100))",
@@ -140,7 +143,7 @@ fn run(n: u64, counted: u64, fault: Fault, level: &str, encrypted: bool) -> bool
     faults.failed() > 0
 }
 
-/// `first`: with which call to begin, so that the tests don't all pass over the same ones.
+/// `first`: with which call to begin, so that the tests don't all skip the same ones.
 fn every_call(first: u64, encrypted: bool, counted: u64, fault: Fault, level: &str) {
     const STRIDE: u64 = 4;
     let failures = strided(STRIDE, first).take_while(|n| run(*n, counted, fault, level, encrypted)).count() as u64;
@@ -175,6 +178,6 @@ fn a_broken_disk_below_an_encrypted_store() {
 
 /// SQLite itself takes less care of several databases with OFF.
 #[test]
-fn a_broken_disk_that_nobody_waits_for() {
+fn a_broken_disk_without_synchronous_commits() {
     every_call(5, false, WRITES, Fault { errno: EIO, persistent: false, short: false }, "OFF");
 }

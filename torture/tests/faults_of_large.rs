@@ -1,5 +1,6 @@
-//! Writes fail in the middle of a transaction that is too large for memory: the file that its old pages are set aside in, the
-//! one that its new pages spill to, the segment that it becomes. Nothing of it is there afterwards, and the next one works.
+//! Writes fail in the middle of a transaction that is too large for memory: the file that its old
+//! pages are set aside in, the one that its new pages spill to, the segment that it becomes.
+//! Nothing of it is there afterwards, and the next one works.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_torture::engine::scratch;
@@ -10,8 +11,8 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 const FULL: i32 = 13;
 const IOERR: i32 = 10;
 
-/// About a page each: more than the 16 MiB of a journal that are kept in memory, and, with the new ones, more than the
-/// 64 MiB of a transaction.
+/// About a page each: more than the 16 MiB of a journal that are kept in memory, and, with the new
+/// ones, more than the 64 MiB of a transaction.
 const OLD_ROWS: u32 = 6_000;
 const NEW_ROWS: u32 = 15_000;
 
@@ -67,7 +68,7 @@ fn a_transaction_larger_than_memory() {
     host = connect();
     let parts = 12;
     for part in 0..parts {
-        // A write that was cut short is tried again, and fails only when the disk has not recovered.
+        // A write that was cut short is retried, and fails only when the disk has not recovered.
         let (persistent, short) = [(false, false), (true, false), (true, true)][dice.below(3) as usize];
         let fault = Fault { errno: if part % 2 == 0 { ENOSPC } else { EIO }, persistent, short };
         // The first and the last calls, and some of each part in between.
@@ -95,7 +96,7 @@ fn a_transaction_larger_than_memory() {
 }
 
 #[test]
-fn garbage_goes_from_a_disk_that_has_no_room_for_a_checkpoint() {
+fn gc_succeeds_without_space_for_a_checkpoint() {
     let directory = scratch();
     let faults = Faults::new(directory.path(), "shop.maniac");
     let wrapper = faults.wrapper();

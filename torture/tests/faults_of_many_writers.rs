@@ -1,5 +1,6 @@
-//! Calls fail while five processes write to two branches: each builds on commits of others that are not on disk yet, and
-//! waits for fsyncs that may be another's, and some collect garbage. What was acknowledged is there, and nothing else.
+//! Calls fail while five processes write to two branches: each builds on commits of others that are
+//! not on disk yet, and waits for fsyncs that may be another's, and some collect garbage. What was
+//! acknowledged is there, and nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -56,7 +57,7 @@ fn check(directory: &Path, branch: &str, done: &BTreeSet<u64>, what: &str) {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_and_nothing_else() {
+fn exactly_the_acknowledged_commits_survive() {
     let mut dice = Dice::new("faults_of_many_writers", 9);
     let (mut acknowledged, mut refused) = (0, 0);
     for round in 0..rounds() {

@@ -1,5 +1,6 @@
-//! Every call that changes a file fails once while a transaction over two branches commits, in each way that SQLite has of
-//! committing several databases: the transaction is there on both branches, or, with an error, on none.
+//! Every call that changes a file fails once while a transaction over two branches commits, in each
+//! way that SQLite has of committing several databases: the transaction is there on both branches,
+//! or, with an error, on none.
 
 use std::path::Path;
 

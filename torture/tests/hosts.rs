@@ -1,4 +1,5 @@
-//! Hosts of every kind work on one store at once: the command line, Python's module, apsw with its own SQLite, Rust.
+//! Hosts of every kind work on one store at once: the command line, Python's module, apsw with its
+//! own SQLite, Rust.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_torture::engine::scratch;
@@ -119,7 +120,8 @@ fn a_child_of_a_fork_gets_an_error_and_harms_nobody() {
         }
         let reason = hosts[0].value("SELECT maniac_last_error()");
         assert!(reason.contains("before this process forked; open it again"), "{kind:?}: {reason}");
-        // The parent's transaction is still open: the child may not let go of its lock, not even when it closes.
+        // The parent's transaction is still open: the child may not release its lock, not even when
+        // it closes.
         hosts[0].open(STORE).unwrap();
         let error = hosts[1].run("BEGIN IMMEDIATE").unwrap_err();
         assert!(is(&error, BUSY), "{kind:?}: {error:?}");

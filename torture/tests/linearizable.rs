@@ -1,9 +1,8 @@
-//! Clients of three nodes, while processes are killed, machines stand still, disks are slow or full, and the network loses what
-//! one sends to another: all that they were told can be explained by one transaction after the other, each between its call and
-//! its answer. Local reads are of one snapshot, which may be an older one.
+//! Checks that the histories of clients of three nodes are linearizable under kills, freezes, slow
+//! or full disks and one-way partitions. Local reads must see one snapshot, which may be stale.
 //!
-//! `MANIAC_SEED` decides what happens, `MANIAC_ROUNDS` how often. Network namespaces need root:
-//! without them it is skipped, unless rounds were asked for.
+//! `MANIAC_SEED` chooses the faults, and `MANIAC_ROUNDS` their number. Network namespaces need
+//! root. Without them the test is skipped, unless rounds were requested.
 
 use std::process::Command;
 use std::sync::Mutex;
@@ -24,7 +23,7 @@ const NODES: usize = 3;
 const CLIENTS: usize = 6;
 const PORT: u16 = 5001;
 /// The checker gives up then, which is a failure too.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 type Registers = [i64; 3];
 
@@ -61,13 +60,13 @@ fn operation(client: usize, transaction: Transaction, call_time: i64, return_tim
 }
 
 #[test]
-fn the_checker_finds_what_cannot_be() {
+fn the_checker_detects_violations() {
     let write = Transaction { read: None, write: Some((0, 1)) };
     let read = |value| Transaction { read: Some([value, 0, 0]), write: None };
     let history = |first, second| {
         [operation(0, write.clone(), 0, 10), operation(1, read(first), 2, 4), operation(2, read(second), 5, 7)]
     };
-    let is_fine = |first, second| check_operations_timeout(&history(first, second), PATIENCE) == CheckResult::Ok;
+    let is_fine = |first, second| check_operations_timeout(&history(first, second), TIMEOUT) == CheckResult::Ok;
     assert_eq!([is_fine(0, 0), is_fine(0, 1), is_fine(1, 1), is_fine(1, 0)], [true, true, true, false]);
 }
 
@@ -75,7 +74,7 @@ fn the_checker_finds_what_cannot_be() {
 struct History {
     start: Instant,
     done: Mutex<Vec<Operation<Store>>>,
-    /// Writes whose end nobody has heard, and those that were refused.
+    /// Writes with an unknown outcome, and writes that were refused.
     open: Mutex<Vec<Operation<Store>>>,
     refused: Mutex<Vec<i64>>,
     last: AtomicI64,
@@ -92,7 +91,8 @@ fn registers(rows: &[Vec<Value>]) -> Registers {
 
 const READ: &str = "SELECT v FROM r ORDER BY k";
 
-/// The registers as the node has them, by several statements of one transaction, between which others commit.
+/// The registers as the node has them, by several statements of one transaction, between which
+/// others commit.
 fn read_one_by_one(session: &mut Session) -> Result<Registers, Failure> {
     session.run("PRAGMA maniac_read = 'local'; BEGIN")?;
     let read = (0..3).map(|register| {
@@ -186,7 +186,7 @@ fn signal(name: &str, processes: &[u32]) {
 }
 
 #[test]
-fn every_history_has_an_order() {
+fn every_history_is_linearizable() {
     let network = match Network::new(NODES) {
         Ok(network) => network,
         Err(reason) if std::env::var_os("MANIAC_ROUNDS").is_some() => panic!("no network namespaces: {reason}"),
@@ -205,12 +205,12 @@ fn every_history_has_an_order() {
         node.address = format!("{}:{PORT}", Network::address(n));
         node
     };
-    let settings = r#", "timeout_ms": 1500, "certificate": "by-ca.pem", "key": "by-ca.key", "authority": "ca.pem""#;
+    let settings = r#", "timeout": "1500 ms", "tls_cert": "by-ca.pem", "tls_key": "by-ca.key", "tls_ca": "ca.pem""#;
     let mut nodes: Vec<Node> = (1..=NODES).map(node).collect();
     let tables = "CREATE TABLE r(k INTEGER PRIMARY KEY, v); INSERT INTO r VALUES (0, 0), (1, 0), (2, 0); \
                   CREATE TABLE log(v); CREATE TRIGGER note AFTER UPDATE ON r BEGIN INSERT INTO log VALUES (new.v); END";
     nodes[0].session.run(tables).unwrap();
-    // The time-outs are so short that a machine which stalls may exceed them, or change the leader.
+    // The timeouts are so short that a machine which stalls may exceed them, or change the leader.
     let (first, mut pause) = (nodes[0].address.clone(), pauses("a cluster"));
     for n in 0..NODES {
         while let Err(error) = nodes[n].try_start((n > 0).then_some(&first), settings) {
@@ -287,7 +287,7 @@ fn every_history_has_an_order() {
         }
     });
 
-    // What nobody was told the end of is there, or not; from now on that does not change.
+    // From now on, each write with an unknown outcome is definitely committed or not.
     let reader = &mut nodes[0].session;
     let mut pause = pauses("a linearizable read");
     while reader.run("PRAGMA maniac_read = 'linearizable'; UPDATE r SET v = v WHERE k = 9").is_err() {
@@ -306,5 +306,5 @@ fn every_history_has_an_order() {
         open.len(),
         done.len() - told
     );
-    assert_eq!(check_operations_timeout(&done, PATIENCE), CheckResult::Ok);
+    assert_eq!(check_operations_timeout(&done, TIMEOUT), CheckResult::Ok);
 }

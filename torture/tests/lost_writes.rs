@@ -1,6 +1,7 @@
-//! The machine stops while writers are at work: of what no fsync has covered, some is lost. Every transaction that was
-//! acknowledged with `synchronous=FULL` is there, on all its branches; no transaction is there in part; and the store
-//! opens, and takes new ones. Every other store is encrypted.
+//! The machine stops while writers are at work: of what no fsync has covered, some is lost. Every
+//! transaction that was acknowledged with `synchronous=FULL` is there, on all its branches; no
+//! transaction is there in part; and the store opens, and takes new ones. Every other store is
+//! encrypted.
 //!
 //! `MANIAC_ROUNDS` sets the number of rounds.
 
@@ -71,13 +72,13 @@ fn nothing_is_left_over(store: &Path) {
 }
 
 #[test]
-fn what_was_acknowledged_with_full_survives_the_machine() {
+fn full_commits_survive_a_power_loss() {
     let (acknowledged, lost) = stop_again_and_again("FULL", 11);
     assert!(acknowledged > 0 && lost > 0, "a machine that loses nothing proves nothing");
 }
 
 #[test]
-fn with_normal_and_off_what_is_left_is_whole() {
+fn normal_and_off_lose_only_whole_commits() {
     for (synchronous, seed) in [("NORMAL", 12), ("OFF", 13)] {
         let (_, lost) = stop_again_and_again(synchronous, seed);
         assert!(lost > 0, "a machine that loses nothing proves nothing");

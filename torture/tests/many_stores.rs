@@ -1,4 +1,5 @@
-//! A process opens and closes many stores, and has then what it had before: memory, open files, threads.
+//! A process opens and closes many stores, and has then what it had before: memory, open files,
+//! threads.
 //!
 //! `MANIAC_ROUNDS` sets how many there are; `make torture` asks for a thousand.
 
@@ -23,7 +24,8 @@ impl Used {
     }
 }
 
-/// Writes to a store, has it tended, reads it by a second connection, and closes it. One in three is encrypted.
+/// Writes to a store, has it tended, reads it by a second connection, and closes it. One in three
+/// is encrypted.
 fn use_store(directory: &std::path::Path, n: usize) -> rusqlite::Result<()> {
     let key = if n.is_multiple_of(3) {
         "&keyfile=".to_owned() + &directory.join("key").display().to_string()

@@ -1,5 +1,5 @@
-//! Sixteen processes write to one branch. Transfers between accounts never change their sum, whatever dies; what was
-//! acknowledged is there; everybody is served, in the order of asking.
+//! Sixteen processes write to one branch. Transfers between accounts never change their sum,
+//! whatever dies; what was acknowledged is there; everybody is served, in the order of asking.
 
 use std::path::Path;
 use std::process::Command;
@@ -69,7 +69,7 @@ fn transfer(host: &Mutex<Host>, writer: usize, count: u64, level: &str, dice: &m
 }
 
 #[test]
-fn the_sum_never_wavers_and_everybody_is_served() {
+fn the_sum_is_constant_and_no_writer_starves() {
     let mut dice = Dice::new("many_writers", 11);
     for round in 0..rounds() {
         let directory = scratch();
@@ -130,7 +130,7 @@ fn the_sum_never_wavers_and_everybody_is_served() {
     }
 }
 
-/// How many wait, as `HEAD` tells.
+/// Returns the number of queued writers according to `HEAD`.
 fn queued(directory: &Path) -> u32 {
     let head = std::fs::read(directory.join("bank.maniac/HEAD")).unwrap();
     u32::from_le_bytes(head[216..220].try_into().unwrap())
@@ -157,10 +157,10 @@ fn served() -> String {
     first.value("SELECT group_concat(writer) FROM (SELECT writer FROM served ORDER BY n)")
 }
 
-/// A writer that gets no processor within 5 ms of its turn is passed over, so a busy machine may need several attempts. By
-/// chance, one of them has the right order once in 40,320 times.
+/// A writer that gets no processor within 5 ms of its turn is skipped, so a busy machine may need
+/// several attempts. By chance, one of them has the right order once in 40,320 times.
 #[test]
-fn who_waits_first_is_served_first() {
+fn writers_are_served_in_arrival_order() {
     assert!((0..20).map(|_| served()).inspect(|order| println!("{order}")).any(|order| order == "0,1,2,3,4,5,6,7"));
 }
 
@@ -186,9 +186,10 @@ fn without_a_timeout_busy_comes_at_once_and_leaves_no_trace() {
     patient.run("INSERT INTO ledger VALUES ('patient', 1)").unwrap();
 }
 
-/// Where the first database is not a store, SQLite sleeps in another VFS: such a writer polls, beside others who queue.
+/// Where the first database is not a store, SQLite sleeps in another VFS: such a writer polls,
+/// beside others who queue.
 #[test]
-fn whoever_polls_is_served_beside_those_who_queue() {
+fn polling_writers_do_not_starve() {
     let directory = scratch();
     drop(bank(directory.path()));
     let over = AtomicBool::new(false);
@@ -219,7 +220,8 @@ fn whoever_polls_is_served_beside_those_who_queue() {
     });
 }
 
-/// A transaction that read first is stale when somebody else has committed; one that begins with BEGIN IMMEDIATE is not.
+/// A transaction that read first is stale when another client has committed; one that begins with
+/// BEGIN IMMEDIATE is not.
 #[test]
 fn reading_first_makes_stale() {
     let directory = scratch();

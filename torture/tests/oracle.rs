@@ -1,6 +1,7 @@
 //! Long random sequences of statements give the same answers on a plain file and on a store.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use maniac_torture::oracle::run_case;
 

@@ -1,7 +1,8 @@
-//! Whatever is kept of a store's past is what it was: branches, tags and versions answer as copies of plain files do that
-//! took the same statements.
+//! Whatever is kept of a store's past is what it was: branches, tags and versions answer as copies
+//! of plain files do that took the same statements.
 //!
-//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long each is.
+//! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
+//! each is.
 
 use maniac_torture::oracle::run_past;
 
@@ -10,7 +11,7 @@ fn number(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn the_past_is_what_it_was() {
+fn retained_versions_never_change() {
     let (first, cases, steps) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", 6), number("MANIAC_STEPS", 300));
     println!("past: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
     let mut done = 0;
@@ -20,13 +21,15 @@ fn the_past_is_what_it_was() {
     println!("{done} steps");
 }
 
-/// A version gets a tag while the process still reads it by a checkpoint that has gone, whose packs were sealed anew since.
+/// A version gets a tag while the process still reads it by a checkpoint that has gone, whose packs
+/// were re-encrypted since.
 #[test]
-fn a_version_is_kept_from_packs_that_were_sealed_anew() {
+fn a_version_is_kept_from_packs_that_were_reencrypted() {
     run_past(620, 300).unwrap();
 }
 
-/// One branch has a chunk that another one's builds on, and nothing else needs the pack with its other pages.
+/// One branch has a chunk that another one's builds on, and nothing else needs the pack with its
+/// other pages.
 #[test]
 fn a_pack_stays_for_a_chunk_that_is_also_a_base() {
     run_past(978, 300).unwrap();

@@ -1,7 +1,9 @@
-//! A store where nothing can be written: every kind of host reads it, and says clearly that it cannot write.
+//! A store where nothing can be written: every kind of host reads it, and says clearly that it
+//! cannot write.
 //!
-//! Two ways to get there: a bind mount that is read-only, in a mount namespace of the host's own, which needs
-//! privileges, and permissions, which bind everybody but root. What cannot be had is said, and the other way tested.
+//! Two ways to get there: a bind mount that is read-only, in a mount namespace of the host's own,
+//! which needs privileges, and permissions, which bind everybody but root. What cannot be had is
+//! said, and the other way tested.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -36,7 +38,7 @@ fn store(directory: &Path) -> Host {
     let mut writer = Host::start(HostKind::Rust, directory);
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     writer.run("CREATE TABLE t(x)").unwrap();
-    // Some of it is at rest, and some in the log.
+    // Some of it is checkpointed, and some in the log.
     writer.run("INSERT INTO t VALUES (1), (2)").unwrap();
     writer.run("SELECT maniac_checkpoint()").unwrap();
     writer.run("INSERT INTO t VALUES (3)").unwrap();
@@ -95,7 +97,7 @@ fn a_reader_follows_a_live_writer() {
 }
 
 #[test]
-fn nobody_else_needs_to_be_there() {
+fn a_reader_needs_no_writer() {
     let directory = tempfile::tempdir().unwrap();
     drop(store(directory.path()));
     let head = directory.path().join("shop.maniac/HEAD");
@@ -115,9 +117,10 @@ fn nobody_else_needs_to_be_there() {
     assert!(!head.exists(), "a reader has written");
 }
 
-/// What a writer has promised in `HEAD` holds where and while it was running. A reader that finds none reads the log.
+/// What a writer has promised in `HEAD` holds where and while it was running. A reader that finds
+/// none reads the log.
 #[test]
-fn a_reader_without_a_head_follows_whoever_writes_later() {
+fn a_reader_without_a_head_file_follows_later_writers() {
     let directory = tempfile::tempdir().unwrap();
     drop(store(directory.path()));
     let copied = directory.path().join("copy");

@@ -1,4 +1,4 @@
-//! The clients that ask: a process of `analysts.py`, told what to do line by line.
+//! The analytical clients: a process of `analysts.py` that reads one command per line.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -87,7 +87,8 @@ impl Analysts {
         self.ask(&format!("ask {clients} {}", time.as_millis()))?.iter().map(answer).collect()
     }
 
-    /// Stops the process or lets it go on, so that what a system does in the background falls into its own turns.
+    /// Stops the process or lets it continue, so that what a system does in the background falls
+    /// into its own turns.
     pub fn set_stopped(&self, stopped: bool) -> Outcome<()> {
         Ok(kill_process(Pid::from_child(&self.process), if stopped { Signal::STOP } else { Signal::CONT })?)
     }

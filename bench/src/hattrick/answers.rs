@@ -42,8 +42,8 @@ impl Answers {
     }
 }
 
-/// Fails unless SQLite gives each answer too, at the version of the store that has just the transactions which it shows. `filled` is
-/// the version before the first of them.
+/// Fails unless SQLite gives each answer too, at the version of the store that has just the
+/// transactions which it shows. `filled` is the version before the first of them.
 pub fn check_at_their_versions(system: &System, directory: &Path, filled: u64, answers: &[&Answer]) -> Outcome<()> {
     let check = |answer: &&Answer| -> Outcome<()> {
         let version = filled + answer.seen.iter().sum::<u64>();

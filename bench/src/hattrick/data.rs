@@ -1,5 +1,5 @@
-//! The data: the Star Schema Benchmark's tables with HATtrick's additions, made in SQL and the same at every run. Money is in
-//! cents, so that every system gives the same answers.
+//! The data: the Star Schema Benchmark's tables with HATtrick's additions, made in SQL and the same
+//! at every run. Money is in cents, so that every system gives the same answers.
 
 use maniac_sql_tests::dice::Dice;
 use rusqlite::Connection;
@@ -17,7 +17,8 @@ pub struct Size {
 }
 
 impl Size {
-    /// The benchmark's proportions. Scale factor 1 has 1.5 million orders, of four lines on average.
+    /// The benchmark's proportions. Scale factor 1 has 1.5 million orders, of four lines on
+    /// average.
     pub fn of(orders: u64) -> Self {
         let part = |at_one: u64| (at_one * orders / 1_500_000).max(100);
         Self { orders, customers: part(30_000), suppliers: part(2_000), parts: part(200_000) }

@@ -1,5 +1,6 @@
-//! HATtrick (Milkai et al., SIGMOD 2022): clients that write and clients that ask, beside each other and alone, and how old the
-//! answers are. Its tables are the Star Schema Benchmark's, its transactions like those of TPC-C.
+//! HATtrick (Milkai et al., SIGMOD 2022): clients that write and clients that ask, beside each
+//! other and alone, and how old the answers are. Its tables are the Star Schema Benchmark's, its
+//! transactions like those of TPC-C.
 
 mod analysts;
 mod answers;
@@ -23,13 +24,13 @@ use crate::{Outcome, scale};
 
 /// Scale factor 1.
 const ORDERS: u64 = 1_500_000;
-/// The systems take turns so often, since the speed of a machine drifts.
+/// The systems alternate for this many rounds, because the speed of a machine drifts.
 const ROUNDS: usize = 3;
 /// At each point, in each round.
 const MILLISECONDS: u64 = 2_500;
 /// The balanced point takes so many times as long, since its ages make percentiles.
 const LONGER: u32 = 3;
-/// And so many times as long a writer works in front of each turn, unmeasured.
+/// The unmeasured warm-up before each round, as a multiple of the measured time.
 const WARM_UP: u32 = 2;
 
 /// Clients that write, and that ask.

@@ -1,5 +1,5 @@
-//! The thirteen queries of the Star Schema Benchmark (O'Neil et al., 2009), ordered by their groups so that answers can be
-//! compared.
+//! The thirteen queries of the Star Schema Benchmark (O'Neil et al., 2009), ordered by their groups
+//! so that answers can be compared.
 
 use super::data::WRITERS;
 
@@ -82,7 +82,8 @@ pub fn queries() -> Vec<String> {
     QUERIES.iter().map(query).collect()
 }
 
-/// The query with the last transaction of each writer that it saw in front, in one statement and so of one moment.
+/// The query with the last transaction of each writer that it saw in front, in one statement and so
+/// of one moment.
 pub fn with_freshness(query: &str) -> String {
     let seen: Vec<String> =
         (0..WRITERS).map(|client| format!("max(CASE client WHEN {client} THEN txn END) AS seen{client}")).collect();

@@ -8,11 +8,11 @@ pub struct System {
     pub name: &'static str,
     /// Where the writers commit.
     pub store: Engine,
-    /// What `analysts.py` asks in, and the file that it opens.
+    /// The engine that `analysts.py` queries, and the file that it opens.
     pub engine: (&'static str, &'static str),
     /// Its commands before the first question.
     pub commands: Vec<String>,
-    /// Brings what is asked up to date, while nobody writes.
+    /// The statement that brings the queried tables up to date after the writers have stopped.
     pub settle: String,
 }
 
@@ -65,16 +65,20 @@ pub fn systems() -> Vec<System> {
             native(""),
             &format!("CALL maniac_resume('shop'); {WAIT}; CALL maniac_pause('shop')"),
         ),
-        mirror("native mirror, batches of 100 ms", native(", batch_timeout_ms := 100"), WAIT),
+        mirror("native mirror, batches of 100 ms", native(", batch_interval := '100 ms'"), WAIT),
         mirror("native mirror", native(""), WAIT),
         mirror("native mirror, streaming", native(STREAMING), WAIT),
         mirror(
             "native mirror, batches of 100 ms and `maniac_wait`",
-            with(native(", batch_timeout_ms := 100"), &[format!("before {WAIT}")]),
+            with(native(", batch_interval := '100 ms'"), &[format!("before {WAIT}")]),
             WAIT,
         ),
         mirror("DuckLake mirror", lake("", "lake.shop"), WAIT),
-        mirror("tiered mirror, all rows hot", lake(", hot := '24 hours'", "shop"), WAIT),
-        mirror("tiered mirror, streaming, no row hot", lake(&format!(", hot := '0 seconds'{STREAMING}"), "shop"), WAIT),
+        mirror("tiered mirror, all rows hot", lake(", hot_for := '24 hours'", "shop"), WAIT),
+        mirror(
+            "tiered mirror, streaming, no row hot",
+            lake(&format!(", hot_for := '0 seconds'{STREAMING}"), "shop"),
+            WAIT,
+        ),
     ]
 }

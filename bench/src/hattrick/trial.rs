@@ -118,8 +118,8 @@ impl Trial {
         Ok(measured)
     }
 
-    /// Checks answers against SQLite's: those given under load where a store has their versions, and else new ones. Returns how
-    /// many were of the first kind.
+    /// Checks answers against SQLite's: those given under load where a store has their versions,
+    /// and else new ones. Returns how many were of the first kind.
     pub fn end(mut self) -> Outcome<usize> {
         let (system, directory) = (&self.system, self.directory.path());
         self.analysts.set_stopped(false)?;
@@ -141,7 +141,8 @@ impl Trial {
     }
 }
 
-/// Milliseconds from the first commit that an answer does not show to the query's begin; 0 if it shows all.
+/// Milliseconds from the first commit that an answer does not show to the query's begin; 0 if it
+/// shows all.
 fn age(answer: &Answer, writers: &[Writer]) -> f64 {
     let unseen = writers.iter().zip(&answer.seen).filter_map(|(writer, seen)| writer.commits.get(*seen as usize));
     unseen.map(|commit| answer.start.saturating_sub(*commit) as f64 / 1e6).fold(0.0, f64::max)

@@ -1,4 +1,5 @@
-//! The clients that write: HATtrick's mix of new orders with their payments (96 %) and questions for a customer's orders.
+//! The clients that write: HATtrick's mix of new orders with their payments (96 %) and questions
+//! for a customer's orders.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

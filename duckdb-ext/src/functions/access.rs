@@ -2,17 +2,15 @@
 
 use std::path::Path;
 
-use crate::error::{Error, Result};
-use crate::host::Args;
 use crate::instance::Instance;
-use crate::schema::quote_text;
 
-/// Returns the store that the first argument names, if DuckDB may read it and its `keyfile`.
-pub fn location(instance: &Instance, args: &Args, what: &str) -> Result<String> {
-    let location = args.text_at(0, what)?;
-    check(instance, &location)?;
-    args.text("keyfile").filter(|path| !path.is_empty()).map_or(Ok(()), |path| check(instance, &path))?;
-    Ok(location)
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{literal, sql};
+
+/// Fails unless DuckDB may read the store and its key file.
+pub fn check_store(instance: &Instance, location: &str, keyfile: Option<&str>) -> Result<()> {
+    check(instance, location)?;
+    keyfile.filter(|path| !path.is_empty()).map_or(Ok(()), |path| check(instance, path))
 }
 
 /// Fails unless DuckDB itself may read the path.
@@ -24,7 +22,7 @@ pub fn check(instance: &Instance, path: &str) -> Result<()> {
     // Buckets and clusters need the network and a cache directory.
     let resolved = Path::new(path).canonicalize().ok().filter(|_| !path.contains(':'));
     let probe = resolved.map(|path| if path.is_dir() { path.join("HEAD") } else { path });
-    let glob = |path: &str| session.run(&format!("FROM system.main.glob({})", quote_text(path))).is_ok();
+    let glob = |path: &str| session.run(&sql!("FROM system.main.glob({})", literal(path))).is_ok();
     match probe.as_deref().and_then(Path::to_str).is_some_and(glob) {
         true => Ok(()),
         false => Err(Error::input(format!(

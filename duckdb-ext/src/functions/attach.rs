@@ -4,73 +4,71 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access;
-use super::attached::{self, rows};
-use super::configured::Configured;
-use super::lake_half::{self, LakeHalf};
-use super::over::fork_of;
+use super::attach_config::AttachConfig;
+use super::base_mirror::fork_of;
+use super::lake_tier::{self, LakeTier};
 use super::progress::Progress;
+use super::reattach::{self, rows};
 use super::{limits, tier_rules};
-use crate::apply::{Applier, Choices};
-use crate::config::Document;
-use crate::config::unusable;
-use crate::error::{Error, Result};
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows, Session};
 use crate::instance::Instance;
-use crate::load::copy::Tally;
-use crate::mirror::{self, Half, Mirror, Settings};
-use crate::schema::{OnMismatch, Selection};
-use crate::source;
-use crate::target::tiering::Link;
-use crate::target::{MaintenanceChange, Target, new_owner};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Session};
+use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, TierRole};
+use maniac_model::config::Document;
+use maniac_model::config::stored_config_error;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{OnMismatch, Selection};
+use maniac_sink::tiered::TierLink;
+use maniac_sink::{MaintenanceChange, Target};
 
 pub static ATTACH: Function<Instance> = Function {
     name: "maniac_attach",
+    description: "Starts a mirror of a branch, and returns after the initial load.",
     parameters: &[
-        Parameter::Positional(Kind::Text),
+        Parameter::Positional("store", Kind::Text),
         Parameter::Named("schema", Kind::Text),
         Parameter::Named("lake", Kind::Text),
         Parameter::Named("database", Kind::Text),
         Parameter::Named("branch", Kind::Text),
-        Parameter::Named("over", Kind::Text),
+        Parameter::Named("base_mirror", Kind::Text),
         Parameter::Named("keyfile", Kind::Text),
         Parameter::Named("mode", Kind::Text),
         Parameter::Named("batch_size", Kind::Integer),
-        Parameter::Named("batch_timeout_ms", Kind::Integer),
+        Parameter::Named("batch_interval", Kind::Duration),
         Parameter::Named("tables", Kind::Texts),
-        Parameter::Named("exclude", Kind::Texts),
+        Parameter::Named("exclude_tables", Kind::Texts),
         Parameter::Named("on_mismatch", Kind::Text),
-        Parameter::Named("maintain_every_s", Kind::Integer),
-        Parameter::Named("keep_snapshots_s", Kind::Integer),
+        Parameter::Named("maintenance_interval", Kind::Duration),
+        Parameter::Named("snapshot_retention", Kind::Duration),
         Parameter::Named("direct_writes", Kind::Boolean),
         Parameter::Named("config", Kind::Text),
         Parameter::Named("resync", Kind::Boolean),
-        Parameter::Named("hot", Kind::Text),
-        Parameter::Named("warm", Kind::Text),
-        Parameter::Named("cold", Kind::Text),
-        Parameter::Named("age_by", Kind::Any),
-        Parameter::Named("warm_up", Kind::Any),
+        Parameter::Named("hot_for", Kind::Duration),
+        Parameter::Named("cold_after", Kind::Duration),
+        Parameter::Named("cold_path", Kind::Text),
+        Parameter::Named("age_column", Kind::Any),
+        Parameter::Named("keep_hot", Kind::Any),
         Parameter::Named("flush_rows", Kind::Integer),
-        Parameter::Named("flush_after", Kind::Text),
+        Parameter::Named("flush_interval", Kind::Duration),
         Parameter::Named("dirty_percent", Kind::Integer),
-        Parameter::Named("temperature", Kind::Text),
+        Parameter::Named("temperature_half_life", Kind::Duration),
         Parameter::Named("temperature_rows", Kind::Integer),
         Parameter::Named("temperature_weights", Kind::Any),
     ],
-    columns: &[("table", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
+    columns: &[("table_name", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
     is_long: |_, _| true,
     start: attach,
 };
 
-/// Attaches a mirror again as it was attached, and recopies its tables.
 pub static RESYNC: Function<Instance> = Function {
     name: "maniac_resync",
-    parameters: &[Parameter::Positional(Kind::Text)],
+    description: "Attaches a mirror again with the same arguments, and reloads its tables.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: ATTACH.columns,
     is_long: |_, _| true,
     start: |instance, args| {
         let mirror = instance
             .mirror(&args.text_at(0, "the mirror's name")?)
-            .map_err(|error| Error::input(format!("{error}, with resync := true")))?;
+            .map_err(|error| Error::with_kind(error.kind(), format!("{error}, with resync := true")))?;
         attach(instance, &mirror.arguments.wait().or(vec![("resync", Field::Boolean(true))]))
     },
 };
@@ -82,80 +80,90 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     args.text("config")
         .filter(|given| Document::is_path(given))
         .map_or(Ok(()), |path| access::check(instance, &path))?;
-    let mut configured = args.text("config").map(|given| Configured::read(&given)).transpose()?;
+    let mut configured = args.text("config").map(|given| AttachConfig::read(&given)).transpose()?;
     let given = match &configured {
-        Some(configured) => args.or(configured.of_key(configured.config.parameters())?),
+        Some(configured) => args.or(configured.locate_key(configured.config.parameters())?),
         None => args.clone(),
     };
     let args = &given;
-    let location = access::location(instance, args, "the store to mirror")?;
+    let location = args.text_at(0, "the store to mirror")?;
+    access::check_store(instance, &location, args.text("keyfile").as_deref())?;
     let settings = settings_of(args)?;
-    let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude") };
+    let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude_tables") };
     let on_mismatch = on_mismatch(args)?;
-    let branch = source::branch_of(&location, args.text("branch"))?;
-    let open = || source::open(&location, &branch, args.text("keyfile").as_deref());
+    let branch = maniac_source::branch_of(&location, args.text("branch"))?;
+    let open = || maniac_source::open(&location, &branch, args.text("keyfile").as_deref());
     let source = open()?;
     let schema = args.text("schema").unwrap_or_else(|| default_name(&location, &branch));
     if schema.is_empty() {
         return Err(Error::input(format!("{location} gives no name for the mirror: choose one with schema := '...'")));
     }
     let session = instance.sessions.lease()?;
-    let (target, link) = place(instance, &session, args, &schema)?;
-    let upkeep =
-        MaintenanceChange { every: args.seconds("maintain_every_s")?, keep: args.seconds("keep_snapshots_s")? };
-    if !target.lake && link.is_none() && (!upkeep.is_none() || args.boolean("direct_writes").is_some()) {
+    let (target, link) = resolve_target(&session, args, &schema)?;
+    let maintenance = MaintenanceChange {
+        every: args.seconds("maintenance_interval", Duration::ZERO)?,
+        keep: args.seconds("snapshot_retention", Duration::ZERO)?,
+    };
+    if !target.lake && link.is_none() && (!maintenance.is_none() || args.boolean("direct_writes").is_some()) {
         return Err(Error::input(
-            "maintain_every_s, keep_snapshots_s and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
+            "maintenance_interval, snapshot_retention and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
         ));
     }
     if let Some(configured) = &mut configured {
         configured.check(&session, &*source)?;
-        configured.of_key(limits::lower(&session, &configured.config.duckdb))?;
+        configured.locate_key(limits::lower(&session, &configured.config.duckdb))?;
     }
-    let config = configured.as_ref().map(Configured::stored);
+    let config = configured.as_ref().map(AttachConfig::stored);
     let identity = source.identity();
-    let over = args.text("over").map(|over| fork_of(instance, over, &identity, &target));
+    let over = args.text("base_mirror").map(|over| fork_of(instance, over, &identity, &target));
     let direct_writes = args.boolean("direct_writes");
-    let (low_lag, resync) = (settings.wants_low_lag(), args.flag("resync"));
-    let mut choices =
-        Choices { selection, on_mismatch, upkeep, direct_writes, low_lag, config, over, link: link.clone(), resync };
-    if let Some(mirror) = attached::find(instance, &schema, resync) {
-        let asked = attached::Asked { identity: &identity, target: &target, settings, choices: &choices };
-        let rows = attached::agreeing(&session, &mirror, args, &asked)?;
+    let resync = args.flag("resync");
+    let mut options = MirrorOptions {
+        selection,
+        on_mismatch,
+        maintenance,
+        direct_writes,
+        batching: settings,
+        config,
+        over,
+        link: link.clone(),
+        resync,
+    };
+    if let Some(mirror) = reattach::find(instance, &schema, resync) {
+        let request = reattach::Request { identity: &identity, target: &target, options: &options };
+        let rows = reattach::check_matches(&session, &mirror, args, &request)?;
         configured.map_or(Ok(()), |configured| configured.make_views(instance, &mirror))?;
         return Ok(rows);
     }
-    let new = |target: &Target, settings, source, half| {
-        let turn = target.lake.then(|| instance.sessions.lake(&target.catalog));
-        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, turn, half))
+    let new = |target: &Target, settings, source, tier_role| {
+        let lake_lock = target.lake.then(|| instance.sessions.lake(&target.catalog));
+        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, lake_lock, tier_role))
     };
-    let half = link.map(|link| -> Result<Half> {
-        let lake = new(&link.lake, lake_half::SETTINGS, open()?, Some(Half::Lake(link.clone())));
-        Ok(Half::Hot(link, lake))
+    let tier_role = link.map(|link| -> Result<TierRole> {
+        let lake = new(&link.lake, lake_tier::SETTINGS, open()?, Some(TierRole::Lake(link.clone())));
+        Ok(TierRole::Hot(link, lake))
     });
-    let mirror = new(&target, settings, source.clone(), half.transpose()?);
-    // What the mirror stores is omitted, because later calls may change it.
-    mirror.arguments.get_or_init(|| args.without(&["config", "over", "resync"]));
-    let mut taken = Taken::new(instance, &mirror)?;
-    let progress = |table: &str, tally: Arc<Tally>| mirror.copying(table, tally);
-    let shown = Progress::of(&mirror);
-    let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeHalf::new(lake)));
-    let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut choices, &progress));
-    let turn = mirror.turn.as_deref();
-    let attached =
-        attached.and_then(|()| Applier::attach(session, source, target, new_owner(), choices, turn, &progress));
-    let (applier, attached) = match &configured {
+    let mirror = new(&target, settings, source.clone(), tier_role.transpose()?);
+    // Omit the options that the mirror stores itself, because later calls may change them.
+    mirror.arguments.get_or_init(|| args.without(&["config", "base_mirror", "resync"]));
+    let mut reservation = NameReservation::new(instance, &mirror)?;
+    let progress = |table: &str, counter: Arc<CopyProgress>| mirror.copying(table, counter);
+    let progress_line = Progress::of(&mirror);
+    let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeTier::new(lake)));
+    let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut options, &progress));
+    let attached = attached.and_then(|()| maniac_mirror::attach(session, &mirror, options, &progress));
+    let (pipeline, attached) = match &configured {
         Some(configured) => attached.map_err(|error| configured.locate(error))?,
         None => attached?,
     };
-    drop(shown);
+    drop(progress_line);
     if configured.is_none() {
-        // What is stored with the mirror counts as far as the call doesn't say otherwise.
-        let stored = applier.config();
-        mirror.set(settings_of(&args.or(stored.kept_parameters().map_err(unusable)?))?);
-        limits::lower(&instance.sessions.lease()?, &stored.duckdb).map_err(unusable)?;
+        // The stored configuration supplies the options that the call omits.
+        let stored = pipeline.applier.config();
+        mirror.set_settings(settings_of(&args.or(stored.reattach_parameters().map_err(stored_config_error)?))?);
+        limits::lower(&instance.sessions.lease()?, &stored.duckdb).map_err(stored_config_error)?;
     }
-    let version = applier.version();
+    let version = pipeline.applier.version();
     let rows = rows(attached.clone(), version);
     mirror.update(|report| {
         report.widened = attached.iter().map(|table| table.copied.widened).sum();
@@ -163,10 +171,10 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         report.rejected = attached.iter().map(|table| table.copied.rejected).sum();
         report.failed = attached.iter().map(|table| table.copied.failed).sum();
     });
-    mirror::start(&instance.sessions, &mirror, applier)?;
-    taken.kept = true;
+    maniac_mirror::start(&instance.sessions, &mirror, pipeline)?;
+    reservation.kept = true;
     let started = lake.map_or(Ok(()), |(_, lake)| lake.start(instance));
-    let configure = |configured: Configured| {
+    let configure = |configured: AttachConfig| {
         configured.catch_up(&mirror, version)?;
         configured.make_views(instance, &mirror)
     };
@@ -179,10 +187,10 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(rows)
 }
 
-/// Where the mirror's name is to be, and the link to its lake if it is a tiered one.
-fn place(instance: &Instance, session: &Session, args: &Args, schema: &str) -> Result<(Target, Option<Arc<Link>>)> {
+/// Returns the catalog and schema of the mirror, and for a tiered mirror the link to its lake.
+fn resolve_target(session: &Session, args: &Args, schema: &str) -> Result<(Target, Option<Arc<TierLink>>)> {
     let (lake, database) = (args.text("lake"), args.text("database"));
-    let Some(rules) = tier_rules::rules(instance, args)? else {
+    let Some(rules) = tier_rules::rules(args)? else {
         return Ok((Target::find(session, lake.as_deref(), database.as_deref(), schema)?, None));
     };
     let lake = Target::find(session, lake.as_deref(), None, schema)?;
@@ -192,49 +200,46 @@ fn place(instance: &Instance, session: &Session, args: &Args, schema: &str) -> R
         return Err(Error::input(message));
     }
     let hot = Target { has_lake: true, ..hot };
-    Ok((hot.clone(), Some(Arc::new(Link::new(rules, lake, hot)))))
+    Ok((hot.clone(), Some(Arc::new(TierLink::new(rules, lake, hot)))))
 }
 
-/// A mirror's name in its instance, given back if the mirror does not come to be.
-struct Taken<'a> {
+/// Reserves a mirror's name in the instance, and releases it if the attach fails.
+struct NameReservation<'a> {
     instance: &'a Instance,
     mirror: &'a Arc<Mirror>,
     kept: bool,
 }
 
-impl<'a> Taken<'a> {
-    fn new(instance: &'a Instance, mirror: &'a Arc<Mirror>) -> Result<Taken<'a>> {
+impl<'a> NameReservation<'a> {
+    fn new(instance: &'a Instance, mirror: &'a Arc<Mirror>) -> Result<NameReservation<'a>> {
         instance.add(mirror)?;
-        Ok(Taken { instance, mirror, kept: false })
+        Ok(NameReservation { instance, mirror, kept: false })
     }
 }
 
-impl Drop for Taken<'_> {
+impl Drop for NameReservation<'_> {
     fn drop(&mut self) {
         if !self.kept {
             self.instance.remove(self.mirror);
-            self.mirror.end();
+            self.mirror.mark_detached();
         }
     }
 }
 
-fn settings_of(args: &Args) -> Result<Settings> {
-    let number = |name: &str, least: i64| match args.integer(name) {
-        Some(number) if number < least => {
-            Err(Error::input(format!("{name} := {number} is too small: give {least} or more")))
-        }
-        number => Ok(number),
+fn settings_of(args: &Args) -> Result<BatchOptions> {
+    let batch_size = match args.integer("batch_size").unwrap_or(DEFAULT_BATCH_SIZE) {
+        size @ 1.. => size as usize,
+        size => return Err(Error::input(format!("batch_size := {size} is too small: give 1 or more"))),
     };
-    let batch_size = number("batch_size", 1)?.unwrap_or(DEFAULT_BATCH_SIZE) as usize;
-    let timeout = number("batch_timeout_ms", 0)?;
+    let interval = args.duration("batch_interval", Duration::ZERO)?;
     let batch_timeout = match args.text("mode").as_deref() {
-        None | Some("micro_batch") => timeout.map(|timeout| Duration::from_millis(timeout as u64)),
+        None | Some("micro_batch") => interval,
         Some("streaming") => Some(Duration::ZERO),
         Some(other) => {
             return Err(Error::input(format!("mode := '{other}' is not known: give 'micro_batch' or 'streaming'")));
         }
     };
-    Ok(Settings { batch_size, batch_timeout, direct_writes: args.boolean("direct_writes").unwrap_or(true) })
+    Ok(BatchOptions { batch_size, batch_timeout, direct_writes: args.boolean("direct_writes").unwrap_or(true) })
 }
 
 fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {
@@ -244,16 +249,10 @@ fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {
     text.parse().map(Some).map_err(unknown)
 }
 
-/// `data/shop.maniac` -> `shop`, with `__branch` behind it for a branch other than `main`. A cluster has no name.
+/// Derives a mirror's name: `data/shop.maniac` gives `shop`, or `shop__dev` for the branch `dev`.
+/// Returns an empty string for a cluster.
 fn default_name(location: &str, branch: &str) -> String {
-    if location.contains("://") && !maniac_remote::is_url(location) {
-        return String::new();
-    }
-    let last = location.trim_end_matches('/').rsplit('/').next().unwrap_or("");
-    let stem = match last.rsplit_once('.') {
-        Some((stem, _)) if !stem.is_empty() => stem,
-        _ => last,
-    };
+    let Some(stem) = maniac_source::store_name(location) else { return String::new() };
     match branch {
         DEFAULT_BRANCH => stem.to_string(),
         _ => format!("{stem}__{branch}"),
@@ -268,6 +267,7 @@ mod tests {
     fn names_come_from_the_store() {
         assert_eq!(default_name("data/shop.maniac", "main"), "shop");
         assert_eq!(default_name("/a/b.c/shop.v2.maniac/", "dev"), "shop.v2__dev");
+        assert_eq!(default_name("s3://bucket/shop?cache_dir=/var/cache", "main"), "shop");
         assert_eq!(default_name("shop", "main"), "shop");
         assert_eq!(default_name(".maniac", "main"), ".maniac");
         assert_eq!(default_name("maniac://localhost:5001/main", "main"), "");

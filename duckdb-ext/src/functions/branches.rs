@@ -1,34 +1,36 @@
-//! `maniac_branch_diff` and `maniac_all_branches`: the mirrors of a store's branches beside each other.
+//! `maniac_branch_diff` and `maniac_all_branches`, which query the mirrors of several branches.
 
 use std::sync::Arc;
 
-use crate::branches::{BranchDifference, Everywhere};
-use crate::error::{Error, Result};
-use crate::host::{Args, Kind, Parameter, QueryFunction, Question};
 use crate::instance::Instance;
+use maniac_host::{Args, BoundQuery, Kind, Parameter, QueryFunction};
+use maniac_mirror::{AllBranchesQuery, BranchDifference};
+use maniac_model::error::{Error, Result};
 
 pub static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
     name: "maniac_branch_diff",
+    description: "Compares a table in the mirrors of two branches.",
     parameters: &[
-        Parameter::Positional(Kind::Text),
-        Parameter::Positional(Kind::Text),
-        Parameter::Positional(Kind::Text),
+        Parameter::Positional("from_mirror", Kind::Text),
+        Parameter::Positional("to_mirror", Kind::Text),
+        Parameter::Positional("table_name", Kind::Text),
     ],
     bind: branch_diff,
 };
 
 pub static ALL_BRANCHES: QueryFunction<Instance> = QueryFunction {
     name: "maniac_all_branches",
-    parameters: &[Parameter::Positional(Kind::Text), Parameter::Named("mirror", Kind::Text)],
+    description: "Runs a query, or reads a table, in every attached mirror of a store.",
+    parameters: &[Parameter::Positional("query", Kind::Text), Parameter::Named("mirror", Kind::Text)],
     bind: all_branches,
 };
 
-fn branch_diff(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn Question>> {
-    let from = instance.mirror(&args.text_at(0, "the mirror to begin with")?)?;
-    let to = instance.mirror(&args.text_at(1, "the mirror to compare with it")?)?;
-    if !from.source.identity().is_beside(&to.source.identity()) {
+fn branch_diff(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
+    let from = instance.mirror(&args.text_at(0, "the first mirror")?)?;
+    let to = instance.mirror(&args.text_at(1, "the second mirror")?)?;
+    if !from.source.identity().is_same_store(&to.source.identity()) {
         return Err(Error::input(format!(
-            "{} mirrors {}, and {} mirrors {}: branches of one store can be compared",
+            "{} mirrors {}, and {} mirrors {}: only branches of one store can be compared",
             from.name, from.location, to.name, to.location
         )));
     }
@@ -40,7 +42,7 @@ fn branch_diff(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn Question
     }))
 }
 
-fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn Question>> {
+fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
     let asked = args.text_at(0, "a table or a query")?;
     let mut mirrors = instance.mirrors();
     let chosen = match args.text("mirror") {
@@ -49,10 +51,10 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn Questio
     };
     let chosen = chosen.ok_or_else(|| Error::input("no mirror is attached: CALL maniac_attach first"))?;
     let (chosen, known) = (chosen.source.identity(), mirrors.len());
-    mirrors.retain(|mirror| mirror.source.identity().is_beside(&chosen));
+    mirrors.retain(|mirror| mirror.source.identity().is_same_store(&chosen));
     if mirrors.len() < known && args.text("mirror").is_none() {
         return Err(Error::input("several stores are mirrored: say which with mirror := 'name', one of its mirrors"));
     }
     mirrors.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Box::new(Everywhere { sessions: instance.sessions.clone(), mirrors, asked }))
+    Ok(Box::new(AllBranchesQuery { sessions: instance.sessions.clone(), mirrors, asked }))
 }

@@ -1,17 +1,21 @@
-//! `maniac_config`: what is configured for a mirror, in the form that `maniac_attach` takes.
+//! `maniac_config`, which returns a mirror's configuration as TOML for `maniac_attach`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::config::{Config, Mode, ViewText, Written, resolved_all};
-use crate::error::Result;
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_base::duration;
+
 use crate::instance::Instance;
-use crate::mirror::{Mirror, Settings};
-use crate::schema::Pairs;
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::{BatchOptions, Mirror};
+use maniac_model::config::{Config, ConfigValue, Mode, ViewConfig, resolved_all};
+use maniac_model::error::Result;
+use maniac_model::schema::Pairs;
 
 pub static CONFIG: Function<Instance> = Function {
     name: "maniac_config",
-    parameters: &[Parameter::Positional(Kind::Text)],
+    description: "Returns a mirror's current configuration as TOML.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: &[("config", Kind::Text)],
     is_long: |_, _| false,
     start: config,
@@ -19,26 +23,27 @@ pub static CONFIG: Function<Instance> = Function {
 
 fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let (mut config, selection, on_mismatch, upkeep) = mirror.on_thread(|applier| {
-        let terms = applier.terms();
-        Ok((applier.config().clone(), terms.selection.clone(), terms.on_mismatch, applier.upkeep()))
+    let (mut config, selection, on_mismatch, maintenance) = mirror.with_applier(|applier| {
+        let terms = applier.options();
+        Ok((applier.config().clone(), terms.selection.clone(), terms.on_mismatch, applier.maintenance_settings()))
     })?;
-    let lake = mirror.tiers().map(|(_, lake)| lake.on_thread(|applier| Ok(applier.upkeep())));
-    let upkeep = lake.transpose()?.flatten().or(upkeep);
-    place(&mut config, &mirror);
+    let lake = mirror.tiers().map(|(_, lake)| lake.with_applier(|applier| Ok(applier.maintenance_settings())));
+    let maintenance = lake.transpose()?.flatten().or(maintenance);
+    fill_mirror_section(&mut config, &mirror);
     let tiers = mirror.tiers().map(|(link, _)| link.rules.given.clone()).unwrap_or_default();
     if config.tiers.parameters() != tiers.parameters() {
         config.tiers = tiers;
     }
-    config.mirror.tables = all_now("tables", config.mirror.tables, selection.tables);
-    config.mirror.exclude = all_now("exclude", config.mirror.exclude, selection.exclude);
-    config.mirror.on_mismatch = now(config.mirror.on_mismatch.take(), on_mismatch);
+    config.mirror.tables = current_list("tables", config.mirror.tables, selection.tables);
+    config.mirror.exclude_tables = current_list("exclude_tables", config.mirror.exclude_tables, selection.exclude);
+    config.mirror.on_mismatch = current(config.mirror.on_mismatch.take(), on_mismatch);
     ingestion(&mut config, mirror.settings());
-    if let Some(upkeep) = upkeep {
-        let seconds = |time: std::time::Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
-        config.maintenance.maintain_every_s = now(config.maintenance.maintain_every_s.take(), seconds(upkeep.every));
-        config.maintenance.keep_snapshots_s = now(config.maintenance.keep_snapshots_s.take(), seconds(upkeep.keep));
-        let direct_writes = now(config.maintenance.direct_writes.take(), mirror.settings().direct_writes);
+    if let Some(maintenance) = maintenance {
+        config.maintenance.maintenance_interval =
+            current_duration(config.maintenance.maintenance_interval.take(), maintenance.every);
+        config.maintenance.snapshot_retention =
+            current_duration(config.maintenance.snapshot_retention.take(), maintenance.keep);
+        let direct_writes = current(config.maintenance.direct_writes.take(), mirror.settings().direct_writes);
         config.maintenance.direct_writes = direct_writes.filter(|_| mirror.tiers().is_none());
     }
     let views = mirror.report().maintained_views.into_iter().map(|view| {
@@ -46,40 +51,47 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             0 => "always".to_string(),
             seconds => format!("{seconds} seconds"),
         });
-        (view.name, ViewText { query: view.sql, refresh })
+        (view.name, ViewConfig { query: view.sql, refresh })
     });
     config.views = Pairs(views.collect());
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(config.to_text().trim_end())]))))
 }
 
-fn place(config: &mut Config, mirror: &Mirror) {
-    let place = &mut config.mirror;
-    place.branch = now(place.branch.take(), mirror.branch.clone());
-    place.schema = now(place.schema.take(), mirror.name.clone());
-    place.lake = mirror.in_lake().and_then(|lake| now(place.lake.take(), lake.target.catalog.clone()));
+fn fill_mirror_section(config: &mut Config, mirror: &Mirror) {
+    let section = &mut config.mirror;
+    section.branch = current(section.branch.take(), mirror.branch.clone());
+    section.schema = current(section.schema.take(), mirror.name.clone());
+    section.lake = mirror.in_lake().and_then(|lake| current(section.lake.take(), lake.target.catalog.clone()));
     let database = (!mirror.target.lake).then(|| mirror.target.catalog.clone());
-    place.database = database.and_then(|database| now(place.database.take(), database));
+    section.database = database.and_then(|database| current(section.database.take(), database));
 }
 
-fn ingestion(config: &mut Config, settings: Settings) {
+fn ingestion(config: &mut Config, settings: BatchOptions) {
     let ingestion = &mut config.ingestion;
-    let number = |number: u128| u32::try_from(number).unwrap_or(u32::MAX);
-    ingestion.batch_size = now(ingestion.batch_size.take(), number(settings.batch_size as u128));
+    ingestion.batch_size = current(ingestion.batch_size.take(), u32::try_from(settings.batch_size).unwrap_or(u32::MAX));
     let mode = if settings.is_streaming() { Mode::Streaming } else { Mode::MicroBatch };
-    ingestion.mode = now(ingestion.mode.take(), mode);
+    ingestion.mode = current(ingestion.mode.take(), mode);
     let timeout = settings.batch_timeout.filter(|_| !settings.is_streaming());
-    ingestion.batch_timeout_ms =
-        timeout.and_then(|timeout| now(ingestion.batch_timeout_ms.take(), number(timeout.as_millis())));
+    ingestion.batch_interval = timeout.and_then(|timeout| current_duration(ingestion.batch_interval.take(), timeout));
 }
 
-fn all_now(name: &str, written: Vec<Written<String>>, now: Vec<String>) -> Vec<Written<String>> {
+/// Returns the current duration, in the user's spelling if that still means the same.
+fn current_duration(written: Option<ConfigValue<String>>, value: Duration) -> Option<ConfigValue<String>> {
+    let written = written.filter(|written| written.resolve().is_ok_and(|text| duration::parse(&text) == Some(value)));
+    written.or_else(|| Some(ConfigValue::Plain(duration::format(value))))
+}
+
+fn current_list(name: &str, written: Vec<ConfigValue<String>>, value: Vec<String>) -> Vec<ConfigValue<String>> {
     match resolved_all(name, &written) {
-        Ok(resolved) if resolved == now => written,
-        _ => now.into_iter().map(Written::Plain).collect(),
+        Ok(resolved) if resolved == value => written,
+        _ => value.into_iter().map(ConfigValue::Plain).collect(),
     }
 }
 
-/// What is so now, as it was written if that stands for it.
-fn now<T: Clone + PartialEq + std::str::FromStr>(written: Option<Written<T>>, now: T) -> Option<Written<T>> {
-    written.filter(|written| written.resolve().as_ref() == Ok(&now)).or(Some(Written::Plain(now)))
+/// Returns the current value, in the user's spelling if that still resolves to it.
+fn current<T: Clone + PartialEq + std::str::FromStr>(
+    written: Option<ConfigValue<T>>,
+    value: T,
+) -> Option<ConfigValue<T>> {
+    written.filter(|written| written.resolve().as_ref() == Ok(&value)).or(Some(ConfigValue::Plain(value)))
 }

@@ -5,20 +5,21 @@ use std::time::Duration;
 
 use maniac_base::Version;
 
-use crate::error::{Error, Result};
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
-use crate::mirror::{Mirror, State, Wish};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::{DesiredState, Mirror, State};
+use maniac_model::error::{Error, Result};
 
 const NAME: &str = "the mirror's name";
-const DEFAULT_TIMEOUT_MS: i64 = 60_000;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the functions return: where the mirror stands.
-const COLUMNS: &[(&str, Kind)] = &[("name", Kind::Text), ("state", Kind::Text), ("version", Kind::Integer)];
+/// The result of all four functions.
+const COLUMNS: &[(&str, Kind)] = &[("mirror", Kind::Text), ("state", Kind::Text), ("version", Kind::Integer)];
 
 pub static DETACH: Function<Instance> = Function {
     name: "maniac_detach",
-    parameters: &[Parameter::Positional(Kind::Text)],
+    description: "Stops a mirror. Its tables remain.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: COLUMNS,
     is_long: |_, _| false,
     start: |instance, args| {
@@ -26,49 +27,56 @@ pub static DETACH: Function<Instance> = Function {
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
-        Ok(standing(&mirror))
+        Ok(state_row(&mirror))
     },
 };
 
 pub static PAUSE: Function<Instance> = Function {
     name: "maniac_pause",
-    parameters: &[Parameter::Positional(Kind::Text)],
+    description: "Stops applying transactions until maniac_resume is called.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: COLUMNS,
     is_long: |_, _| false,
-    start: |instance, args| ask(instance, args, Wish::Pause),
+    start: |instance, args| ask(instance, args, DesiredState::Paused),
 };
 
 pub static RESUME: Function<Instance> = Function {
     name: "maniac_resume",
-    parameters: &[Parameter::Positional(Kind::Text)],
+    description: "Resumes a paused or failed mirror.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text)],
     columns: COLUMNS,
     is_long: |_, _| false,
-    start: |instance, args| ask(instance, args, Wish::Run),
+    start: |instance, args| ask(instance, args, DesiredState::Running),
 };
 
 pub static WAIT: Function<Instance> = Function {
     name: "maniac_wait",
+    description: "Waits until a mirror has applied a version, by default the latest.",
     parameters: &[
-        Parameter::Positional(Kind::Text),
-        Parameter::Named("version", Kind::Integer),
-        Parameter::Named("timeout_ms", Kind::Integer),
+        Parameter::Positional("mirror", Kind::Text),
+        Parameter::Named("version", Kind::Version),
+        Parameter::Named("timeout", Kind::Duration),
     ],
     columns: COLUMNS,
     is_long: is_behind,
     start: wait,
 };
 
-fn ask(instance: &Arc<Instance>, args: &Args, wish: Wish) -> Result<Rows> {
+fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
-    mirror.interrupting(None, || mirror.ask(wish))?;
-    // The lake of a tiered mirror may have given up. It is not paused: it follows only when the hot half asks it to.
-    if let Some((_, lake)) = mirror.tiers().filter(|(_, lake)| wish == Wish::Run && lake.wish() == Wish::Pause) {
-        lake.ask(wish)?;
+    mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
+    // The lake tier may have stopped after an error, so resume it too. It needs no pause, because
+    // it advances only when the hot tier requests a flush.
+    if let Some((_, lake)) = mirror
+        .tiers()
+        .filter(|(_, lake)| desired_state == DesiredState::Running && lake.desired_state() == DesiredState::Paused)
+    {
+        lake.set_desired_state(desired_state)?;
     }
-    Ok(standing(&mirror))
+    Ok(state_row(&mirror))
 }
 
-/// Whether a wait is for more than the next batch.
+/// Returns true if the wait is likely to take longer than one batch.
 fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
     let mirror = args.text_at(0, NAME).and_then(|name| instance.mirror(&name));
     mirror.is_ok_and(|mirror| mirror.report().state != State::Streaming)
@@ -82,28 +90,28 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
              before BEGIN (in a dbt hook, set transaction: false)",
         ));
     }
-    let version = match args.integer("version") {
+    let timeout = args.duration("timeout", Duration::ZERO)?.unwrap_or(DEFAULT_TIMEOUT);
+    let at = args.text("version");
+    let version = match at.as_deref().and_then(|at| at.trim().parse::<i64>().ok()) {
+        // The version need not be committed yet.
+        Some(number @ 0..) => Version(number as u64),
+        Some(number) => {
+            return Err(Error::input(format!("version := {number} is out of range: versions count from 1")));
+        }
         None => {
             mirror.source.catch_up()?;
-            mirror.source.head()?
+            at.map_or_else(|| mirror.source.head(), |at| mirror.source.resolve(&at))?
         }
-        Some(version) => Version(
-            u64::try_from(version)
-                .map_err(|_| Error::input(format!("version := {version} is out of range: versions count from 1")))?,
-        ),
     };
-    let timeout = args.integer("timeout_ms").unwrap_or(DEFAULT_TIMEOUT_MS);
-    let timeout = u64::try_from(timeout)
-        .map_err(|_| Error::input(format!("timeout_ms := {timeout} is out of range: give 0 or more")))?;
-    mirror.wait(version, Duration::from_millis(timeout))?;
-    Ok(standing(&mirror))
+    mirror.wait(version, timeout)?;
+    Ok(state_row(&mirror))
 }
 
-fn standing(mirror: &Arc<Mirror>) -> Rows {
+fn state_row(mirror: &Arc<Mirror>) -> Rows {
     let report = mirror.report();
     let row = vec![
         Field::text(mirror.name.clone()),
-        Field::text(report.shown().0.to_string()),
+        Field::text(report.visible_state().0.to_string()),
         Field::Integer(report.complete.0 as i64),
     ];
     Box::new(std::iter::once(Ok(row)))

@@ -1,48 +1,51 @@
-//! `_maniac_copy`, by which a mirror copies a table of its source on DuckDB's own threads: its rows, or the values among
-//! them that do not fit.
+//! `_maniac_copy`, which scans a source table on DuckDB's threads during a table load. It returns
+//! either the rows, or the values that do not fit their column's type.
 
 use std::sync::Arc;
 
 use super::fill::Filler;
-use crate::error::{Error, Result};
-use crate::host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use crate::instance::Instance;
-use crate::load::copy::{CopyJob, CopyOutput};
-use crate::past::PastTable;
-use crate::schema::{Cell, ColumnType, class, fit, reason};
-use crate::source::{BorrowedValue, Reader, RowsView};
+use maniac_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_mirror::{CopyJob, CopyOutput, PastTable};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Cell, ColumnType, class, fit, reason};
+use maniac_model::source::{BorrowedValue, Reader, RowsView};
 
-pub static COPY: ScanFunction<Instance> =
-    ScanFunction { name: "_maniac_copy", parameters: &[Parameter::Positional(Kind::Integer)], bind: copy };
+pub static COPY: ScanFunction<Instance> = ScanFunction {
+    name: "_maniac_copy",
+    description: "Reads a source table, or its mismatched values, for a table load.",
+    parameters: &[Parameter::Positional("handle", Kind::Integer)],
+    bind: copy,
+};
 
 fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let number = args.integer_at(0);
-    if let Some(past) = number.and_then(|number| instance.loans.get::<PastTable>(number)) {
+    if let Some(past) = number.and_then(|number| instance.handles.get::<PastTable>(number)) {
         let columns = past.table.scanned();
-        let start = move |places: &[usize]| -> Result<Box<dyn Scan>> {
-            Ok(Box::new(Copying { job: past.read()?, places: places.to_vec() }))
+        let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
+            Ok(Box::new(CopyScan { job: past.read()?, projection: projection.to_vec() }))
         };
         return Ok(ScanPlan { columns, start: Box::new(start) });
     }
-    let job = number.and_then(|number| instance.loans.get::<CopyJob>(number));
+    let job = number.and_then(|number| instance.handles.get::<CopyJob>(number));
     let job =
-        job.ok_or_else(|| Error::input("_maniac_copy is the extension's own; to read a table, use maniac_scan"))?;
+        job.ok_or_else(|| Error::input("_maniac_copy is an internal function; to read a table, use maniac_scan"))?;
     let columns = match &job.output {
         CopyOutput::Rows => job.table.scanned(),
-        CopyOutput::Misfits(_) => MISFIT_COLUMNS.iter().map(|(name, kind)| (name.to_string(), *kind)).collect(),
+        CopyOutput::Mismatches(_) => MISMATCH_COLUMNS.iter().map(|(name, kind)| (name.to_string(), *kind)).collect(),
     };
-    let start = move |places: &[usize]| -> Result<Box<dyn Scan>> {
-        Ok(Box::new(Copying { job: job.clone(), places: places.to_vec() }))
+    let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
+        Ok(Box::new(CopyScan { job: job.clone(), projection: projection.to_vec() }))
     };
     Ok(ScanPlan { columns, start: Box::new(start) })
 }
 
-struct Copying {
+struct CopyScan {
     job: Arc<CopyJob>,
-    places: Vec<usize>,
+    projection: Vec<usize>,
 }
 
-impl Scan for Copying {
+impl Scan for CopyScan {
     fn threads(&self) -> usize {
         self.job.scan.parts()
     }
@@ -51,9 +54,11 @@ impl Scan for Copying {
         let all: Vec<usize> = (0..self.job.table.columns.len()).collect();
         let (reader, job) = (self.job.scan.clone().reader(&all), self.job.clone());
         match &self.job.output {
-            CopyOutput::Rows => Box::new(Rows { reader, job, places: self.places.clone(), filler: Filler::default() }),
-            CopyOutput::Misfits(columns) => {
-                Box::new(Misfits { reader, job, places: self.places.clone(), columns: columns.clone() })
+            CopyOutput::Rows => {
+                Box::new(Rows { reader, job, projection: self.projection.clone(), filler: Filler::default() })
+            }
+            CopyOutput::Mismatches(columns) => {
+                Box::new(Mismatches { reader, job, projection: self.projection.clone(), columns: columns.clone() })
             }
         }
     }
@@ -62,27 +67,27 @@ impl Scan for Copying {
 struct Rows {
     reader: Box<dyn Reader>,
     job: Arc<CopyJob>,
-    /// The columns that are asked for.
-    places: Vec<usize>,
+    /// The indexes of the projected columns.
+    projection: Vec<usize>,
     filler: Filler,
 }
 
 impl Producer for Rows {
     fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
-        let (job, places) = (&self.job, &self.places);
+        let (job, projection) = (&self.job, &self.projection);
         let copied = self.reader.read(limit, &mut |first, rows| {
-            for (at, place) in places.iter().enumerate() {
-                let Some(column) = job.table.columns.get(*place).map(|column| column.column_type) else {
+            for (at, index) in projection.iter().enumerate() {
+                let Some(column) = job.table.columns.get(*index).map(|column| column.column_type) else {
                     for row in 0..rows.len() {
                         let key = job.table.key_text(job.table.key.iter().map(|key| rows.value(row, *key)));
                         out.put(at, first + row, &Cell::Bytes(key.as_bytes()))?;
                     }
                     continue;
                 };
-                let mut note = |row: usize, value: &BorrowedValue<'_>| {
-                    job.misfit(*place, value, || job.table.key.iter().map(|key| rows.value(row, *key)))
+                let mut on_mismatch = |row: usize, value: &BorrowedValue<'_>| {
+                    job.on_mismatched_value(*index, value, || job.table.key.iter().map(|key| rows.value(row, *key)))
                 };
-                self.filler.fill((rows, *place), column, (out, at, first), &mut note)?;
+                self.filler.fill((rows, *index), column, (out, at, first), &mut on_mismatch)?;
             }
             Ok(())
         })?;
@@ -91,8 +96,8 @@ impl Producer for Rows {
     }
 }
 
-/// A row per value that does not fit, as the rejects table has them behind version and table.
-const MISFIT_COLUMNS: [(&str, ColumnType); 5] = [
+/// The columns of the rejects table, without the version and the table name.
+const MISMATCH_COLUMNS: [(&str, ColumnType); 5] = [
     ("column_name", ColumnType::Varchar),
     ("key", ColumnType::Json),
     ("value", ColumnType::Varchar),
@@ -100,24 +105,25 @@ const MISFIT_COLUMNS: [(&str, ColumnType); 5] = [
     ("reason", ColumnType::Varchar),
 ];
 
-struct Misfits {
+struct Mismatches {
     reader: Box<dyn Reader>,
     job: Arc<CopyJob>,
-    places: Vec<usize>,
-    /// The columns of the table that have misfits.
+    projection: Vec<usize>,
+    /// The indexes of the source columns that have mismatched values.
     columns: Vec<usize>,
 }
 
-impl Producer for Misfits {
+impl Producer for Mismatches {
     fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
         let mut found = 0;
-        // Each row read may give a row for each of the columns.
+        // Each source row may produce one output row per column.
         let at_once = (limit / self.columns.len().max(1)).max(1);
         loop {
             let rows = self.reader.read(at_once, &mut |_, rows| {
                 for row in 0..rows.len() {
                     for column in &self.columns {
-                        found += usize::from(put_misfit(&self.job, &self.places, *column, (rows, row), found, out)?);
+                        found +=
+                            usize::from(put_mismatch(&self.job, &self.projection, *column, (rows, row), found, out)?);
                     }
                 }
                 Ok(())
@@ -129,10 +135,10 @@ impl Producer for Misfits {
     }
 }
 
-/// Writes the value of a row's column as the `to`-th of the output, if it does not fit. Returns whether it did.
-fn put_misfit(
+/// If a value does not fit its column, writes it to output row `to` and returns true.
+fn put_mismatch(
     job: &CopyJob,
-    places: &[usize],
+    projection: &[usize],
     column: usize,
     (rows, row): (&RowsView<'_>, usize),
     to: usize,
@@ -143,8 +149,8 @@ fn put_misfit(
         return Ok(false);
     }
     let text = |text: &str, at: usize, out: &mut Columns| out.put(at, to, &Cell::Bytes(text.as_bytes()));
-    for (at, place) in places.iter().enumerate() {
-        match place {
+    for (at, index) in projection.iter().enumerate() {
+        match index {
             0 => text(&shape.name, at, out)?,
             1 => text(&job.table.key_text(job.table.key.iter().map(|key| rows.value(row, *key))), at, out)?,
             2 => {

@@ -1,20 +1,19 @@
-//! `maniac_evolve`, `maniac_evolve_rollback` and `maniac_evolve_status`: another form for a table or view while its mirror goes on.
+//! `maniac_evolve` and related functions, which migrate a table or view while its mirror runs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::maintained::{functions, period, refresh_of};
-use super::map::{PARAMETERS, asked, mapping_of};
-use crate::apply::{Evolving, Stage};
-use crate::error::{Error, Result};
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
+use super::map::{PARAMETERS, mapping_of, mapping_request};
+use super::materialized_views::{functions, refresh_of};
 use crate::instance::Instance;
-use crate::materialized::Asked;
-use crate::mirror::State;
-use crate::schema::Mapping;
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::{EvolutionStatus, Pipeline, Stage, State};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::Mapping;
+use maniac_views::ViewRequest;
 
 const COLUMNS: &[(&str, Kind)] = &[
-    ("table", Kind::Text),
+    ("table_name", Kind::Text),
     ("state", Kind::Text),
     ("version", Kind::Integer),
     ("rows_read", Kind::Integer),
@@ -22,12 +21,19 @@ const COLUMNS: &[(&str, Kind)] = &[
     ("error", Kind::Text),
 ];
 
-pub static EVOLVE: Function<Instance> =
-    Function { name: "maniac_evolve", parameters: PARAMETERS, columns: COLUMNS, is_long: |_, _| true, start: evolve };
+pub static EVOLVE: Function<Instance> = Function {
+    name: "maniac_evolve",
+    description: "Changes a table's mapping or a view's query in the background.",
+    parameters: PARAMETERS,
+    columns: COLUMNS,
+    is_long: |_, _| true,
+    start: evolve,
+};
 
 pub static ROLLBACK: Function<Instance> = Function {
     name: "maniac_evolve_rollback",
-    parameters: &[Parameter::Positional(Kind::Text), Parameter::Positional(Kind::Text)],
+    description: "Cancels or reverts a change made by maniac_evolve.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("table_name", Kind::Text)],
     columns: COLUMNS,
     is_long: |_, _| true,
     start: roll_back,
@@ -35,33 +41,37 @@ pub static ROLLBACK: Function<Instance> = Function {
 
 pub static STATUS: Function<Instance> = Function {
     name: "maniac_evolve_status",
-    parameters: &[Parameter::Positional(Kind::Text), Parameter::Named("wait", Kind::Boolean)],
+    description: "Reports the progress of maniac_evolve.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Named("wait", Kind::Boolean)],
     columns: COLUMNS,
     is_long: |_, _| true,
     start: status,
 };
 
-/// How often somebody who waits asks.
-const LOOK: Duration = Duration::from_millis(50);
+const DEFAULT_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
+/// How often `wait := true` polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let keep = period(instance, "keep", args.text("keep").as_deref().unwrap_or("1 hour"))?;
-    let refresh = refresh_of(instance, args.text("refresh").as_deref())?;
+    let keep = args.seconds("rollback_window", Duration::from_secs(1))?.unwrap_or(DEFAULT_ROLLBACK_WINDOW);
+    let refresh = refresh_of(args.text("refresh").as_deref())?;
     let evolving = match args.text("query") {
         None if refresh.is_none() => {
-            let (mirror, table, mapping) = asked(instance, args)?;
-            mirror.on_thread(move |applier| applier.evolve(&table, mapping, keep).map(|()| applier.evolutions()))
+            let (mirror, table, mapping) = mapping_request(instance, args)?;
+            mirror.with_pipeline(move |Pipeline { applier, migration, .. }| {
+                migration.evolve(applier, &table, mapping, keep).map(|()| migration.statuses(applier))
+            })
         }
         Some(sql) if mapping_of(args)? == Mapping::default() => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let (name, functions) = (args.text_at(1, "the view's name")?, functions(instance)?);
-            mirror.on_thread(move |applier| {
-                applier.evolve_view(&Asked { name: &name, sql: &sql, refresh }, functions, keep)?;
-                Ok(applier.evolutions())
+            mirror.with_pipeline(move |Pipeline { applier, migration, .. }| {
+                migration.evolve_view(applier, &ViewRequest { name: &name, sql: &sql, refresh }, functions, keep)?;
+                Ok(migration.statuses(applier))
             })
         }
         _ => Err(Error::input(
-            "give query, and perhaps refresh, for a view, or the parameters of maniac_map for a table",
+            "give query, and optionally refresh, for a view, or the parameters of maniac_map for a table",
         )),
     };
     evolving.map(rows)
@@ -70,24 +80,28 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
-    mirror.on_thread(move |applier| applier.roll_back(&table).map(|()| applier.evolutions())).map(rows)
+    mirror
+        .with_pipeline(move |Pipeline { applier, migration, .. }| {
+            migration.roll_back(applier, &table).map(|()| migration.statuses(applier))
+        })
+        .map(rows)
 }
 
 fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     loop {
-        let all = mirror.on_thread(|applier| Ok(applier.evolutions()))?;
-        let goes_on = matches!(mirror.report().state, State::Streaming | State::CatchingUp);
-        if !args.flag("wait") || !goes_on || all.iter().all(|one| one.evolution.stage != Stage::Building) {
+        let all = mirror.with_pipeline(|Pipeline { applier, migration, .. }| Ok(migration.statuses(applier)))?;
+        let is_running = matches!(mirror.report().state, State::Streaming | State::CatchingUp);
+        if !args.flag("wait") || !is_running || all.iter().all(|one| one.evolution.stage != Stage::Building) {
             return Ok(rows(all));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn rows(all: Vec<Evolving>) -> Rows {
+fn rows(all: Vec<EvolutionStatus>) -> Rows {
     let count = |count: Option<u64>| count.map_or(Field::Null, |count| Field::Integer(count as i64));
-    Box::new(all.into_iter().map(move |Evolving { evolution, state, progress }| {
+    Box::new(all.into_iter().map(move |EvolutionStatus { evolution, state, progress }| {
         Ok(vec![
             Field::text(&evolution.table),
             Field::text(state),

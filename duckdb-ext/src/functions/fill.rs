@@ -1,37 +1,39 @@
-//! The rows that a scan is at, written into a chunk column by column.
+//! Writes scanned rows into a DuckDB chunk, one column at a time.
 //!
-//! Each frequent pair of a column's type and a value's has a loop of its own; whatever else a column holds is written value
-//! by value.
+//! Common combinations of column type and value type have specialized loops. All other values take
+//! the general conversion.
 
 use maniac_sqlite_format::{BlockColumn, BlockFields, Encoding};
 
-use crate::error::Result;
-use crate::host::Columns;
-use crate::schema::{ColumnType, fit_into, is_exact, is_utf8, time};
-use crate::source::{BorrowedValue, RowsView, Value};
+use maniac_host::Columns;
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnType, fit_into, is_exact, is_utf8, time};
+use maniac_model::source::{BorrowedValue, RowsView, Value};
 
-/// Writes columns of rows, and keeps what that takes from one call to the next.
+/// Converts columns, and reuses its buffers between calls.
 #[derive(Default)]
 pub struct Filler {
-    /// Rows, counted from the view's first, that a column's own loop has left.
-    left: Vec<usize>,
-    /// The texts of a column that do not lie in the vector itself: whose they are, how long, and one behind the other.
+    /// The indexes of the rows that the specialized loop skipped.
+    skipped: Vec<usize>,
+    /// The output row and length of each string that is too long to be inlined. `joined` has their
+    /// concatenated bytes.
     long: Vec<(usize, usize)>,
     joined: Vec<u8>,
 }
 
 impl Filler {
-    /// Writes the `from`-th column of `rows` as one of type `column` into the chunk's column `to`, from row `first` on.
-    /// `misfit` is told of each value that the column cannot hold, with its row in the view, and says what is put in its place.
+    /// Converts column `from` of `rows` to the type `column`, and writes it to output column `to`,
+    /// starting at row `first`. `on_mismatch` returns the replacement for each value that does not
+    /// fit.
     pub fn fill(
         &mut self,
         (rows, from): (&RowsView<'_>, usize),
         column: ColumnType,
         (out, to, first): (&mut Columns, usize, usize),
-        misfit: &mut dyn FnMut(usize, &BorrowedValue<'_>) -> Result<Value>,
+        on_mismatch: &mut dyn FnMut(usize, &BorrowedValue<'_>) -> Result<Value>,
     ) -> Result<()> {
         let source = rows.column(from);
-        self.left.clear();
+        self.skipped.clear();
         match (source, column) {
             (BlockColumn::Rowids(rowids), ColumnType::BigInt) => {
                 out.integers(to, first, rowids.len())?.copy_from_slice(rowids);
@@ -52,15 +54,15 @@ impl Filler {
                 self.each(timestamp, out.integers(to, first, rows.len())?);
             }
             (BlockColumn::Fields(fields), ColumnType::Varchar) => self.texts(&fields, rows.len(), (out, to, first))?,
-            _ => self.left.extend(0..rows.len()),
+            _ => self.skipped.extend(0..rows.len()),
         }
-        for row in &self.left {
+        for row in &self.skipped {
             let value = source.value(*row);
             match fit_into(&value, column, out.at(to, first + row)) {
                 Some(stored) => stored?,
                 None => {
-                    let instead = misfit(*row, &value)?;
-                    match fit_into(&instead, column, out.at(to, first + row)) {
+                    let replacement = on_mismatch(*row, &value)?;
+                    match fit_into(&replacement, column, out.at(to, first + row)) {
                         Some(stored) => stored?,
                         None => out.put_null(to, first + row)?,
                     }
@@ -70,18 +72,18 @@ impl Filler {
         Ok(())
     }
 
-    /// Writes what `value` has for each row, and leaves the others.
+    /// Writes the result of `value` for each row, and skips the rows for which it is `None`.
     #[inline(always)]
     fn each<T>(&mut self, value: impl Fn(usize) -> Option<T>, out: &mut [T]) {
-        for (row, place) in out.iter_mut().enumerate() {
+        for (row, slot) in out.iter_mut().enumerate() {
             match value(row) {
-                Some(value) => *place = value,
-                None => self.left.push(row),
+                Some(value) => *slot = value,
+                None => self.skipped.push(row),
             }
         }
     }
 
-    /// Writes the valid texts, short ones into the vector and the others all at once.
+    /// Writes valid UTF-8 strings: short ones inline, and long ones in a single allocation.
     fn texts(
         &mut self,
         fields: &BlockFields<'_>,
@@ -99,14 +101,14 @@ impl Filler {
                         self.joined.extend_from_slice(text);
                     }
                 }
-                _ => self.left.push(row),
+                _ => self.skipped.push(row),
             }
         }
         out.put_joined(to, &self.long, &self.joined)
     }
 }
 
-/// The bytes of a field that holds text in UTF-8, or what its writer took for it.
+/// Returns the bytes of a text field in a UTF-8 database, without validating them.
 #[inline(always)]
 fn text<'b>(fields: &BlockFields<'b>, row: usize) -> Option<&'b [u8]> {
     match fields.get(row) {

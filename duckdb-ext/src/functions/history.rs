@@ -1,5 +1,5 @@
-//! `maniac_changes`, `maniac_diff`, `maniac_log`, `maniac_branches`, `maniac_tags`, `maniac_fsck`, `maniac_store`,
-//! `maniac_tables`: a store's contents and history, read straight from the store without a mirror. Columns and rows are those that SQLite has too.
+//! Functions that read a store's metadata and history directly, such as `maniac_log`. Their columns
+//! and rows are shared with the SQLite extension.
 
 use std::sync::Arc;
 
@@ -8,53 +8,45 @@ use maniac_history::relations::{self, ChangesOf, Point, Relation, Type};
 use maniac_history::{HistoryError, Stream};
 use maniac_store::Store;
 
-use super::access;
-use crate::apply::Differing;
-use crate::error::{Error, Result};
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
+use super::store_args::StoreArgs;
 use crate::instance::Instance;
-use crate::schema::ColumnType;
-use crate::source::{self, LocalSource, Source};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::AlteredColumn;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::ColumnType;
+use maniac_model::source::Source;
+use maniac_source::LocalSource;
 
-const LOCATION: &str = "the store to read";
-const STORE: Parameter = Parameter::Positional(Kind::Text);
+const STORE: Parameter = Parameter::Positional("store", Kind::Text);
+const FROM_VERSION: Parameter = Parameter::Named("from_version", Kind::Version);
+const TO_VERSION: Parameter = Parameter::Named("to_version", Kind::Version);
 const BRANCH: Parameter = Parameter::Named("branch", Kind::Text);
 const KEYFILE: Parameter = Parameter::Named("keyfile", Kind::Text);
 
 pub static CHANGES: Function<Instance> = Function {
     name: relations::CHANGES.name,
-    parameters: &[
-        STORE,
-        Parameter::Named("from", Kind::Integer),
-        Parameter::Named("to", Kind::Integer),
-        BRANCH,
-        KEYFILE,
-    ],
+    description: relations::CHANGES.description,
+    parameters: &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE],
     columns: &columns::<{ relations::CHANGES.columns.len() }>(&relations::CHANGES, &[]),
     is_long: |_, _| false,
     start: |instance, args| {
-        let of = ChangesOf { from: args.integer("from"), to: args.integer("to"), ..ChangesOf::default() };
+        let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
+        let of = ChangesOf { from, to, ..ChangesOf::default() };
         read(instance, args, |store, branch| relations::changes(store, branch, of))
     },
 };
 
 pub static DIFF: Function<Instance> = Function {
     name: relations::DIFF.name,
-    parameters: &[
-        STORE,
-        Parameter::Named("a", Kind::Text),
-        Parameter::Named("b", Kind::Text),
-        Parameter::Named("table", Kind::Text),
-        BRANCH,
-        KEYFILE,
-    ],
+    description: relations::DIFF.description,
+    parameters: &[STORE, FROM_VERSION, TO_VERSION, Parameter::Named("table_name", Kind::Text), BRANCH, KEYFILE],
     columns: &columns::<{ relations::DIFF.columns.len() }>(&relations::DIFF, &[]),
     is_long: |_, _| false,
     start: |instance, args| {
-        let Some(from) = args.text("a").map(Point::Text) else {
-            return Err(Error::input("give a := ..., what to compare: a branch, a version or a time"));
+        let Some(from) = args.text("from_version").map(Point::Text) else {
+            return Err(Error::input("from_version is required: give a branch, version, time or tag"));
         };
-        let (to, table) = (args.text("b").map(Point::Text), args.text("table"));
+        let (to, table) = (args.text("to_version").map(Point::Text), args.text("table_name"));
         read(instance, args, |store, branch| {
             let to = match to {
                 Some(to) => to,
@@ -67,6 +59,7 @@ pub static DIFF: Function<Instance> = Function {
 
 pub static LOG: Function<Instance> = Function {
     name: relations::LOG.name,
+    description: relations::LOG.description,
     parameters: &[STORE, BRANCH, KEYFILE],
     columns: &columns::<{ relations::LOG.columns.len() }>(&relations::LOG, &[]),
     is_long: |_, _| false,
@@ -75,46 +68,43 @@ pub static LOG: Function<Instance> = Function {
 
 pub static BRANCHES: Function<Instance> = Function {
     name: relations::BRANCHES.name,
+    description: relations::BRANCHES.description,
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::BRANCHES.columns.len() }>(&relations::BRANCHES, &[]),
     is_long: |_, _| false,
-    start: |instance, args| {
-        Ok(rows(source::branches(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
-    },
+    start: |instance, args| read_store(instance, args, maniac_source::branches),
 };
 
 pub static TAGS: Function<Instance> = Function {
     name: relations::TAGS.name,
+    description: relations::TAGS.description,
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::TAGS.columns.len() }>(&relations::TAGS, &[]),
     is_long: |_, _| false,
-    start: |instance, args| {
-        Ok(rows(source::tags(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
-    },
+    start: |instance, args| read_store(instance, args, maniac_source::tags),
 };
 
 pub static FSCK: Function<Instance> = Function {
     name: relations::FSCK.name,
+    description: relations::FSCK.description,
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::FSCK.columns.len() }>(&relations::FSCK, &[]),
     is_long: |_, _| false,
-    start: |instance, args| {
-        Ok(rows(source::fsck(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
-    },
+    start: |instance, args| read_store(instance, args, maniac_source::fsck),
 };
 
 pub static REMOTE: Function<Instance> = Function {
     name: relations::REMOTE.name,
+    description: relations::REMOTE.description,
     parameters: &[STORE, KEYFILE],
     columns: &columns::<{ relations::REMOTE.columns.len() }>(&relations::REMOTE, &[]),
     is_long: |_, _| false,
-    start: |instance, args| {
-        Ok(rows(source::remote(&access::location(instance, args, LOCATION)?, args.text("keyfile").as_deref())?))
-    },
+    start: |instance, args| read_store(instance, args, maniac_source::remote),
 };
 
 pub static ABOUT: Function<Instance> = Function {
     name: relations::STORE.name,
+    description: relations::STORE.description,
     parameters: &[STORE, BRANCH, KEYFILE],
     columns: &columns::<{ relations::STORE.columns.len() }>(&relations::STORE, &[]),
     is_long: |_, _| false,
@@ -123,20 +113,21 @@ pub static ABOUT: Function<Instance> = Function {
     },
 };
 
-/// What only DuckDB knows of a column.
+/// The columns of `maniac_tables` that exist only in DuckDB.
 const MIRRORED: [(&str, Kind); 4] =
     [("mirror_type", Kind::Text), ("widened", Kind::Text), ("named", Kind::Text), ("reason", Kind::Text)];
 
 pub static TABLES: Function<Instance> = Function {
     name: relations::TABLES.name,
+    description: relations::TABLES.description,
     parameters: &[STORE, BRANCH, KEYFILE],
     columns: &columns::<{ relations::TABLES.columns.len() + MIRRORED.len() }>(&relations::TABLES, &MIRRORED),
     is_long: |_, _| false,
     start: tables,
 };
 
-/// A relation's columns, and more behind them.
-const fn columns<const N: usize>(relation: &Relation, more: &[(&'static str, Kind)]) -> [(&'static str, Kind); N] {
+/// Returns a relation's columns, followed by `more`.
+pub const fn columns<const N: usize>(relation: &Relation, more: &[(&'static str, Kind)]) -> [(&'static str, Kind); N] {
     let mut columns = [("", Kind::Text); N];
     let mut n = 0;
     while n < relation.columns.len() {
@@ -156,7 +147,7 @@ const fn columns<const N: usize>(relation: &Relation, more: &[(&'static str, Kin
     columns
 }
 
-fn fields(row: relations::Row) -> Vec<Field> {
+pub fn fields(row: relations::Row) -> Vec<Field> {
     let field = |field| match field {
         relations::Field::Null => Field::Null,
         relations::Field::Integer(number) => Field::Integer(number),
@@ -166,18 +157,27 @@ fn fields(row: relations::Row) -> Vec<Field> {
     row.into_iter().map(field).collect()
 }
 
-fn rows(rows: source::Rows) -> Rows {
+fn rows(rows: maniac_source::Rows) -> Rows {
     Box::new(rows.map(|row| row.map(fields)))
 }
 
 /// Opens the branch that a call names.
 fn source_of(instance: &Instance, args: &Args) -> Result<LocalSource> {
-    let location = access::location(instance, args, LOCATION)?;
-    let branch = source::branch_of(&location, args.text("branch"))?;
-    LocalSource::open(&location, &branch, args.text("keyfile").as_deref())
+    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
+    LocalSource::open(&location, &branch, keyfile.as_deref())
 }
 
-/// The rows of a relation of the branch that a call names.
+/// Reads a relation that describes the whole store.
+fn read_store(
+    instance: &Instance,
+    args: &Args,
+    read: fn(&str, Option<&str>) -> Result<maniac_source::Rows>,
+) -> Result<Rows> {
+    let store = StoreArgs::resolve(instance, args)?;
+    read(&store.location, store.keyfile.as_deref()).map(rows)
+}
+
+/// Reads a relation of the branch that the call names.
 fn read(
     instance: &Instance,
     args: &Args,
@@ -188,7 +188,7 @@ fn read(
 
 const NOT_STORED: &str = "a VIRTUAL generated column has no values in the store: declare it STORED to mirror them";
 
-/// The store's columns, and what has become of them in the mirrors of the branch that are attached.
+/// Lists the source columns, with their types and names in the attached mirrors of the branch.
 fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let source = source_of(instance, args)?;
     let of = source.identity();
@@ -196,8 +196,8 @@ fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let other = mirror.source.identity();
         (other.store, other.branch_id) == (of.store.clone(), of.branch_id)
     });
-    let differing: Vec<(String, Vec<Differing>)> =
-        mirrors.map(|mirror| (mirror.name.clone(), mirror.report().differing)).collect();
+    let differing: Vec<(String, Vec<AlteredColumn>)> =
+        mirrors.map(|mirror| (mirror.name.clone(), mirror.report().altered_columns)).collect();
     let columns = source.read(|store, branch| {
         let schema = Stream::new(store, branch).schema(store.branch_head(branch)?)?;
         Ok(relations::tables(&schema))
@@ -205,24 +205,24 @@ fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(Box::new(columns.map(move |row| Ok(mirrored(fields(row?), &differing)))))
 }
 
-fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<Differing>)]) -> Vec<Field> {
+fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> Vec<Field> {
     let [Field::Text(table), Field::Text(column), position, Field::Text(declared), key_position] = &row[..] else {
         unreachable!("the columns of maniac_tables")
     };
     let in_key = matches!(key_position, Field::Integer(1..));
-    let told = |what: fn(&Differing) -> &Option<String>| {
-        let told = differing.iter().flat_map(|(mirror, columns)| {
-            let is_it = |known: &&Differing| (&known.table, &known.column, known.in_key) == (table, column, in_key);
+    let describe = |what: fn(&AlteredColumn) -> &Option<String>| {
+        let parts = differing.iter().flat_map(|(mirror, columns)| {
+            let is_it = |known: &&AlteredColumn| (&known.table, &known.column, known.in_key) == (table, column, in_key);
             let known = columns.iter().filter(is_it);
             known.filter_map(move |known| what(known).as_ref().map(|what| format!("{mirror}: {what}")))
         });
-        Field::optional(Some(told.collect::<Vec<_>>().join("; ")).filter(|told| !told.is_empty()))
+        Field::optional(Some(parts.collect::<Vec<_>>().join("; ")).filter(|parts| !parts.is_empty()))
     };
     let more = match position {
         Field::Null => [Field::Null, Field::Null, Field::Null, Field::text(NOT_STORED)],
         _ => {
             let mirror_type = Field::text(ColumnType::of_declared(declared).to_string());
-            [mirror_type, told(|known| &known.steps), told(|known| &known.name), Field::Null]
+            [mirror_type, describe(|known| &known.steps), describe(|known| &known.name), Field::Null]
         }
     };
     row.extend(more);

@@ -1,21 +1,23 @@
-//! `maniac_maintain`: the steps that keep a mirror in a lake small, when somebody calls for them.
+//! `maniac_maintain`, which runs lake maintenance on demand.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::tiers::finish_moves;
-use crate::apply::Occasion;
-use crate::error::{Error, Result};
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
-use crate::target::{MaintenanceStep, Order};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::InventoryTrigger;
+use maniac_model::error::{Error, Result};
+use maniac_sink::{MaintenanceRequest, MaintenanceStep};
 
 pub static MAINTAIN: Function<Instance> = Function {
     name: "maniac_maintain",
+    description: "Runs maintenance on a mirror in a DuckLake now.",
     parameters: &[
-        Parameter::Positional(Kind::Text),
+        Parameter::Positional("mirror", Kind::Text),
         Parameter::Named("step", Kind::Text),
         Parameter::Named("dry_run", Kind::Boolean),
-        Parameter::Named("older_than_s", Kind::Integer),
+        Parameter::Named("older_than", Kind::Duration),
     ],
     columns: &[("step", Kind::Text), ("name", Kind::Text), ("count", Kind::Integer), ("unit", Kind::Text)],
     is_long: |_, _| true,
@@ -37,20 +39,20 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             Error::input(format!("step := '{step}' is not known: give one of {}", known.join(", ")))
         })?],
     };
-    let older_than = args.seconds("older_than_s")?;
+    let older_than = args.seconds("older_than", Duration::ZERO)?;
     if older_than.is_some()
         && !steps.iter().any(|step| matches!(step, MaintenanceStep::Expire | MaintenanceStep::Clean))
     {
-        return Err(Error::input("older_than_s := ... is for the steps expire and clean"));
+        return Err(Error::input("older_than := ... is for the steps expire and clean"));
     }
     let dry_run = args.flag("dry_run");
-    let order = Order { steps, dry_run, older_than };
+    let order = MaintenanceRequest { steps, dry_run, older_than };
     let asked = order.clone();
-    let done = lake.on_thread(move |applier| {
-        let done = applier.maintain(&order)?;
-        if order.dry_run { Ok(done) } else { applier.survey(Occasion::Maintenance).map(|()| done) }
+    let done = lake.with_pipeline(move |pipeline| {
+        let done = pipeline.maintain(&order)?;
+        if order.dry_run { Ok(done) } else { pipeline.publish_inventory(InventoryTrigger::Maintenance).map(|()| done) }
     })?;
-    lake.update(|report| report.maintained(&asked));
+    lake.update(|report| report.record_maintenance(&asked));
     if mirror.tiers().is_some() {
         finish_moves(&mirror)?;
     }

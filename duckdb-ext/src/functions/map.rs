@@ -1,70 +1,68 @@
-//! `maniac_map`: gives a table of a mirror another form.
+//! `maniac_map`, which replaces a table's mapping.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::Version;
 
-use super::attached::rows;
-use crate::apply::Applier;
-use crate::config::Config;
-use crate::error::{Error, Result};
-use crate::host::{Args, Function, Kind, Parameter, Rows};
+use super::reattach::rows;
 use crate::instance::Instance;
-use crate::load::copy::{Attached, Tally};
-use crate::load::expressions;
-use crate::mirror::{Mirror, tables_of};
-use crate::schema::{Mapping, Pairs};
-use crate::source::Value;
+use maniac_host::{Args, Function, Kind, Parameter, Rows};
+use maniac_mirror::{Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables};
+use maniac_model::config::Config;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Mapping, Pairs};
+use maniac_model::source::Value;
 
-/// The last three are `maniac_evolve`'s alone.
+/// The parameters of `maniac_evolve`. `maniac_map` has all except the last three.
 pub const PARAMETERS: &[Parameter] = &[
-    Parameter::Positional(Kind::Text),
-    Parameter::Positional(Kind::Text),
+    Parameter::Positional("mirror", Kind::Text),
+    Parameter::Positional("table_name", Kind::Text),
     Parameter::Named("target", Kind::Text),
     Parameter::Named("schema", Kind::Text),
     Parameter::Named("columns", Kind::Texts),
-    Parameter::Named("exclude", Kind::Texts),
+    Parameter::Named("exclude_columns", Kind::Texts),
     Parameter::Named("rename", Kind::Any),
     Parameter::Named("computed", Kind::Any),
-    Parameter::Named("where", Kind::Text),
+    Parameter::Named("filter", Kind::Text),
     Parameter::Named("partition_by", Kind::Texts),
     Parameter::Named("sort_by", Kind::Texts),
-    Parameter::Named("history", Kind::Text),
-    Parameter::Named("soft_deletes", Kind::Text),
-    Parameter::Named("keep", Kind::Text),
+    Parameter::Named("history_table", Kind::Text),
+    Parameter::Named("soft_delete_table", Kind::Text),
+    Parameter::Named("rollback_window", Kind::Duration),
     Parameter::Named("query", Kind::Text),
-    Parameter::Named("refresh", Kind::Text),
+    Parameter::Named("refresh", Kind::Duration),
 ];
 
 pub static MAP: Function<Instance> = Function {
     name: "maniac_map",
+    description: "Replaces a table's mapping, and reloads the table.",
     parameters: PARAMETERS.split_at(PARAMETERS.len() - 3).0,
-    columns: &[("table", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
+    columns: &[("table_name", Kind::Text), ("rows", Kind::Integer), ("version", Kind::Integer)],
     is_long: |_, _| true,
     start: map,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn mapping_of(args: &Args) -> Result<Mapping> {
     Ok(Mapping {
         target: args.text("target"),
         schema: args.text("schema"),
         columns: args.texts("columns"),
-        exclude: args.texts("exclude"),
-        condition: args.text("where"),
+        exclude: args.texts("exclude_columns"),
+        condition: args.text("filter"),
         partition_by: args.texts("partition_by"),
         sort_by: args.texts("sort_by"),
-        history: args.text("history"),
-        soft_deletes: args.text("soft_deletes"),
+        history: args.text("history_table"),
+        soft_deletes: args.text("soft_delete_table"),
         rename: pairs(args, "rename", "{old: 'new'}")?,
         computed: pairs(args, "computed", "{name: 'expression'}")?,
     })
 }
 
-/// The mirror, the source's table and the mapping that a call names.
-pub fn asked(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, String, Mapping)> {
+/// Validates a call, and returns its mirror, source table and mapping.
+pub fn mapping_request(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, String, Mapping)> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
     let mapping = mapping_of(args)?;
@@ -72,64 +70,71 @@ pub fn asked(instance: &Arc<Instance>, args: &Args) -> Result<(Arc<Mirror>, Stri
     let sources = mirror.source.tables(head)?;
     let Some(source) = sources.iter().find(|source| source.name.eq_ignore_ascii_case(&table)) else {
         let known: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
-        return Err(Error::input(format!("{} has no table {table}, only {}", mirror.location, known.join(", "))));
+        return Err(Error::with_kind(
+            maniac_base::Kind::NotFound,
+            format!("{} has no table {table}, only {}", mirror.location, known.join(", ")),
+        ));
     };
-    expressions::check(&instance.sessions.lease()?, source, &mapping)?;
-    // The mapping is for the table as it is now. A mirror that is paused, or has stopped, has to take it as it stands.
-    drop(mirror.wait(head, PATIENCE));
+    check_deterministic(&instance.sessions.lease()?, source, &mapping)?;
+    // The mapping was validated against the latest schema, so let the mirror catch up. A paused or
+    // failed mirror applies it at its current version.
+    if let Err(error) = mirror.wait(head, TIMEOUT) {
+        tracing::debug!(table, kind = ?error.kind(), "mapping a table before its mirror has caught up");
+    }
     Ok((mirror, source.name.clone(), mapping))
 }
 
-/// The mapping is what the call says, whatever it was before: without any, the table is what it is in the source.
+/// Replaces the whole mapping. A call without options removes it.
 fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, table, mapping) = asked(instance, args)?;
-    let (made, version) = configure(&mirror, move |applier| {
-        if !applier.terms().selection.has(&table) {
-            let message = "the mirror's choice of tables leaves it out: attach it again with other tables";
+    let (mirror, table, mapping) = mapping_request(instance, args)?;
+    let (reloaded, version) = configure(&mirror, move |applier| {
+        if !applier.options().selection.has(&table) {
+            let message = "the mirror does not include it: attach again with other tables or exclude_tables";
             return Err(Error::input(format!("table {table}: {message}")));
         }
-        applier.check_not_evolving(&table)?;
+        maniac_mirror::Migration::check_not_evolving(applier, &table)?;
         applier.check_alias(&table, &mapping)?;
         let mut config = applier.config().clone();
         config.tables.set(&table, mapping);
         Ok(config)
     })?;
-    Ok(rows(made, version))
+    Ok(rows(reloaded, version))
 }
 
-/// Gives a mirror another configuration between two batches. Returns the tables that were made anew,
-/// and their version.
+/// Reconfigures a mirror between two batches. Returns the reloaded tables and their version.
 pub fn configure(
     mirror: &Arc<Mirror>,
     config: impl FnOnce(&mut Applier) -> Result<Config> + Send + 'static,
-) -> Result<(Vec<Attached>, Version)> {
-    let shown = mirror.clone();
-    let (made, version, tell) = mirror.on_thread(move |applier| {
+) -> Result<(Vec<LoadedTable>, Version)> {
+    let reporter = mirror.clone();
+    let (reloaded, version, updates) = mirror.with_applier(move |applier| {
         let config = config(applier)?;
-        let made = applier.configure(config, &|table: &str, tally: Arc<Tally>| shown.copying(table, tally));
-        shown.update(|report| report.copying = None);
-        let made = made?;
-        let views = applier.refresh_views();
-        Ok((made, applier.version(), (tables_of(applier), views)))
+        let reloaded =
+            applier.configure(config, &|table: &str, counter: Arc<CopyProgress>| reporter.copying(table, counter));
+        reporter.update(|report| report.copying = None);
+        let reloaded = reloaded?;
+        let views = applier.refresh_source_views();
+        Ok((reloaded, applier.version(), (report_tables(applier), views)))
     })?;
     mirror.update(|report| {
-        let (tables, views) = tell;
+        let (tables, views) = updates;
         tables(report);
         report.views = views.unwrap_or_default();
-        report.widened += made.iter().map(|table| table.copied.widened).sum::<u64>();
-        report.rejected += made.iter().map(|table| table.copied.rejected).sum::<u64>();
-        report.failed += made.iter().map(|table| table.copied.failed).sum::<u64>();
+        report.widened += reloaded.iter().map(|table| table.copied.widened).sum::<u64>();
+        report.rejected += reloaded.iter().map(|table| table.copied.rejected).sum::<u64>();
+        report.rounded += reloaded.iter().map(|table| table.copied.rounded).sum::<u64>();
+        report.failed += reloaded.iter().map(|table| table.copied.failed).sum::<u64>();
     });
     mirror.back_up();
-    Ok((made, version))
+    Ok((reloaded, version))
 }
 
-/// What a struct has: names with a text each.
+/// Reads a struct argument whose fields are all text. `form` is an example for the error message.
 pub fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
     let given = args.values(name).unwrap_or_default().iter();
     let pairs = given.map(|(key, value)| match value {
         Value::Text(text) if !key.is_empty() => Ok((key.clone(), String::from_utf8_lossy(text).into_owned())),
-        _ => Err(Error::input(format!("{name} := ... takes names with a text each: {form}"))),
+        _ => Err(Error::input(format!("{name} := ... must be a struct of text values: {form}"))),
     });
     pairs.collect::<Result<Vec<_>>>().map(Pairs)
 }

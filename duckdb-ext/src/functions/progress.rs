@@ -1,4 +1,4 @@
-//! Says on a terminal how far a first copy is: DuckDB's own progress bar is out of reach of its C API.
+//! Shows the progress of an initial load on the terminal. DuckDB's C API has no progress bar.
 
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
@@ -6,46 +6,46 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::mirror::Mirror;
+use maniac_mirror::Mirror;
 
-/// A copy that is done sooner is not worth a word; after that, how often there is a new one.
+/// The time before the first update, and between updates.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Back to the start of the terminal's line, and nothing behind it.
+/// The escape sequence that clears the current line.
 const CLEAR: &str = "\r\x1b[K";
 
-/// While it lives, the line is kept up to date.
+/// Updates the progress line until it is dropped.
 pub struct Progress {
     stop: Option<Sender<()>>,
-    teller: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Progress {
-    /// Nothing where nobody looks.
+    /// Starts reporting. Returns `None` if standard error is not a terminal.
     pub fn of(mirror: &Arc<Mirror>) -> Option<Progress> {
         if !std::io::stderr().is_terminal() {
             return None;
         }
         let (stop, stopped) = mpsc::channel();
         let mirror = mirror.clone();
-        let tell = move || {
-            let mut told = false;
+        let report = move || {
+            let mut printed = false;
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if let Some((table, tally)) = mirror.report().copying {
-                    write(&format!("{CLEAR}maniac: copying {table}: {} rows", tally.rows()));
-                    told = true;
+                if let Some((table, counter)) = mirror.report().copying {
+                    write(&format!("{CLEAR}maniac: copying {table}: {} rows", counter.rows()));
+                    printed = true;
                 }
             }
-            if told {
+            if printed {
                 write(CLEAR);
             }
         };
-        // Without a thread there is no line, and the copy is made all the same.
-        let teller = std::thread::Builder::new().name("maniac-progress".into()).spawn(tell).ok()?;
-        Some(Progress { stop: Some(stop), teller: Some(teller) })
+        // If the thread cannot start, the load runs without progress output.
+        let thread = std::thread::Builder::new().name("maniac-progress".into()).spawn(report).ok()?;
+        Some(Progress { stop: Some(stop), thread: Some(thread) })
     }
 }
 
-/// A terminal that is gone has nobody to tell.
+/// Writes to the terminal, ignoring errors.
 fn write(text: &str) {
     let mut terminal = std::io::stderr().lock();
     let _ = terminal.write_all(text.as_bytes()).and_then(|()| terminal.flush());
@@ -54,9 +54,9 @@ fn write(text: &str) {
 impl Drop for Progress {
     fn drop(&mut self) {
         drop(self.stop.take());
-        if let Some(teller) = self.teller.take() {
-            // It does not panic, and if it did, the copy would be none the worse.
-            let _ = teller.join();
+        if let Some(thread) = self.thread.take() {
+            // A panic in the progress thread must not fail the load.
+            let _ = thread.join();
         }
     }
 }

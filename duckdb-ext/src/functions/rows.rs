@@ -1,69 +1,76 @@
-//! `_maniac_rows`, by which the rows of a batch come into statements.
+//! `_maniac_rows`, which passes the rows of a batch to SQL statements.
 
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
-use crate::host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
 use crate::instance::Instance;
-use crate::schema::{Cell, fit};
-use crate::target::RowsJob;
+use maniac_host::{Args, Columns, Kind, Parameter, Producer, Scan, ScanFunction, ScanPlan};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Cell, fit};
+use maniac_sink::RowsJob;
 
-pub static ROWS: ScanFunction<Instance> =
-    ScanFunction { name: "_maniac_rows", parameters: &[Parameter::Positional(Kind::Integer)], bind: rows };
+pub static ROWS: ScanFunction<Instance> = ScanFunction {
+    name: "_maniac_rows",
+    description: "Reads the rows of a batch.",
+    parameters: &[Parameter::Positional("handle", Kind::Integer)],
+    bind: rows,
+};
 
 fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let (number, loans) = (args.integer_at(0), instance.loans.clone());
+    let (number, handles) = (args.integer_at(0), instance.handles.clone());
     let job = move || {
-        let job = number.and_then(|number| loans.get::<RowsJob>(number));
-        job.ok_or_else(|| Error::input("_maniac_rows is the extension's own"))
+        let job = number.and_then(|number| handles.get::<RowsJob>(number));
+        job.ok_or_else(|| Error::input("_maniac_rows is an internal function"))
     };
     let columns = job()?.table.scanned();
     let bound = columns.clone();
-    // A statement whose plan is kept finds other rows in each run.
-    let start = move |places: &[usize]| -> Result<Box<dyn Scan>> {
+    // Look up the handle on each execution, because a cached plan is reused with other rows.
+    let start = move |projection: &[usize]| -> Result<Box<dyn Scan>> {
         let job = job()?;
         match job.table.scanned() == bound {
-            true => Ok(Box::new(Given { job, places: places.to_vec() })),
-            false => Err(Error::input(format!("table {} has other columns than its plan", job.table.name))),
+            true => Ok(Box::new(BatchScan { job, projection: projection.to_vec() })),
+            false => Err(Error::input(format!(
+                "the columns of table {} have changed since the statement was prepared",
+                job.table.name
+            ))),
         }
     };
     Ok(ScanPlan { columns, start: Box::new(start) })
 }
 
-struct Given {
+struct BatchScan {
     job: Arc<RowsJob>,
-    places: Vec<usize>,
+    projection: Vec<usize>,
 }
 
-impl Scan for Given {
-    /// A batch has few rows.
+impl Scan for BatchScan {
+    /// A batch is too small for a parallel scan.
     fn threads(&self) -> usize {
         1
     }
 
     fn producer(&self) -> Box<dyn Producer> {
-        Box::new(Giving { job: self.job.clone(), places: self.places.clone(), next: 0 })
+        Box::new(BatchProducer { job: self.job.clone(), projection: self.projection.clone(), next: 0 })
     }
 }
 
-struct Giving {
+struct BatchProducer {
     job: Arc<RowsJob>,
-    places: Vec<usize>,
+    projection: Vec<usize>,
     next: usize,
 }
 
-impl Producer for Giving {
+impl Producer for BatchProducer {
     fn fill(&mut self, limit: usize, out: &mut Columns) -> Result<usize> {
         let RowsJob { table, rows } = &*self.job;
         let rows = &rows[self.next..(self.next + limit).min(rows.len())];
         for (to, row) in rows.iter().enumerate() {
-            for (at, place) in self.places.iter().enumerate() {
-                match (table.columns.get(*place), row.get(*place)) {
+            for (at, index) in self.projection.iter().enumerate() {
+                match (table.columns.get(*index), row.get(*index)) {
                     (None, _) => {
                         let key = table.key_text(table.key.iter().map(|key| row[*key].clone()));
                         out.put(at, to, &Cell::Bytes(key.as_bytes()))?;
                     }
-                    // All values fit by now.
+                    // Type mismatches were resolved before this point.
                     (Some(column), Some(value)) => match fit(value, column.column_type) {
                         Some(fitted) => out.put(at, to, &fitted.cell())?,
                         None => out.put_null(at, to)?,

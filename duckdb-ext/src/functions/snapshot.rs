@@ -1,18 +1,20 @@
-//! `maniac_snapshot`: which snapshot of a lake shows a version, for `AT (VERSION => ...)`.
+//! `maniac_snapshot`, which finds the lake snapshot for a version.
 
 use std::sync::Arc;
 
 use maniac_base::Version;
 
-use crate::error::{Error, Result};
-use crate::host::{Args, Field, Function, Kind, Parameter, Rows};
 use crate::instance::Instance;
-use crate::mirror::Mirror;
-use crate::target::{history, marked_by};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::Mirror;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::sql;
+use maniac_sink::{history, own_snapshot_filter};
 
 pub static SNAPSHOT: Function<Instance> = Function {
     name: "maniac_snapshot",
-    parameters: &[Parameter::Positional(Kind::Text), Parameter::Positional(Kind::Integer)],
+    description: "Returns the DuckLake snapshot for a version, time or tag, and the version that it shows.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("at", Kind::Version)],
     columns: &[("snapshot", Kind::Integer), ("version", Kind::Integer)],
     is_long: |_, _| false,
     start: snapshot,
@@ -20,14 +22,15 @@ pub static SNAPSHOT: Function<Instance> = Function {
 
 fn snapshot(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    let version = args.integer_at(1).ok_or_else(|| Error::input("the version to look for must be given"))?;
-    let (snapshot, shown) = snapshot_of(instance, &mirror, version)?;
-    Ok(Box::new(std::iter::once(Ok(vec![Field::Integer(snapshot), Field::Integer(shown)]))))
+    let at = args.text_at(1, "the version to look for")?;
+    // A number is not resolved, because the lake may have versions that the store has pruned.
+    let version = at.parse().or_else(|_| mirror.source.resolve(&at).map(|version| version.0 as i64))?;
+    let (snapshot, applied) = snapshot_of(instance, &mirror, version)?;
+    Ok(Box::new(std::iter::once(Ok(vec![Field::Integer(snapshot), Field::Integer(applied)]))))
 }
 
-/// The newest snapshot that shows the version or, if the version was applied together with later ones or changed
-/// nothing in this branch, the newest that shows an earlier one. A snapshot never shows half a batch, so no snapshot may
-/// show exactly that version: the second number tells which one it is.
+/// Returns the latest snapshot at or before `version`, and the version that it shows. That is an
+/// earlier version if `version` was applied in the middle of a batch or did not change this branch.
 pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i64, i64)> {
     let Some(mirror) = mirror.in_lake() else {
         return Err(Error::input(format!(
@@ -36,27 +39,30 @@ pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result
         )));
     };
     let identity = mirror.source.identity();
-    // What the applier has written with each snapshot; other writers of the lake leave other texts, or none.
+    // The applier stores JSON with each snapshot. Other writers may store any text.
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let session = instance.sessions.lease()?;
-    let rows = session.query(&format!(
+    let rows = session.query(&sql!(
         "SELECT snapshot_id::VARCHAR, ({info}->>'version')::VARCHAR, {info}->>'time_ms' FROM {} \
          WHERE {} AND TRY_CAST(({info}->>'version') AS BIGINT) <= {version} \
          ORDER BY snapshot_id DESC LIMIT 1",
         history(&session, &mirror.target),
-        marked_by(&mirror.target, &identity, info),
+        own_snapshot_filter(&mirror.target, &identity, info),
     ))?;
     let number = |text: &Option<String>| text.as_ref().and_then(|text| text.parse::<i64>().ok());
-    let Some((Some(snapshot), Some(shown))) = rows.first().map(|row| (number(&row[0]), number(&row[1]))) else {
-        return Err(Error::input(format!(
-            "no snapshot of {} shows version {version} or an earlier one of mirror {}: it was not mirrored yet, or its \
+    let Some((Some(snapshot), Some(applied))) = rows.first().map(|row| (number(&row[0]), number(&row[1]))) else {
+        return Err(Error::with_kind(
+            maniac_base::Kind::NotFound,
+            format!(
+                "no snapshot of {} shows version {version} or an earlier one of mirror {}: it was not mirrored yet, or its \
              snapshots have expired",
-            mirror.target.catalog, mirror.name
-        )));
+                mirror.target.catalog, mirror.name
+            ),
+        ));
     };
     // A snapshot from before a resync may show a version that the restored store has replaced.
-    match number(&rows[0][2]).and_then(|time| mirror.source.diverged_at(Version(shown as u64), time)) {
-        Some(common) if (common.0 as i64) < shown => snapshot_of(instance, mirror, common.0 as i64),
-        _ => Ok((snapshot, shown)),
+    match number(&rows[0][2]).and_then(|time| mirror.source.diverged_at(Version(applied as u64), time)) {
+        Some(common) if (common.0 as i64) < applied => snapshot_of(instance, mirror, common.0 as i64),
+        _ => Ok((snapshot, applied)),
     }
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::apply::Differing;
-use crate::error::Result;
-use crate::host::{Args, Field, Function, Kind, Rows};
 use crate::instance::Instance;
-use crate::mirror::{LONGEST_SLEEP, Mirror, State};
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, State};
+use maniac_model::error::Result;
 
 pub static STATUS: Function<Instance> = Function {
     name: "maniac_status",
-    parameters: &[],
+    description: "Reports the state, lag and errors of the attached mirrors.",
+    parameters: &[Parameter::Named("mirror", Kind::Text)],
     columns: &[
-        ("name", Kind::Text),
+        ("mirror", Kind::Text),
         ("source", Kind::Text),
         ("branch", Kind::Text),
         ("target", Kind::Text),
@@ -35,10 +35,11 @@ pub static STATUS: Function<Instance> = Function {
         ("running_view", Kind::Text),
         ("repaired_tables", Kind::Integer),
         ("errors", Kind::Integer),
+        ("error_kind", Kind::Text),
         ("last_error", Kind::Text),
         ("retry_at", Kind::Timestamp),
         ("copying", Kind::Text),
-        ("maintained", Kind::Timestamp),
+        ("maintained_at", Kind::Timestamp),
         ("direct_writes", Kind::Text),
         ("flushed_version", Kind::Integer),
         ("unflushed_rows", Kind::Integer),
@@ -48,51 +49,51 @@ pub static STATUS: Function<Instance> = Function {
     start: status,
 };
 
-fn status(instance: &Arc<Instance>, _args: &Args) -> Result<Rows> {
-    let mirrors = instance.mirrors();
+fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let mirrors = instance.select_mirrors(args.text("mirror").as_deref())?;
     Ok(Box::new(mirrors.into_iter().map(|mirror| Ok(row(&mirror)))))
 }
 
-/// Commits counted for the lag; beyond, the number is this one.
-const COUNTED_LAG: usize = 10_000;
+/// The cap on `lag_transactions`, which bounds the cost of counting.
+const MAX_COUNTED_LAG: usize = 10_000;
 
 fn row(mirror: &Mirror) -> Vec<Field> {
     let report = mirror.report();
-    let (mut state, mut retry_ms) = report.shown();
-    let mut last_error = report.last_error.clone();
-    // What is wrong with the lake of a tiered mirror is wrong with the mirror, though it follows.
+    let (mut state, mut retry_ms) = report.visible_state();
+    let mut last_error = report.last_error_kind.zip(report.last_error.clone());
+    // An error of the lake tier is reported for the mirror, even while the hot tier keeps running.
     let lake = mirror.tiers().map(|(link, lake)| (link, lake.report()));
     if let Some((_, lake)) = &lake {
-        last_error = last_error.or_else(|| lake.last_error.clone());
-        if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) = (lake.shown(), state) {
-            (state, retry_ms, last_error) = (State::Error, at_ms, lake.last_error.clone());
+        last_error = last_error.or_else(|| lake.last_error_kind.zip(lake.last_error.clone()));
+        if let ((State::Error, at_ms), State::Streaming | State::CatchingUp) = (lake.visible_state(), state) {
+            (state, retry_ms, last_error) = (State::Error, at_ms, lake.last_error_kind.zip(lake.last_error.clone()));
         }
     }
-    // A store that cannot be read now shows as an error of the mirror, not of the status.
+    // An unreadable store is reported as the mirror's error, and does not fail this call.
     let committed = mirror.source.head();
     let contact = mirror.source.check_contact();
     let failure = committed.as_ref().err().or(contact.as_ref().err());
     if let (Some(error), State::Streaming | State::CatchingUp) = (failure, state) {
-        // Its thread is about to see that, or the source is trying already.
+        // The mirror's thread will notice at its next poll, or the source is already retrying.
         state = State::Error;
-        last_error = Some(error.to_string());
-        retry_ms = Some(crate::source::now_ms() + LONGEST_SLEEP.as_millis() as i64);
+        last_error = Some((error.kind(), error.to_string()));
+        retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
     let (pending, since) = match report.state {
         State::Copying => (0, None),
-        _ => mirror.source.pending(report.applied, COUNTED_LAG).unwrap_or((0, None)),
+        _ => mirror.source.pending(report.applied, MAX_COUNTED_LAG).unwrap_or((0, None)),
     };
     let stopped_views = report.maintained_views.iter().filter(|view| !view.is_live);
     let stopped_views =
         stopped_views.map(|view| format!("{}: {}", view.name, view.reason)).reduce(|all, view| all + "; " + &view);
     let running_view = mirror.activity.get().and_then(|activity| activity.current());
-    let lag_ms = since.map_or(0, |since| (crate::source::now_ms() - since).max(0));
-    let copying = report.copying.as_ref().map(|(table, tally)| format!("{table}: {} rows", tally.rows()));
+    let lag_ms = since.map_or(0, |since| (maniac_model::source::now_ms() - since).max(0));
+    let copying = report.copying.as_ref().map(|(table, counter)| format!("{table}: {} rows", counter.rows()));
     vec![
         Field::text(mirror.name.clone()),
         Field::text(mirror.location.clone()),
         Field::text(mirror.branch.clone()),
-        Field::text(mirror.target.shown()),
+        Field::text(mirror.target.display_name()),
         Field::text(state.to_string()),
         committed.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
         Field::Integer(report.applied.0 as i64),
@@ -103,7 +104,7 @@ fn row(mirror: &Mirror) -> Vec<Field> {
         Field::Integer(report.rows as i64),
         Field::Double(report.rate()),
         Field::Integer(report.widened as i64),
-        Field::optional(widened(&report.differing)),
+        Field::optional(widened(&report.altered_columns)),
         Field::Integer(report.rounded as i64),
         Field::Integer(report.rejected as i64),
         Field::Integer(report.failed as i64),
@@ -112,7 +113,8 @@ fn row(mirror: &Mirror) -> Vec<Field> {
         Field::optional(running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis()))),
         Field::Integer(report.repaired as i64),
         Field::Integer((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
-        Field::optional(last_error),
+        Field::optional(last_error.as_ref().map(|(kind, _)| kind.codes().name)),
+        Field::optional(last_error.map(|(_, message)| message)),
         retry_ms.map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
         Field::optional(copying),
         lake.as_ref()
@@ -126,7 +128,8 @@ fn row(mirror: &Mirror) -> Vec<Field> {
     ]
 }
 
-/// Why changes pile up, if they do. Writers are never held back: what waits is in the store's log.
+/// Describes the backlog, if there is one. Writers are never blocked, because the backlog stays in
+/// the store's log.
 fn back_pressure(mirror: &Mirror, state: State, pending: usize) -> Option<String> {
     if state != State::Paused && pending > 2 * mirror.settings().batch_size {
         return Some("more than two batches wait for the mirror".to_string());
@@ -137,9 +140,9 @@ fn back_pressure(mirror: &Mirror, state: State, pending: usize) -> Option<String
     (is_late || rows > 2 * link.rules.flush_rows).then(|| "more than two flushes wait for the lake".to_string())
 }
 
-/// The steps of all columns, if there are any.
-fn widened(columns: &[Differing]) -> Option<String> {
-    let steps = columns.iter().filter_map(|Differing { table, column, steps, .. }| {
+/// Describes the type changes of all widened columns, if there are any.
+fn widened(columns: &[AlteredColumn]) -> Option<String> {
+    let steps = columns.iter().filter_map(|AlteredColumn { table, column, steps, .. }| {
         steps.as_ref().map(|steps| format!("{table}.{column}: {steps}"))
     });
     Some(steps.collect::<Vec<_>>().join("; ")).filter(|steps| !steps.is_empty())

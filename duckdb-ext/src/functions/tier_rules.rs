@@ -1,113 +1,119 @@
-//! The parameters of `maniac_attach` that make a mirror a tiered one.
+//! Parses the tiering options of `maniac_attach`.
 
 use std::time::Duration;
 
-use super::maintained::{period, period_or_zero};
 use super::map::pairs;
-use crate::config::{Tiers, Written};
-use crate::error::{Error, Result};
-use crate::host::Args;
-use crate::instance::Instance;
-use crate::schema::Pairs;
-use crate::source::Value;
-use crate::target::tiering::{Policy, Rules, Season};
 
-const WARM: &str = "30 days";
+use maniac_host::Args;
+use maniac_model::config::{ConfigValue, Tiers};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::Pairs;
+use maniac_model::source::Value;
+use maniac_sink::tiered::{TemperaturePolicy, TierRules, WarmUpRule};
+
+const SECOND: Duration = Duration::from_secs(1);
+const COLD_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 const FLUSH_ROWS: u32 = 20_000;
-const FLUSH_AFTER: &str = "1 hour";
+const FLUSH_INTERVAL: Duration = Duration::from_secs(3600);
 const DIRTY_PERCENT: u32 = 5;
 const TEMPERATURE_ROWS: u32 = 10_000_000;
 const WEIGHTS: [(&str, u32); 3] = [("frequency", 6), ("recency", 4), ("size", 1)];
 
-/// `None` if the call does not ask for tiers.
-pub fn rules(instance: &Instance, args: &Args) -> Result<Option<Rules>> {
+/// Validates the tiering options. Returns `None` if `hot_for` is not given.
+pub fn rules(args: &Args) -> Result<Option<TierRules>> {
     let given = given(args)?;
-    let Some(hot) = args.text("hot") else {
+    let Some(hot) = args.seconds("hot_for", Duration::ZERO)? else {
         let stray = given.parameters().unwrap_or_default().first().map(|(name, _)| *name);
         return stray.map_or(Ok(None), |name| {
             Err(Error::input(format!(
-                "{name} := ... is for a tiered mirror: give lake := '...' and hot := '24 hours' too"
+                "{name} := ... is for a tiered mirror: give lake := '...' and hot_for := '24 hours' too"
             )))
         });
     };
     let refuse = |message: &str| Err(Error::input(message));
     if args.text("lake").is_none() {
-        return refuse("hot := ... needs a lake for the rows that are not: give lake := '...' too");
+        return refuse("hot_for := ... needs a lake for older rows: give lake := '...' too");
     }
-    if args.text("over").is_some() || args.boolean("direct_writes").is_some() {
-        return refuse("over and direct_writes are not for a tiered mirror: leave them out, or hot");
+    if args.text("base_mirror").is_some() || args.boolean("direct_writes").is_some() {
+        return refuse("base_mirror and direct_writes are not for a tiered mirror: omit them, or hot_for");
     }
-    if given.warm.is_some() && given.cold.is_none() {
-        return refuse("warm := ... says when files go to cold storage: give cold := 's3://bucket/prefix' too");
+    if given.cold_after.is_some() && given.cold_path.is_none() {
+        return refuse(
+            "cold_after := ... says when files go to cold storage: give cold_path := 's3://bucket/prefix' too",
+        );
     }
-    if given.temperature.is_none() && (given.temperature_rows.is_some() || !given.temperature_weights.is_empty()) {
-        return refuse("temperature_rows and temperature_weights need a half-life: give temperature := '1 hour' too");
+    if given.temperature_half_life.is_none()
+        && (given.temperature_rows.is_some() || !given.temperature_weights.is_empty())
+    {
+        return refuse(
+            "temperature_rows and temperature_weights need a half-life: give temperature_half_life := '1 hour' too",
+        );
     }
-    let or = |name: &str, default: &str| args.text(name).unwrap_or_else(|| default.to_string());
     let count = |name: &str, default: u32| args.integer(name).map_or(default.into(), |number| number as u64);
     let dirty_percent = count("dirty_percent", DIRTY_PERCENT);
     if dirty_percent > 100 {
         return refuse(&format!("dirty_percent := {dirty_percent} is out of range: give 0 to 100"));
     }
-    let cold = args.text("cold").map(|cold| -> Result<(String, Duration)> {
-        // The catalog has the path for readers anywhere.
+    let cold = args.text("cold_path").map(|cold| -> Result<(String, Duration)> {
+        // The lake's catalog stores this path, so it must not depend on the working directory.
         if !cold.contains("://") && !cold.starts_with('/') {
-            return Err(Error::input(format!("cold := '{cold}' is neither a URL nor an absolute path")));
+            return Err(Error::input(format!("cold_path := '{cold}' is neither a URL nor an absolute path")));
         }
-        // DuckDB's `read_blob` would take it for a partition, and fail so that the database has to be opened again.
+        // DuckDB's `read_blob` would treat this as a Hive partition, and fail with a fatal error.
         if cold.to_ascii_lowercase().contains("/size=") {
             return Err(Error::input(format!(
-                "cold := '{cold}' has a folder size=..., which DuckDB can't read: rename it"
+                "cold_path := '{cold}' has a folder size=..., which DuckDB can't read: rename it"
             )));
         }
         let cold = cold.strip_prefix("file://").filter(|path| path.starts_with('/')).unwrap_or(&cold);
-        Ok((cold.trim_end_matches('/').to_string(), period_or_zero(instance, "warm", &or("warm", WARM))?))
+        Ok((cold.trim_end_matches('/').to_string(), args.seconds("cold_after", Duration::ZERO)?.unwrap_or(COLD_AFTER)))
     });
-    let seasons = given.warm_up.0.iter().map(|(table, text)| {
-        Ok((table.clone(), Season::parse(text).map_err(|reason| Error::input(format!("warm_up: {reason}")))?))
+    let seasons = given.keep_hot.0.iter().map(|(table, text)| {
+        Ok((table.clone(), WarmUpRule::parse(text).map_err(|reason| Error::input(format!("keep_hot: {reason}")))?))
     });
-    let temperature = args.text("temperature").map(|half_life| -> Result<Policy> {
-        let half_life_ms = period(instance, "temperature", &half_life)?.as_millis() as i64;
+    let temperature = args.seconds("temperature_half_life", SECOND)?.map(|half_life| -> Result<TemperaturePolicy> {
+        let half_life_ms = half_life.as_millis() as i64;
         let weights = weights(&given.temperature_weights)?;
-        Ok(Policy { half_life_ms, weights, rows: count("temperature_rows", TEMPERATURE_ROWS) })
+        Ok(TemperaturePolicy { half_life_ms, weights, rows: count("temperature_rows", TEMPERATURE_ROWS) })
     });
-    Ok(Some(Rules {
-        hot: period_or_zero(instance, "hot", &hot)?,
+    Ok(Some(TierRules {
+        hot,
         cold: cold.transpose()?,
-        age_by: given.age_by.clone(),
+        age_by: given.age_column.clone(),
         warm_up: Pairs(seasons.collect::<Result<_>>()?),
         flush_rows: count("flush_rows", FLUSH_ROWS),
-        flush_after: period(instance, "flush_after", &or("flush_after", FLUSH_AFTER))?,
+        flush_after: args.seconds("flush_interval", SECOND)?.unwrap_or(FLUSH_INTERVAL),
         dirty_ratio: dirty_percent as f64 / 100.0,
         temperature: temperature.transpose()?,
         given,
     }))
 }
 
-/// The parameters as a configuration has them.
+/// Returns the options as the `[tiers]` section of a configuration.
 fn given(args: &Args) -> Result<Tiers> {
-    let text = |name: &str| args.text(name).map(Written::Plain);
+    let text = |name: &str| args.text(name).map(ConfigValue::Plain);
     let in_range = |name: &str, number: i64| {
         u32::try_from(number)
             .map_err(|_| Error::input(format!("{name} := {number} is out of range: give 0 to {}", u32::MAX)))
     };
-    let number = |name: &str| args.integer(name).map(|number| in_range(name, number).map(Written::Plain)).transpose();
+    let number =
+        |name: &str| args.integer(name).map(|number| in_range(name, number).map(ConfigValue::Plain)).transpose();
     let weights = args.values("temperature_weights").unwrap_or_default().iter().map(|(name, weight)| match weight {
         Value::Integer(weight) => Ok((name.clone(), in_range(name, *weight)?)),
         _ => Err(Error::input("temperature_weights := ... takes whole numbers: {frequency: 6, recency: 4, size: 1}")),
     });
     Ok(Tiers {
-        hot: text("hot"),
-        warm: text("warm"),
-        cold: text("cold"),
+        hot_for: text("hot_for"),
+        cold_after: text("cold_after"),
+        cold_path: text("cold_path"),
         flush_rows: number("flush_rows")?,
-        flush_after: text("flush_after"),
+        flush_interval: text("flush_interval"),
         dirty_percent: number("dirty_percent")?,
-        temperature: text("temperature"),
+        temperature_half_life: text("temperature_half_life"),
         temperature_rows: number("temperature_rows")?,
         temperature_weights: Pairs(weights.collect::<Result<_>>()?),
-        age_by: pairs(args, "age_by", "{orders: 'created'}")?,
-        warm_up: pairs(args, "warm_up", "{orders: 'every January: year(created) = year(now()) - 1'}")?,
+        age_column: pairs(args, "age_column", "{orders: 'created'}")?,
+        keep_hot: pairs(args, "keep_hot", "{orders: 'every January: year(created) = year(now()) - 1'}")?,
     })
 }
 

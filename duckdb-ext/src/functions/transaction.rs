@@ -2,13 +2,13 @@
 
 use std::sync::OnceLock;
 
-use crate::error::Result;
-use crate::host::{Caller, Field, Function, Kind};
 use crate::instance::Instance;
+use maniac_host::{Caller, Field, Function, Kind};
+use maniac_model::error::Result;
 
-/// Lists the bytes of the caller's connection that may be its auto-commit flag.
 pub static FLAGS: Function<Instance> = Function {
     name: "_maniac_flags",
+    description: "Lists the bytes of the caller's connection that may be its auto-commit flag.",
     parameters: &[],
     columns: &[("byte", Kind::Integer), ("is_set", Kind::Boolean)],
     is_long: |_, _| false,

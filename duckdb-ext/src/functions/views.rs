@@ -1,20 +1,21 @@
-//! `maniac_views`: the views that mirrors have, those of the source and those that maintain themselves.
+//! `maniac_views`, which lists source views and materialized views.
 
 use std::sync::Arc;
 
-use crate::error::Result;
-use crate::host::{Args, Field, Function, Kind, Rows};
 use crate::instance::Instance;
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_model::error::Result;
 
 pub static VIEWS: Function<Instance> = Function {
     name: "maniac_views",
-    parameters: &[],
+    description: "Lists the source views and materialized views of the attached mirrors.",
+    parameters: &[Parameter::Named("mirror", Kind::Text)],
     columns: &[
         ("mirror", Kind::Text),
         ("view", Kind::Text),
         ("kind", Kind::Text),
         ("class", Kind::Text),
-        ("offered", Kind::Boolean),
+        ("available", Kind::Boolean),
         ("reason", Kind::Text),
         ("sql", Kind::Text),
     ],
@@ -22,15 +23,18 @@ pub static VIEWS: Function<Instance> = Function {
     start: views,
 };
 
-/// A row per view and mirror that is attached.
-fn views(instance: &Arc<Instance>, _: &Args) -> Result<Rows> {
+fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mut rows = Vec::new();
-    for mirror in instance.mirrors() {
+    for mirror in instance.select_mirrors(args.text("mirror").as_deref())? {
         let report = mirror.report();
-        let row = |view: String, (kind, class): (&str, Option<&str>), offered, reason: Option<String>, sql: String| {
+        let row = |view: String,
+                   (kind, class): (&str, Option<&str>),
+                   available,
+                   reason: Option<String>,
+                   sql: String| {
             let (kind, class) = (Field::text(kind), Field::optional(class));
-            let (offered, reason) = (Field::Boolean(offered), Field::optional(reason));
-            vec![Field::text(mirror.name.clone()), Field::text(view), kind, class, offered, reason, Field::text(sql)]
+            let (available, reason) = (Field::Boolean(available), Field::optional(reason));
+            vec![Field::text(mirror.name.clone()), Field::text(view), kind, class, available, reason, Field::text(sql)]
         };
         let of_source = report.views.into_iter();
         rows.extend(

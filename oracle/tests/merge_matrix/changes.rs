@@ -24,9 +24,9 @@ pub struct Table {
     pub id: &'static str,
     /// The columns a, b and c.
     pub columns: &'static str,
-    /// Behind the columns: generated columns and constraints of the table.
+    /// After the columns: generated columns and constraints of the table.
     pub further: &'static str,
-    /// Behind the parenthesis.
+    /// After the parenthesis.
     pub options: &'static str,
     /// The ids are texts.
     pub text_ids: bool,

@@ -1,4 +1,5 @@
-//! What a connection can have of its own. None of it may matter to a merge, and all of it is there afterwards.
+//! What a connection can have of its own. None of it may matter to a merge, and all of it is there
+//! afterwards.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;

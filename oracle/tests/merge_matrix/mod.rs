@@ -1,9 +1,9 @@
 //! Every pair of changes to a database on two branches, merged in both directions.
 //!
-//! A *world* is a small database and a list of changes: to the rows of a table, its columns, its key,
-//! its name, to the indexes, views and triggers around it, to the header. Each change is made on a
-//! branch of its own for the left side and for the right side. Then each pair of a left and a right
-//! branch is merged:
+//! A *world* is a small database and a list of changes: to the rows of a table, its columns, its
+//! key, its name, to the indexes, views and triggers around it, to the header. Each change is made
+//! on a branch of its own for the left side and for the right side. Then each pair of a left and a
+//! right branch is merged:
 //!
 //! ```text
 //!            base                     abort    both ways: the same result, or the same conflicts
@@ -20,7 +20,8 @@
 //! - `pairs` merges.
 //!
 //! `MANIAC_WORLD` chooses one world, `MANIAC_PAIR` (`left/right`) one pair of changes, and
-//! `MANIAC_STRIDE=1` takes all pairs. By default a world takes a sample, which `MANIAC_SEED` shifts.
+//! `MANIAC_STRIDE=1` takes all pairs. By default a world takes a sample, which `MANIAC_SEED`
+//! shifts.
 
 mod changes;
 mod connections;

@@ -261,7 +261,7 @@ impl Matrix<'_> {
                 if !message.contains("nothing changed") {
                     found.push(message.clone());
                 }
-                let sql = "SELECT DISTINCT kind || ' ' || CASE kind WHEN 'schema' THEN key ELSE \"table\" END \
+                let sql = "SELECT DISTINCT kind || ' ' || CASE kind WHEN 'schema' THEN key ELSE table_name END \
                            FROM maniac_conflicts ORDER BY 1";
                 let conflicts: Vec<String> = query(&db, sql, ()).unwrap().into_iter().flatten().collect();
                 found.extend(conflicts.is_empty().then(|| format!("no conflicts: {message}")));
@@ -280,8 +280,8 @@ impl Matrix<'_> {
         outcome
     }
 
-    /// The branch that was merged takes the other one's version over as it is: nothing is in the way, and
-    /// both are the same afterwards.
+    /// The branch that was merged takes the other one's version over as it is: nothing is in the
+    /// way, and both are the same afterwards.
     fn back(&self, from: &Branch, merged: &str, state: &[String]) -> Vec<String> {
         let name = format!("back{}", self.copies);
         query(&self.open(&from.name), "SELECT maniac_branch_create(?1)", [&name]).unwrap();

@@ -1,4 +1,4 @@
-//! What a merging version is told to have changed.
+//! Checks the changes that are recorded for a merge commit.
 
 use maniac_oracle::apply::apply;
 use maniac_oracle::dump;
@@ -22,8 +22,8 @@ pub struct Recorded<'m> {
 }
 
 impl Recorded<'_> {
-    /// The recorded changes are those that differ. Where no text of the schema changed, they make the same of the state
-    /// before, with stock SQLite and with `maniac_apply`.
+    /// The recorded changes are those that differ. Where no text of the schema changed, they make
+    /// the same of the state before, with stock SQLite and with `maniac_apply`.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let (differing, told) = (self.rows("maniac_diff"), self.rows("maniac_changes"));
@@ -39,8 +39,8 @@ impl Recorded<'_> {
 
     fn rows(&self, source: &str) -> Vec<String> {
         let sql = format!(
-            "SELECT op || \"table\" || key || ifnull(old, '') || '>' || ifnull(new, '') \
-             FROM {source}(?1 + 0, maniac_head()) WHERE \"table\" NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY 1"
+            "SELECT op || table_name || key || ifnull(old, '') || '>' || ifnull(new, '') \
+             FROM {source}(?1 + 0, maniac_head()) WHERE table_name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY 1"
         );
         query(self.db, &sql, [self.before]).unwrap().concat()
     }

@@ -46,7 +46,7 @@ impl Values {
 /// One side of a merge.
 pub struct Side<'m> {
     pub values: &'m Values,
-    /// It has made a table anew, or dropped it.
+    /// It has made a table again, or dropped it.
     pub replaces: bool,
 }
 

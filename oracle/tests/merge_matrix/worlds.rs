@@ -50,7 +50,8 @@ pub fn nocase_table() -> World {
     let mut world = of_table("nocase_table", &table);
     world.changes.push(replacing("spell key anew", "UPDATE t SET id = 'K1' WHERE id = 'k1'"));
     world.changes.push(replacing("spell all keys anew", "UPDATE t SET id = upper(id)"));
-    // Values that move to another row don't say of which they are. So the swap marks both rows in another column.
+    // Values that move to another row don't say of which they are. So the swap marks both rows in
+    // another column.
     world.base.push_str(
         "INSERT INTO t(id, a, b, c) VALUES ('k8', 'eight', 'b:r8:base', 'c:r8:base'), ('k9', 'nine', 'b:r9:base', 'c:r9:base');",
     );

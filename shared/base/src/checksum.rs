@@ -1,15 +1,15 @@
-//! CRC64-NVME (polynomial 0xad93d23594c93659, reflected, as in the NVM Express specification), the checksum of every
-//! stored byte.
+//! CRC64-NVME (polynomial 0xad93d23594c93659, reflected, as in the NVM Express specification), the
+//! checksum of every stored byte.
 
 use crc_fast::CrcAlgorithm::Crc64Nvme;
 use crc_fast::Digest;
 
-/// The CRC64-NVME of `bytes`.
+/// Returns the CRC64-NVME of `bytes`.
 pub fn checksum(bytes: &[u8]) -> u64 {
     crc_fast::crc64_nvme(bytes)
 }
 
-/// A checksum over bytes that do not lie side by side. It has tables with it, and is not to be moved for each piece.
+/// An incremental checksum. It contains lookup tables, so avoid moving it between updates.
 pub struct Checksum(Digest);
 
 impl Default for Checksum {
@@ -19,11 +19,13 @@ impl Default for Checksum {
 }
 
 impl Checksum {
+    /// Adds `bytes` to the checksum.
     pub fn with(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.update(bytes);
         self
     }
 
+    /// Returns the checksum of all bytes added so far.
     pub fn value(&self) -> u64 {
         self.0.finalize()
     }
@@ -40,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_give_what_the_whole_gives() {
+    fn incremental_matches_one_shot() {
         assert_eq!(Checksum::default().with(b"1234").with(b"56789").value(), checksum(b"123456789"));
     }
 }

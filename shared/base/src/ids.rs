@@ -1,4 +1,4 @@
-//! Numbers that must not be mixed up.
+//! Newtypes for page numbers, versions and identifiers.
 
 use std::fmt;
 
@@ -21,11 +21,12 @@ id! {
     PageNo(u32)
 }
 id! {
-    /// An entry's index in the log: one sequence for the whole store, starting at 1. 0 is the empty store.
+    /// An entry's index in the log: one sequence for the whole store, starting at 1. 0 is the empty
+    /// store.
     Version(u64)
 }
 id! {
-    /// A branch, as the log names it. It stays when the branch is renamed. `main` is 0.
+    /// The id of a branch in the log. Renaming the branch does not change it.
     BranchId(u32)
 }
 id! {
@@ -34,12 +35,14 @@ id! {
 }
 
 impl Version {
+    /// Returns the following version.
     pub fn next(self) -> Version {
         Version(self.0 + 1)
     }
 }
 
 impl BranchId {
+    /// The id of the branch that every store starts with.
     pub const MAIN: BranchId = BranchId(0);
 }
 
@@ -48,6 +51,7 @@ impl BranchId {
 pub struct StoreId(pub u128);
 
 impl StoreId {
+    /// Returns the high and the low 64 bits.
     pub fn halves(self) -> [u64; 2] {
         [(self.0 >> 64) as u64, self.0 as u64]
     }

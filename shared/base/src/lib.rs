@@ -1,16 +1,22 @@
-//! Words that every part of Maniac shares: identifiers that must not be mixed up, the view of a database as numbered
-//! pages, the values that rows are made of, and the checksum of everything that is stored.
+//! Basic types that all of Maniac shares: identifiers, error kinds, pages, values and checksums.
 
+#![warn(missing_docs)]
+
+mod alias;
 mod checksum;
+pub mod duration;
 mod ids;
+mod json;
 mod kind;
 mod pages;
 mod unreadable;
 mod value;
 mod varint;
 
+pub use alias::Alias;
 pub use checksum::{Checksum, checksum};
 pub use ids::{BranchId, PageNo, StoreId, Term, Version};
+pub use json::JsonObject;
 pub use kind::{CODES, Codes, Kind};
 pub use pages::{PageError, PageErrorKind, PageSource};
 pub use unreadable::Unreadable;

@@ -5,53 +5,63 @@ use std::ops::Range;
 
 use crate::{Kind, PageNo};
 
-/// One immutable view of a database: a snapshot, a transaction under way, a plain file.
+/// An immutable view of a database, such as a snapshot, an open transaction or a plain file.
 pub trait PageSource: Send + Sync {
-    /// Bytes in a page: a power of two from 512 to 65536.
+    /// Returns the page size in bytes: a power of two from 512 to 65536.
     fn page_size(&self) -> usize;
 
-    /// Pages in the database; valid numbers are 1 to this one. 0 is an empty database.
+    /// Returns the number of pages. Page numbers start at 1.
     fn page_count(&self) -> u32;
 
-    /// The `page_size` bytes of a page; borrowed where they lie in memory already. A page inside the database that was
-    /// never written reads as zeroes.
+    /// Returns a page, borrowed if possible. A page that was never written reads as zeroes.
+    ///
+    /// # Errors
+    /// See [`PageErrorKind`].
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError>;
 
-    /// The bytes of a page that may differ from the snapshot that this one was built on, as far as that is known.
+    /// Returns the byte range of a page that may differ from the base snapshot.
     fn changed_bytes(&self, no: PageNo) -> Range<usize> {
         let _ = no;
         0..self.page_size()
     }
 
-    /// Copies the bytes of a page that start at `from` and lie inside it.
+    /// Fills `out` from offset `from` of a page. The range must lie within the page.
+    ///
+    /// # Errors
+    /// See [`PageErrorKind`].
     fn read(&self, no: PageNo, from: usize, out: &mut [u8]) -> Result<(), PageError> {
         out.copy_from_slice(&self.page(no)?[from..from + out.len()]);
         Ok(())
     }
 }
 
+/// The cause of a [`PageError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageErrorKind {
-    /// The operating system said no.
+    /// An I/O operation failed.
     Io,
     /// The stored bytes are not what was written.
     Corrupt,
     /// The number is 0 or beyond the end of the database.
     OutOfRange,
-    /// What the page is read from was never committed, and is gone.
+    /// The page belongs to an uncommitted version that has been discarded.
     Gone,
 }
 
-/// Why a page could not be read.
+/// A failure to read a page.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("page {page}: {reason}")]
 pub struct PageError {
+    /// The requested page.
     pub page: PageNo,
+    /// The cause.
     pub kind: PageErrorKind,
+    /// A description for the user.
     pub reason: String,
 }
 
 impl PageError {
+    /// Classifies the error.
     pub fn kind(&self) -> Kind {
         match self.kind {
             PageErrorKind::Io => Kind::Unavailable,
@@ -60,6 +70,7 @@ impl PageError {
         }
     }
 
+    /// Returns the error for a page outside a database of `page_count` pages.
     pub fn out_of_range(page: PageNo, page_count: u32) -> Self {
         let reason = format!("the database has pages 1 to {page_count}");
         PageError { page, kind: PageErrorKind::OutOfRange, reason }

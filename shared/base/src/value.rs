@@ -2,20 +2,24 @@
 
 use std::borrow::Cow;
 
-/// A value as SQLite stores it. Text is UTF-8 by SQLite's promise only: nothing stops an application from storing other
-/// bytes as text, so it stays bytes here.
+/// A value as SQLite stores it. Text is kept as bytes, because SQLite does not enforce UTF-8.
 #[derive(Clone, Debug, Default)]
 pub enum Value<'a> {
+    /// SQL `NULL`.
     #[default]
     Null,
+    /// An `INTEGER`.
     Integer(i64),
+    /// A `REAL`.
     Real(f64),
+    /// A `TEXT`, which may be invalid UTF-8.
     Text(Cow<'a, [u8]>),
+    /// A `BLOB`.
     Blob(Cow<'a, [u8]>),
 }
 
 impl Value<'_> {
-    /// Bytes of a text or a blob.
+    /// Returns the length of a text or blob in bytes, and 0 for other values.
     pub fn bytes(&self) -> usize {
         match self {
             Value::Text(bytes) | Value::Blob(bytes) => bytes.len(),
@@ -23,11 +27,12 @@ impl Value<'_> {
         }
     }
 
+    /// Borrows a string as a `TEXT` value.
     pub fn text(text: &str) -> Value<'_> {
         Value::Text(Cow::Borrowed(text.as_bytes()))
     }
 
-    /// The same value with nothing borrowed.
+    /// Copies any borrowed bytes into the value.
     pub fn into_owned(self) -> Value<'static> {
         match self {
             Value::Null => Value::Null,
@@ -38,11 +43,12 @@ impl Value<'_> {
         }
     }
 
+    /// Returns true if the value is `NULL`.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
 
-    /// The text, where it is text and valid UTF-8.
+    /// Returns the string if the value is a `TEXT` in valid UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Value::Text(bytes) => std::str::from_utf8(bytes).ok(),
@@ -50,6 +56,7 @@ impl Value<'_> {
         }
     }
 
+    /// Returns the number if the value is an `INTEGER`.
     pub fn as_integer(&self) -> Option<i64> {
         match self {
             Value::Integer(value) => Some(*value),
@@ -58,7 +65,7 @@ impl Value<'_> {
     }
 }
 
-/// Equality of what is stored: 1 and 1.0 differ, and so do 0.0 and -0.0.
+/// Compares the stored representation: 1 differs from 1.0, and 0.0 from -0.0.
 impl PartialEq for Value<'_> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {

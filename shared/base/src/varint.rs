@@ -1,8 +1,8 @@
-//! SQLite's variable-length integer: seven bits a byte, most significant first, the high bit set on every byte but the
-//! last; the ninth byte, where there is one, carries eight bits (fileformat2.html, section 1.6). Pages, records and
-//! changesets all use it.
+//! SQLite's variable-length integer: seven bits a byte, most significant first, the high bit set on
+//! every byte but the last; the ninth byte, where there is one, carries eight bits
+//! (fileformat2.html, section 1.6). Pages, records and changesets all use it.
 
-/// The varint at the start of `bytes` and its length, or nothing where `bytes` ends inside it.
+/// Returns the varint at the start of `bytes` and its length, or `None` if it is truncated.
 #[inline]
 pub fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let first = *bytes.first()?;
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_length_comes_back() {
+    fn every_length_round_trips() {
         let mut values = vec![0, u64::MAX, u64::MAX - 1, i64::MAX as u64];
         for bit in 0..64 {
             values.extend([1u64 << bit, (1u64 << bit) - 1, (1u64 << bit) + 1]);
@@ -59,7 +59,8 @@ mod tests {
         }
     }
 
-    /// The examples that the file format document implies: one byte below 128, nine for anything with the top byte set.
+    /// The examples that the file format document implies: one byte below 128, nine for anything
+    /// with the top byte set.
     #[test]
     fn lengths_are_the_shortest() {
         for (value, length) in [(0x7f, 1), (0x80, 2), (0x3fff, 2), (0x4000, 3), (1 << 56, 9), (u64::MAX, 9)] {

@@ -1,12 +1,21 @@
-//! Why a changeset could not be used.
+//! The error type of this crate.
 
+/// The reason why a changeset could not be read or combined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesetError {
-    /// The bytes are no changeset. `offset` counts from its start.
+    /// The bytes are not a valid changeset.
     #[error("changeset, offset {offset}: {what}")]
-    Malformed { offset: usize, what: &'static str },
+    Malformed {
+        /// The byte offset from the start of the changeset.
+        offset: usize,
+        /// A description of the problem.
+        what: &'static str,
+    },
 
-    /// Changesets can only be joined while a table keeps its columns and key.
+    /// Changesets cannot be combined because a table's column count or primary key differs.
     #[error("changesets disagree on the columns of table {table}")]
-    ShapeChanged { table: String },
+    ShapeChanged {
+        /// The table name.
+        table: String,
+    },
 }

@@ -1,4 +1,4 @@
-//! Joins changesets into one that has the same effect, each row once: what `sqlite3changegroup` does.
+//! Combines changesets into their net changes, one per row, like `sqlite3changegroup`.
 //!
 //! | first | second | together |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | UPDATE | UPDATE | UPDATE, or nothing if the row is as it was |
 //! | UPDATE | DELETE | DELETE |
 //! | DELETE | INSERT | UPDATE, or nothing if the row is as it was |
-//! | any other | | can't follow; the second is dropped, as SQLite does |
+//! | any other | | invalid; the second is dropped, as SQLite does |
 
 use std::collections::HashMap;
 
@@ -17,7 +17,7 @@ use crate::{Change, ChangesetError, Item, Op, Reader, TableHeader, Writer};
 struct Entry {
     op: Op,
     indirect: bool,
-    /// Empty where the op has none.
+    /// The encoded records. `old` is empty for an insert, and `new` for a delete.
     old: Vec<u8>,
     new: Vec<u8>,
 }
@@ -25,24 +25,28 @@ struct Entry {
 struct TableGroup {
     name: String,
     key: Vec<u8>,
-    /// In the order in which the rows were first seen; nothing where changes cancelled out.
+    /// One entry per row, in order of first appearance; `None` if the row's changes cancelled out.
     entries: Vec<Option<Entry>>,
     by_key: HashMap<Vec<u8>, usize>,
 }
 
-/// Collects changesets in the order in which they were made.
+/// Accumulates the net changes of a sequence of changesets.
 #[derive(Default)]
 pub struct Group {
     tables: Vec<TableGroup>,
 }
 
 impl Group {
+    /// Creates an empty group.
     pub fn new() -> Group {
         Group::default()
     }
 
-    /// Adds a changeset that happened after all that were added before. After an error the group must not be used on: a
-    /// part of the changeset may be in it.
+    /// Adds a changeset that follows all changesets added so far.
+    ///
+    /// # Errors
+    /// Fails if the changeset is malformed or a table's shape has changed. Part of the changeset
+    /// may have been added, so the group must be discarded.
     pub fn add(&mut self, changeset: &[u8]) -> Result<(), ChangesetError> {
         let mut table = None;
         for item in Reader::new(changeset) {
@@ -75,8 +79,8 @@ impl Group {
         Ok(self.tables.len() - 1)
     }
 
-    /// The changeset of everything that was added. Within a table deletes come first, then updates, then inserts, so
-    /// that a row may take a unique value that another one gave up.
+    /// Returns the combined changeset. Within a table, deletes come first, then updates, then
+    /// inserts, so that a row can take a unique value that another row has released.
     pub fn finish(self) -> Vec<u8> {
         let mut writer = Writer::new();
         for table in &self.tables {
@@ -143,7 +147,7 @@ fn fields(columns: usize, bytes: &[u8]) -> impl Iterator<Item = Field<'_>> {
     Record::parse(bytes, columns).unwrap_or(Record::EMPTY).fields()
 }
 
-/// The fields of `below` with the defined ones of `above` in their place.
+/// Returns the record `below`, with each field replaced that is defined in `above`.
 fn overlay(columns: usize, below: &[u8], above: &[u8]) -> Vec<u8> {
     let pairs = fields(columns, below).zip(fields(columns, above));
     let kept = pairs.map(|(below, above)| if above.is_defined() { above } else { below });

@@ -1,13 +1,16 @@
-//! What a changeset says of a table and of a change before its values.
+//! Table headers and operation codes.
 
 use maniac_base::write_varint;
 
-/// What happened to a row. The numbers are SQLite's.
+/// The kind of a row change. The values are SQLite's operation codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Op {
+    /// `SQLITE_DELETE`.
     Delete = 9,
+    /// `SQLITE_INSERT`.
     Insert = 18,
+    /// `SQLITE_UPDATE`.
     Update = 23,
 }
 
@@ -21,7 +24,7 @@ impl Op {
         }
     }
 
-    /// The SQL statement that does it.
+    /// Returns the SQL keyword, in upper case.
     pub fn name(self) -> &'static str {
         match self {
             Op::Delete => "DELETE",
@@ -30,7 +33,7 @@ impl Op {
         }
     }
 
-    /// The op that undoes this one.
+    /// Returns the operation that undoes this one.
     pub fn inverse(self) -> Op {
         match self {
             Op::Delete => Op::Insert,
@@ -40,23 +43,27 @@ impl Op {
     }
 }
 
-/// The table that the changes which follow belong to.
+/// Describes the table to which the following changes belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableHeader<'c> {
+    /// The table name, possibly with [`NULL_KEY_PREFIX`](crate::NULL_KEY_PREFIX).
     pub name: &'c str,
-    /// A byte for each column: its place in the primary key counted from 1, or 0.
+    /// One byte per column: its 1-based position in the primary key, or 0.
     pub key: &'c [u8],
 }
 
 impl TableHeader<'_> {
+    /// Returns the number of columns.
     pub fn columns(&self) -> usize {
         self.key.len()
     }
 
+    /// Returns true if the column is part of the primary key.
     pub fn is_key(&self, column: usize) -> bool {
         self.key.get(column).is_some_and(|&position| position != 0)
     }
 
+    /// Appends the encoded header to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.push(b'T');
         write_varint(out, self.key.len() as u64);

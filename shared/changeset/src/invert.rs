@@ -1,8 +1,11 @@
-//! The changeset that undoes a changeset.
+//! Inverts a changeset.
 
 use crate::{ChangesetError, Field, Item, Op, Reader, TableHeader, Writer};
 
-/// Inserts become deletes and the other way round, updates swap their values: what `sqlite3changeset_invert` gives.
+/// Returns the changeset that undoes `changeset`, like `sqlite3changeset_invert`.
+///
+/// # Errors
+/// [`ChangesetError::Malformed`] if the input is not a valid changeset.
 pub fn invert(changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
     let mut writer = Writer::new();
     let mut reader = Reader::new(changeset);
@@ -28,7 +31,7 @@ pub fn invert(changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
     Ok(writer.take())
 }
 
-/// The key stays where it is: it names the row before and after.
+/// Swaps the old and new values of an update. The key columns stay in the old record.
 fn swap<'c>(
     header: &TableHeader<'_>,
     old: impl Iterator<Item = Field<'c>>,

@@ -1,15 +1,17 @@
-//! SQLite's session changeset format: what changed in one transaction, row by row.
+//! Reads and writes changesets, the row-level change format of SQLite's session extension.
 //!
 //! ```text
 //! changeset = { table header, { change } }
-//! header    = 'T', varint columns, one byte a column (its place in the primary key, 0 for none), name, NUL
+//! header    = 'T', varint column count, one key byte per column, name, NUL
 //! change    = op byte, indirect byte, records
-//! records   = INSERT: new   DELETE: old   UPDATE: old (key and changed columns), new (changed columns)
-//! record    = one value a column: type byte, then 8 bytes (integer, real) or varint length and bytes (text, blob)
+//! records   = INSERT: new   DELETE: old   UPDATE: old (key and changed columns), new (changed)
+//! record    = per column: a type byte, then 8 bytes (numbers) or a varint length and the bytes
 //! ```
 //!
-//! `sqlite3changeset_apply`, `_invert` and `_concat` take what is written here. Patchsets, the shorter relative of this
-//! format, are not read.
+//! `sqlite3changeset_apply`, `_invert` and `_concat` accept the output. Patchsets are not
+//! supported.
+
+#![warn(missing_docs)]
 
 mod error;
 mod group;

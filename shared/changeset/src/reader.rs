@@ -1,4 +1,4 @@
-//! Reads a changeset from its start.
+//! Parses a changeset sequentially.
 
 use maniac_base::read_varint;
 
@@ -8,22 +8,23 @@ use crate::{ChangesetError, Op, TableHeader};
 /// One changed row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'c> {
+    /// The kind of change.
     pub op: Op,
     /// Set by the session extension for changes that triggers and foreign keys made.
     pub indirect: bool,
-    /// What was there: every column of a DELETE; key and changed columns of an UPDATE.
+    /// The old values: all columns for a DELETE, the key and the changed columns for an UPDATE.
     pub old: Option<Record<'c>>,
-    /// What is there: every column of an INSERT; the changed columns of an UPDATE.
+    /// The new values: all columns for an INSERT, the changed columns for an UPDATE.
     pub new: Option<Record<'c>>,
 }
 
 impl<'c> Change<'c> {
-    /// The record that holds the key.
+    /// Returns the record that contains the primary key.
     pub fn keyed(&self) -> Record<'c> {
         self.old.or(self.new).unwrap_or(Record::EMPTY)
     }
 
-    /// The key's fields one after the other: what tells this row from the others of its table.
+    /// Returns the concatenated key fields, which identify the row within its table.
     pub fn key(&self, header: &TableHeader<'_>) -> Vec<u8> {
         let mut key = Vec::new();
         for (i, field) in self.keyed().fields().enumerate() {
@@ -35,14 +36,16 @@ impl<'c> Change<'c> {
     }
 }
 
+/// An element of a changeset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Item<'c> {
-    /// The changes that follow are of this table.
+    /// Starts the changes of a table.
     Table(TableHeader<'c>),
+    /// A change to the table of the latest header.
     Change(Change<'c>),
 }
 
-/// Iterates over a changeset. After an error there is nothing more.
+/// An iterator over the items of a changeset. It ends after the first error.
 pub struct Reader<'c> {
     bytes: &'c [u8],
     at: usize,
@@ -50,12 +53,16 @@ pub struct Reader<'c> {
 }
 
 impl<'c> Reader<'c> {
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'c [u8]) -> Reader<'c> {
         Reader { bytes, at: 0, table: None }
     }
 
-    /// Goes on at offset `at`, among the changes of the table whose header is at `header`: for readers that cannot keep
-    /// a borrow of the bytes between two changes.
+    /// Resumes at byte offset `at`, in the table whose header is at offset `header`. This serves
+    /// callers that cannot keep `bytes` borrowed between changes.
+    ///
+    /// # Errors
+    /// [`ChangesetError::Malformed`] if there is no valid table header at `header`.
     pub fn resume(bytes: &'c [u8], header: Option<usize>, at: usize) -> Result<Reader<'c>, ChangesetError> {
         let mut reader = Reader::new(bytes);
         if let Some(header) = header {
@@ -66,12 +73,12 @@ impl<'c> Reader<'c> {
         Ok(reader)
     }
 
-    /// The table of the changes that are being read.
+    /// Returns the header of the current table.
     pub fn table(&self) -> Option<TableHeader<'c>> {
         self.table
     }
 
-    /// Where in the changeset the next item starts.
+    /// Returns the byte offset of the next item.
     pub fn offset(&self) -> usize {
         self.at
     }
@@ -97,7 +104,7 @@ impl<'c> Reader<'c> {
             Some(0) => false,
             Some(1) => true,
             Some(_) => return self.error(start + 1, "the indirect flag is neither 0 nor 1"),
-            None => return self.error(start, "a change is cut short"),
+            None => return self.error(start, "a change is truncated"),
         };
         self.at = start + 2;
         let old = if op == Op::Insert { None } else { Some(self.record(&table, op)?) };
@@ -119,14 +126,14 @@ impl<'c> Reader<'c> {
         let start = self.at;
         let bytes = self.bytes;
         let Some((columns, n)) = bytes.get(start + 1..).and_then(read_varint) else {
-            return self.error(start, "a table header is cut short");
+            return self.error(start, "a table header is truncated");
         };
         let key_start = start + 1 + n;
         let columns = usize::try_from(columns).ok().filter(|&columns| columns <= bytes.len() - key_start);
-        let Some(columns) = columns else { return self.error(start, "a table header is cut short") };
+        let Some(columns) = columns else { return self.error(start, "a table header is truncated") };
         let name_start = key_start + columns;
         let Some(len) = bytes[name_start..].iter().position(|&byte| byte == 0) else {
-            return self.error(name_start, "a table's name is cut short");
+            return self.error(name_start, "a table's name is truncated");
         };
         let Ok(name) = std::str::from_utf8(&bytes[name_start..name_start + len]) else {
             return self.error(name_start, "a table's name is not UTF-8");

@@ -1,4 +1,4 @@
-//! Records: one value a column, where "undefined" is a value of its own.
+//! Changeset records. A record has one field per column, which may be "undefined".
 //!
 //! | type byte | then |
 //! |---|---|
@@ -20,7 +20,7 @@ const TEXT: u8 = 3;
 const BLOB: u8 = 4;
 const NULL: u8 = 5;
 
-/// Appends a value as a changeset holds it.
+/// Appends a value in changeset encoding.
 pub fn push_value(out: &mut Vec<u8>, value: &Value<'_>) {
     match value {
         Value::Null => out.push(NULL),
@@ -43,26 +43,30 @@ fn push_bytes(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// One column of a record, as its bytes. Equal bytes mean equal values, and the other way round.
+/// One encoded column of a record. Fields compare by their bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Field<'c>(pub(crate) &'c [u8]);
 
 impl<'c> Field<'c> {
+    /// The field of a column that an update did not change.
     pub const UNDEFINED: Field<'static> = Field(&[UNDEFINED]);
 
+    /// Returns true if the field has a value, which may be NULL.
     pub fn is_defined(&self) -> bool {
         self.0[0] != UNDEFINED
     }
 
+    /// Returns true if the value is NULL.
     pub fn is_null(&self) -> bool {
         self.0[0] == NULL
     }
 
+    /// Returns the encoded field, including its type byte.
     pub fn bytes(&self) -> &'c [u8] {
         self.0
     }
 
-    /// The value, or nothing where the column is undefined.
+    /// Returns the value, or `None` if the field is undefined.
     pub fn value(&self) -> Option<Value<'c>> {
         let word = || <[u8; 8]>::try_from(&self.0[1..]).unwrap_or_default();
         let tail = || {
@@ -80,23 +84,23 @@ impl<'c> Field<'c> {
     }
 }
 
-/// The length of the value that `bytes` starts with, or what is wrong with it.
+/// Returns the length of the field at the start of `bytes`.
 pub(crate) fn field_len(bytes: &[u8]) -> Result<usize, &'static str> {
     let len = match bytes.first() {
         Some(&(UNDEFINED | NULL)) => 1,
         Some(&(INTEGER | REAL)) => 9,
         Some(&(TEXT | BLOB)) => {
-            let (len, n) = read_varint(&bytes[1..]).ok_or("a value is cut short")?;
-            let len = usize::try_from(len).map_err(|_| "a value is cut short")?;
-            len.checked_add(1 + n).ok_or("a value is cut short")?
+            let (len, n) = read_varint(&bytes[1..]).ok_or("a value is truncated")?;
+            let len = usize::try_from(len).map_err(|_| "a value is truncated")?;
+            len.checked_add(1 + n).ok_or("a value is truncated")?
         }
         Some(_) => return Err("a value has an unknown type"),
-        None => return Err("a record is cut short"),
+        None => return Err("a record is truncated"),
     };
-    if len > bytes.len() { Err("a value is cut short") } else { Ok(len) }
+    if len > bytes.len() { Err("a value is truncated") } else { Ok(len) }
 }
 
-/// A record whose values have been checked to be whole.
+/// A record whose fields have been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'c> {
     bytes: &'c [u8],
@@ -105,7 +109,10 @@ pub struct Record<'c> {
 impl<'c> Record<'c> {
     pub(crate) const EMPTY: Record<'static> = Record { bytes: &[] };
 
-    /// The record of `columns` values that `bytes` starts with.
+    /// Parses a record of `columns` fields from the start of `bytes`.
+    ///
+    /// # Errors
+    /// Returns the byte offset and the reason if a field is truncated or has an unknown type.
     pub fn parse(bytes: &'c [u8], columns: usize) -> Result<Record<'c>, (usize, &'static str)> {
         let mut at = 0;
         for _ in 0..columns {
@@ -114,10 +121,12 @@ impl<'c> Record<'c> {
         Ok(Record { bytes: &bytes[..at] })
     }
 
+    /// Returns the encoded record.
     pub fn bytes(&self) -> &'c [u8] {
         self.bytes
     }
 
+    /// Iterates over the fields in column order.
     pub fn fields(&self) -> impl Iterator<Item = Field<'c>> + use<'c> {
         let mut rest = self.bytes;
         std::iter::from_fn(move || {
@@ -128,7 +137,7 @@ impl<'c> Record<'c> {
         })
     }
 
-    /// The values; nothing for undefined columns.
+    /// Iterates over the values, yielding `None` for undefined fields.
     pub fn values(&self) -> impl Iterator<Item = Option<Value<'c>>> + use<'c> {
         self.fields().map(|field| field.value())
     }

@@ -40,7 +40,7 @@ fn net(changesets: &[Vec<u8>]) -> Vec<u8> {
     group.finish()
 }
 
-/// Byte for byte what the session documentation gives for a table header, an insert and an update.
+/// The expected bytes follow the documentation of the session extension.
 #[test]
 fn layout() {
     let bytes = changeset(|writer| {
@@ -56,7 +56,7 @@ fn layout() {
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn changes_round_trip() {
     let bytes = [insert(&row(1, "a", 0.5)), update(&row(2, "a", 1.0), &row(2, "b", 1.0))].concat();
     let items: Vec<_> = Reader::new(&bytes).map(Result::unwrap).collect();
     let [Item::Table(first), Item::Change(insert), Item::Table(_), Item::Change(update)] = items[..] else {
@@ -81,7 +81,7 @@ fn what_was_written_is_read() {
 }
 
 #[test]
-fn equal_rows_are_no_update() {
+fn equal_rows_produce_no_update() {
     let row = row(1, "a", 0.5);
     let record = Record::parse(&row, 3).unwrap();
     let mut writer = Writer::new();
@@ -90,7 +90,7 @@ fn equal_rows_are_no_update() {
 }
 
 #[test]
-fn netting_follows_the_table_of_pairs() {
+fn pairs_of_changes_combine_as_documented() {
     let (a, b, c) = (row(1, "a", 0.0), row(1, "b", 1.0), row(1, "c", 0.0));
     assert_eq!(net(&[insert(&a), update(&a, &b)]), insert(&b));
     assert_eq!(net(&[insert(&a), delete(&a)]), []);
@@ -123,7 +123,7 @@ fn inverting_twice_changes_nothing() {
 }
 
 #[test]
-fn every_cut_and_every_flipped_byte_is_an_error_or_a_changeset() {
+fn truncated_or_corrupt_input_never_panics() {
     let bytes = [insert(&row(1, "abc", 0.5)), update(&row(2, "a", 1.0), &row(2, "b", 1.0))].concat();
     let boundaries: Vec<usize> = {
         let mut reader = Reader::new(&bytes);

@@ -4,32 +4,35 @@ use maniac_base::Value;
 
 use crate::{Change, Field, Op, Record, TableHeader, push_value};
 
-/// Appends tables and changes. What is written can be taken away at any time, so a changeset of any size goes through a
-/// small buffer.
+/// Encodes table headers and changes into a buffer. The buffer can be drained at any time, so a
+/// large changeset can be streamed.
 #[derive(Clone, Debug, Default)]
 pub struct Writer {
     out: Vec<u8>,
 }
 
 impl Writer {
+    /// Creates an empty writer.
     pub fn new() -> Writer {
         Writer::default()
     }
 
-    /// What has been written since the last call.
+    /// Returns the buffered bytes and empties the buffer.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
 
-    /// Bytes that [`Writer::take`] would give.
+    /// Returns the number of buffered bytes.
     pub fn len(&self) -> usize {
         self.out.len()
     }
 
+    /// Returns true if no bytes are buffered.
     pub fn is_empty(&self) -> bool {
         self.out.is_empty()
     }
 
+    /// Starts the changes of a table.
     pub fn table(&mut self, header: &TableHeader<'_>) {
         header.write(&mut self.out);
     }
@@ -38,25 +41,27 @@ impl Writer {
         self.out.extend([op as u8, u8::from(indirect)]);
     }
 
+    /// Appends an insert, given the values of all columns.
     pub fn insert(&mut self, new: &[Value<'_>]) {
         self.start(Op::Insert, false);
         new.iter().for_each(|value| push_value(&mut self.out, value));
     }
 
+    /// Appends a delete, given the values of all columns.
     pub fn delete(&mut self, old: &[Value<'_>]) {
         self.start(Op::Delete, false);
         old.iter().for_each(|value| push_value(&mut self.out, value));
     }
 
-    /// An insert or delete of a record that is in this format already.
+    /// Appends an insert or a delete of an already encoded record.
     pub fn whole_row(&mut self, op: Op, record: &[u8]) {
         debug_assert!(op != Op::Update);
         self.start(op, false);
         self.out.extend_from_slice(record);
     }
 
-    /// The update that turns one whole row into another with the same key. Rows that are equal are no update; the answer
-    /// says whether there was one.
+    /// Appends the update between two complete rows with the same key. Returns false, and appends
+    /// nothing, if the rows are equal.
     pub fn update(&mut self, header: &TableHeader<'_>, old: Record<'_>, new: Record<'_>) -> bool {
         let start = self.out.len();
         self.start(Op::Update, false);
@@ -77,7 +82,7 @@ impl Writer {
         true
     }
 
-    /// A change as it was read.
+    /// Appends a change that was read from another changeset.
     pub fn change(&mut self, change: &Change<'_>) {
         self.start(change.op, change.indirect);
         for record in [change.old, change.new].into_iter().flatten() {

@@ -1,48 +1,51 @@
-//! A chunk: which bytes are the pages that it is made of. It lists all of them, or only those that another chunk has
-//! otherwise. See docs/format.md.
+//! Encodes chunks, which hold the addresses of 64 consecutive pages. See docs/format.md.
+//!
+//! A full chunk lists all of its pages. A delta chunk lists only those that differ from its base,
+//! which is always a full chunk.
 
 use maniac_base::checksum;
 
 use crate::CHUNK;
+use crate::address::PackAddress;
 use crate::codec::Form;
-use crate::place::Place;
 
 const MAGIC: [u8; 4] = *b"CHNK";
 const HEADER: usize = 16;
 const SLOT: usize = 24;
-/// Bytes that a chunk takes that lists all of its pages, without the pages.
+/// The size of a full chunk in bytes, excluding its pages.
 pub const BYTES: usize = HEADER + SLOT * CHUNK as usize + 8;
 
-/// Of a chunk that lists only what another one has otherwise.
+/// The layout of a delta chunk.
 mod partial {
     pub const MAGIC: [u8; 4] = *b"CHDF";
-    /// Place of the other chunk.
+    /// The offset of the base's address.
     pub const BASE: usize = 16;
-    /// A bit for each page that is listed.
+    /// The offset of the bitmap of listed pages.
     pub const LISTED: usize = 24;
     pub const HEADER: usize = 32;
-    /// Pages that it lists at most. With more, it would save little.
-    pub const MOST: u32 = 24;
+    /// A delta with more pages than this would save too little.
+    pub const MAX_LISTED: u32 = 24;
 }
 
-/// One page of a chunk.
+/// Describes how and where one page is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Where its bytes are: in the chunk's own pack or in an older one.
-    pub place: Place,
-    /// Of the page itself, however it is stored.
+    /// The location of the page, in the chunk's own pack or an older one.
+    pub address: PackAddress,
+    /// The checksum of the uncompressed, unencrypted page.
     pub checksum: u64,
-    /// Stored bytes.
+    /// The length in bytes after compression, excluding any authentication tag.
     pub bytes: u32,
+    /// The compression of the page.
     pub form: Form,
-    /// The pack of the dictionary that it is compressed with; 0 without one.
+    /// The number of the pack that holds the page's dictionary, or 0 for none.
     pub dictionary: u32,
 }
 
-/// The pages of a chunk. One that was never written, or lies behind the database's end, is nothing.
+/// The slots of a chunk. A page that was never written, or is past the end, has `None`.
 pub type Slots = [Option<Slot>; CHUNK as usize];
 
-/// What chunks of the same pages are called. Chunks of other pages may be called the same.
+/// Returns a chunk's name: a hash of its page checksums. Different chunks can have the same name.
 pub fn name(sums: impl Iterator<Item = Option<u64>>) -> u64 {
     let mut bytes = Vec::with_capacity(8 * CHUNK as usize);
     sums.for_each(|sum| bytes.extend_from_slice(&sum.unwrap_or(0).to_le_bytes()));
@@ -53,7 +56,7 @@ fn name_of(slots: &Slots) -> u64 {
     name(slots.iter().map(|slot| slot.map(|slot| slot.checksum)))
 }
 
-/// A chunk that lists all of its pages.
+/// Encodes a full chunk.
 pub fn encode(slots: &Slots) -> Vec<u8> {
     let mut out = Vec::with_capacity(BYTES);
     out.extend_from_slice(&MAGIC);
@@ -63,11 +66,11 @@ pub fn encode(slots: &Slots) -> Vec<u8> {
     end(out)
 }
 
-/// A chunk that lists only what the one at `base`, which lists all, has otherwise; nothing if that is too much.
-pub fn encode_difference(slots: &Slots, base: Place, of_base: &Slots) -> Option<Vec<u8>> {
+/// Encodes a delta against the full chunk at `base`. Returns `None` if too many slots differ.
+pub fn encode_difference(slots: &Slots, base: PackAddress, of_base: &Slots) -> Option<Vec<u8>> {
     let listed = (0..CHUNK as usize).filter(|n| slots[*n] != of_base[*n]);
     let listed = listed.fold(0_u64, |listed, n| listed | 1 << n);
-    if listed.count_ones() > partial::MOST {
+    if listed.count_ones() > partial::MAX_LISTED {
         return None;
     }
     let mut out = Vec::new();
@@ -88,36 +91,36 @@ fn end(mut out: Vec<u8>) -> Vec<u8> {
 
 fn encode_slot(slot: &Option<Slot>, out: &mut Vec<u8>) {
     let Some(slot) = slot else { return out.extend_from_slice(&[0; SLOT]) };
-    out.extend_from_slice(&slot.place.to_bytes());
+    out.extend_from_slice(&slot.address.to_bytes());
     out.extend_from_slice(&slot.checksum.to_le_bytes());
     out.extend_from_slice(&(slot.bytes | (slot.form as u32) << 24).to_le_bytes());
     out.extend_from_slice(&slot.dictionary.to_le_bytes());
 }
 
-/// Bytes of the chunk that begins with these eight, or what is wrong with them.
+/// Returns the length of a chunk in bytes, given its first eight bytes.
 pub fn length(header: &[u8]) -> Result<usize, &'static str> {
     let listed = u32::from_le_bytes(header[4..8].try_into().expect("four bytes"));
     match header[..4].try_into().expect("four bytes") {
         MAGIC if listed == CHUNK => Ok(BYTES),
-        partial::MAGIC if listed <= partial::MOST => Ok(partial::HEADER + SLOT * listed as usize + 8),
+        partial::MAGIC if listed <= partial::MAX_LISTED => Ok(partial::HEADER + SLOT * listed as usize + 8),
         _ => Err("there is no chunk here"),
     }
 }
 
-/// Where a chunk says that a page is.
-pub enum Found {
-    /// Nothing for a page that is not there.
-    Here(Option<Slot>),
-    /// In the chunk at this place, which lists all of its pages.
-    There(Place),
+/// The result of looking up a page in one chunk.
+pub enum SlotLookup {
+    /// The chunk lists the slot. `None` means that the page is absent.
+    Listed(Option<Slot>),
+    /// The slot is in the base chunk at this address.
+    InBase(PackAddress),
 }
 
-/// A chunk as it is stored. Until `check` has passed, what it lists is hearsay.
+/// An encoded chunk. Its contents are untrusted until `check` succeeds.
 #[derive(Clone, Copy)]
 pub struct Chunk<'a>(&'a [u8]);
 
 impl<'a> Chunk<'a> {
-    /// `bytes` are as many as `length` says.
+    /// Wraps exactly as many bytes as `length` returned.
     pub fn new(bytes: &'a [u8]) -> Chunk<'a> {
         Chunk(bytes)
     }
@@ -129,7 +132,7 @@ impl<'a> Chunk<'a> {
         }
         if self.base().is_some_and(|base| base.pack() == 0 || self.u64_at(partial::LISTED).count_ones() != self.count())
         {
-            return Err("a chunk lists other pages than it says");
+            return Err("a chunk's page list does not match its header");
         }
         (0..CHUNK).try_for_each(|n| self.find(n, page_size).map(drop))
     }
@@ -146,42 +149,42 @@ impl<'a> Chunk<'a> {
         self.u64_at(8)
     }
 
-    /// The chunk that has the pages that this one does not list.
-    pub fn base(&self) -> Option<Place> {
-        (self.0[..4] == partial::MAGIC).then(|| Place::from_bytes(&self.0[partial::BASE..]))
+    /// Returns the address of the base if this is a delta chunk.
+    pub fn base(&self) -> Option<PackAddress> {
+        (self.0[..4] == partial::MAGIC).then(|| PackAddress::from_bytes(&self.0[partial::BASE..]))
     }
 
-    /// The page at this place in the chunk.
-    pub fn find(&self, n: u32, page_size: usize) -> Result<Found, &'static str> {
-        let Some(base) = self.base() else { return self.listed(HEADER, n, page_size).map(Found::Here) };
+    /// Looks up slot `n`.
+    pub fn find(&self, n: u32, page_size: usize) -> Result<SlotLookup, &'static str> {
+        let Some(base) = self.base() else { return self.listed(HEADER, n, page_size).map(SlotLookup::Listed) };
         let listed = self.u64_at(partial::LISTED);
         match listed >> n & 1 {
-            0 => Ok(Found::There(base)),
+            0 => Ok(SlotLookup::InBase(base)),
             _ => {
                 let before = (listed & ((1 << n) - 1)).count_ones();
-                self.listed(partial::HEADER, before, page_size).map(Found::Here)
+                self.listed(partial::HEADER, before, page_size).map(SlotLookup::Listed)
             }
         }
     }
 
     fn listed(&self, start: usize, n: u32, page_size: usize) -> Result<Option<Slot>, &'static str> {
         let at = start + SLOT * n as usize;
-        let bytes = self.0.get(at..at + SLOT).ok_or("a chunk lists other pages than it says")?;
-        let place = Place::from_bytes(bytes);
-        if place.is_nowhere() {
+        let bytes = self.0.get(at..at + SLOT).ok_or("a chunk's page list does not match its header")?;
+        let address = PackAddress::from_bytes(bytes);
+        if address.is_null() {
             return Ok(None);
         }
         let stored = u32::from_le_bytes(bytes[16..20].try_into().expect("four bytes"));
         let form = Form::from_byte((stored >> 24) as u8).ok_or("a page has a form that this build does not know")?;
         let slot = Slot {
-            place,
+            address,
             checksum: u64::from_le_bytes(bytes[8..16].try_into().expect("eight bytes")),
             bytes: stored & 0x00ff_ffff,
             form,
             dictionary: u32::from_le_bytes(bytes[20..24].try_into().expect("four bytes")),
         };
-        if place.pack() == 0 || !form.fits(slot.bytes as usize, page_size) {
-            return Err("a page is stored in more or fewer bytes than it has");
+        if address.pack() == 0 || !form.fits(slot.bytes as usize, page_size) {
+            return Err("a page has an invalid stored length");
         }
         Ok(Some(slot))
     }

@@ -1,4 +1,4 @@
-//! The form in which a page is stored.
+//! Compresses and decompresses single pages.
 
 use std::cell::RefCell;
 
@@ -8,11 +8,11 @@ use zstd_safe::{CCtx, CParameter, DCtx};
 use crate::compression::{Compression, Method};
 use crate::dictionary::Dictionary;
 
-/// What the stored bytes of a page are.
+/// The encoding of a stored page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Form {
-    /// The page.
+    /// Uncompressed.
     Plain = 0,
     /// A block of LZ4.
     Lz4 = 1,
@@ -21,12 +21,12 @@ pub enum Form {
 }
 
 impl Form {
-    pub fn from_byte(byte: u8) -> Option<Form> {
+    pub(crate) fn from_byte(byte: u8) -> Option<Form> {
         [Form::Plain, Form::Lz4, Form::Zstd].into_iter().find(|form| *form as u8 == byte)
     }
 
-    /// Whether a page can take so many bytes in this form.
-    pub fn fits(self, bytes: usize, page_size: usize) -> bool {
+    /// Returns true if `bytes` is a valid stored length for this encoding.
+    pub(crate) fn fits(self, bytes: usize, page_size: usize) -> bool {
         match self {
             Form::Plain => bytes == page_size,
             Form::Lz4 | Form::Zstd => (1..page_size).contains(&bytes),
@@ -48,7 +48,7 @@ impl Encoder {
             let mut context = CCtx::create();
             let set = [
                 CParameter::CompressionLevel(compression.level.into()),
-                // The page's slot tells it.
+                // The page's slot already identifies the dictionary.
                 CParameter::DictIdFlag(false),
             ];
             set.into_iter().for_each(|parameter| {
@@ -62,7 +62,7 @@ impl Encoder {
         Encoder { compression, zstd, out: Vec::new() }
     }
 
-    /// The form of pages that can be compressed.
+    /// Returns the encoding that compressible pages get.
     pub fn form(&self) -> Form {
         match self.compression.method {
             Method::None => Form::Plain,
@@ -71,20 +71,21 @@ impl Encoder {
         }
     }
 
-    /// A page as it is to be stored: compressed where that saves at least a sixteenth.
+    /// Compresses a page, or returns it unchanged if that saves less than a sixteenth.
     pub fn encode<'a>(&'a mut self, page: &'a [u8]) -> (Form, &'a [u8]) {
-        let most = page.len() - page.len() / 16;
+        let max_bytes = page.len() - page.len() / 16;
         let (form, length) = match (&mut self.zstd, self.compression.method) {
             (Some(context), _) => {
-                self.out.resize(most, 0);
-                // It has no room for more.
+                self.out.resize(max_bytes, 0);
+                // This fails if the output would exceed `max_bytes`.
                 (Form::Zstd, context.compress2(&mut self.out[..], page).ok())
             }
             (None, Method::Lz4) => {
                 self.out.resize(lz4_flex::block::get_maximum_output_size(page.len()), 0);
                 let length = match self.compression.level {
                     1 => lz4_flex::block::compress_into(page, &mut self.out).ok(),
-                    // The reference library looks longer for what to leave out, and what it leaves is read as fast.
+                    // Only the C library has the high-compression mode, whose output decodes
+                    // equally fast.
                     level => {
                         let mode = CompressionMode::HIGHCOMPRESSION(level.into());
                         lz4::block::compress_to_buffer(page, Some(mode), false, &mut self.out).ok()
@@ -95,18 +96,18 @@ impl Encoder {
             (None, _) => (Form::Plain, None),
         };
         match length {
-            Some(length) if length <= most => (form, &self.out[..length]),
+            Some(length) if length <= max_bytes => (form, &self.out[..length]),
             _ => (Form::Plain, page),
         }
     }
 }
 
 thread_local! {
-    /// What Zstandard needs to decompress, some 100 KB.
+    /// Zstandard's decompression context, about 100 KB.
     static DECODER: RefCell<Option<DCtx<'static>>> = const { RefCell::new(None) };
 }
 
-/// Puts a page from its stored bytes into `page`; false if they are not one.
+/// Decompresses `stored` into `page`. Returns false unless the result is exactly one page.
 #[must_use]
 pub fn decode(stored: &[u8], form: Form, dictionary: Option<&Dictionary>, page: &mut [u8]) -> bool {
     let length = match form {

@@ -1,15 +1,17 @@
-//! How a store's owner wants pages to be compressed.
+//! The compression setting of a store.
 
 use std::fmt;
 
-/// With what pages are compressed.
+/// A compression algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Method {
+    /// No compression.
     #[default]
     None = 0,
+    /// LZ4 blocks.
     Lz4 = 1,
-    /// Zstandard, with a dictionary of the store's own.
+    /// Zstandard, with a dictionary trained on the store's pages.
     Zstd = 2,
 }
 
@@ -29,45 +31,52 @@ impl Method {
     }
 }
 
-/// How pages that are put to rest are compressed. Those that are there already stay readable, however they are stored.
+/// The compression that checkpoints apply to new pages. Existing pages remain readable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compression {
+    /// The algorithm.
     pub method: Method,
-    /// From 1, the fastest, to `HIGHEST_LEVEL`, the smallest. 1 for none.
+    /// The level, from 1 (fastest) to [`MAX_LEVEL`] (smallest).
     pub level: u8,
 }
 
-pub const HIGHEST_LEVEL: u8 = 12;
+/// The highest compression level.
+pub const MAX_LEVEL: u8 = 12;
 
 impl Compression {
-    /// Bytes of an encoded one.
+    /// The length of the encoding in bytes.
     pub const BYTES: usize = 2;
 
-    /// The level that a method has unless another one is asked for.
+    /// Returns `method` with its default level.
     pub fn new(method: Method) -> Compression {
         Compression { method, level: if method == Method::None { 1 } else { 3 } }
     }
 
-    /// A method by its name, and a level; an error says what there is.
+    /// Parses a method name and an optional level.
+    ///
+    /// # Errors
+    /// Returns a message that lists the valid values.
     pub fn parse(method: &str, level: Option<&str>) -> Result<Compression, String> {
         let found = Method::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(method.trim()));
         let found = found.ok_or_else(|| format!("no such compression: {method}; there are none, lz4 and zstd"))?;
         let Some(level) = level else { return Ok(Compression::new(found)) };
         match level.trim().parse() {
-            Ok(level) if (1..=HIGHEST_LEVEL).contains(&level) => Ok(Compression { method: found, level }),
-            _ => Err(format!("no such level of compression: {level}; there are 1 to {HIGHEST_LEVEL}")),
+            Ok(level) if (1..=MAX_LEVEL).contains(&level) => Ok(Compression { method: found, level }),
+            _ => Err(format!("no such level of compression: {level}; there are 1 to {MAX_LEVEL}")),
         }
     }
 
+    /// Returns the stored encoding.
     pub fn encode(self) -> [u8; Compression::BYTES] {
         [self.method as u8, self.level]
     }
 
+    /// Decodes the setting. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Compression> {
         match *bytes {
-            // What a store says that never heard of it.
+            // Files from before compression was introduced have zeroes here.
             [0, 0] => Some(Compression::default()),
-            [method, level] if (1..=HIGHEST_LEVEL).contains(&level) => {
+            [method, level] if (1..=MAX_LEVEL).contains(&level) => {
                 Some(Compression { method: Method::from_byte(method)?, level })
             }
             _ => None,
@@ -95,8 +104,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_people_write() {
-        for (method, level, shown) in [
+    fn parses_method_and_level() {
+        for (method, level, text) in [
             ("none", None, "none"),
             ("lz4", None, "lz4 3"),
             ("lz4", Some("9"), "lz4 9"),
@@ -104,7 +113,7 @@ mod tests {
             ("zstd", Some(" 12 "), "zstd 12"),
         ] {
             let compression = Compression::parse(method, level).unwrap();
-            assert_eq!(compression.to_string(), shown);
+            assert_eq!(compression.to_string(), text);
             assert_eq!(Compression::decode(&compression.encode()), Some(compression));
         }
         for (method, level) in
@@ -115,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_one_or_nothing() {
+    fn decode_rejects_invalid_bytes() {
         assert_eq!(Compression::decode(&[0, 0]), Some(Compression::default()));
         for bytes in [&[3, 1][..], &[1, 0], &[1, 13], &[1], &[1, 1, 1], &[]] {
             assert_eq!(Compression::decode(bytes), None, "{bytes:?}");

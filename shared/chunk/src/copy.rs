@@ -1,57 +1,69 @@
-//! Copies what is needed of packs that are left behind.
+//! Compaction: copies live items out of obsolete packs.
 
+use crate::address::PackAddress;
 use crate::chunk::Slot;
 use crate::codec::Form;
 use crate::error::ChunkError;
 use crate::items::Items;
 use crate::node;
-use crate::place::Place;
 use crate::tree::{self, Root};
 use crate::writer::Writer;
 
 impl Writer<'_> {
-    /// The database that a root stands for, without anything that lies in one of the packs `leave`.
-    pub fn copy_out_of(&mut self, root: &Root, leave: &dyn Fn(u32) -> bool) -> Result<Root, ChunkError> {
-        Ok(Root { place: self.copied_node(root.place, root.levels, leave)?, ..*root })
+    /// Copies a database's items out of the obsolete packs, and returns its new root.
+    ///
+    /// # Errors
+    /// `Corrupt` if an item is invalid; `Io` if reading or writing fails.
+    pub fn copy_out_of(&mut self, root: &Root, is_obsolete: &dyn Fn(u32) -> bool) -> Result<Root, ChunkError> {
+        Ok(Root { address: self.copied_node(root.address, root.levels, is_obsolete)?, ..*root })
     }
 
-    fn copied_node(&mut self, place: Place, level: u8, leave: &dyn Fn(u32) -> bool) -> Result<Place, ChunkError> {
-        if place.is_nowhere() {
-            return Ok(place);
+    fn copied_node(
+        &mut self,
+        address: PackAddress,
+        level: u8,
+        is_obsolete: &dyn Fn(u32) -> bool,
+    ) -> Result<PackAddress, ChunkError> {
+        if address.is_null() {
+            return Ok(address);
         }
-        if let Some(copied) = self.copied.get(&place) {
+        if let Some(copied) = self.copied.get(&address) {
             return Ok(*copied);
         }
         let copied = if level == 0 {
-            self.copied_chunk(place, leave)?
+            self.copied_chunk(address, is_obsolete)?
         } else {
-            let old = tree::children(self, place, level)?;
+            let old = tree::children(self, address, level)?;
             let mut children = old;
             for child in &mut children {
-                *child = self.copied_node(*child, level - 1, leave)?;
+                *child = self.copied_node(*child, level - 1, is_obsolete)?;
             }
-            let stays = children == old && !leave(place.pack());
-            if stays { place } else { self.append(&node::encode(level, &children))? }
+            let stays = children == old && !is_obsolete(address.pack());
+            if stays { address } else { self.append(&node::encode(level, &children))? }
         };
-        self.copied.insert(place, copied);
+        self.copied.insert(address, copied);
         Ok(copied)
     }
 
-    fn copied_chunk(&mut self, place: Place, leave: &dyn Fn(u32) -> bool) -> Result<Place, ChunkError> {
-        let (old, (base, _)) = (self.slots(place)?, self.base(place)?);
+    fn copied_chunk(
+        &mut self,
+        address: PackAddress,
+        is_obsolete: &dyn Fn(u32) -> bool,
+    ) -> Result<PackAddress, ChunkError> {
+        let (old, (base, _)) = (self.slots(address)?, self.base(address)?);
         let mut slots = old;
-        for slot in slots.iter_mut().flatten().filter(|slot| leave(slot.place.pack())) {
+        for slot in slots.iter_mut().flatten().filter(|slot| is_obsolete(slot.address.pack())) {
             *slot = self.copied_page(slot)?;
         }
-        let base_stays = base.is_none_or(|base| !leave(base.pack()));
-        if slots == old && base_stays && !leave(place.pack()) {
-            return Ok(place);
+        let base_stays = base.is_none_or(|base| !is_obsolete(base.pack()));
+        if slots == old && base_stays && !is_obsolete(address.pack()) {
+            return Ok(address);
         }
-        let Some(base) = base else { return self.append_chunk(&slots, Place::NOWHERE) };
-        // What was built on one chunk is built on one again.
+        let Some(base) = base else { return self.append_chunk(&slots, PackAddress::NULL) };
+        // Deltas that shared a base also share one after the copy.
         let known = self.bases.get(&base).or_else(|| self.copied.get(&base)).copied();
         let known = known.or(base_stays.then_some(base));
-        let copied = self.append_chunk(&slots, known.unwrap_or(Place::NOWHERE))?;
+        let copied = self.append_chunk(&slots, known.unwrap_or(PackAddress::NULL))?;
         if known.is_none() {
             self.bases.insert(base, copied);
         }
@@ -59,19 +71,19 @@ impl Writer<'_> {
     }
 
     fn copied_page(&mut self, slot: &Slot) -> Result<Slot, ChunkError> {
-        if let Some(copied) = self.copied_pages.get(&slot.place) {
+        if let Some(copied) = self.copied_pages.get(&slot.address) {
             return Ok(*copied);
         }
-        // Damage must not be carried on as if it were sound.
+        // Verify the page, so that corruption is not propagated.
         let page = self.slot_page(slot)?.into_owned();
         let lacks_dictionary = slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary != 0;
         let copied = if slot.form == self.encoder.form() && !lacks_dictionary {
-            let stored = self.opened(slot)?.into_owned();
-            Slot { place: self.append_stored_page(&stored)?, ..*slot }
+            let stored = self.decrypted(slot)?.into_owned();
+            Slot { address: self.append_stored_page(&stored)?, ..*slot }
         } else {
             self.append_page(&page, slot.checksum)?
         };
-        self.copied_pages.insert(slot.place, copied);
+        self.copied_pages.insert(slot.address, copied);
         Ok(copied)
     }
 }

@@ -1,4 +1,4 @@
-//! Databases in packs: their pages by number, and what they take.
+//! Reads pages by number, and measures the live bytes of packs.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,62 +7,71 @@ use maniac_base::PageNo;
 use rustc_hash::FxHashSet;
 
 use crate::CHUNK;
+use crate::address::PackAddress;
 use crate::chunk::Slot;
 use crate::error::ChunkError;
 use crate::items::Items;
 use crate::pack::NAME;
 use crate::packs::Packs;
-use crate::place::Place;
 use crate::tree::{Root, Visit};
 
 impl Packs {
-    /// A page of the database that a root stands for; nothing for one that was never written.
+    /// Returns a page of `root`, or `None` if it was never written.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn page(&self, root: &Root, no: PageNo) -> Result<Option<Cow<'_, [u8]>>, ChunkError> {
-        self.lasting(|| match self.find(root, no)? {
+        self.retry_if_evicted(|| match self.find(root, no)? {
             Some(slot) => self.slot_page(&slot).map(Some),
             None => Ok(None),
         })
     }
 
-    /// Puts a page of the database that a root stands for into `page`, which has as many bytes; false, and `page` is left
-    /// alone, for one that was never written.
+    /// Reads a page of `root` into `page`. Returns false, and leaves `page` unchanged, if the page
+    /// was never written.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn read(&self, root: &Root, no: PageNo, page: &mut [u8]) -> Result<bool, ChunkError> {
-        self.lasting(|| match self.find(root, no)? {
+        self.retry_if_evicted(|| match self.find(root, no)? {
             Some(slot) => self.read_page(&slot, page).map(|()| true),
             None => Ok(false),
         })
     }
 
-    /// How a page of the database that a root stands for is stored.
     fn find(&self, root: &Root, no: PageNo) -> Result<Option<Slot>, ChunkError> {
         let chunk = root.chunk(self, (no.0 - 1) / CHUNK)?;
-        if chunk.is_nowhere() { Ok(None) } else { self.slot(chunk, (no.0 - 1) % CHUNK) }
+        if chunk.is_null() { Ok(None) } else { self.slot(chunk, (no.0 - 1) % CHUNK) }
     }
 
-    /// Bytes of each pack that databases are made of. What several share counts once.
+    /// Returns the bytes that `roots` reference in each pack. Shared items count once.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn live(&self, roots: &[Root]) -> Result<BTreeMap<u32, u64>, ChunkError> {
         let (mut live, mut seen) = (BTreeMap::new(), FxHashSet::default());
         let (mut dictionaries, mut walked) = (FxHashSet::default(), FxHashSet::default());
-        let mut count = |place: Place, bytes: u64, once: bool| {
-            let new = !once || seen.insert(place);
+        let mut count = |address: PackAddress, bytes: u64, once: bool| {
+            let new = !once || seen.insert(address);
             if new {
-                *live.entry(place.pack()).or_insert(0) += bytes.next_multiple_of(8);
+                *live.entry(address.pack()).or_insert(0) += bytes.next_multiple_of(8);
             }
             new
         };
         for root in roots {
             root.walk(self, &mut |visit| match visit {
-                Visit::Node { place, bytes } => count(place, u64::from(bytes), true),
-                Visit::Base { place, bytes } => count(place, u64::from(bytes) + NAME as u64, true),
-                Visit::Chunk { place, bytes } => {
-                    // It may have been counted as a base, without all of its pages.
-                    count(place, u64::from(bytes) + NAME as u64, true);
-                    walked.insert(place)
+                Visit::Node { address, bytes } => count(address, u64::from(bytes), true),
+                Visit::Base { address, bytes } => count(address, u64::from(bytes) + NAME as u64, true),
+                Visit::Chunk { address, bytes } => {
+                    // Walk the chunk even if it was counted as a base, which skips some of its
+                    // pages.
+                    count(address, u64::from(bytes) + NAME as u64, true);
+                    walked.insert(address)
                 }
                 Visit::Page(slot) => {
                     dictionaries.insert(slot.dictionary);
-                    // One database alone has each of its pages once.
-                    count(slot.place, u64::from(slot.bytes), roots.len() > 1)
+                    // Only track shared pages if there are several roots.
+                    count(slot.address, u64::from(slot.bytes), roots.len() > 1)
                 }
             })?;
         }

@@ -1,38 +1,38 @@
-//! What pages of one store have in common, so that each can be compressed by itself. See docs/format.md.
+//! Zstandard dictionaries, which let single pages compress well. See docs/format.md.
 //!
 //! ```text
-//! DICT (4) | bytes of the dictionary (4) | pages of the database that it was made for (4) | zero (4)
+//! DICT (4) | dictionary length (4) | page count of the database at training (4) | zero (4)
 //! dictionary | checksum (8)
 //! ```
 //!
-//! A dictionary has a pack to itself, and is called by its number. Pages that need it say so.
+//! Each dictionary has its own pack. Slots refer to it by that pack's number.
 
 use maniac_base::checksum;
 use zstd_safe::DDict;
 
 const MAGIC: [u8; 4] = *b"DICT";
 pub const HEADER: usize = 16;
-/// Bytes of a dictionary at most.
-const MOST: usize = 32 << 10;
-/// A dictionary takes up to this part of what it is made from.
+const MAX_BYTES: usize = 32 << 10;
+/// The samples must be at least this many times larger than the dictionary.
 const PART: usize = 32;
-/// Below that many bytes it costs more than it saves.
-const LEAST: usize = 2 << 10;
+/// A smaller dictionary costs more than it saves.
+const MIN_BYTES: usize = 2 << 10;
 
+/// A trained dictionary, prepared for decompression.
 pub struct Dictionary {
     item: Vec<u8>,
     decoder: DDict<'static>,
 }
 
 impl Dictionary {
-    /// A dictionary made from pages that lie side by side, for a database of so many pages; none if they are too few or
-    /// have nothing in common.
+    /// Trains a dictionary on concatenated sample pages of a database of `pages` pages. Returns
+    /// `None` if there are too few samples or training fails.
     pub fn train(samples: &[u8], page_size: usize, pages: u32) -> Option<Dictionary> {
-        let most = MOST.min(samples.len() / PART);
-        if most < LEAST {
+        let max_bytes = MAX_BYTES.min(samples.len() / PART);
+        if max_bytes < MIN_BYTES {
             return None;
         }
-        let mut bytes = Vec::with_capacity(most);
+        let mut bytes = Vec::with_capacity(max_bytes);
         let sizes = vec![page_size; samples.len() / page_size];
         zstd_safe::train_from_buffer(&mut bytes, &samples[..sizes.len() * page_size], &sizes).ok()?;
         let mut item = Vec::with_capacity(HEADER + bytes.len() + 8);
@@ -46,17 +46,17 @@ impl Dictionary {
         Dictionary::open(item).ok()
     }
 
-    /// Bytes of the item that begins with these, or what is wrong with them.
-    pub fn length(header: &[u8]) -> Result<usize, &'static str> {
+    /// Returns the length of the item in bytes, given its header.
+    pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
         let length = u32::from_le_bytes(header[4..8].try_into().expect("four bytes")) as usize;
-        if header[..4] != MAGIC || length > MOST {
+        if header[..4] != MAGIC || length > MAX_BYTES {
             return Err("there is no dictionary here");
         }
         Ok(HEADER + length + 8)
     }
 
-    /// The dictionary from its item.
-    pub fn open(item: Vec<u8>) -> Result<Dictionary, &'static str> {
+    /// Verifies and loads an encoded dictionary.
+    pub(crate) fn open(item: Vec<u8>) -> Result<Dictionary, &'static str> {
         if item.len() < HEADER || Dictionary::length(&item)? != item.len() {
             return Err("there is no dictionary here");
         }
@@ -68,20 +68,20 @@ impl Dictionary {
         Ok(Dictionary { decoder, item })
     }
 
-    pub fn item(&self) -> &[u8] {
+    pub(crate) fn item(&self) -> &[u8] {
         &self.item
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.item[HEADER..self.item.len() - 8]
     }
 
-    /// Pages of the database that it was made for.
+    /// Returns the page count of the database at the time of training.
     pub fn pages(&self) -> u32 {
         u32::from_le_bytes(self.item[8..12].try_into().expect("four bytes"))
     }
 
-    pub fn decoder(&self) -> &DDict<'static> {
+    pub(crate) fn decoder(&self) -> &DDict<'static> {
         &self.decoder
     }
 }

@@ -1,26 +1,57 @@
-//! What can go wrong with pages at rest.
+//! The error type of this crate.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
 
+/// A failure to read or write a pack.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
-    #[error("{path} is damaged at byte {offset}: {reason}")]
-    Corrupt { path: PathBuf, offset: u64, reason: String },
+    /// Stored data is invalid.
+    #[error("{path} is corrupt at byte {offset}: {reason}")]
+    Corrupt {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The byte offset in the file.
+        offset: u64,
+        /// A description of the problem.
+        reason: String,
+    },
     #[error(
         "{path} needs a newer Maniac: it was written in format {found}, and this one reads up to format {supported}"
     )]
-    NewerFormat { path: PathBuf, found: u32, supported: u32 },
-    /// Somebody else has changed the key, and this process could not be told the new one.
+    /// A newer version of Maniac wrote the pack.
+    NewerFormat {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The format of the file.
+        found: u32,
+        /// The newest format that this build reads.
+        supported: u32,
+    },
+    /// Another process rotated the key, and this process did not receive the new one.
     #[error("{path} cannot be read: {reason}")]
-    NoDataKey { path: PathBuf, reason: String },
+    NoDataKey {
+        /// The affected file or store.
+        path: PathBuf,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// A file operation failed.
     #[error("{path}: cannot {action}: {source}")]
-    Io { path: PathBuf, action: &'static str, source: io::Error },
+    Io {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The operation, as a verb phrase.
+        action: &'static str,
+        /// The operating system's error.
+        source: io::Error,
+    },
 }
 
 impl ChunkError {
+    /// Classifies the error.
     pub fn kind(&self) -> Kind {
         match self {
             ChunkError::Corrupt { .. } => Kind::Corrupt,
@@ -30,11 +61,11 @@ impl ChunkError {
         }
     }
 
-    pub fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> ChunkError {
+    pub(crate) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> ChunkError {
         move |source| ChunkError::Io { path: path.to_owned(), action, source }
     }
 
-    pub fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> ChunkError {
+    pub(crate) fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> ChunkError {
         ChunkError::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
     }
 }

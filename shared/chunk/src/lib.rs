@@ -1,13 +1,17 @@
-//! Pages at rest: chunks of neighbouring pages in pack files, and trees that say which chunk holds which page.
+//! Stores checkpointed pages in immutable pack files, indexed by copy-on-write trees.
 //!
 //! ```text
-//!   Root ──> Node ──> Node ──> Chunk ──> page | page | (hole) | page ...     all in chunks/*.pack, never changed
+//!   Root ──> Node ──> Node ──> Chunk ──> page | page | (hole) | page ...
 //!                       └────> Chunk ──> (a page of another chunk) | page
 //! ```
 //!
-//! A root is a whole database. A changed one shares every node, chunk and page that is the same with the one that it was
-//! made from, so that it costs its difference. It knows nothing of branches, versions, nor of what lies in a page.
+//! A root represents a whole database. An updated root shares all unchanged nodes, chunks and pages
+//! with its predecessor. This crate knows nothing of branches, versions or page contents.
 
+#![warn(missing_docs)]
+
+mod address;
+mod cache;
 mod check;
 mod chunk;
 mod codec;
@@ -15,29 +19,27 @@ mod compression;
 mod copy;
 mod databases;
 mod dictionary;
+mod encrypted;
 mod error;
 mod items;
-mod known;
 mod node;
 mod pack;
 mod packs;
-mod place;
-mod reseal;
-mod sealed;
+mod reencrypt;
 mod tree;
 mod writer;
 
-pub use check::Found;
+pub use address::PackAddress;
+pub use check::ReportCorruption;
 pub use chunk::Slot;
 pub use codec::Form;
-pub use compression::{Compression, HIGHEST_LEVEL, Method};
+pub use compression::{Compression, MAX_LEVEL, Method};
 pub use dictionary::Dictionary;
 pub use error::ChunkError;
 pub use pack::{Pack, Salt, pack_path, salt_of};
 pub use packs::Packs;
-pub use place::Place;
 pub use tree::{Root, Visit};
 pub use writer::Writer;
 
-/// Neighbouring pages in a chunk.
+/// The number of consecutive pages in a chunk.
 pub const CHUNK: u32 = 64;

@@ -1,26 +1,27 @@
-//! A pack: a file of chunks, nodes and pages that is written once, and never changed. See docs/format.md.
+//! A pack: a file of chunks, nodes and pages that is written once, and never changed. See
+//! docs/format.md.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use maniac_base::checksum;
+use maniac_crypto::{Cipher, DataKey, DataKeys, NoKey, Purpose};
 use maniac_disk::{Disk, Map, Open, Stat};
-use maniac_seal::{DataKey, DataKeys, NoKey, Purpose, Seal};
 
 use crate::compression::Compression;
 use crate::dictionary::{self, Dictionary};
+use crate::encrypted::{self, PREFIX};
 use crate::error::ChunkError;
-use crate::sealed::{self, PREFIX};
 
 /// The format that this build writes, and the highest one that it reads.
 pub const FORMAT: u32 = 2;
 const MAGIC: [u8; 4] = *b"PACK";
-/// Where the items start.
+/// The size of the header in bytes. The items follow it.
 pub const HEADER: u64 = 64;
 const FOOTER_MAGIC: [u8; 8] = *b"PACK END";
-/// Magic, number of names, their checksum, and the footer's own.
+/// The size of the footer: magic, index entry count, index checksum, footer checksum.
 pub const FOOTER: u64 = 32;
-/// A chunk's name, and where it is.
+/// The size of an entry of the chunk index: the chunk's name (a hash) and its offset.
 pub const NAME: usize = 16;
 
 /// Offsets of the header's fields.
@@ -29,43 +30,43 @@ mod at {
     pub const STORE: usize = 8;
     pub const NUMBER: usize = 24;
     pub const PAGE_SIZE: usize = 28;
-    /// Of a sealed pack.
+    /// Used only in encrypted packs.
     pub const SALT: usize = 32;
-    /// The mark of a sealed pack's data key; 0 if it is not sealed.
+    /// The `DataKey::mark` of the pack's key, or 0 if the pack is not encrypted.
     pub const KEY: usize = 48;
-    /// Two bytes; from format 2 on, as what follows.
+    /// Two bytes. This field and the next two were added in format 2.
     pub const COMPRESSION: usize = 49;
     /// 1 if the pack has a dictionary, and nothing else.
     pub const DICTIONARY: usize = 51;
-    /// Pages that it stores, four bytes.
+    /// The number of stored pages, in four bytes.
     pub const PAGES: usize = 52;
     pub const CHECKSUM: usize = 56;
 }
 
-/// A pack's file, in the directory of packs.
+/// Returns the path of a pack in the directory `dir`.
 pub fn pack_path(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:08x}.pack"))
 }
 
-/// The random part of a sealed pack's key.
+/// The random input from which an encrypted pack's key is derived.
 pub type Salt = [u8; 16];
 
-/// What a pack's header says.
+/// The decoded header of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub format: u32,
     pub store: u128,
     pub number: u32,
     pub page_size: u32,
-    /// If the pack is sealed.
+    /// `None` if the pack is not encrypted.
     pub salt: Option<Salt>,
-    /// The mark of its data key, or 0.
+    /// The `DataKey::mark` of the pack's key, or 0.
     pub key: u8,
-    /// How its pages were to be compressed.
+    /// The setting that the pack was written with.
     pub compression: Compression,
-    /// It has a dictionary, and nothing else.
+    /// True if the pack contains only a dictionary.
     pub has_dictionary: bool,
-    /// Pages that it stores; 0 in format 1, which does not say it.
+    /// The number of stored pages. It is 0 in format 1, which did not record it.
     pub pages: u32,
 }
 
@@ -90,10 +91,10 @@ impl Header {
     }
 
     fn decode(path: &Path, bytes: &[u8]) -> Result<Header, ChunkError> {
-        let damaged = |reason| ChunkError::corrupt(path, 0, reason);
+        let corrupt = |reason| ChunkError::corrupt(path, 0, reason);
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         if bytes[..4] != MAGIC || checksum(&bytes[..at::CHECKSUM]).to_le_bytes() != bytes[at::CHECKSUM..] {
-            return Err(damaged("the header does not match its checksum"));
+            return Err(corrupt("the header does not match its checksum"));
         }
         if u32_at(at::FORMAT) > FORMAT {
             let found = u32_at(at::FORMAT);
@@ -107,26 +108,26 @@ impl Header {
             page_size: u32_at(at::PAGE_SIZE),
             salt: (bytes[at::KEY] != 0).then(|| bytes[at::SALT..][..16].try_into().expect("sixteen bytes")),
             key: bytes[at::KEY],
-            compression: compression.ok_or_else(|| damaged("the header tells of no compression that there is"))?,
+            compression: compression.ok_or_else(|| corrupt("the header names an unknown compression method"))?,
             has_dictionary: bytes[at::DICTIONARY] == 1,
             pages: u32_at(at::PAGES),
         })
     }
 }
 
-/// The key of a pack: one that is put in another's place has another.
-pub fn seal(key: &DataKey, number: u32, salt: Salt) -> Seal {
-    key.seal(Purpose::Pack, &[&salt[..], &number.to_le_bytes()].concat())
+/// Derives a pack's cipher. It depends on the number, so a renamed pack fails to decrypt.
+pub fn cipher(key: &DataKey, number: u32, salt: Salt) -> Cipher {
+    key.cipher(Purpose::Pack, &[&salt[..], &number.to_le_bytes()].concat())
 }
 
-/// The salt of a sealed pack's file, and the mark of its data key; nothing if there is none.
+/// Returns the salt and key mark in a pack's header, unverified, or `None` if it cannot be read.
 pub fn salt_of(disk: &dyn Disk, dir: &Path, number: u32) -> Option<(Salt, u8)> {
     let mut found = [0; HEADER as usize];
     disk.open(&pack_path(dir, number), Open::Read).and_then(|file| file.read_exact_at(&mut found, 0)).ok()?;
     Some((found[at::SALT..][..16].try_into().ok()?, found[at::KEY]))
 }
 
-/// The names of a pack's chunks, in ascending order, and the footer.
+/// Encodes the sorted chunk index and the footer.
 pub fn footer(mut names: Vec<(u64, u64)>) -> Vec<u8> {
     names.sort_unstable();
     let mut out = Vec::with_capacity(names.len() * NAME + FOOTER as usize);
@@ -144,27 +145,27 @@ pub fn footer(mut names: Vec<(u64, u64)>) -> Vec<u8> {
     out
 }
 
-/// A pack that is complete, mapped.
+/// A finished pack, mapped into memory.
 pub struct Pack {
     path: PathBuf,
-    /// Which file it is.
+    /// The file's device and inode.
     identity: (u64, u64),
     header: Header,
     map: Box<dyn Map>,
-    /// What its items are sealed with, if the store is encrypted.
-    seal: Option<Seal>,
-    /// The key that this comes from.
+    /// `None` if the store is not encrypted.
+    cipher: Option<Cipher>,
+    /// The data key that `cipher` is derived from.
     key: Option<DataKey>,
-    /// Where the items end and the names start.
+    /// The offset at which the items end and the chunk index starts.
     end: u64,
     names: usize,
-    /// The one that it has, if it is a dictionary's pack.
+    /// Loaded on first use, if this is a dictionary pack.
     dictionary: OnceLock<Dictionary>,
 }
 
 impl Pack {
-    /// `keys` are there if the store is encrypted.
-    pub fn open(
+    /// Opens a pack and verifies its header, index and footer. An encrypted store passes `keys`.
+    pub(crate) fn open(
         disk: &dyn Disk,
         dir: &Path,
         number: u32,
@@ -174,7 +175,7 @@ impl Pack {
     ) -> Result<Pack, ChunkError> {
         let path = pack_path(dir, number);
         let file = disk.open(&path, Open::Read).map_err(ChunkError::io(&path, "open"))?;
-        let Stat { length, identity, .. } = file.stat().map_err(ChunkError::io(&path, "look at"))?;
+        let Stat { length, identity, .. } = file.stat().map_err(ChunkError::io(&path, "stat"))?;
         if length < HEADER + FOOTER {
             return Err(ChunkError::corrupt(&path, length, "the file is too short for a pack"));
         }
@@ -183,7 +184,7 @@ impl Pack {
             |offset: u64, length: usize| map.read(offset as usize, length).map_err(ChunkError::io(&path, "read"));
         let header = Header::decode(&path, read(0, HEADER as usize)?)?;
         if (header.store, header.number, header.page_size) != (store, number, page_size) {
-            let reason = "the pack belongs to another store, or has been put in another's place";
+            let reason = "the pack belongs to another store, or was renamed";
             return Err(ChunkError::corrupt(&path, 0, reason));
         }
         if header.salt.is_some() != keys.is_some() {
@@ -194,31 +195,32 @@ impl Pack {
         let footer = read(length - FOOTER, FOOTER as usize)?;
         let u64_at = |at: usize| u64::from_le_bytes(footer[at..at + 8].try_into().expect("eight bytes"));
         let names = u64_at(8);
-        let room = length - HEADER - FOOTER;
-        if footer[..8] != FOOTER_MAGIC || checksum(&footer[..24]) != u64_at(24) || names > room / NAME as u64 {
+        let body_bytes = length - HEADER - FOOTER;
+        if footer[..8] != FOOTER_MAGIC || checksum(&footer[..24]) != u64_at(24) || names > body_bytes / NAME as u64 {
             return Err(ChunkError::corrupt(&path, length - FOOTER, "the pack does not end with its footer"));
         }
         let end = length - FOOTER - names * NAME as u64;
         if checksum(read(end, names as usize * NAME)?) != u64_at(16) {
-            return Err(ChunkError::corrupt(&path, end, "the names of chunks do not match their checksum"));
+            return Err(ChunkError::corrupt(&path, end, "the chunk index does not match its checksum"));
         }
         let key = keys.map(|keys| keys.marked(header.key)).transpose().map_err(|no_key| match no_key {
             NoKey::Unknown(_) => ChunkError::corrupt(&path, at::KEY as u64, no_key.to_string()),
             NoKey::Changed(reason) => ChunkError::NoDataKey { path: path.clone(), reason },
         })?;
-        let seal = key.as_ref().zip(header.salt).map(|(key, salt)| seal(key, number, salt));
-        Ok(Pack { path, identity, header, map, seal, key, end, names: names as usize, dictionary: OnceLock::new() })
+        let cipher = key.as_ref().zip(header.salt).map(|(key, salt)| cipher(key, number, salt));
+        Ok(Pack { path, identity, header, map, cipher, key, end, names: names as usize, dictionary: OnceLock::new() })
     }
 
+    /// Returns the decoded header.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    pub fn is_same_file(&self, other: &Pack) -> bool {
+    pub(crate) fn is_same_file(&self, other: &Pack) -> bool {
         self.identity == other.identity
     }
 
-    /// Bytes that the pages which it stores have without compression.
+    /// Returns the uncompressed size of the pack's pages in bytes.
     pub fn plain_bytes(&self) -> u64 {
         match self.header.format {
             1 => self.length(),
@@ -226,85 +228,89 @@ impl Pack {
         }
     }
 
-    /// The dictionary that the pack is made for.
-    pub fn dictionary(&self) -> Result<&Dictionary, ChunkError> {
+    /// Returns the dictionary that this pack contains.
+    pub(crate) fn dictionary(&self) -> Result<&Dictionary, ChunkError> {
         if let Some(dictionary) = self.dictionary.get() {
             return Ok(dictionary);
         }
-        let damaged = |reason: &str| ChunkError::corrupt(&self.path, HEADER, reason);
-        let item = match &self.seal {
+        let corrupt = |reason: &str| ChunkError::corrupt(&self.path, HEADER, reason);
+        let item = match &self.cipher {
             None => {
-                let length = Dictionary::length(self.bytes(HEADER, dictionary::HEADER)?).map_err(damaged)?;
+                let length = Dictionary::length(self.bytes(HEADER, dictionary::HEADER)?).map_err(corrupt)?;
                 self.bytes(HEADER, length)?.to_vec()
             }
-            Some(seal) => {
+            Some(cipher) => {
                 let stored = self.bytes(
                     HEADER,
-                    sealed::length(self.bytes(HEADER, PREFIX)?)
-                        .ok_or_else(|| damaged("there is no dictionary here"))?,
+                    encrypted::length(self.bytes(HEADER, PREFIX)?)
+                        .ok_or_else(|| corrupt("there is no dictionary here"))?,
                 )?;
-                sealed::open(seal, HEADER, stored, true).map_err(|broken| damaged(&broken.to_string()))?
+                encrypted::decrypt(cipher, HEADER, stored, true).map_err(|error| corrupt(&error.to_string()))?
             }
         };
-        let dictionary = Dictionary::open(item).map_err(damaged)?;
+        let dictionary = Dictionary::open(item).map_err(corrupt)?;
         Ok(self.dictionary.get_or_init(|| dictionary))
     }
 
-    pub fn seal(&self) -> Option<&Seal> {
-        self.seal.as_ref()
+    pub(crate) fn cipher(&self) -> Option<&Cipher> {
+        self.cipher.as_ref()
     }
 
-    /// What its items are sealed with, if the store is encrypted.
+    /// Returns the pack's data key, if it is encrypted.
     pub fn key(&self) -> Option<&DataKey> {
         self.key.as_ref()
     }
 
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Bytes of the file.
+    /// Returns the length of the file in bytes.
     pub fn length(&self) -> u64 {
         self.map.length() as u64
     }
 
-    /// Takes what has been read of the file out of the process's resident memory.
+    /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
         self.map.release();
     }
 
-    /// Whether what was read of it stays; see `Map::keeps`.
-    pub fn keeps(&self) -> bool {
-        self.map.keeps()
+    /// Returns true if bytes that were read cannot be evicted. See `Map::is_stable`.
+    pub fn is_stable(&self) -> bool {
+        self.map.is_stable()
     }
 
-    /// Bytes of the file, for a copy of it.
+    /// Returns unverified bytes of the file, for copying it.
+    ///
+    /// # Errors
+    /// `Io` if the range is not yet downloaded and cannot be fetched.
     pub fn raw(&self, offset: u64, length: usize) -> Result<&[u8], ChunkError> {
         self.map.read(offset as usize, length).map_err(ChunkError::io(&self.path, "read"))
     }
 
-    /// Bytes of an item, as they are stored.
-    pub fn bytes(&self, offset: u64, length: usize) -> Result<&[u8], ChunkError> {
+    /// Returns stored bytes, after checking that they lie in the item area.
+    pub(crate) fn bytes(&self, offset: u64, length: usize) -> Result<&[u8], ChunkError> {
         if offset < HEADER || offset.checked_add(length as u64).is_none_or(|end| end > self.end) {
             return Err(ChunkError::corrupt(&self.path, offset, "an item lies outside of its pack"));
         }
         self.raw(offset, length)
     }
 
-    /// A chunk by its number in the order of names, which were read when the pack was opened: its name, and its offset.
+    /// Returns entry `n` of the chunk index: a name and an offset. `open` has fetched the index.
     fn named(&self, n: usize) -> (u64, u64) {
         let item = self.map.slice(self.end as usize + n * NAME, NAME);
         let u64_at = |at: usize| u64::from_le_bytes(item[at..at + 8].try_into().expect("eight bytes"));
         (u64_at(0), u64_at(8))
     }
 
-    /// All chunks by their names, in ascending order, and their offsets.
-    pub fn names(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+    /// Returns the name and offset of each chunk, ordered by name.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         (0..self.names).map(|n| self.named(n))
     }
 
-    /// The offsets of all chunks of a name.
-    pub fn chunks_named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
+    /// Returns the offsets of all chunks with this name.
+    pub(crate) fn chunks_named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
         let (mut low, mut high) = (0, self.names);
         while low < high {
             let middle = (low + high) / 2;

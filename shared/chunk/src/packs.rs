@@ -1,39 +1,39 @@
-//! The packs that somebody reads, and the items in them.
+//! Sets of open packs.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use maniac_crypto::{Cipher, DataKey, DataKeys, Purpose};
 use maniac_disk::Disk;
-use maniac_seal::{DataKey, DataKeys, Purpose, Seal};
 use rustc_hash::FxHashMap;
 
+use crate::address::PackAddress;
+use crate::cache::{ItemCache, VerifiedSet};
 use crate::dictionary::Dictionary;
 use crate::error::ChunkError;
 use crate::items::{Bytes, Items, Kind};
-use crate::known::{Checked, Opened};
 use crate::pack::{FOOTER, HEADER, Pack, pack_path};
-use crate::place::Place;
 
-/// How often what is damaged is read again, if it may only have gone.
+/// The number of retries of a read whose apparent corruption may be due to eviction.
 const ATTEMPTS: usize = 8;
 
-/// Packs of one store, each opened when it is first asked for. They stay open, also where their files are removed, as long
-/// as somebody has this.
+/// A set of packs of one store. Each is opened on first use, and then stays readable for the
+/// lifetime of the set, even if its file is removed.
 pub struct Packs {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) store: u128,
     pub(crate) page_size: u32,
-    /// If the store is encrypted.
+    /// `None` if the store is not encrypted.
     pub(crate) keys: Option<Arc<dyn DataKeys>>,
-    checked: Checked,
-    opened: Opened,
+    verified: VerifiedSet,
+    cached: ItemCache,
     packs: FxHashMap<u32, OnceLock<Arc<Pack>>>,
 }
 
 impl Packs {
-    /// The packs of these numbers in a directory.
+    /// Creates the set of the given packs in `dir`, without opening any.
     pub fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -42,17 +42,26 @@ impl Packs {
         numbers: impl IntoIterator<Item = u32>,
     ) -> Packs {
         let packs = numbers.into_iter().map(|number| (number, OnceLock::new())).collect();
-        Packs { disk, dir, store, page_size, keys: None, checked: Checked::default(), opened: Opened::default(), packs }
+        Packs {
+            disk,
+            dir,
+            store,
+            page_size,
+            keys: None,
+            verified: VerifiedSet::default(),
+            cached: ItemCache::default(),
+            packs,
+        }
     }
 
-    /// The packs of an encrypted store.
+    /// Sets the data keys of an encrypted store.
     pub fn with_keys(self, keys: Option<Arc<dyn DataKeys>>) -> Packs {
         Packs { keys, ..self }
     }
 
-    /// Where there are chunks of a name.
-    pub(crate) fn chunks_named(&self, name: u64) -> Result<Vec<Place>, ChunkError> {
-        // Most packs have the same key.
+    /// Returns the addresses of all chunks with this name.
+    pub(crate) fn chunks_named(&self, name: u64) -> Result<Vec<PackAddress>, ChunkError> {
+        // Most packs share a key, so reuse the keyed hash of the previous pack.
         let (mut found, mut last) = (Vec::new(), None);
         for number in self.numbers() {
             let pack = self.pack(number)?;
@@ -61,12 +70,12 @@ impl Packs {
                 (key, _) => stored_name(name, key),
             };
             last = pack.key().map(|key| (key.number(), stored));
-            found.extend(pack.chunks_named(stored).map(|offset| Place::new(number, offset)));
+            found.extend(pack.chunks_named(stored).map(|offset| PackAddress::new(number, offset)));
         }
         Ok(found)
     }
 
-    /// Packs of other numbers in the same place. Those that are open stay so.
+    /// Returns another set in the same directory, which shares the packs that are already open.
     pub fn with(&self, numbers: impl IntoIterator<Item = u32>) -> Packs {
         let keep = |number| (number, self.packs.get(&number).cloned().unwrap_or_default());
         let packs = numbers.into_iter().map(keep).collect();
@@ -77,14 +86,15 @@ impl Packs {
             store: self.store,
             page_size: self.page_size,
             keys,
-            checked: Checked::default(),
-            opened: Opened::default(),
+            verified: VerifiedSet::default(),
+            cached: ItemCache::default(),
             packs,
         }
     }
 
-    /// These packs and others. Those that are open stay so. Of one that was sealed anew in between, the older file counts: the
-    /// newer one lacks what only removed checkpoints need, and somebody may still read one of those.
+    /// Returns the union of two sets. If a pack is open both before and after its re-encryption,
+    /// the older file is kept: the newer one omits the items of removed checkpoints, which may
+    /// still have readers.
     pub fn and(&self, others: &Packs) -> Packs {
         let key = |pack: &OnceLock<Arc<Pack>>| pack.get()?.key().map(DataKey::number);
         let mut both = self.with(self.numbers());
@@ -97,7 +107,7 @@ impl Packs {
         both
     }
 
-    /// Whether those that are open here and there under one number are the same files.
+    /// Returns true if every pack that is open in both sets is the same file in both.
     pub fn agree_with(&self, others: &Packs) -> bool {
         let both = |(number, pack): (&u32, &OnceLock<Arc<Pack>>)| {
             Some(pack.get()?.is_same_file(others.packs.get(number)?.get()?))
@@ -105,10 +115,12 @@ impl Packs {
         std::ptr::eq(self, others) || self.packs.iter().filter_map(both).all(|is_same| is_same)
     }
 
+    /// Returns the directory of the packs.
     pub fn directory(&self) -> &Path {
         &self.dir
     }
 
+    /// Returns the pack numbers in arbitrary order.
     pub fn numbers(&self) -> impl Iterator<Item = u32> + '_ {
         self.packs.keys().copied()
     }
@@ -117,24 +129,26 @@ impl Packs {
         self.packs.contains_key(&number)
     }
 
+    /// Returns the pack numbers in ascending order.
     pub fn sorted_numbers(&self) -> Vec<u32> {
         let mut numbers: Vec<u32> = self.numbers().collect();
         numbers.sort_unstable();
         numbers
     }
 
-    /// Takes what has been read of them out of the process's resident memory.
+    /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
         self.packs.values().filter_map(OnceLock::get).for_each(|pack| pack.release());
     }
 
-    /// Reads again what has gone while it was read: it comes back.
-    pub(crate) fn lasting<T>(&self, mut read: impl FnMut() -> Result<T, ChunkError>) -> Result<T, ChunkError> {
+    /// Retries `read` if it may have failed because cached blocks were evicted concurrently.
+    pub(crate) fn retry_if_evicted<T>(&self, mut read: impl FnMut() -> Result<T, ChunkError>) -> Result<T, ChunkError> {
         for _ in 0..ATTEMPTS {
             match read() {
                 Err(ChunkError::Corrupt { .. })
-                    if self.packs.values().filter_map(OnceLock::get).any(|pack| !pack.keeps()) =>
+                    if self.packs.values().filter_map(OnceLock::get).any(|pack| !pack.is_stable()) =>
                 {
+                    tracing::debug!("retrying a read of a pack that may have been evicted");
                     self.release();
                 }
                 done => return done,
@@ -143,10 +157,15 @@ impl Packs {
         read()
     }
 
+    /// Returns a pack, opening it if necessary.
+    ///
+    /// # Errors
+    /// `Corrupt` if it is invalid or not in the set; `NewerFormat`, `NoDataKey` or `Io` if it
+    /// cannot be opened.
     pub fn pack(&self, number: u32) -> Result<&Pack, ChunkError> {
         let Some(cell) = self.packs.get(&number) else {
             let path = pack_path(&self.dir, number);
-            return Err(ChunkError::corrupt(&path, 0, "the pack is referred to, and is not one of the store's"));
+            return Err(ChunkError::corrupt(&path, 0, "the pack is referenced, but is not listed in the manifest"));
         };
         match cell.get() {
             Some(pack) => Ok(pack),
@@ -158,7 +177,10 @@ impl Packs {
         }
     }
 
-    /// The newest dictionary, and the number of its pack.
+    /// Returns the newest dictionary and the number of its pack.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn newest_dictionary(&self) -> Result<Option<(u32, &Dictionary)>, ChunkError> {
         for number in self.sorted_numbers().into_iter().rev() {
             if self.pack(number)?.header().has_dictionary {
@@ -168,12 +190,18 @@ impl Packs {
         Ok(None)
     }
 
-    /// Bytes of a pack that items and their names take.
+    /// Returns the size of a pack's items and chunk index in bytes.
+    ///
+    /// # Errors
+    /// Fails like [`Packs::pack`].
     pub fn content(&self, number: u32) -> Result<u64, ChunkError> {
         Ok(self.length(number)? - HEADER - FOOTER)
     }
 
-    /// Bytes of a pack's file.
+    /// Returns the length of a pack's file in bytes.
+    ///
+    /// # Errors
+    /// Fails like [`Packs::pack`].
     pub fn length(&self, number: u32) -> Result<u64, ChunkError> {
         Ok(self.pack(number)?.length())
     }
@@ -184,51 +212,52 @@ impl Items for Packs {
         self.page_size as usize
     }
 
-    fn stored(&self, place: Place, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
-        let pack = self.pack(place.pack())?;
-        let bytes = pack.bytes(place.offset(), length)?;
-        Ok(if pack.keeps() { Cow::Borrowed(bytes) } else { Cow::Owned(bytes.to_vec()) })
+    fn stored(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
+        let pack = self.pack(address.pack())?;
+        let bytes = pack.bytes(address.offset(), length)?;
+        Ok(if pack.is_stable() { Cow::Borrowed(bytes) } else { Cow::Owned(bytes.to_vec()) })
     }
 
-    fn to_copy(&self, place: Place, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
-        self.pack(place.pack())?.bytes(place.offset(), length).map(Cow::Borrowed)
+    fn to_copy(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
+        self.pack(address.pack())?.bytes(address.offset(), length).map(Cow::Borrowed)
     }
 
-    fn seal(&self, pack: u32) -> Result<Option<(&Seal, bool)>, ChunkError> {
+    fn cipher(&self, pack: u32) -> Result<Option<(&Cipher, bool)>, ChunkError> {
         if self.keys.is_none() {
             return Ok(None);
         }
         let pack = self.pack(pack)?;
-        Ok(pack.seal().map(|seal| (seal, pack.header().format > 1)))
+        Ok(pack.cipher().map(|cipher| (cipher, pack.header().format > 1)))
     }
 
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError> {
         self.pack(pack)?.dictionary()
     }
 
-    fn item(&self, place: Place, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
-        if self.keys.is_none() && self.checked.has(place) {
-            let pack = self.pack(place.pack())?;
-            let length = kind.length(pack.bytes(place.offset(), 8)?).map_err(|reason| self.corrupt(place, reason))?;
-            return pack.bytes(place.offset(), length).map(Bytes::Mapped);
+    fn item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
+        if self.keys.is_none() && self.verified.has(address) {
+            let pack = self.pack(address.pack())?;
+            let length =
+                kind.length(pack.bytes(address.offset(), 8)?).map_err(|reason| self.corrupt(address, reason))?;
+            return pack.bytes(address.offset(), length).map(Bytes::Mapped);
         }
-        if let Some(opened) = self.opened.get(place) {
-            return Ok(Bytes::Opened(opened));
+        if let Some(cached) = self.cached.get(address) {
+            return Ok(Bytes::Copied(cached));
         }
-        let bytes = self.lasting(|| self.read_item(place, kind))?;
+        let bytes = self.retry_if_evicted(|| self.read_item(address, kind))?;
         match &bytes {
-            Bytes::Mapped(_) => self.checked.add(place),
-            Bytes::Opened(opened) => self.opened.keep(place, opened),
+            Bytes::Mapped(_) => self.verified.add(address),
+            Bytes::Copied(cached) => self.cached.keep(address, cached),
         }
         Ok(bytes)
     }
 
-    fn corrupt(&self, place: Place, reason: &str) -> ChunkError {
-        ChunkError::corrupt(&pack_path(&self.dir, place.pack()), place.offset(), reason)
+    fn corrupt(&self, address: PackAddress, reason: &str) -> ChunkError {
+        ChunkError::corrupt(&pack_path(&self.dir, address.pack()), address.offset(), reason)
     }
 }
 
-/// What a chunk's name is in a pack: in a sealed one it needs the key.
+/// Returns a name as the chunk index stores it: as a keyed hash if the pack is encrypted.
 pub(crate) fn stored_name(name: u64, key: Option<&DataKey>) -> u64 {
     key.map_or(name, |key| key.name(Purpose::ChunkNames, &name.to_le_bytes()))
 }

@@ -3,79 +3,94 @@
 use maniac_base::PageNo;
 
 use crate::CHUNK;
+use crate::address::PackAddress;
 use crate::chunk::Slot;
 use crate::error::ChunkError;
 use crate::items::Items;
 use crate::node::{FANOUT, LEVELS, Node};
 use crate::packs::Packs;
-use crate::place::Place;
 
 /// A database: the root of its tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Root {
-    /// Its node; nowhere for a database without a page.
-    pub place: Place,
-    /// Levels of nodes: with one, the root's children are chunks.
+    /// The address of the root node, or null if the database has no stored page.
+    pub address: PackAddress,
+    /// The height of the tree. At height 1, the root's children are chunks.
     pub levels: u8,
-    /// Pages in the database.
+    /// The number of pages in the database.
     pub pages: u32,
 }
 
-/// What a walk comes across. It goes down if it is told so.
+/// An item that [`Root::walk`] visits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Visit {
+    /// A tree node, which is followed by its children.
     Node {
-        place: Place,
+        /// The item's location.
+        address: PackAddress,
+        /// The item's length, excluding encryption overhead.
         bytes: u32,
     },
-    /// Its pages follow.
+    /// A chunk, which is followed by its base, if any, and its pages.
     Chunk {
-        place: Place,
+        /// The item's location.
+        address: PackAddress,
+        /// The item's length, excluding encryption overhead.
         bytes: u32,
     },
-    /// The chunk that the last one builds on. Only those of its pages follow that the last one has, too.
+    /// The base of the preceding chunk. Pages that the chunk overrides are not visited.
     Base {
-        place: Place,
+        /// The item's location.
+        address: PackAddress,
+        /// The item's length, excluding encryption overhead.
         bytes: u32,
     },
+    /// A stored page.
     Page(Slot),
 }
 
 impl Root {
     /// A database without a page.
-    pub const EMPTY: Root = Root { place: Place::NOWHERE, levels: 1, pages: 0 };
+    pub const EMPTY: Root = Root { address: PackAddress::NULL, levels: 1, pages: 0 };
 
-    /// Levels that a database of so many pages needs.
+    /// Returns the tree height needed for this many pages.
     pub(crate) fn levels_for(pages: u32) -> u8 {
         let chunks = u64::from(pages.div_ceil(CHUNK));
         (1..LEVELS).find(|levels| u64::from(FANOUT).pow(u32::from(*levels)) >= chunks).unwrap_or(LEVELS)
     }
 
-    /// Where a chunk is.
-    pub(crate) fn chunk(&self, items: &impl Items, no: u32) -> Result<Place, ChunkError> {
-        let mut place = self.place;
+    /// Returns the address of chunk number `no`, which may be null.
+    pub(crate) fn chunk(&self, items: &impl Items, no: u32) -> Result<PackAddress, ChunkError> {
+        let mut address = self.address;
         if u64::from(no) >= u64::from(FANOUT).pow(u32::from(self.levels)) {
-            return Ok(Place::NOWHERE);
+            return Ok(PackAddress::NULL);
         }
         for level in (1..=self.levels).rev() {
-            if place.is_nowhere() {
+            if address.is_null() {
                 break;
             }
-            place = Node::new(&items.node(place, level)?).child(child_of(no, level));
+            address = Node::new(&items.node(address, level)?).child(child_of(no, level));
         }
-        Ok(place)
+        Ok(address)
     }
 
-    /// Goes through everything that the database is made of, parents first.
+    /// Visits the tree in pre-order. Descends into a node or chunk only if `visit` returns true.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn walk(&self, packs: &Packs, visit: &mut impl FnMut(Visit) -> bool) -> Result<(), ChunkError> {
-        walk(packs, self.place, self.levels, visit)
+        walk(packs, self.address, self.levels, visit)
     }
 
-    /// The pages that may differ between two databases of one store, in ascending order. What they share is passed over.
+    /// Returns the pages that may differ between two roots, in ascending order. Skips shared
+    /// subtrees.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn differing(&self, other: &Root, packs: &Packs) -> Result<Vec<PageNo>, ChunkError> {
         let mut chunks = Vec::new();
         let levels = self.levels.max(other.levels);
-        differing(packs, levels, (self.place, self.levels), (other.place, other.levels), 0, &mut chunks)?;
+        differing(packs, levels, (self.address, self.levels), (other.address, other.levels), 0, &mut chunks)?;
         let mut pages = Vec::new();
         for (no, one, other) in chunks {
             let (one, other) = (packs.slots(one)?, packs.slots(other)?);
@@ -86,38 +101,43 @@ impl Root {
     }
 }
 
-/// Which child of a node of this level has a chunk.
+/// Returns the index of the child that leads to `chunk`, in a node of this level.
 pub(crate) fn child_of(chunk: u32, level: u8) -> u32 {
     chunk.checked_shr(8 * (u32::from(level) - 1)).unwrap_or(0) % FANOUT
 }
 
-/// The children of a node that may be nowhere.
-pub(crate) fn children(items: &impl Items, place: Place, level: u8) -> Result<[Place; 256], ChunkError> {
-    if place.is_nowhere() {
-        return Ok([Place::NOWHERE; FANOUT as usize]);
+/// Returns the children of a node. A null address has only null children.
+pub(crate) fn children(items: &impl Items, address: PackAddress, level: u8) -> Result<[PackAddress; 256], ChunkError> {
+    if address.is_null() {
+        return Ok([PackAddress::NULL; FANOUT as usize]);
     }
-    Ok(Node::new(&items.node(place, level)?).children())
+    Ok(Node::new(&items.node(address, level)?).children())
 }
 
-fn walk(packs: &Packs, place: Place, level: u8, visit: &mut impl FnMut(Visit) -> bool) -> Result<(), ChunkError> {
-    if place.is_nowhere() {
+fn walk(
+    packs: &Packs,
+    address: PackAddress,
+    level: u8,
+    visit: &mut impl FnMut(Visit) -> bool,
+) -> Result<(), ChunkError> {
+    if address.is_null() {
         return Ok(());
     }
     if level == 0 {
-        let (base, bytes) = packs.base(place)?;
-        if visit(Visit::Chunk { place, bytes: bytes as u32 }) {
-            if let Some(place) = base {
-                let (_, bytes) = packs.base(place)?;
-                visit(Visit::Base { place, bytes: bytes as u32 });
+        let (base, bytes) = packs.base(address)?;
+        if visit(Visit::Chunk { address, bytes: bytes as u32 }) {
+            if let Some(address) = base {
+                let (_, bytes) = packs.base(address)?;
+                visit(Visit::Base { address, bytes: bytes as u32 });
             }
-            packs.slots(place)?.iter().flatten().for_each(|slot| {
+            packs.slots(address)?.iter().flatten().for_each(|slot| {
                 visit(Visit::Page(*slot));
             });
         }
         return Ok(());
     }
-    let bytes = packs.node(place, level)?;
-    if visit(Visit::Node { place, bytes: bytes.len() as u32 }) {
+    let bytes = packs.node(address, level)?;
+    if visit(Visit::Node { address, bytes: bytes.len() as u32 }) {
         for child in Node::new(&bytes).children() {
             walk(packs, child, level - 1, visit)?;
         }
@@ -125,8 +145,8 @@ fn walk(packs: &Packs, place: Place, level: u8, visit: &mut impl FnMut(Visit) ->
     Ok(())
 }
 
-/// A tree of fewer levels is the first child of one with more.
-type Tree = (Place, u8);
+/// An address and a height. A shorter tree is compared with the first child of a taller one.
+type Tree = (PackAddress, u8);
 
 fn differing(
     packs: &Packs,
@@ -134,7 +154,7 @@ fn differing(
     one: Tree,
     other: Tree,
     first: u32,
-    chunks: &mut Vec<(u32, Place, Place)>,
+    chunks: &mut Vec<(u32, PackAddress, PackAddress)>,
 ) -> Result<(), ChunkError> {
     if one.0 == other.0 {
         return Ok(());
@@ -145,11 +165,11 @@ fn differing(
     }
     let children = |tree: Tree| -> Result<[Tree; 256], ChunkError> {
         if tree.1 < level {
-            let mut children = [(Place::NOWHERE, level - 1); FANOUT as usize];
+            let mut children = [(PackAddress::NULL, level - 1); FANOUT as usize];
             children[0] = tree;
             return Ok(children);
         }
-        Ok(children(packs, tree.0, level)?.map(|place| (place, level - 1)))
+        Ok(children(packs, tree.0, level)?.map(|address| (address, level - 1)))
     };
     let (a, b) = (children(one)?, children(other)?);
     for n in 0..FANOUT {

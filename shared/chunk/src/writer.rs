@@ -1,63 +1,66 @@
-//! Writes a pack: databases that differ from others, and copies of what other packs hold.
+//! Writes new packs, with deduplication of chunks.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use maniac_base::{PageNo, checksum};
-use maniac_disk::File;
-use maniac_seal::{DataKey, Seal, fresh_nonce};
+use maniac_crypto::{Cipher, DataKey, fresh_nonce};
+use maniac_disk::{File, discard_temporary};
 use rustc_hash::FxHashMap;
 
 use crate::CHUNK;
+use crate::address::PackAddress;
 use crate::chunk::{self, Chunk, Slot, Slots};
 use crate::codec::{Encoder, Form};
 use crate::compression::{Compression, Method};
 use crate::dictionary::Dictionary;
+use crate::encrypted;
 use crate::error::ChunkError;
 use crate::items::{Bytes, Items, Kind};
 use crate::node;
 use crate::pack::{self, FORMAT, HEADER, Header, Salt, pack_path};
 use crate::packs::{Packs, stored_name};
-use crate::place::Place;
-use crate::sealed;
 use crate::tree::{self, Root};
 
-/// Bytes that are written at a time.
+/// The size of the write buffer in bytes.
 const BUFFER: usize = 1 << 20;
-/// What the names of unfinished packs end with.
+/// The file name suffix of unfinished packs.
 pub(crate) const UNFINISHED: &str = ".new";
 
-/// A pack under way. It has no name until it is finished.
+/// Builds one pack in a temporary file, which is removed unless [`Writer::finish`] is called.
 pub struct Writer<'a> {
     packs: &'a Packs,
     number: u32,
-    /// What its items are sealed with, if the store is encrypted.
-    seal: Option<Seal>,
+    /// `None` if the store is not encrypted.
+    cipher: Option<Cipher>,
     key: Option<DataKey>,
     header: Header,
     pub(crate) encoder: Encoder,
-    /// The pack of the dictionary that it compresses with; 0 without one.
+    /// The number of the dictionary's pack, or 0 for none.
     pub(crate) dictionary: u32,
     path: PathBuf,
     file: Box<dyn File>,
-    /// Bytes of the file that are written.
+    /// The number of bytes written to the file.
     written: u64,
-    /// Those that follow.
+    /// The bytes after `written`, which have not been flushed yet.
     buffer: Vec<u8>,
-    /// The offsets of its chunks, by their names.
+    /// The offsets of this pack's chunks, by name.
     names: FxHashMap<u64, Vec<u64>>,
-    /// Nodes, chunks and pages that have been copied of other packs, and where they are now.
-    pub(crate) copied: FxHashMap<Place, Place>,
-    pub(crate) copied_pages: FxHashMap<Place, Slot>,
-    /// Chunks that others built on and that are left behind, and what they build on now.
-    pub(crate) bases: FxHashMap<Place, Place>,
+    /// Maps the old address of each compacted node or chunk to its new one.
+    pub(crate) copied: FxHashMap<PackAddress, PackAddress>,
+    pub(crate) copied_pages: FxHashMap<PackAddress, Slot>,
+    /// Maps each base in an obsolete pack to the chunk that replaces it as a base.
+    pub(crate) bases: FxHashMap<PackAddress, PackAddress>,
     finished: bool,
 }
 
 impl<'a> Writer<'a> {
-    /// Begins a pack beside others, which it may refer to. Nobody else may be writing one of the same number. `dictionary`
-    /// is the number of the pack that has one, for those who compress with it, or 0.
+    /// Starts a pack that may reference `packs`. The caller ensures that no other writer uses
+    /// `number`. `dictionary` is the pack number of a Zstandard dictionary, or 0.
+    ///
+    /// # Errors
+    /// `Corrupt` if the dictionary is invalid; `Io` if the file cannot be created.
     pub fn begin(
         packs: &'a Packs,
         number: u32,
@@ -69,7 +72,7 @@ impl<'a> Writer<'a> {
         let created = packs.disk.create_temporary(&packs.dir, "pack-", UNFINISHED);
         let (path, file) = created.map_err(ChunkError::io(&packs.dir, "create a file in"))?;
         let salt = packs.keys.as_ref().map(|_| {
-            let random = || packs.disk.random().map_err(ChunkError::io(&packs.dir, "find a random number for"));
+            let random = || packs.disk.random().map_err(ChunkError::io(&packs.dir, "generate random bytes"));
             let (random, more) = (random()?, random()?);
             let hashed = fresh_nonce(random, packs.disk.monotonic_ns(), &number.to_le_bytes());
             let mut salt: Salt = more.to_le_bytes();
@@ -81,7 +84,7 @@ impl<'a> Writer<'a> {
         Ok(Writer {
             packs,
             number,
-            seal: key.as_ref().zip(salt).map(|(key, salt)| pack::seal(key, number, salt)),
+            cipher: key.as_ref().zip(salt).map(|(key, salt)| pack::cipher(key, number, salt)),
             header: Header {
                 format: FORMAT,
                 store,
@@ -99,7 +102,7 @@ impl<'a> Writer<'a> {
             path,
             file,
             written: 0,
-            // Its header, which is written last.
+            // Reserve space for the header, which is written last.
             buffer: vec![0; HEADER as usize],
             names: FxHashMap::default(),
             copied: FxHashMap::default(),
@@ -109,7 +112,10 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Writes a pack that has a dictionary, and nothing else. Gives the bytes of its file.
+    /// Writes a dictionary pack durably, and returns its length in bytes.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
     pub fn write_dictionary(packs: &Packs, number: u32, dictionary: &Dictionary) -> Result<u64, ChunkError> {
         let mut writer = Writer::begin(packs, number, Compression::new(Method::Zstd), 0)?;
         writer.header.has_dictionary = true;
@@ -117,18 +123,22 @@ impl<'a> Writer<'a> {
         writer.finish()
     }
 
-    /// Whether nothing has been written so far.
+    /// Returns true if no item has been added.
     pub fn is_empty(&self) -> bool {
         self.written + self.buffer.len() as u64 == HEADER
     }
 
-    /// Bytes so far.
+    /// Returns the current length of the pack in bytes.
     pub fn length(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    /// The database that a root stands for, with other pages and another length. `changed` are the pages that may differ,
-    /// in ascending order, and `read` gives their bytes.
+    /// Applies changes to `root`, and returns the new root. `pages` is the new page count.
+    /// `changed` lists the pages that may differ, in ascending order, and `read` returns their
+    /// contents.
+    ///
+    /// # Errors
+    /// Passes on errors of `read`, and of reading or writing packs.
     pub fn update<'p, E: From<ChunkError>>(
         &mut self,
         root: &Root,
@@ -136,7 +146,7 @@ impl<'a> Writer<'a> {
         changed: &[PageNo],
         read: &mut dyn FnMut(PageNo) -> Result<Cow<'p, [u8]>, E>,
     ) -> Result<Root, E> {
-        let mut chunks: BTreeMap<u32, Place> = BTreeMap::new();
+        let mut chunks: BTreeMap<u32, PackAddress> = BTreeMap::new();
         for changed in changed.chunk_by(|a, b| (a.0 - 1) / CHUNK == (b.0 - 1) / CHUNK) {
             let no = (changed[0].0 - 1) / CHUNK;
             let within: Vec<PageNo> = changed.iter().copied().filter(|page| page.0 <= pages).collect();
@@ -152,43 +162,43 @@ impl<'a> Writer<'a> {
             self.cut(root, pages, &mut chunks)?;
         }
         let levels = root.levels.max(Root::levels_for(pages));
-        let mut place = root.place;
+        let mut address = root.address;
         for level in root.levels..levels {
-            if !place.is_nowhere() {
-                place = self.append(&node::encode(level + 1, &[place]))?;
+            if !address.is_null() {
+                address = self.append(&node::encode(level + 1, &[address]))?;
             }
         }
-        let chunks: Vec<(u32, Place)> = chunks.into_iter().collect();
-        let place = self.changed_node(place, levels, &chunks)?;
-        Ok(Root { place, levels, pages })
+        let chunks: Vec<(u32, PackAddress)> = chunks.into_iter().collect();
+        let address = self.changed_node(address, levels, &chunks)?;
+        Ok(Root { address, levels, pages })
     }
 
-    /// Takes what lies behind the last page out of the chunks.
-    fn cut(&mut self, root: &Root, pages: u32, chunks: &mut BTreeMap<u32, Place>) -> Result<(), ChunkError> {
+    /// Removes the pages after page number `pages` from the chunks.
+    fn cut(&mut self, root: &Root, pages: u32, chunks: &mut BTreeMap<u32, PackAddress>) -> Result<(), ChunkError> {
         let (kept, last) = (pages.div_ceil(CHUNK), root.pages.div_ceil(CHUNK));
-        chunks.extend((kept..last).map(|no| (no, Place::NOWHERE)));
+        chunks.extend((kept..last).map(|no| (no, PackAddress::NULL)));
         let inside = pages % CHUNK;
         if inside > 0 {
-            let place = match chunks.get(&(kept - 1)) {
-                Some(place) => *place,
+            let address = match chunks.get(&(kept - 1)) {
+                Some(address) => *address,
                 None => root.chunk(self, kept - 1)?,
             };
-            if !place.is_nowhere() {
-                let mut slots = self.slots(place)?;
+            if !address.is_null() {
+                let mut slots = self.slots(address)?;
                 slots[inside as usize..].fill(None);
-                let cut = self.chunk(place, &slots)?;
+                let cut = self.chunk(address, &slots)?;
                 chunks.insert(kept - 1, cut);
             }
         }
         Ok(())
     }
 
-    /// A chunk with other pages.
+    /// Returns the address of a chunk that equals `old` with the given pages replaced.
     fn changed_chunk<'p>(
         &mut self,
-        old: Place,
+        old: PackAddress,
         pages: impl Iterator<Item = (u32, &'p Cow<'p, [u8]>)>,
-    ) -> Result<Place, ChunkError> {
+    ) -> Result<PackAddress, ChunkError> {
         let mut slots = self.slots(old)?;
         let mut sums = slots.map(|slot| slot.map(|slot| slot.checksum));
         let mut changed = Vec::new();
@@ -206,8 +216,8 @@ impl<'a> Writer<'a> {
         if changed.is_empty() {
             return Ok(old);
         }
-        if let Some(place) = self.same_chunk(&slots, sums, &changed)? {
-            return Ok(place);
+        if let Some(address) = self.same_chunk(&slots, sums, &changed)? {
+            return Ok(address);
         }
         for (n, page, checksum) in changed {
             slots[n] = Some(self.append_page(page, checksum)?);
@@ -218,47 +228,47 @@ impl<'a> Writer<'a> {
     pub(crate) fn append_page(&mut self, page: &[u8], checksum: u64) -> Result<Slot, ChunkError> {
         let mut encoder = std::mem::take(&mut self.encoder);
         let (form, stored) = encoder.encode(page);
-        let (place, bytes) = (self.append_stored_page(stored), stored.len() as u32);
+        let (address, bytes) = (self.append_stored_page(stored), stored.len() as u32);
         self.encoder = encoder;
         let dictionary = if form == Form::Zstd { self.dictionary } else { 0 };
-        Ok(Slot { place: place?, checksum, bytes, form, dictionary })
+        Ok(Slot { address: address?, checksum, bytes, form, dictionary })
     }
 
-    pub(crate) fn append_stored_page(&mut self, stored: &[u8]) -> Result<Place, ChunkError> {
+    pub(crate) fn append_stored_page(&mut self, stored: &[u8]) -> Result<PackAddress, ChunkError> {
         self.header.pages += 1;
         self.append_item(stored, false)
     }
 
-    /// A chunk of these pages, which may be there already.
-    fn chunk(&mut self, old: Place, slots: &Slots) -> Result<Place, ChunkError> {
+    /// Returns the address of a chunk with these slots, reusing an equal chunk if there is one.
+    fn chunk(&mut self, old: PackAddress, slots: &Slots) -> Result<PackAddress, ChunkError> {
         if slots.iter().all(Option::is_none) {
-            return Ok(Place::NOWHERE);
+            return Ok(PackAddress::NULL);
         }
-        if !old.is_nowhere() && self.slots(old)? == *slots {
+        if !old.is_null() && self.slots(old)? == *slots {
             return Ok(old);
         }
         let sums = slots.map(|slot| slot.map(|slot| slot.checksum));
         match self.same_chunk(slots, sums, &[])? {
-            Some(place) => Ok(place),
+            Some(address) => Ok(address),
             None => self.append_chunk(slots, old),
         }
     }
 
-    /// A chunk that holds the pages of these slots, but for the changed ones, instead of which it holds those. It has the
-    /// same name, which proves nothing: every byte is compared.
+    /// Finds an existing chunk that equals `slots` with `changed` applied. Names can collide, so
+    /// the pages of each candidate are compared byte by byte.
     fn same_chunk(
         &self,
         slots: &Slots,
         sums: [Option<u64>; CHUNK as usize],
         changed: &[(usize, &Cow<'_, [u8]>, u64)],
-    ) -> Result<Option<Place>, ChunkError> {
+    ) -> Result<Option<PackAddress>, ChunkError> {
         let name = chunk::name(sums.into_iter());
-        let own = self.names.get(&name).into_iter().flatten().map(|offset| Place::new(self.number, *offset));
-        let mut candidates: Vec<Place> = own.collect();
+        let own = self.names.get(&name).into_iter().flatten().map(|offset| PackAddress::new(self.number, *offset));
+        let mut candidates: Vec<PackAddress> = own.collect();
         candidates.extend(self.packs.chunks_named(name)?);
-        'candidates: for place in candidates {
-            // Nobody may need it any more, and then it may be damaged: it is no equal.
-            let Ok(Some(found)) = self.slots_that_are_there(place) else { continue };
+        'candidates: for address in candidates {
+            // The candidate may be garbage, so skip it if it is unreadable.
+            let Ok(Some(found)) = self.available_slots(address) else { continue };
             let is = |slot: &Slot, page: &[u8]| self.slot_page(slot).is_ok_and(|found| *found == *page);
             for n in 0..CHUNK as usize {
                 let changed = changed.iter().find(|(at, ..)| *at == n);
@@ -272,28 +282,28 @@ impl<'a> Writer<'a> {
                     continue 'candidates;
                 }
             }
-            return Ok(Some(place));
+            return Ok(Some(address));
         }
         Ok(None)
     }
 
-    /// The pages of a chunk that nothing may need any more: what it refers to may be gone.
-    fn slots_that_are_there(&self, place: Place) -> Result<Option<Slots>, ChunkError> {
+    /// Returns a chunk's slots, or `None` if it references a pack that has been removed.
+    fn available_slots(&self, address: PackAddress) -> Result<Option<Slots>, ChunkError> {
         let is_there = |pack: u32| pack == self.number || self.packs.has(pack);
-        if self.base(place)?.0.is_some_and(|base| !is_there(base.pack())) {
+        if self.base(address)?.0.is_some_and(|base| !is_there(base.pack())) {
             return Ok(None);
         }
-        let slots = self.slots(place)?;
+        let slots = self.slots(address)?;
         let all = slots
             .iter()
             .flatten()
-            .all(|slot| is_there(slot.place.pack()) && (slot.dictionary == 0 || self.packs.has(slot.dictionary)));
+            .all(|slot| is_there(slot.address.pack()) && (slot.dictionary == 0 || self.packs.has(slot.dictionary)));
         Ok(all.then_some(slots))
     }
 
-    /// Writes a chunk, as the difference to the one that it is made from, or that builds on, where that is little.
-    pub(crate) fn append_chunk(&mut self, slots: &Slots, from: Place) -> Result<Place, ChunkError> {
-        let difference = match from.is_nowhere() {
+    /// Appends a chunk. If few slots differ, it is a delta against `from` or the base of `from`.
+    pub(crate) fn append_chunk(&mut self, slots: &Slots, from: PackAddress) -> Result<PackAddress, ChunkError> {
+        let difference = match from.is_null() {
             true => None,
             false => {
                 let base = self.base(from)?.0.unwrap_or(from);
@@ -301,56 +311,67 @@ impl<'a> Writer<'a> {
             }
         };
         let bytes = difference.unwrap_or_else(|| chunk::encode(slots));
-        let place = self.append(&bytes)?;
-        self.names.entry(Chunk::new(&bytes).name()).or_default().push(place.offset());
-        Ok(place)
+        let address = self.append(&bytes)?;
+        self.names.entry(Chunk::new(&bytes).name()).or_default().push(address.offset());
+        Ok(address)
     }
 
-    /// A node with other chunks below it, which are given in ascending order.
-    fn changed_node(&mut self, place: Place, level: u8, chunks: &[(u32, Place)]) -> Result<Place, ChunkError> {
+    /// Returns a copy of a subtree with `chunks` replaced. They must be in ascending order.
+    fn changed_node(
+        &mut self,
+        address: PackAddress,
+        level: u8,
+        chunks: &[(u32, PackAddress)],
+    ) -> Result<PackAddress, ChunkError> {
         if level == 0 {
             return Ok(chunks[0].1);
         }
         if chunks.is_empty() {
-            return Ok(place);
+            return Ok(address);
         }
-        let old = tree::children(self, place, level)?;
+        let old = tree::children(self, address, level)?;
         let mut children = old;
         for chunks in chunks.chunk_by(|a, b| tree::child_of(a.0, level) == tree::child_of(b.0, level)) {
             let n = tree::child_of(chunks[0].0, level) as usize;
             children[n] = self.changed_node(old[n], level - 1, chunks)?;
         }
-        self.node(place, level, &old, &children)
+        self.node(address, level, &old, &children)
     }
 
-    fn node(&mut self, place: Place, level: u8, old: &[Place], children: &[Place]) -> Result<Place, ChunkError> {
+    fn node(
+        &mut self,
+        address: PackAddress,
+        level: u8,
+        old: &[PackAddress],
+        children: &[PackAddress],
+    ) -> Result<PackAddress, ChunkError> {
         if old == children {
-            Ok(place)
-        } else if children.iter().all(|child| child.is_nowhere()) {
-            Ok(Place::NOWHERE)
+            Ok(address)
+        } else if children.iter().all(|child| child.is_null()) {
+            Ok(PackAddress::NULL)
         } else {
             self.append(&node::encode(level, children))
         }
     }
 
-    /// A node, a chunk or a dictionary.
-    pub(crate) fn append(&mut self, item: &[u8]) -> Result<Place, ChunkError> {
+    /// Appends a node, chunk or dictionary.
+    pub(crate) fn append(&mut self, item: &[u8]) -> Result<PackAddress, ChunkError> {
         self.append_item(item, true)
     }
 
-    fn append_item(&mut self, item: &[u8], has_prefix: bool) -> Result<Place, ChunkError> {
-        let sealed = self.seal.as_ref().map(|seal| sealed::seal(seal, self.length(), item, has_prefix));
-        self.append_stored(sealed.as_deref().unwrap_or(item))
+    fn append_item(&mut self, item: &[u8], has_prefix: bool) -> Result<PackAddress, ChunkError> {
+        let encrypted = self.cipher.as_ref().map(|cipher| encrypted::encrypt(cipher, self.length(), item, has_prefix));
+        self.append_stored(encrypted.as_deref().unwrap_or(item))
     }
 
-    fn append_stored(&mut self, bytes: &[u8]) -> Result<Place, ChunkError> {
-        let place = Place::new(self.number, self.length());
+    fn append_stored(&mut self, bytes: &[u8]) -> Result<PackAddress, ChunkError> {
+        let address = PackAddress::new(self.number, self.length());
         self.buffer.extend_from_slice(bytes);
         self.buffer.resize(self.buffer.len().next_multiple_of(8), 0);
         if self.buffer.len() >= BUFFER {
             self.flush()?;
         }
-        Ok(place)
+        Ok(address)
     }
 
     fn flush(&mut self) -> Result<(), ChunkError> {
@@ -360,7 +381,11 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Completes the pack: it is on disk under its name when this returns. Gives the bytes of its file.
+    /// Makes the pack durable under its final name, and returns its length in bytes.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error. The pack may then exist without being
+    /// durable.
     pub fn finish(mut self) -> Result<u64, ChunkError> {
         let names = std::mem::take(&mut self.names);
         let names = names.into_iter().flat_map(|(name, offsets)| offsets.into_iter().map(move |offset| (name, offset)));
@@ -371,7 +396,7 @@ impl<'a> Writer<'a> {
         self.file.write_all_at(&self.header.encode(), 0).map_err(ChunkError::io(&self.path, "write"))?;
         self.file.sync_all().map_err(ChunkError::io(&self.path, "fsync"))?;
         let path = pack_path(&self.packs.dir, self.number);
-        self.packs.disk.rename(&self.path, &path).map_err(ChunkError::io(&path, "put in place"))?;
+        self.packs.disk.rename(&self.path, &path).map_err(ChunkError::io(&path, "rename into place"))?;
         self.finished = true;
         let dir = &self.packs.dir;
         self.packs.disk.sync_directory(dir).map_err(ChunkError::io(dir, "fsync"))?;
@@ -382,8 +407,8 @@ impl<'a> Writer<'a> {
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
         if !self.finished {
-            // What stays of a process that was killed is removed by the next one that writes a pack.
-            let _ = self.packs.disk.remove(&self.path);
+            // If the process is killed instead, the next checkpoint removes the file.
+            discard_temporary(&*self.packs.disk, &self.path);
         }
     }
 }
@@ -393,40 +418,44 @@ impl Items for Writer<'_> {
         self.packs.page_size()
     }
 
-    fn seal(&self, pack: u32) -> Result<Option<(&Seal, bool)>, ChunkError> {
-        if pack == self.number { Ok(self.seal.as_ref().map(|seal| (seal, true))) } else { self.packs.seal(pack) }
+    fn cipher(&self, pack: u32) -> Result<Option<(&Cipher, bool)>, ChunkError> {
+        if pack == self.number {
+            Ok(self.cipher.as_ref().map(|cipher| (cipher, true)))
+        } else {
+            self.packs.cipher(pack)
+        }
     }
 
     fn dictionary(&self, pack: u32) -> Result<&Dictionary, ChunkError> {
         self.packs.dictionary(pack)
     }
 
-    fn item(&self, place: Place, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
-        if place.pack() == self.number { self.read_item(place, kind) } else { self.packs.item(place, kind) }
+    fn item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
+        if address.pack() == self.number { self.read_item(address, kind) } else { self.packs.item(address, kind) }
     }
 
-    fn stored(&self, place: Place, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
-        if place.pack() != self.number {
-            return self.packs.stored(place, length);
+    fn stored(&self, address: PackAddress, length: usize) -> Result<Cow<'_, [u8]>, ChunkError> {
+        if address.pack() != self.number {
+            return self.packs.stored(address, length);
         }
-        let offset = place.offset();
+        let offset = address.offset();
         if offset < HEADER || offset + length as u64 > self.length() {
-            return Err(self.corrupt(place, "an item lies outside of its pack"));
+            return Err(self.corrupt(address, "an item lies outside of its pack"));
         }
         if offset >= self.written {
             return Ok(Cow::Borrowed(&self.buffer[(offset - self.written) as usize..][..length]));
         }
         let mut bytes = vec![0; length];
-        // An item is never written in two pieces.
+        // An item is never split between the file and the buffer.
         self.file.read_exact_at(&mut bytes, offset).map_err(ChunkError::io(&self.path, "read"))?;
         Ok(Cow::Owned(bytes))
     }
 
-    fn corrupt(&self, place: Place, reason: &str) -> ChunkError {
-        if place.pack() == self.number {
-            ChunkError::corrupt(&self.path, place.offset(), reason)
+    fn corrupt(&self, address: PackAddress, reason: &str) -> ChunkError {
+        if address.pack() == self.number {
+            ChunkError::corrupt(&self.path, address.offset(), reason)
         } else {
-            self.packs.corrupt(place, reason)
+            self.packs.corrupt(address, reason)
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Databases in packs against a model: random changes, cuts, copies and compactions, each database compared page for page.
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+//! Databases in packs against a model: random changes, cuts, copies and compactions, each database
+//! compared page for page.
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -8,8 +9,8 @@ use std::sync::Arc;
 
 use maniac_base::{PageNo, checksum};
 use maniac_chunk::{ChunkError, Compression, Dictionary, Method, Packs, Root, Visit, Writer};
+use maniac_crypto::{DataKey, DataKeys, NoKey};
 use maniac_disk::os::Os;
-use maniac_seal::{DataKey, DataKeys, NoKey};
 use proptest::prelude::*;
 
 const STORE: u128 = 7;
@@ -23,8 +24,8 @@ fn packs(dir: &Path, numbers: impl IntoIterator<Item = u32>) -> Packs {
 }
 
 /// Half of the cases are those of an encrypted store.
-fn keys(sealed: bool) -> Option<Arc<dyn DataKeys>> {
-    sealed.then(|| Arc::new(DataKey::new(STORE, 0, [7; 32])) as Arc<dyn DataKeys>)
+fn keys(encrypted: bool) -> Option<Arc<dyn DataKeys>> {
+    encrypted.then(|| Arc::new(DataKey::new(STORE, 0, [7; 32])) as Arc<dyn DataKeys>)
 }
 
 /// A store whose key was changed.
@@ -44,12 +45,12 @@ impl DataKeys for TwoKeys {
     }
 }
 
-/// All packs sealed with another key, as somebody opens them who has only that.
-fn resealed(dir: &Path, numbers: &[u32], roots: &[Root]) -> Packs {
+/// Re-encrypts all packs, and opens them with only the new key.
+fn reencrypted(dir: &Path, numbers: &[u32], roots: &[Root]) -> Packs {
     let new = DataKey::new(STORE, 1, [8; 32]);
     let both = TwoKeys([DataKey::new(STORE, 0, [7; 32]), new.clone()]);
     let there = packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(both)));
-    numbers.iter().for_each(|number| there.reseal(*number, roots).unwrap());
+    numbers.iter().for_each(|number| there.reencrypt(*number, roots).unwrap());
     packs(dir, numbers.iter().copied()).with_keys(Some(Arc::new(new)))
 }
 
@@ -71,20 +72,20 @@ fn write(
 
 fn assert_holds(packs: &Packs, root: &Root, pages: &Pages) {
     assert_eq!(root.pages as usize, pages.len());
-    // Of the pages that were never written, some.
+    // Pages that were never written are only sampled.
     for (n, page) in pages.iter().enumerate().filter(|(n, page)| page.is_some() || n % 41 == 0) {
         let found = packs.page(root, PageNo(n as u32 + 1)).unwrap();
         assert_eq!(found.as_deref(), page.as_deref(), "page {}", n + 1);
     }
 }
 
-/// The packs that a database lies in.
+/// Returns the packs that a database references.
 fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     root.walk(packs, &mut |visit| {
         found.insert(match visit {
-            Visit::Node { place, .. } | Visit::Chunk { place, .. } | Visit::Base { place, .. } => place.pack(),
-            Visit::Page(slot) => slot.place.pack(),
+            Visit::Node { address, .. } | Visit::Chunk { address, .. } | Visit::Base { address, .. } => address.pack(),
+            Visit::Page(slot) => slot.address.pack(),
         });
         true
     })
@@ -105,9 +106,9 @@ fn assert_needs_what_is_live(packs: &Packs, roots: &[Root]) -> Vec<u32> {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Another database from one of those there are: new length, pages with what fills them.
+    /// Derives a new database from an existing one.
     Update { from: usize, pages: u32, changed: Vec<(u32, u8, bool)>, method: Method },
-    /// All databases leave some packs.
+    /// Copies all databases out of some packs.
     Compact { leave: u32, method: Method },
 }
 
@@ -144,9 +145,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
     #[test]
-    fn databases_are_what_the_model_says(steps in steps(), sealed: bool) {
+    fn databases_are_what_the_model_says(steps in steps(), encrypted: bool) {
         let dir = tempfile::tempdir().unwrap();
-        let mut there = packs(dir.path(), []).with_keys(keys(sealed));
+        let mut there = packs(dir.path(), []).with_keys(keys(encrypted));
         let mut databases: Vec<(Root, Pages)> = vec![(Root::EMPTY, Vec::new())];
         for (n, step) in steps.into_iter().enumerate() {
             let number = n as u32 + 1;
@@ -165,7 +166,7 @@ proptest! {
                     let (new, _) = write(&there, number, &root, pages, &changed, compression).unwrap();
                     there = there.with(there.numbers().chain([number]).collect::<Vec<u32>>());
                     assert_holds(&there, &new, &model);
-                    // What differs is found, in both directions.
+                    // `differing` finds every changed page, in both directions.
                     let (_, old) = &databases[from % databases.len()];
                     let differ: BTreeSet<u32> = root.differing(&new, &there).unwrap().iter().map(|no| no.0).collect();
                     let back: BTreeSet<u32> = new.differing(&root, &there).unwrap().iter().map(|no| no.0).collect();
@@ -182,9 +183,9 @@ proptest! {
                     let roots: Vec<Root> =
                         databases.iter().map(|(root, _)| writer.copy_out_of(root, &left).unwrap()).collect();
                     writer.finish().unwrap();
-                    // Another look at the files: nothing that is left behind is needed.
+                    // Reopen without the obsolete packs: they must not be needed.
                     let numbers: Vec<u32> = there.numbers().filter(|number| !left(*number)).chain([number]).collect();
-                    there = packs(dir.path(), numbers).with_keys(keys(sealed));
+                    there = packs(dir.path(), numbers).with_keys(keys(encrypted));
                     for ((old, model), new) in databases.iter_mut().zip(roots) {
                         *old = new;
                         assert_holds(&there, old, model);
@@ -201,8 +202,8 @@ proptest! {
         for (root, model) in &databases {
             assert_holds(&there.with(live.iter().copied()), root, model);
         }
-        if sealed {
-            let there = resealed(dir.path(), &there.sorted_numbers(), &roots);
+        if encrypted {
+            let there = reencrypted(dir.path(), &there.sorted_numbers(), &roots);
             for (root, model) in &databases {
                 assert_holds(&there, root, model);
             }
@@ -211,9 +212,9 @@ proptest! {
 
     /// A changed byte is an error or changes nothing; it never shows another page.
     #[test]
-    fn a_changed_byte_is_noticed(at in any::<prop::sample::Index>(), bit in 0u8..8, method in methods(), sealed: bool) {
+    fn a_changed_byte_is_noticed(at in any::<prop::sample::Index>(), bit in 0u8..8, method in methods(), encrypted: bool) {
         let dir = tempfile::tempdir().unwrap();
-        let there = packs(dir.path(), []).with_keys(keys(sealed));
+        let there = packs(dir.path(), []).with_keys(keys(encrypted));
         let changed: Vec<(u32, Vec<u8>)> = (1..=70).map(|no| (no, fill(no, 3, no % 2 == 0))).collect();
         let compression = Compression::new(method);
         let (root, length) = write(&there, 1, &Root::EMPTY, 80, &changed, compression).unwrap();
@@ -223,7 +224,7 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
         std::fs::write(&path, bytes).unwrap();
-        let there = packs(dir.path(), [1]).with_keys(keys(sealed));
+        let there = packs(dir.path(), [1]).with_keys(keys(encrypted));
         for no in 1..=80 {
             if let Ok(page) = there.page(&root, PageNo(no)) {
                 let right = changed.iter().find(|(n, _)| *n == no).map(|(_, page)| &page[..]);
@@ -268,9 +269,9 @@ fn alike(no: u32) -> Vec<u8> {
 
 #[test]
 fn pages_share_a_dictionary() {
-    for sealed in [false, true] {
+    for encrypted in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let there = packs(dir.path(), []).with_keys(keys(sealed));
+        let there = packs(dir.path(), []).with_keys(keys(encrypted));
         let pages: Vec<(u32, Vec<u8>)> = (1..=640).map(|no| (no, alike(no))).collect();
         let samples: Vec<u8> = pages.iter().flat_map(|(_, page)| page.iter().copied()).collect();
         let dictionary = Dictionary::train(&samples, PAGE, 640).unwrap();
@@ -287,17 +288,17 @@ fn pages_share_a_dictionary() {
         let model: Pages = pages.into_iter().map(|(_, page)| Some(page)).collect();
         assert_holds(&there, &root, &model);
         assert_eq!(assert_needs_what_is_live(&there, &[root]), [1, 2]);
-        // Whoever copies them goes on needing it, unless they are stored otherwise.
+        // Copied pages still need the dictionary, unless the compression method changes.
         for (number, method, needed) in [(3, Method::Zstd, true), (4, Method::Lz4, false)] {
             let mut writer = Writer::begin(&there, number, Compression::new(method), 1).unwrap();
             let copied = writer.copy_out_of(&root, &|pack| pack == 2).unwrap();
             writer.finish().unwrap();
-            let copy = packs(dir.path(), [1, number]).with_keys(keys(sealed));
+            let copy = packs(dir.path(), [1, number]).with_keys(keys(encrypted));
             assert_holds(&copy, &copied, &model);
             assert_eq!(copy.live(&[copied]).unwrap().contains_key(&1), needed);
         }
-        if sealed {
-            assert_holds(&resealed(dir.path(), &[1, 2], &[root]), &root, &model);
+        if encrypted {
+            assert_holds(&reencrypted(dir.path(), &[1, 2], &[root]), &root, &model);
         }
     }
 }
@@ -313,7 +314,7 @@ fn chunks_are_stored_as_differences() {
     let changed: Vec<(u32, Vec<u8>)> = (1..=6400).step_by(100).map(|no| (no, fill(no, 2, true))).collect();
     let (branch, bytes) = write(&there, 2, &root, 6400, &changed, PLAIN).unwrap();
     assert!(bytes < changed.len() as u64 * (PAGE as u64 + 100) + 2048, "{bytes} bytes for {} pages", changed.len());
-    // What builds on a chunk that is left behind builds on another one again.
+    // Deltas whose base is compacted away get a new shared base.
     let there = there.with([1, 2]);
     let mut writer = Writer::begin(&there, 3, PLAIN, 0).unwrap();
     let copies = [root, branch].map(|root| writer.copy_out_of(&root, &|_| true).unwrap());
@@ -397,7 +398,7 @@ fn chunks_of_one_name_and_other_pages_both_live() {
     let there = there.with([1]);
     let (two, _) = write(&there, 2, &Root::EMPTY, 1, &[(1, other.clone())], PLAIN).unwrap();
     let there = there.with([1, 2]);
-    // Also where one takes the place of the other.
+    // The same holds if one page replaces the other.
     let (three, bytes) = write(&there, 3, &one, 1, &[(1, other.clone())], PLAIN).unwrap();
     assert!(bytes < 512, "{bytes} bytes, though the other one is there and has the same name");
     let there = there.with([1, 2, 3]);
@@ -418,5 +419,5 @@ fn a_pack_of_another_store_or_number_is_refused() {
     std::fs::rename(maniac_chunk::pack_path(dir.path(), 1), maniac_chunk::pack_path(dir.path(), 2)).unwrap();
     let moved = packs(dir.path(), [2]);
     let error = moved.pack(2).err().expect("it is refused").to_string();
-    assert!(error.contains("in another's place"), "{error}");
+    assert!(error.contains("or was renamed"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! A database as one row of bytes.
+//! Byte-addressed reads of a paged database.
 
 use maniac_base::{PageError, PageNo, PageSource};
 
@@ -6,8 +6,7 @@ pub(crate) fn length(pages: &dyn PageSource) -> u64 {
     pages.page_size() as u64 * u64::from(pages.page_count())
 }
 
-/// Fills `out` from `offset`, and says whether the database reaches that far; what lies beyond
-/// reads as zeroes.
+/// Fills `out` from byte `offset`. Returns false for a short read, whose remainder is zero-filled.
 pub(crate) fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool, PageError> {
     let (size, count) = (pages.page_size(), pages.page_count());
     let mut done = 0;

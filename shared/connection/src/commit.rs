@@ -1,5 +1,4 @@
-//! From what a host has written to a version: when it says that all is written, and when it says
-//! that its commit is over.
+//! The two phases of a commit, as SQLite signals them to a file.
 
 use std::time::Duration;
 
@@ -12,43 +11,49 @@ use crate::error::ConnectionError;
 use crate::group::{Member, commit_together};
 use crate::page_one::{self, schema_cookie};
 use crate::peers::Joining;
-use crate::state::{Hold, Joined, State, Step, Writing, finish};
+use crate::state::{Joined, State, Step, WriteState, Writing, finish};
 
 impl Database {
-    /// The host has written all pages of a transaction: make it a version, or get ready to become
-    /// one together with others. These are the databases that name the same group (see
-    /// `Process::open_group`), or else those of the same connection that have EXCLUSIVE.
+    /// Commits the transaction after the host has written all its pages, or prepares it to commit
+    /// with other databases: those of the same `group` (see `Process::open_group`), or else those
+    /// of the same connection that hold EXCLUSIVE.
     ///
-    /// SQLite calls this in a rollback too, after it has put the old pages back. It does not put
-    /// all of them back: pages that were free before may hold anything. What tells a rollback is
-    /// page 1, which every commit changes.
+    /// SQLite also calls this in a rollback, after restoring all old pages except free ones. A
+    /// rollback is recognized by an unchanged page 1, which every commit modifies.
+    ///
+    /// # Errors
+    /// Fails if the pages cannot be read, or as [`Committer::commit`](crate::Committer::commit)
+    /// does.
     pub fn commit(&mut self, group: Option<&[u8]>) -> Result<(), ConnectionError> {
-        self.go(|state, database| match state {
+        self.transition(|state, database| match state {
             State::Writing(writing) => database.propose(writing, group),
             State::Broken => (State::Broken, Err(ConnectionError::Broken)),
             other => (other, Ok(())),
         })
     }
 
-    /// Every database of the transaction is committed, and so is their group, if they have one.
-    pub fn commit_is_over(&mut self) -> Result<(), ConnectionError> {
-        let over = self.go(|state, database| match state {
+    /// Completes the commit after all databases of the transaction have been synced.
+    ///
+    /// # Errors
+    /// Fails if a deferred commit fails, or if a version that the transaction read was lost.
+    pub fn finish_commit(&mut self) -> Result<(), ConnectionError> {
+        let over = self.transition(|state, database| match state {
             State::Joined(joined) => joined.finish(&mut database.view),
             State::Broken => (State::Broken, Err(ConnectionError::Broken)),
-            // It has changed nothing. What it has read must be true all the same.
+            // This database is unchanged, but the version that it read must still be committed.
             other => {
-                let settled = other.settle_reads(Duration::MAX);
-                (other, settled)
+                let published = other.await_reads_published(Duration::MAX);
+                (other, published)
             }
         });
-        if let Some(hold) = self.state.hold() {
-            hold.shortened = None;
+        if let Some(write_state) = self.state.write_state() {
+            write_state.shortened = None;
         }
         over
     }
 
     fn propose(&mut self, mut writing: Writing, group: Option<&[u8]>) -> Step {
-        // Without the lock, others may have changed what the pages are compared with.
+        // The comparison with the base version is valid only under the write lock.
         if let Err(error) = writing.hold_lock() {
             return match writing.transaction.is_undone() {
                 Ok(true) => (writing.undone(), Ok(())),
@@ -60,33 +65,35 @@ impl Database {
             Ok(None) => return (writing.undone(), Ok(())),
             Err(error) => return (State::Writing(writing), Err(error)),
         };
-        let Writing { transaction, lock, hold } = writing;
+        let Writing { transaction, lock, write_state } = writing;
         let snapshot = transaction.base().clone();
         let (capture, committer) = (self.capture.clone(), self.committer.clone());
-        // A cluster may lose what it has not committed, and SQLite would not forget such a schema.
-        let is_at_risk = self.store().log().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
+        // A cluster may lose an uncommitted entry, and SQLite would keep using its cached schema.
+        let is_at_risk = self.store().is_replica() && schema_cookie(&transaction) != schema_cookie(&snapshot);
         let durability = if is_at_risk { Durability::Full } else { self.durability };
         let member = Member { transaction, lock, changed, captured, capture, durability, committer, version: None };
-        // In exclusive locking mode that may be a rollback, which nobody will declare over: it must not wait for others.
-        let may_be_rollback = hold.committed && group.is_none() && changes_nothing(&member);
-        let joining = if may_be_rollback { Joining::Alone(member) } else { self.join(member, &hold, group) };
+        // In exclusive locking mode this may be a rollback. A rollback has no second phase, so it
+        // must not wait for other databases.
+        let may_be_rollback = write_state.committed && group.is_none() && changes_nothing(&member);
+        let joining = if may_be_rollback { Joining::Alone(member) } else { self.join(member, &write_state, group) };
         match joining {
             Joining::Alone(mut member) => match commit_together(&mut [&mut member]) {
-                Ok(()) => finish(member, hold, &mut self.view),
+                Ok(()) => finish(member, write_state, &mut self.view),
                 Err(error) => {
                     let Member { transaction, lock, .. } = member;
-                    (State::Writing(Writing { transaction, lock, hold }), Err(error))
+                    (State::Writing(Writing { transaction, lock, write_state }), Err(error))
                 }
             },
-            Joining::Waits(member) => (State::Joined(Joined::new(member, snapshot, hold)), Ok(())),
+            Joining::Waits(member) => (State::Joined(Joined::new(member, snapshot, write_state)), Ok(())),
             Joining::Last(member, all) => {
-                let outcome = hold.announced.as_ref().map_or(Ok(()), |announced| announced.commit(&all));
-                (State::Joined(Joined::new(member, snapshot, hold)), outcome)
+                let outcome =
+                    write_state.registration.as_ref().map_or(Ok(()), |registration| registration.commit(&all));
+                (State::Joined(Joined::new(member, snapshot, write_state)), outcome)
             }
         }
     }
 
-    fn join(&self, member: Member, hold: &Hold, group: Option<&[u8]>) -> Joining {
+    fn join(&self, member: Member, write_state: &WriteState, group: Option<&[u8]>) -> Joining {
         let member = match group {
             Some(name) => match self.process.groups.join(name, member) {
                 Ok(shared) => return Joining::Waits(shared),
@@ -94,22 +101,25 @@ impl Database {
             },
             None => member,
         };
-        match &hold.announced {
-            Some(announced) => announced.join(member, group.is_some()),
+        match &write_state.registration {
+            Some(registration) => registration.join(member, group.is_some()),
             None => Joining::Alone(member),
         }
     }
 
-    /// What the transaction changes; nothing if it has been rolled back.
+    /// Returns the changed pages and rows, or `None` if the transaction was rolled back.
     fn prepare(&self, writing: &mut Writing) -> Result<Option<(Vec<PageNo>, Captured)>, ConnectionError> {
-        let Writing { transaction, hold, .. } = writing;
-        // SQLite cuts a file short only when the commit is over, so it takes the pages behind the new end to be there still.
-        if let Some(before) = hold.shortened.as_ref().filter(|before| before.page_count() == transaction.page_count()) {
+        let Writing { transaction, write_state, .. } = writing;
+        // SQLite truncates a file only after the commit, so its rollback assumes that the pages
+        // after the new end still exist.
+        if let Some(before) =
+            write_state.shortened.as_ref().filter(|before| before.page_count() == transaction.page_count())
+        {
             for no in (transaction.base().page_count() + 1..=before.page_count()).map(PageNo) {
                 transaction.write(no, &before.page(no)?)?;
             }
         }
-        if hold.committed && !transaction.changed()?.is_empty() {
+        if write_state.committed && !transaction.changed()?.is_empty() {
             page_one::count_change(transaction)?;
         }
         page_one::fit_to_header(transaction)?;
@@ -124,7 +134,7 @@ impl Database {
     }
 }
 
-/// Whether rows, schema and settings stay as they are, though pages differ.
+/// Returns true if rows, schema and settings are unchanged, although pages differ.
 fn changes_nothing(Member { transaction, captured, .. }: &Member) -> bool {
     let Payload { schema, changeset, derived, merged } = &captured.payload;
     schema.is_empty()

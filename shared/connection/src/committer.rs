@@ -1,46 +1,46 @@
-//! Where transactions become versions.
+//! The interface through which a connection commits.
 
 use maniac_base::Version;
-use maniac_store::{Commit, Durability, Losses};
+use maniac_store::{Commit, Durability, TruncationCount};
 
 use crate::error::ConnectionError;
 
-/// What decides whether transactions count. A test has one that refuses, or that is slow.
+/// Commits transactions. Tests substitute implementations that fail or delay.
 ///
-/// Each transaction was built on a version of its branch, `commit.transaction.base()`, and counts
-/// only if that is the branch's head when it is committed.
+/// A transaction commits only if its base version, `commit.transaction.base()`, is still the head
+/// of its branch.
 pub trait Committer: Send + Sync {
-    /// Proposes transactions on different branches of one store, whose locks are held. All of them
-    /// become versions, or none.
+    /// Atomically commits transactions on different branches of one store. The caller holds their
+    /// write locks.
     ///
-    /// Returns their versions, in order, once they are as durable as asked for, and readers of the
-    /// store who begin then see them.
+    /// Returns their versions, in order, once they have the requested durability and are visible to
+    /// new readers.
     ///
-    /// `written` is called at most once, as soon as they have versions, which is before they count if
-    /// it can be. From then on the next writer may build on them, and the branches' locks may be
-    /// handed on. If they are lost after that, so is what was built on them.
+    /// `written` is called at most once, as soon as the versions are assigned, which may be before
+    /// they are durable. From then on the locks may pass to the next writer, which may build on
+    /// these versions. If the versions are later truncated from the log, so are their successors.
     ///
     /// # Errors
-    /// After any error but `StoreError::Undecided` none of them counts, nor ever will: `StoreError::Stale`
-    /// says that a branch has moved on, and the host runs the transaction again from a new
-    /// snapshot.
+    /// Unless the error says that the outcome is unknown, none of the transactions is or will be
+    /// committed. `StoreError::Stale` means that a branch has advanced, and that the host should
+    /// retry the transaction from a new snapshot.
     fn commit(
         &self,
         commits: &[Commit<'_>],
         durability: Durability,
-        written: &mut dyn FnMut(&[Version], Losses),
+        written: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError>;
 }
 
-/// The store that they were built on: its log, or the cluster that it is a node of (`maniac_store::Cluster`).
-pub struct InStore;
+/// Commits to the transactions' own store: to its log, or through its cluster if it is a node.
+pub struct StoreCommitter;
 
-impl Committer for InStore {
+impl Committer for StoreCommitter {
     fn commit(
         &self,
         commits: &[Commit<'_>],
         durability: Durability,
-        written: &mut dyn FnMut(&[Version], Losses),
+        written: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError> {
         let Some(first) = commits.first() else { return Ok(Vec::new()) };
         Ok(first.transaction.base().store().commit(commits, durability, written)?)

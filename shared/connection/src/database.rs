@@ -1,13 +1,10 @@
-//! One database that a connection has open: a branch of a store, read from a snapshot and written
-//! to in a transaction.
-//!
-//! The calls are those that SQLite makes of a file, in its order:
+//! An open database. Its methods correspond to the calls that SQLite makes on a file:
 //!
 //! ```text
 //!   lock(Shared)     pins the branch's head          write            into the transaction
 //!   lock(Reserved)   takes the branch's write lock   commit           makes it a version
-//!   lock(Exclusive)  before a commit of several      commit_is_over   after it
-//!   stop_writing, unlock: let go of all this
+//!   lock(Exclusive)  precedes the commit              finish_commit   after it
+//!   stop_writing, unlock: release the locks
 //! ```
 
 use std::mem;
@@ -16,18 +13,22 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_store::{Durability, Store, Transaction, Turn};
+use maniac_store::{Durability, QueueTicket, Store, Transaction};
 
 use crate::bytes;
 use crate::capture::Capture;
 use crate::committer::Committer;
 use crate::error::ConnectionError;
 use crate::page_one;
-use crate::peers::{Announced, ConnectionId, Journalled};
+use crate::peers::{ConnectionId, Journalled, WriterRegistration};
 use crate::process::Process;
 use crate::state::{Level, State, Step};
 use crate::view::View;
 
+/// An open branch of a store, with the operations that SQLite performs on a database file.
+///
+/// Reads at `Shared` or above see one snapshot. Writes need `Reserved`, and stay private until the
+/// commit. The branch's write lock is taken before any lock of [`Process`].
 pub struct Database {
     pub(crate) process: Arc<Process>,
     pub(crate) committer: Arc<dyn Committer>,
@@ -35,25 +36,27 @@ pub struct Database {
     pub(crate) capture: Arc<Capture>,
     read_only: bool,
     pub(crate) durability: Durability,
-    /// What the transaction that is about to commit merges.
+    /// The source branch and version, if the next commit is a merge.
     pub(crate) merged: Option<(BranchId, Version)>,
     journalled: Journalled,
-    /// The host may have pages cached that are not what it would read now.
+    /// True if the host's page cache may be stale.
     reread: bool,
     pub(crate) state: State,
 }
 
-/// What to open of a store.
+/// The branch and version to open.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
+    /// The branch.
     pub branch: BranchId,
-    /// Only this version.
+    /// A fixed version, which implies read-only access. `None` follows the head.
     pub at: Option<Version>,
+    /// True to reject writes.
     pub read_only: bool,
 }
 
 impl Database {
-    /// Databases of one store and process have the same committer.
+    /// Opens a database. All databases of one store in a process must use the same committer.
     pub fn open(process: &Arc<Process>, committer: Arc<dyn Committer>, store: Arc<Store>, target: Target) -> Database {
         let Target { branch, at, read_only } = target;
         Database {
@@ -70,45 +73,53 @@ impl Database {
         }
     }
 
+    /// Returns the store.
     pub fn store(&self) -> &Arc<Store> {
         self.view.store()
     }
 
+    /// Returns the branch.
     pub fn branch(&self) -> BranchId {
         self.view.branch()
     }
 
+    /// Returns true if writes are rejected.
     pub fn is_read_only(&self) -> bool {
         self.read_only
     }
 
-    /// To be set by the host's journal of this database, if it has one.
+    /// Returns the flag that the host sets while it has a journal open for this database.
     pub fn journalled(&self) -> Journalled {
         self.journalled.clone()
     }
 
+    /// Sets the durability of subsequent commits.
     pub fn set_durability(&mut self, durability: Durability) {
         self.durability = durability;
     }
 
-    /// In a cluster, how old what is read may be; nothing for what this node has. It counts from the
-    /// next transaction on.
-    pub fn oldest_read(&mut self) -> &mut Option<Duration> {
-        &mut self.view.oldest
+    /// Returns the maximum staleness of reads in a cluster. `None` reads this node's local state. A
+    /// change takes effect with the next transaction.
+    pub fn max_staleness(&mut self) -> &mut Option<Duration> {
+        &mut self.view.max_staleness
     }
 
-    /// Notes in the next commit what it brings in from another branch.
+    /// Records the source branch and version of a merge in the next commit.
     pub fn set_merged(&mut self, merged: Option<(BranchId, Version)>) {
         self.merged = merged;
     }
 
+    /// Returns the current lock level.
     pub fn level(&self) -> Level {
         self.state.level()
     }
 
-    /// The version that this connection sees now.
+    /// Returns the version that this connection sees, after waiting for it to be committed.
+    ///
+    /// # Errors
+    /// Fails if that version was lost, or the staleness bound cannot be met.
     pub fn version(&mut self) -> Result<Version, ConnectionError> {
-        self.state.settle(Duration::MAX)?;
+        self.state.await_published(Duration::MAX)?;
         match self.state.snapshot() {
             Some(snapshot) => Ok(snapshot.version()),
             None => {
@@ -118,52 +129,54 @@ impl Database {
         }
     }
 
-    /// Takes a lock; those below it are taken on the way. The databases of one connection that have
-    /// `Exclusive` commit together.
+    /// Acquires `level` and all lower levels. The databases of one connection that hold `Exclusive`
+    /// commit together.
     ///
     /// # Errors
-    /// `Busy` and `Stale` leave what was locked before. Nothing here waits: see `begin`.
+    /// `Busy` and `Stale` leave the lower locks held. To wait for other writers, use `begin`.
     pub fn lock(&mut self, level: Level, connection: Option<ConnectionId>) -> Result<(), ConnectionError> {
         self.store().check_process()?;
         if level >= Level::Shared && self.level() == Level::Unlocked {
-            self.reread |= self.view.has_lost();
-            self.go(|state, database| state.pin(&mut database.view))?;
-            // That may have waited for as long as an election takes.
-            self.reread |= self.view.has_lost();
+            self.reread |= self.view.was_truncated();
+            self.transition(|state, database| state.pin(&mut database.view))?;
+            // Pinning may have waited through an election, which can truncate the log.
+            self.reread |= self.view.was_truncated();
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
-            self.go(|state, _| state.reserve())?;
+            self.transition(|state, _| state.reserve())?;
         }
         if level >= Level::Exclusive && !self.journalled.load(Ordering::Relaxed) {
-            // A commit begins, and this database has only been read. What it has shown must be true before any other of the
-            // connection's databases commits.
-            self.state.settle(Duration::MAX)?;
+            // This database was only read. The version that it read must be committed before the
+            // connection's other databases commit.
+            self.state.await_published(Duration::MAX)?;
         }
-        if let Some(hold) = self.state.hold() {
-            hold.level = hold.level.max(level);
-            if let (Level::Exclusive, Some(connection), None) = (level, connection, &hold.announced) {
+        if let Some(write_state) = self.state.write_state() {
+            write_state.level = write_state.level.max(level);
+            if let (Level::Exclusive, Some(connection), None) = (level, connection, &write_state.registration) {
                 let (writers, journalled) = (self.process.writers.clone(), self.journalled.clone());
-                hold.announced = Some(Announced::new(writers, connection, journalled));
+                write_state.registration = Some(WriterRegistration::new(writers, connection, journalled));
             }
         }
         Ok(())
     }
 
-    /// Down to `Shared`: forgets what is not committed.
+    /// Downgrades to `Shared` and discards uncommitted writes.
     pub fn stop_writing(&mut self) {
         self.state = mem::replace(&mut self.state, State::Broken).stop_writing();
     }
 
-    /// Lets go of everything. Gives the place in the queue of those who want to write, if the right
-    /// to write was refused just now: wait there, and try again from the start.
-    pub fn unlock(&mut self) -> Option<Arc<Turn>> {
+    /// Releases all locks. If the write lock was just refused, returns the queue ticket on which
+    /// the caller waits before it retries.
+    pub fn unlock(&mut self) -> Option<Arc<QueueTicket>> {
         let (state, turn) = mem::replace(&mut self.state, State::Broken).unlock();
         self.state = state;
         turn
     }
 
-    /// Begins a transaction that may write: `Reserved`, on the branch's head. Waits for the others
-    /// at most for `timeout`, in the order in which they came.
+    /// Begins a write transaction on the head of the branch. Writers are served in arrival order.
+    ///
+    /// # Errors
+    /// Returns `Busy` or `Stale` if `timeout` passes or `stop` returns true first.
     pub fn begin(&mut self, timeout: Duration, stop: &dyn Fn() -> bool) -> Result<(), ConnectionError> {
         let mut left = timeout;
         loop {
@@ -178,7 +191,10 @@ impl Database {
         }
     }
 
-    /// Bytes in the database.
+    /// Returns the size of the database in bytes.
+    ///
+    /// # Errors
+    /// Fails if no snapshot can be taken.
     pub fn size(&mut self) -> Result<u64, ConnectionError> {
         match self.state.pages()? {
             Some(pages) => Ok(bytes::length(pages)),
@@ -186,8 +202,11 @@ impl Database {
         }
     }
 
-    /// Fills `out` from `offset`, and says whether the database reaches that far; what lies beyond
-    /// reads as zeroes.
+    /// Fills `out` from byte `offset`. Returns false for a short read, whose remainder is
+    /// zero-filled.
+    ///
+    /// # Errors
+    /// Fails if a page is unavailable or corrupt.
     pub fn read(&mut self, out: &mut [u8], offset: u64) -> Result<bool, ConnectionError> {
         let whole = match self.state.pages()? {
             Some(pages) => bytes::read(pages, out, offset),
@@ -195,14 +214,18 @@ impl Database {
         };
         let whole = whole.inspect_err(|_| self.view.note_failure())?;
         if offset == page_one::CHANGE_COUNTER as u64 && out.len() == 16 && mem::take(&mut self.reread) {
-            // SQLite looks here whether its cache still holds; a number that it doesn't know makes
-            // it read page 1 anew.
+            // SQLite validates its cache against the change counter, so an altered value
+            // invalidates the cache.
             out[0] ^= 0x80;
         }
         Ok(whole)
     }
 
-    /// Replaces one page.
+    /// Replaces the page at byte `offset`.
+    ///
+    /// # Errors
+    /// Fails without the write lock, or if `bytes` is not one aligned page of the store's page
+    /// size.
     pub fn write(&mut self, bytes: &[u8], offset: u64) -> Result<(), ConnectionError> {
         if !offset.is_multiple_of(bytes.len() as u64) {
             return Err(ConnectionError::PartOfPage);
@@ -218,10 +241,13 @@ impl Database {
         Ok(self.transaction()?.write(PageNo(page), bytes)?)
     }
 
-    /// Ends the database behind so many bytes.
+    /// Truncates the database to `size` bytes.
+    ///
+    /// # Errors
+    /// Returns `ReadOnly` without the write lock.
     pub fn truncate(&mut self, size: u64) -> Result<(), ConnectionError> {
         if !matches!(self.state, State::Writing(_)) && size >= self.size()? {
-            // After a commit that made the database smaller, which its page 1 has told already.
+            // The preceding commit has already truncated the database to the size in its header.
             return Ok(());
         }
         let transaction = self.transaction()?;
@@ -234,8 +260,8 @@ impl Database {
         }
     }
 
-    /// The transaction to write to, which begins with the first write. A write after `commit` is a
-    /// rollback: SQLite puts the old pages back.
+    /// Returns the write transaction, which the first write starts. A write after `commit` belongs
+    /// to a rollback, in which SQLite restores the old pages.
     fn transaction(&mut self) -> Result<&mut Transaction, ConnectionError> {
         if self.read_only {
             return Err(ConnectionError::ReadOnly);
@@ -250,12 +276,12 @@ impl Database {
         }
     }
 
-    /// Leaves the state for the one that `transition` gives.
-    pub(crate) fn go<T>(
+    /// Applies a state transition.
+    pub(crate) fn transition<T>(
         &mut self,
         transition: impl FnOnce(State, &mut Database) -> Step<T>,
     ) -> Result<T, ConnectionError> {
-        // Whoever panics on the way leaves it so.
+        // A panic in the transition leaves the state `Broken`.
         let state = mem::replace(&mut self.state, State::Broken);
         let (state, outcome) = transition(state, self);
         self.state = state;

@@ -1,4 +1,4 @@
-//! What can stand in the way of a connection, by what its host can do about it.
+//! Connection errors.
 
 use std::path::PathBuf;
 
@@ -6,47 +6,52 @@ use maniac_base::{Kind, PageError, Version};
 use maniac_diff::DiffError;
 use maniac_store::StoreError;
 
+/// A failure of a connection. [`ConnectionError::kind`] tells the host how to react.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and their fields")]
 pub enum ConnectionError {
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// A page could not be read.
     #[error(transparent)]
     Page(#[from] PageError),
-    /// Let go of everything, wait for the turn, and try again.
+    /// The write lock is taken. The caller should unlock, wait in the queue and retry.
     #[error("another connection is writing to the branch")]
     Busy,
-    /// Roll back, and run the transaction again.
+    /// The snapshot is outdated. The caller should roll back and retry the transaction.
     #[error("the snapshot at version {base} is no longer the head, {head}")]
     Stale { base: Version, head: Version },
-    /// Roll back, and don't keep the lock from one transaction to the next.
+    /// Another connection committed while this one was in exclusive locking mode.
     #[error(
         "this connection, in exclusive locking mode, is at version {base}, and others have committed version {head}: run \
          PRAGMA locking_mode = normal, and start the transaction again"
     )]
-    Overtaken { base: Version, head: Version },
+    StaleExclusive { base: Version, head: Version },
     #[error("the transaction is committed in {}, and not in another store: {cause}", committed.display())]
-    Partly { committed: PathBuf, cause: Box<ConnectionError> },
-    #[error("a write to a snapshot that is only read")]
+    PartialCommit { committed: PathBuf, cause: Box<ConnectionError> },
+    #[error("cannot write to a read-only snapshot")]
     ReadOnly,
-    #[error("a write that is not one whole page")]
+    #[error("a write must cover exactly one page")]
     PartOfPage,
-    #[error("more than 2^32 pages")]
+    #[error("a database cannot have more than 2^32 pages")]
     TooManyPages,
     #[error("the rows of a transaction cannot be read: {0}")]
     Unreadable(DiffError),
-    /// End the transaction; nothing of it was committed.
+    /// An earlier call panicked. The transaction is not committed and must be rolled back.
     #[error("a call has panicked in the middle of a transaction, which has to be rolled back; this is a bug in Maniac")]
     Broken,
 }
 
 impl ConnectionError {
+    /// Returns the category of the error.
     pub fn kind(&self) -> Kind {
         match self {
             ConnectionError::Store(error) => error.kind(),
             ConnectionError::Page(error) => error.kind(),
             ConnectionError::Busy => Kind::Busy,
-            ConnectionError::Stale { .. } | ConnectionError::Overtaken { .. } => Kind::Stale,
-            ConnectionError::Partly { .. } => Kind::Undecided,
+            ConnectionError::Stale { .. } | ConnectionError::StaleExclusive { .. } => Kind::Stale,
+            ConnectionError::PartialCommit { .. } => Kind::Undecided,
             ConnectionError::ReadOnly => Kind::ReadOnly,
             ConnectionError::TooManyPages => Kind::Full,
             ConnectionError::Unreadable(error) => error.kind(),
@@ -54,7 +59,7 @@ impl ConnectionError {
         }
     }
 
-    /// Another connection stands in the way, for now.
+    /// Returns true if another connection caused the error, so that a retry may succeed.
     pub fn is_busy(&self) -> bool {
         matches!(self.kind(), Kind::Busy | Kind::Stale)
     }

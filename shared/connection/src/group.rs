@@ -1,10 +1,10 @@
-//! Transactions that a host commits on several databases at once.
+//! Transactions that span several attached databases.
 //!
-//! SQLite makes a super-journal, syncs each database with its name, and then deletes it: that is
-//! the commit. So each store's databases wait under that name, and the deletion commits them
-//! together. A plain file in the same transaction has its own journal; when the machine stops
-//! between its commit and ours, one of them is there without the other. Commits of several that a
-//! host makes without such a name are in `peers`.
+//! SQLite creates a super-journal, syncs each database with its name, and commits by deleting it.
+//! The databases therefore wait in a group of that name, and the deletion commits them together. A
+//! plain file in the same transaction has its own journal, so a crash between its commit and the
+//! store's leaves only one of them committed. The module `peers` handles transactions without a
+//! visible super-journal.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::capture::{Capture, Captured};
 use crate::committer::Committer;
 use crate::error::ConnectionError;
 
-/// One database's part, between its sync and the commit.
+/// One database's part of a transaction, between its sync and the commit.
 pub(crate) struct Member {
     pub transaction: Transaction,
     pub lock: WriteLock,
@@ -31,7 +31,7 @@ pub(crate) struct Member {
     pub version: Option<Version>,
 }
 
-/// Shared by the database, which takes it back, and the group.
+/// A member shared by its group and its database, which removes it on completion or rollback.
 pub(crate) type SharedMember = Arc<Mutex<Option<Member>>>;
 
 /// Members by the name of their group.
@@ -43,7 +43,7 @@ impl Groups {
         self.0.lock().insert(name.to_vec(), Vec::new());
     }
 
-    /// Lets a member wait for the commit of a group; gives it back when there is none of that name.
+    /// Adds a member to the named group. Returns the member if no such group exists.
     pub fn join(&self, name: &[u8], member: Member) -> Result<SharedMember, Box<Member>> {
         match self.0.lock().get_mut(name) {
             Some(members) => {
@@ -65,20 +65,20 @@ impl Groups {
     }
 }
 
-/// Those of each store become versions together.
+/// Commits the members, atomically within each store.
 pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError> {
     let mut members: Vec<_> = members.iter().map(|member| member.lock()).collect();
-    // One whose database has rolled back took its member away.
+    // A database that rolled back has removed its member.
     let mut left: Vec<&mut Member> = members.iter_mut().filter_map(|member| member.as_mut()).collect();
-    // A cluster may still say that another writer was first.
-    left.sort_by_key(|member| !member.transaction.base().store().log().is_replica());
+    // Cluster stores commit first, because they can still report a write conflict.
+    left.sort_by_key(|member| !member.transaction.base().store().is_replica());
     let mut committed = None;
     while let Some(store) = left.first().map(|member| member.transaction.base().store().clone()) {
         let (mut ours, others): (Vec<_>, Vec<_>) =
             left.into_iter().partition(|member| Arc::ptr_eq(member.transaction.base().store(), &store));
         commit_together(&mut ours).map_err(|error| match committed.take() {
-            // Nobody must take that for a transaction to run again.
-            Some(committed) if error.is_busy() => ConnectionError::Partly { committed, cause: Box::new(error) },
+            // After a partial commit, the error must not invite a retry.
+            Some(committed) if error.is_busy() => ConnectionError::PartialCommit { committed, cause: Box::new(error) },
             _ => error,
         })?;
         committed = Some(store.path().to_owned());
@@ -87,7 +87,7 @@ pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError
     Ok(())
 }
 
-/// Transactions on branches of one store become versions, all or none.
+/// Atomically commits transactions on branches of one store.
 pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), ConnectionError> {
     let Some(committer) = members.first().map(|member| member.committer.clone()) else { return Ok(()) };
     let mut trackers: SmallVec<[_; 1]> =
@@ -103,9 +103,9 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
         .collect();
     let strictest = |a: Durability, b: Durability| if a == Durability::Full || b == Durability::Off { a } else { b };
     let durability = members.iter().map(|member| member.durability).reduce(strictest).unwrap_or_default();
-    let versions = committer.commit(&commits, durability, &mut |versions, losses| {
+    let versions = committer.commit(&commits, durability, &mut |versions, truncations| {
         for ((capture, tracker), version) in trackers.iter_mut().zip(versions) {
-            capture.follow(tracker.take(), *version, losses);
+            capture.follow(tracker.take(), *version, truncations);
         }
     })?;
     drop(commits);

@@ -1,14 +1,12 @@
-//! The life of a connection to a store: locks, snapshot, transaction, commit. A host, SQLite for
-//! one, makes its calls; a committer decides what counts.
+//! Implements a connection's locks, snapshot, transaction and commit on a store.
 //!
 //! ```text
-//!   host ──lock, read, write, commit──> Database ──> Committer ──> InStore ──> the store's log, or its cluster
-//!                                         State
-//!                                     capture: which rows
+//!   host ──lock, read, write, commit──> Database ──> Committer ──> the store's log or cluster
 //! ```
 //!
-//! It knows SQLite's lock levels and the first page of its databases, and none of its C.
+//! The crate knows SQLite's lock levels and database header, but not its C API.
 
+#![warn(missing_docs)]
 mod bytes;
 mod capture;
 mod commit;
@@ -22,7 +20,7 @@ mod process;
 mod state;
 mod view;
 
-pub use committer::{Committer, InStore};
+pub use committer::{Committer, StoreCommitter};
 pub use database::{Database, Target};
 pub use error::ConnectionError;
 pub use peers::{ConnectionId, Journalled};

@@ -1,4 +1,4 @@
-//! What the first page of a database says about all of them, where a commit depends on it.
+//! The fields of SQLite's database header that a commit depends on.
 //!
 //! | offset | bytes | big-endian |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | 28 | 4 | pages in the database |
 //! | 40 | 4 | schema cookie |
 //! | 44 | 28 | settings, such as the encoding, the user version and the application id |
-//! | 92 | 4 | change counter when the number of pages was written, which counts while both are equal |
+//! | 92 | 4 | the change counter for which the page count is valid |
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use maniac_store::{StoreError, Transaction};
 
 use crate::error::ConnectionError;
 
-/// Where page 1 counts changes; SQLite reads 16 bytes from here when it takes a SHARED lock.
+/// The offset of the change counter. SQLite reads 16 bytes here when it takes a SHARED lock.
 pub const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
 const SCHEMA_COOKIE: usize = 40;
@@ -26,20 +26,21 @@ fn u32_at(page: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(page[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// What counts the changes of the schema. Nothing without a page 1 that can be read.
+/// Returns the schema cookie, or `None` if page 1 is missing or unreadable.
 pub fn schema_cookie(pages: &dyn PageSource) -> Option<[u8; 4]> {
     let mut cookie = [0; 4];
     (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut cookie).is_ok()).then_some(cookie)
 }
 
-/// The schema cookie and what follows it, up to the application id. Nothing without a page 1 that can be read.
+/// Returns the header fields from the schema cookie through the application id, or `None` if page 1
+/// is missing or unreadable.
 pub fn settings(pages: &dyn PageSource) -> Option<[u8; 32]> {
     let mut settings = [0; 32];
     (pages.page_count() > 0 && pages.read(PageNo(1), SCHEMA_COOKIE, &mut settings).is_ok()).then_some(settings)
 }
 
-/// Refuses a page 1 that tells another size than it has. So VACUUM and the backup API change the size: they write the new
-/// pages in pieces of the old size.
+/// Rejects a page 1 whose header declares another page size than its length. VACUUM and the backup
+/// API change the page size in this way: they write new pages in units of the old size.
 pub fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
     let asked = match page.strip_prefix(b"SQLite format 3\0") {
         Some([0, 1, ..]) => 1 << 16,
@@ -50,8 +51,8 @@ pub fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
     if asked == store { Ok(()) } else { Err(StoreError::PageSize { store, asked }) }
 }
 
-/// Ends the database where its header says. SQLite cuts off the rest of a file only after the
-/// commit, which is too late for a version that is never changed.
+/// Truncates the database to the page count in its header. SQLite truncates only after the commit,
+/// which is too late for an immutable version.
 pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionError> {
     if transaction.page_count() == 0 {
         return Ok(());
@@ -66,8 +67,8 @@ pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionErro
     Ok(())
 }
 
-/// Moves the change counter on from the base's. In exclusive locking mode SQLite does so only once,
-/// because no other connection could look at the file; at a store one can.
+/// Increments the change counter. In exclusive locking mode SQLite increments it only once, because
+/// it assumes that there are no other readers. A store allows other readers.
 pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError> {
     let counter = u32_at(&transaction.base().page(PageNo(1))?, CHANGE_COUNTER).wrapping_add(1).to_be_bytes();
     let mut page = transaction.page(PageNo(1))?.into_owned();
@@ -76,11 +77,11 @@ pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError
     Ok(transaction.write(PageNo(1), &page)?)
 }
 
-/// Where page 1 says which journal the database wants: 1 a rollback journal, 2 a WAL file.
+/// The file format version bytes: 1 for a rollback journal, 2 for WAL.
 const FORMAT_VERSIONS: Range<usize> = 18..20;
 
-/// A copied database may say that it wants a WAL file. Its log is the store: the page without that
-/// wish, if it has it.
+/// Returns page 1 with its WAL flags cleared, or `None` if they are not set. A database that is
+/// copied into a store may have them, but a store has no WAL file.
 pub fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
     (page.get(FORMAT_VERSIONS) == Some(&[2, 2])).then(|| {
         let mut page = page.to_vec();

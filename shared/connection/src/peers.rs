@@ -1,13 +1,12 @@
 //! The databases of one connection that write in the same transaction.
 //!
-//! Where the connection's first database lies in a store, SQLite makes a super-journal that is seen
-//! here; see `group`. Where it is in memory, or a plain file, nothing is deleted here that could be
-//! the commit. What SQLite does all the same is to take EXCLUSIVE on every database that writes, to
-//! sync them all, and only then to end their transactions:
+//! If the connection's main database is a store, this VFS sees the super-journal; see `group`.
+//! Otherwise it does not. SQLite still takes EXCLUSIVE on every database that it writes, syncs them
+//! all, and only then ends their transactions:
 //!
 //! ```text
-//!   lock(EXCLUSIVE) a, b     commit a         commit b              commit_is_over a, b
-//!   known as writers         a waits for b    both are committed    both go on from their versions
+//!   lock(EXCLUSIVE) a, b     commit a         commit b              finish_commit a, b
+//!   known as writers         a waits for b    both are committed    both advance
 //! ```
 
 use std::sync::Arc;
@@ -20,12 +19,11 @@ use smallvec::SmallVec;
 use crate::error::ConnectionError;
 use crate::group::{Member, SharedMember, commit_all};
 
-/// Whether the host keeps a journal of the transaction that is open on a database. Then pages have
-/// changed, and a commit will sync them.
+/// A flag that is true while the host has a journal open for a database. It implies that pages have
+/// changed and that a commit will sync them.
 pub type Journalled = Arc<AtomicBool>;
 
-/// A connection of the host, which may have several databases open. It is the host's number, and
-/// means nothing here.
+/// An opaque identifier of a host connection, which may have several databases attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionId(pub usize);
 
@@ -40,8 +38,8 @@ struct Writer {
 #[derive(Default)]
 pub(crate) struct Writers(Mutex<FxHashMap<ConnectionId, SmallVec<[Writer; 1]>>>);
 
-/// A database that the others of its connection know as a writer, until this is dropped.
-pub(crate) struct Announced {
+/// Registers a database as a writer of its connection until it is dropped.
+pub(crate) struct WriterRegistration {
     writers: Arc<Writers>,
     connection: ConnectionId,
     journalled: Journalled,
@@ -50,28 +48,29 @@ pub(crate) struct Announced {
 /// How a member commits.
 #[allow(clippy::large_enum_variant, reason = "it is taken apart at once")]
 pub(crate) enum Joining {
-    /// By itself.
+    /// The member commits by itself.
     Alone(Member),
-    /// When the last of the others is synced.
+    /// The member waits for the other writers to sync.
     Waits(SharedMember),
-    /// It is the last one: these commit together now.
+    /// The member was the last to sync, so the listed members commit now.
     Last(SharedMember, Vec<SharedMember>),
 }
 
-impl Announced {
-    /// The database has EXCLUSIVE.
-    pub fn new(writers: Arc<Writers>, connection: ConnectionId, journalled: Journalled) -> Announced {
+impl WriterRegistration {
+    /// Registers a database that has taken EXCLUSIVE.
+    pub fn new(writers: Arc<Writers>, connection: ConnectionId, journalled: Journalled) -> WriterRegistration {
         let writer = Writer { journalled: journalled.clone(), member: None };
         writers.0.lock().entry(connection).or_default().push(writer);
-        Announced { writers, connection, journalled }
+        WriterRegistration { writers, connection, journalled }
     }
 
-    /// `elsewhere`: the commit of all is the deletion of something that is not seen here.
+    /// Adds a synced member. `elsewhere` is true if another VFS owns the super-journal.
     pub fn join(&self, member: Member, elsewhere: bool) -> Joining {
         let mut all = self.writers.0.lock();
         let Some(writers) = all.get_mut(&self.connection) else { return Joining::Alone(member) };
-        // Without journals, which writers have changed anything shows only at the end. With a
-        // super-journal elsewhere the last sync is the last chance to fail.
+        // Without journals, it is unknown until the second phase which writers have changes. If
+        // another VFS owns the super-journal, the last sync is the last call that can fail the
+        // commit.
         let guess = !elsewhere && !self.journalled.load(Ordering::Relaxed);
         let others = || writers.iter().filter(|writer| !self.is(writer));
         let to_come =
@@ -92,14 +91,14 @@ impl Announced {
 
     pub fn commit(&self, members: &[SharedMember]) -> Result<(), ConnectionError> {
         commit_all(members).inspect_err(|_| {
-            // No later commit may take up what was synced for this one.
+            // A later commit must not include the members of this failed one.
             if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
                 writers.iter_mut().for_each(|writer| writer.member = None);
             }
         })
     }
 
-    /// The database leaves a commit of several.
+    /// Withdraws the database from a multi-database commit.
     pub fn leave(&self) {
         if let Some(writers) = self.writers.0.lock().get_mut(&self.connection) {
             writers.iter_mut().filter(|writer| self.is(writer)).for_each(|writer| writer.member = None);
@@ -115,7 +114,7 @@ fn synced(writers: &[Writer]) -> Vec<SharedMember> {
     writers.iter().filter_map(|writer| writer.member.clone()).collect()
 }
 
-impl Drop for Announced {
+impl Drop for WriterRegistration {
     fn drop(&mut self) {
         let mut all = self.writers.0.lock();
         if let Some(writers) = all.get_mut(&self.connection) {

@@ -1,4 +1,4 @@
-//! What the databases share that one process has open.
+//! State that all open databases of a process share.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -15,32 +15,38 @@ use crate::peers::Writers;
 /// Trackers by store (its address while it is open) and branch.
 type Captures = HashMap<(usize, BranchId), Weak<Capture>>;
 
+/// The commit groups and change trackers of one process.
 pub struct Process {
     pub(crate) groups: Groups,
     pub(crate) writers: Arc<Writers>,
     captures: Mutex<Captures>,
-    /// Tells the host's log what is no failure.
+    /// Writes a warning to the host's log.
     pub(crate) warn: fn(&str),
 }
 
 impl Process {
+    /// Creates the state. `warn` writes to the host's log.
     pub fn new(warn: fn(&str)) -> Arc<Process> {
         let (groups, writers, captures) = (Groups::default(), Arc::default(), Mutex::default());
         Arc::new(Process { groups, writers, captures, warn })
     }
 
-    /// Databases will be committed together under this name.
+    /// Opens a commit group, named after SQLite's super-journal.
     pub fn open_group(&self, name: &[u8]) {
         self.groups.open(name);
     }
 
-    /// Commits the databases that have joined the group of this name, if there is one: those of
-    /// each store become versions together, or none of them does.
+    /// Commits the members of the named group, if it exists. The commit is atomic within each
+    /// store.
+    ///
+    /// # Errors
+    /// Fails as [`Committer::commit`](crate::Committer::commit) does. Members in other stores may
+    /// already be committed.
     pub fn commit_group(&self, name: &[u8]) -> Result<(), ConnectionError> {
         self.groups.commit(name)
     }
 
-    /// Gives up the group of this name, if there is one.
+    /// Discards the named group, if it exists.
     pub fn close_group(&self, name: &[u8]) {
         self.groups.close(name);
     }

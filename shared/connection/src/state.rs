@@ -1,4 +1,4 @@
-//! Where a connection stands between two calls. Each state has what it needs, and nothing else.
+//! The state machine of a connection.
 //!
 //! ```text
 //!             pin               reserve               begin              join
@@ -9,59 +9,58 @@
 //!                          (of all three)      └── committed, or taken back ────────┘
 //! ```
 //!
-//! A transition takes the state that it leaves, and gives the next one, which is the same one again
-//! where it fails.
-
+//! A transition consumes a state and returns the next one. A failed transition keeps the state.
 use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::PageSource;
-use maniac_store::{Snapshot, Transaction, Turn, WriteLock};
+use maniac_store::{QueueTicket, Snapshot, Transaction, WriteLock};
 
 use crate::error::ConnectionError;
 use crate::group::{Member, SharedMember};
 use crate::page_one::schema_cookie;
-use crate::peers::Announced;
+use crate::peers::WriterRegistration;
 use crate::view::View;
 
-/// How long one who gives up waits until what it has read is committed.
-const GIVEN_UP: Duration = Duration::from_millis(200);
+/// How long a rollback waits for the version that it read to be committed.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// SQLite's lock levels. Each allows what the ones in front of it do.
+/// SQLite's lock levels. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
+    /// No lock is held.
     #[default]
     Unlocked,
-    /// What is read stays as it is.
+    /// A snapshot is pinned.
     Shared,
     /// No other connection writes to the branch.
     Reserved,
+    /// SQLite's intermediate level. It behaves like `Reserved`.
     Pending,
-    /// The commit has begun. Readers don't mind.
+    /// The commit has begun. Readers are not blocked.
     Exclusive,
 }
 
-/// The next state, and what the transition says.
+/// The next state and the result of a transition.
 pub(crate) type Step<T = ()> = (State, Result<T, ConnectionError>);
 
 pub(crate) enum State {
-    /// Has its place in the queue of writers, once it has asked for one.
+    /// No lock is held. A connection that has written before keeps its handle on the writer queue.
     Unlocked(Option<WriteLock>),
     Reading(Reading),
     Reserved(Reserved),
     Writing(Writing),
     Joined(Joined),
-    /// A transition is under way, or has panicked: then nothing works any more until all is let go
-    /// of.
+    /// A transition is in progress or has panicked. After a panic, calls fail until `unlock`.
     Broken,
 }
 
 /// SHARED.
 pub(crate) struct Reading {
     snapshot: Snapshot,
-    /// Taken already by a writer whose turn it is.
+    /// The write lock, which is already held if this connection has reached the front of the queue.
     lock: Option<WriteLock>,
-    /// The last thing that was asked for was the right to write, and somebody else had it.
+    /// True if the last request was for the write lock, and failed as busy.
     refused: bool,
 }
 
@@ -69,32 +68,33 @@ pub(crate) struct Reading {
 pub(crate) struct Reserved {
     snapshot: Snapshot,
     lock: WriteLock,
-    hold: Hold,
+    write_state: WriteState,
 }
 
 /// A transaction that has written.
 pub(crate) struct Writing {
     pub transaction: Transaction,
     pub lock: WriteLock,
-    pub hold: Hold,
+    pub write_state: WriteState,
 }
 
-/// A transaction that is ready to become a version together with others, or has become one.
+/// A transaction that is prepared or committed as part of a multi-database commit.
 pub(crate) struct Joined {
-    /// What it was built on.
+    /// The transaction's base.
     snapshot: Snapshot,
     member: SharedMember,
-    pub hold: Hold,
+    pub write_state: WriteState,
 }
 
-/// What lasts as long as the right to write.
-pub(crate) struct Hold {
+/// State that lives as long as the write lock is held.
+pub(crate) struct WriteState {
     pub level: Level,
-    /// At EXCLUSIVE, to the others of its connection.
-    pub announced: Option<Announced>,
-    /// A transaction was committed in between: SQLite's exclusive locking mode.
+    /// The registration with the connection's other writers, present at EXCLUSIVE.
+    pub registration: Option<WriterRegistration>,
+    /// True if a transaction has committed under this lock, as in SQLite's exclusive locking mode.
     pub committed: bool,
-    /// What that one has made shorter, until its commit is over: another database's may still fail, and SQLite roll back.
+    /// The snapshot before a commit that shrank the database. It is kept until the second phase,
+    /// because SQLite rolls back if another database's commit fails.
     pub shortened: Option<Snapshot>,
 }
 
@@ -103,22 +103,22 @@ impl State {
         match self {
             State::Unlocked(_) | State::Broken => Level::Unlocked,
             State::Reading(_) => Level::Shared,
-            State::Reserved(Reserved { hold, .. })
-            | State::Writing(Writing { hold, .. })
-            | State::Joined(Joined { hold, .. }) => hold.level,
+            State::Reserved(Reserved { write_state, .. })
+            | State::Writing(Writing { write_state, .. })
+            | State::Joined(Joined { write_state, .. }) => write_state.level,
         }
     }
 
-    pub fn hold(&mut self) -> Option<&mut Hold> {
+    pub fn write_state(&mut self) -> Option<&mut WriteState> {
         match self {
-            State::Reserved(Reserved { hold, .. })
-            | State::Writing(Writing { hold, .. })
-            | State::Joined(Joined { hold, .. }) => Some(hold),
+            State::Reserved(Reserved { write_state, .. })
+            | State::Writing(Writing { write_state, .. })
+            | State::Joined(Joined { write_state, .. }) => Some(write_state),
             _ => None,
         }
     }
 
-    /// What is read; none where nothing is pinned.
+    /// Returns the pages that reads see, or `None` if no snapshot is pinned.
     pub fn pages(&self) -> Result<Option<&dyn PageSource>, ConnectionError> {
         Ok(match self {
             State::Writing(writing) => Some(&writing.transaction),
@@ -127,7 +127,7 @@ impl State {
         })
     }
 
-    /// What is pinned, without what was written on it.
+    /// Returns the pinned snapshot, without the transaction's own writes.
     pub fn snapshot(&self) -> Option<&Snapshot> {
         match self {
             State::Unlocked(_) | State::Broken => None,
@@ -138,18 +138,21 @@ impl State {
         }
     }
 
-    /// Sees to it that readers see what this connection sees. What a writer builds on may be on its
-    /// way to the disk still, or to other nodes; when it is given up, or asked about, it has to arrive.
-    pub fn settle(&self, patience: Duration) -> Result<(), ConnectionError> {
-        match self.snapshot().and_then(|snapshot| Some((snapshot, snapshot.losses()?))) {
-            Some((snapshot, losses)) => Ok(snapshot.store().publish_within(patience, snapshot.version(), losses)?),
+    /// Waits until the pinned version is visible to all readers. A writer may build on a version
+    /// that is not yet synced or replicated, but must not report results from it.
+    pub fn await_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
+        match self.snapshot().and_then(|snapshot| Some((snapshot, snapshot.truncations()?))) {
+            Some((snapshot, truncations)) => {
+                Ok(snapshot.store().appender().publish_within(timeout, snapshot.version(), truncations)?)
+            }
             None => Ok(()),
         }
     }
 
-    /// The same at the end of a transaction, which may have seen its connection's last commit as early as that returned.
-    pub fn settle_reads(&self, patience: Duration) -> Result<(), ConnectionError> {
-        if self.snapshot().is_some_and(Snapshot::is_acknowledged) { Ok(()) } else { self.settle(patience) }
+    /// Like `await_published`, but does not wait for this connection's own last commit, which was
+    /// already acknowledged.
+    pub fn await_reads_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
+        if self.snapshot().is_some_and(Snapshot::is_acknowledged) { Ok(()) } else { self.await_published(timeout) }
     }
 
     /// From no lock to SHARED.
@@ -165,13 +168,14 @@ impl State {
         }
     }
 
-    /// From SHARED to RESERVED, if what is read is still the branch's head.
+    /// Moves from SHARED to RESERVED, if the snapshot is still the head of the branch.
     pub fn reserve(self) -> Step {
         let State::Reading(Reading { snapshot, mut lock, .. }) = self else { return (self, Ok(())) };
         match reserve(&snapshot, &mut lock) {
             Ok(lock) => {
-                let hold = Hold { level: Level::Reserved, announced: None, committed: false, shortened: None };
-                (State::Reserved(Reserved { snapshot, lock, hold }), Ok(()))
+                let write_state =
+                    WriteState { level: Level::Reserved, registration: None, committed: false, shortened: None };
+                (State::Reserved(Reserved { snapshot, lock, write_state }), Ok(()))
             }
             Err(error) => {
                 let refused = error.is_busy();
@@ -180,27 +184,27 @@ impl State {
         }
     }
 
-    /// From RESERVED to a transaction. A commit of several that has not come about is left.
+    /// Starts a write transaction at RESERVED, abandoning any unfinished multi-database commit.
     pub fn begin(self) -> State {
-        match self.take_back() {
-            State::Reserved(Reserved { snapshot, lock, hold }) => {
-                State::Writing(Writing { transaction: Transaction::new(snapshot), lock, hold })
+        match self.withdraw() {
+            State::Reserved(Reserved { snapshot, lock, write_state }) => {
+                State::Writing(Writing { transaction: Transaction::new(snapshot), lock, write_state })
             }
             other => other,
         }
     }
 
-    /// Leaves a commit of several.
-    fn take_back(self) -> State {
+    /// Withdraws from a multi-database commit.
+    fn withdraw(self) -> State {
         match self {
-            State::Joined(joined) => joined.take_back(),
+            State::Joined(joined) => joined.withdraw(),
             other => other,
         }
     }
 
-    /// Down to SHARED: what is not committed is forgotten, and the lock free for others.
+    /// Downgrades to SHARED: discards uncommitted writes and releases the write lock.
     pub fn stop_writing(self) -> State {
-        let (snapshot, mut lock, refused) = match self.take_back() {
+        let (snapshot, mut lock, refused) = match self.withdraw() {
             State::Reading(Reading { snapshot, lock, refused }) => (snapshot, lock, refused),
             State::Reserved(Reserved { snapshot, lock, .. }) => (snapshot, Some(lock), false),
             State::Writing(Writing { transaction, lock, .. }) => (transaction.base().clone(), Some(lock), false),
@@ -210,17 +214,17 @@ impl State {
             lock.release();
         }
         let state = State::Reading(Reading { snapshot, lock, refused });
-        // If it is lost, nothing that built on it was committed.
-        let _ = state.settle_reads(GIVEN_UP);
+        // A failure is harmless, because nothing was committed on top of the lost version.
+        let _ = state.await_reads_published(ROLLBACK_TIMEOUT);
         state
     }
 
-    /// Down to no lock. Gives the place in the queue of writers if the right to write was refused,
-    /// and was the last thing asked for.
-    pub fn unlock(self) -> (State, Option<Arc<Turn>>) {
+    /// Releases all locks. Returns the queue ticket if the last request for the write lock was
+    /// refused.
+    pub fn unlock(self) -> (State, Option<Arc<QueueTicket>>) {
         match self.stop_writing() {
             State::Reading(Reading { lock, refused, .. }) => {
-                let turn = lock.as_ref().filter(|_| refused).map(|lock| lock.turn().clone());
+                let turn = lock.as_ref().filter(|_| refused).map(|lock| lock.ticket().clone());
                 (State::Unlocked(lock), turn)
             }
             State::Broken => (State::Unlocked(None), None),
@@ -229,17 +233,18 @@ impl State {
     }
 }
 
-/// What a reader that begins sees. One whose turn it is to write takes the lock first: what is read
-/// now is what will be written on.
+/// Pins the snapshot for a new transaction. A connection at the front of the writer queue takes the
+/// write lock first, so that its snapshot cannot become stale.
 fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, ConnectionError> {
     view.catch_up()?;
     if let Some(lock) = lock
-        && let Some(left) = lock.turn().woken_with()
+        && let Some(left) = lock.ticket().remaining_wait()
         && lock.try_acquire()?
     {
-        // What is in the way is told when the lock is asked for: this may be a reader.
+        // The transaction may be read-only, so errors are reported only when it requests the write
+        // lock.
         if lock.extend_to_cluster(Some(left)).unwrap_or(false) {
-            let snapshot = view.store().snapshot_to_write(view.branch()).inspect_err(|_| lock.release())?;
+            let snapshot = view.store().appender().snapshot_to_write(view.branch()).inspect_err(|_| lock.release())?;
             if has_committed_schema(&snapshot, view, left) {
                 return Ok(snapshot);
             }
@@ -249,13 +254,13 @@ fn pin(lock: &mut Option<WriteLock>, view: &mut View) -> Result<Snapshot, Connec
     view.pin()
 }
 
-/// Waits until the schema of a snapshot is committed. SQLite keeps what it has parsed for as long as the schema cookie is the same,
-/// and another schema may get the cookie of one that is lost.
-fn has_committed_schema(snapshot: &Snapshot, view: &mut View, patience: Duration) -> bool {
-    let Some(losses) = snapshot.losses() else { return true };
+/// Waits until the snapshot's schema is committed, and returns true if it is. SQLite caches a
+/// schema by its cookie, and another schema could reuse the cookie of a lost one.
+fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration) -> bool {
+    let Some(truncations) = snapshot.truncations() else { return true };
     let committed = view.newest().ok().and_then(|newest| schema_cookie(&newest));
     committed.is_some() && committed == schema_cookie(snapshot)
-        || snapshot.store().publish_within(patience, snapshot.version(), losses).is_ok()
+        || snapshot.store().appender().publish_within(timeout, snapshot.version(), truncations).is_ok()
 }
 
 /// Takes the branch's lock, unless the snapshot is no longer its head.
@@ -272,7 +277,7 @@ fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLoc
         if !lock.try_acquire()? || !lock.extend_to_cluster(None)? {
             return Err(ConnectionError::Busy);
         }
-        let Some(head) = store.overtaken(snapshot)? else { return Ok(()) };
+        let Some(head) = store.appender().conflicting_head(snapshot)? else { return Ok(()) };
         Err(ConnectionError::Stale { base: snapshot.version(), head })
     })();
     match taken {
@@ -286,75 +291,74 @@ fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLoc
 }
 
 impl Writing {
-    /// Has the lock for a commit. It is handed on early when others wait for it, and in exclusive
-    /// locking mode SQLite goes on without a new one.
+    /// Reacquires the write lock for a commit if necessary. The lock passes early to waiting
+    /// writers, and in exclusive locking mode SQLite does not request it again.
     pub fn hold_lock(&mut self) -> Result<(), ConnectionError> {
         if self.lock.is_held() {
             return Ok(());
         }
         self.lock.acquire()?;
         let base = self.transaction.base();
-        if let Some(head) = base.store().overtaken(base)? {
+        if let Some(head) = base.store().appender().conflicting_head(base)? {
             let base = base.version();
             self.lock.release();
-            return Err(ConnectionError::Overtaken { base, head });
+            return Err(ConnectionError::StaleExclusive { base, head });
         }
         Ok(())
     }
 
-    /// Nothing came of it: the host has rolled back, or had nothing to write.
+    /// Returns to RESERVED after a rollback or an empty transaction.
     pub fn undone(self) -> State {
-        let Writing { transaction, lock, hold } = self;
-        State::Reserved(Reserved { snapshot: transaction.base().clone(), lock, hold })
+        let Writing { transaction, lock, write_state } = self;
+        State::Reserved(Reserved { snapshot: transaction.base().clone(), lock, write_state })
     }
 }
 
 impl Joined {
-    pub fn new(member: SharedMember, snapshot: Snapshot, hold: Hold) -> Joined {
-        Joined { snapshot, member, hold }
+    pub fn new(member: SharedMember, snapshot: Snapshot, write_state: WriteState) -> Joined {
+        Joined { snapshot, member, write_state }
     }
 
-    /// Takes its part out of the commit of several. Nobody else does, so that it is there.
-    fn leave(self) -> Option<(Member, Hold)> {
-        if let Some(announced) = &self.hold.announced {
-            announced.leave();
+    /// Removes this database's member from the multi-database commit. No other code removes it.
+    fn leave(self) -> Option<(Member, WriteState)> {
+        if let Some(registration) = &self.write_state.registration {
+            registration.leave();
         }
         let member = self.member.lock().take();
-        member.map(|member| (member, self.hold))
+        member.map(|member| (member, self.write_state))
     }
 
-    /// The commit of all is over: goes on from the version that the transaction has become, if it
-    /// has. All parts are synced, so that one that still waits does so in vain, for a writer that
-    /// changed nothing.
+    /// Completes a multi-database commit. All changed databases are synced by now, so members that
+    /// still wait for an unchanged writer are committed here.
     pub fn finish(self, view: &mut View) -> Step {
         let waits = self.member.lock().as_ref().is_some_and(|member| member.version.is_none());
-        if let (true, Some(announced)) = (waits, &self.hold.announced)
-            && let Err(error) = announced.commit_synced()
+        if let (true, Some(registration)) = (waits, &self.write_state.registration)
+            && let Err(error) = registration.commit_synced()
         {
             return (State::Joined(self), Err(error));
         }
         match self.leave() {
-            Some((member, hold)) => finish(member, hold, view),
+            Some((member, write_state)) => finish(member, write_state, view),
             None => (State::Broken, Err(ConnectionError::Broken)),
         }
     }
 
-    fn take_back(self) -> State {
+    fn withdraw(self) -> State {
         let snapshot = self.snapshot.clone();
         match self.leave() {
-            Some((Member { lock, .. }, hold)) => State::Reserved(Reserved { snapshot, lock, hold }),
+            Some((Member { lock, .. }, write_state)) => State::Reserved(Reserved { snapshot, lock, write_state }),
             None => State::Broken,
         }
     }
 }
 
-/// Goes on from the version that a transaction has become, if it has.
-pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
+/// Moves the connection to the committed version, or back to its base if nothing was committed.
+pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut View) -> Step {
     let Member { transaction, lock, version, .. } = member;
     let committed = version.map(|version| {
-        hold.committed = true;
+        write_state.committed = true;
         let base = transaction.base();
-        hold.shortened = (transaction.page_count() < base.page_count()).then(|| base.clone());
+        write_state.shortened = (transaction.page_count() < base.page_count()).then(|| base.clone());
         match lock.take_unconfirmed() {
             Some(held) => view.held(version, held, &lock),
             None => view.committed(version, &lock),
@@ -365,5 +369,5 @@ pub(crate) fn finish(member: Member, mut hold: Hold, view: &mut View) -> Step {
         Some(Err(error)) => (transaction.base().clone(), Err(error)),
         None => (transaction.base().clone(), Ok(())),
     };
-    (State::Reserved(Reserved { snapshot, lock, hold }), outcome)
+    (State::Reserved(Reserved { snapshot, lock, write_state }), outcome)
 }

@@ -1,35 +1,45 @@
-//! What a connection sees that has nothing pinned: its branch's newest version, or the one that it
-//! was opened at.
+//! Chooses the snapshot that a connection reads: the head of its branch, or the fixed version at
+//! which it was opened.
 
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Held, Losses, Snapshot, Store, WriteLock};
+use maniac_store::{PendingCommit, Snapshot, Store, TruncationCount, WriteLock};
 
 use crate::error::ConnectionError;
 
 pub(crate) struct View {
     store: Arc<Store>,
     branch: BranchId,
-    /// The one version that the connection shows, if it asked for one.
+    /// The version of a connection that was opened at a point in time.
     fixed: Option<Version>,
-    /// The newest snapshot made, and the store's head then: while that stands, it will do again.
+    /// The latest snapshot and the store's head at its creation. It is reused until the head moves.
     recent: Option<(Version, Snapshot)>,
-    /// The connection's last commit, if it has returned before its cluster committed it.
+    /// The connection's last commit, if it was acknowledged before the cluster committed it.
     held: Option<Snapshot>,
-    /// Something could not be read: a rebuild may put it right meanwhile.
+    /// True after a failed read. The next transaction reopens the store's files, which a rebuild
+    /// may have repaired.
     failed: bool,
-    /// What had been lost when the database was last read.
-    losses: Losses,
-    /// In a cluster, how old what is read may be; nothing for what this node has.
-    pub oldest: Option<Duration>,
+    /// The log's truncation count at the last read.
+    truncations: TruncationCount,
+    /// The maximum staleness of reads in a cluster. `None` reads this node's local state.
+    pub max_staleness: Option<Duration>,
 }
 
 impl View {
     pub fn new(store: Arc<Store>, branch: BranchId, fixed: Option<Version>) -> View {
-        View { losses: store.losses(), store, branch, fixed, recent: None, held: None, failed: false, oldest: None }
+        View {
+            truncations: store.truncations(),
+            store,
+            branch,
+            fixed,
+            recent: None,
+            held: None,
+            failed: false,
+            max_staleness: None,
+        }
     }
 
     pub fn store(&self) -> &Arc<Store> {
@@ -40,15 +50,15 @@ impl View {
         self.branch
     }
 
-    /// The snapshot to read now.
+    /// Returns the snapshot for a read that starts now.
     pub fn newest(&mut self) -> Result<Snapshot, ConnectionError> {
         if mem::take(&mut self.failed) {
             self.recent = None;
-            self.store.look_anew()?;
+            self.store.replication_target().reload_checkpoints()?;
         }
         let head = self.store.head();
         if let Some((made_at, snapshot)) = &self.recent
-            && (*made_at == head && snapshot.is_behind_newest_checkpoint() || self.fixed.is_some())
+            && (*made_at == head && snapshot.is_in_current_epoch() || self.fixed.is_some())
         {
             return Ok(snapshot.clone());
         }
@@ -60,41 +70,44 @@ impl View {
         Ok(snapshot)
     }
 
-    /// Sees to it that the store shows what a reader that begins asks for.
+    /// Waits until this node satisfies the staleness bound.
     pub fn catch_up(&self) -> Result<(), ConnectionError> {
-        match self.oldest {
-            Some(age) if self.fixed.is_none() => Ok(self.store.read_within(age)?),
+        match self.max_staleness {
+            Some(age) if self.fixed.is_none() => Ok(self.store.replication_target().read_within(age)?),
             _ => Ok(()),
         }
     }
 
-    /// The newest snapshot for a reader that begins, who sees what a dead writer has left behind.
+    /// Returns the snapshot for a new read transaction, including commits that a crashed writer
+    /// logged but did not publish.
     pub fn pin(&mut self) -> Result<Snapshot, ConnectionError> {
-        self.store.check_confirmed()?;
+        self.store.cluster_node().check_confirmed()?;
         if self.fixed.is_none() {
-            self.store.publish_left_over(self.branch)?;
-            if let Some(newest) = self.store.held_on(self.branch)? {
-                let is_it = |own: &&Snapshot| own.losses() == Some(self.store.losses()) && own.version() == newest;
+            self.store.appender().publish_abandoned(self.branch)?;
+            if let Some(newest) = self.store.cluster_node().pending_version(self.branch)? {
+                let is_it =
+                    |own: &&Snapshot| own.truncations() == Some(self.store.truncations()) && own.version() == newest;
                 if let Some(own) = self.held.as_ref().filter(is_it) {
                     return Ok(own.clone());
                 }
-                self.store.wait_for_held()?;
+                self.store.cluster_node().wait_for_pending()?;
             }
             self.held = None;
         }
         self.newest()
     }
 
-    /// A page could not be read.
+    /// Records that a page could not be read.
     pub fn note_failure(&mut self) {
         self.failed = true;
     }
 
-    /// A version that the connection has made itself. Its next transaction is likely to begin there.
+    /// Returns and caches the snapshot of a version that this connection has just committed.
     pub fn committed(&mut self, version: Version, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
         self.recent = None;
-        let snapshot = match (self.store.snapshot(self.branch, version), lock.take_handed_on()) {
-            // As when others have gone on from it, and the store keeps no past.
+        let snapshot = match (self.store.snapshot(self.branch, version), lock.take_handover_snapshot()) {
+            // This happens if other writers have advanced the branch and the store retains no
+            // history.
             (Err(_), Some(snapshot)) => return Ok(snapshot),
             (snapshot, _) => snapshot?,
         };
@@ -102,26 +115,33 @@ impl View {
         Ok(snapshot)
     }
 
-    /// The same where a cluster may not have committed it yet.
-    pub fn held(&mut self, version: Version, held: Held, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
+    /// Like `committed`, for a version that the cluster may not have committed yet.
+    pub fn held(
+        &mut self,
+        version: Version,
+        held: PendingCommit,
+        lock: &WriteLock,
+    ) -> Result<Snapshot, ConnectionError> {
         let own = match self.store.head() >= version {
             true => self.committed(version, lock),
-            false => lock.take_handed_on().map_or_else(|| Ok(self.store.snapshot_to_write(self.branch)?), Ok),
+            false => lock
+                .take_handover_snapshot()
+                .map_or_else(|| Ok(self.store.appender().snapshot_to_write(self.branch)?), Ok),
         };
-        // Last, since another entry may take its number at any time.
-        if self.store.is_lost(version, held.losses) {
-            return Err(held.id.undecided("another node leads the cluster now").into());
+        // This check comes last, because another entry may reuse the version number at any time.
+        if self.store.is_lost(version, held.truncations) {
+            return Err(held.id.in_doubt("another node leads the cluster now").into());
         }
-        let own = own.map_err(|error| held.id.undecided(&error.to_string()))?;
+        let own = own.map_err(|error| held.id.in_doubt(&error.to_string()))?;
         own.acknowledge();
         Ok(self.held.insert(own).clone())
     }
 
-    /// Whether written entries were lost since this was last asked: what a host keeps of a version
-    /// that is lost may pass for one that took its number.
-    pub fn has_lost(&mut self) -> bool {
-        let losses = self.store.losses();
-        let lost = losses != mem::replace(&mut self.losses, losses);
+    /// Returns true if the log was truncated since the last call. The host must then discard its
+    /// page cache, because truncated version numbers are reused.
+    pub fn was_truncated(&mut self) -> bool {
+        let truncations = self.store.truncations();
+        let lost = truncations != mem::replace(&mut self.truncations, truncations);
         if lost {
             self.recent = None;
         }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::common::{Tables, changes_of, counter, difference, first_page, read_table, tables_of, write_table};
 use maniac_base::{BranchId, Version};
-use maniac_connection::{ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
+use maniac_connection::{ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
 use maniac_disk::sim::{Chances, Sim, World, each_seed};
 use maniac_store::{Durability, EntryKind, LogError, OpenOptions, Store, StoreError};
 
@@ -68,9 +68,9 @@ impl<'w> Model<'w> {
         };
         let stores = [open().unwrap(), open().unwrap()];
         let processes = [Process::new(|_| ()), Process::new(|_| ())];
-        let main = stores[0].branch("main").unwrap().id;
+        let main = stores[0].refs().branch("main").unwrap().id;
         let target = |branch| Target { branch, at: None, read_only: false };
-        let mut first = Database::open(&processes[0], Arc::new(InStore), stores[0].clone(), target(main));
+        let mut first = Database::open(&processes[0], Arc::new(StoreCommitter), stores[0].clone(), target(main));
         first.lock(Level::Reserved, None).unwrap();
         (0..crate::common::TABLES).for_each(|n| write_table(&mut first, n, &Default::default()).unwrap());
         first.write(&first_page(0), 0).unwrap();
@@ -81,16 +81,16 @@ impl<'w> Model<'w> {
             .iter()
             .map(|name| {
                 if *name != "main" {
-                    stores[0].branch_create(name, "main", None).unwrap();
+                    stores[0].refs().create_branch(name, "main", None).unwrap();
                 }
-                stores[0].branch(name).unwrap().id
+                stores[0].refs().branch(name).unwrap().id
             })
             .collect();
         let mut handles = Vec::new();
         for (connection, (process, opened)) in CONNECTIONS.iter().enumerate() {
             for branch in *opened {
                 let (process, store) = (&processes[*process], stores[*process].clone());
-                let mut database = Database::open(process, Arc::new(InStore), store, target(branches[*branch]));
+                let mut database = Database::open(process, Arc::new(StoreCommitter), store, target(branches[*branch]));
                 let durability = [Durability::Full, Durability::Normal, Durability::Off][world.below(3) as usize];
                 database.set_durability(durability);
                 let (level, base, written) = (Level::Unlocked, head, None);
@@ -211,7 +211,7 @@ impl<'w> Model<'w> {
         }
         for n in &ours {
             if outcome.is_ok() {
-                outcome = self.handles[*n].database.commit_is_over();
+                outcome = self.handles[*n].database.finish_commit();
             }
         }
         match outcome {
@@ -235,7 +235,7 @@ impl<'w> Model<'w> {
         assert_eq!(content.counter, before.counter + 1);
         let version = handle.database.version().unwrap();
         assert!(self.heads.iter().all(|head| *head != version), "{version} is new");
-        assert_eq!(self.stores[0].branch_by_id(self.branches[handle.branch]).unwrap().head, version);
+        assert_eq!(self.stores[0].refs().branch_by_id(self.branches[handle.branch]).unwrap().head, version);
         (handle.base, handle.committed, self.heads[handle.branch]) = (version, true, version);
         self.contents.insert((handle.branch, version), content);
         self.commits += 1;

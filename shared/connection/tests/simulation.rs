@@ -16,16 +16,16 @@ use crate::common::{
     PAGE, Tables, changes_of, count_change, difference, first_page, read_table, tables_of, write_table,
 };
 use maniac_base::{BranchId, Version};
-use maniac_connection::{ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
+use maniac_connection::{ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
 use maniac_disk::sim::{Chances, Sim, World, each_seed};
 use maniac_store::{Durability, EntryKind, LogError, OpenOptions, Store, StoreError};
 
 const SLOTS: u64 = 10;
 const COUNT: i64 = 0;
 
-/// What a writer was told of a transaction.
+/// The outcome of a transaction as its writer saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Told {
+enum Outcome {
     /// Nothing: it was killed first.
     Nothing,
     Committed(Durability),
@@ -35,20 +35,20 @@ enum Told {
 /// What an observer from outside knows.
 #[derive(Default)]
 struct Ledger {
-    /// By number: the branches of a transaction, and what its writer was told.
-    transactions: HashMap<i64, (Vec<BranchId>, Told)>,
+    /// By number: the branches of a transaction, and its reported outcome.
+    transactions: HashMap<i64, (Vec<BranchId>, Outcome)>,
     last: i64,
 }
 
 impl Ledger {
     fn begin(&mut self, branches: &[BranchId]) -> i64 {
         self.last += 1;
-        self.transactions.insert(self.last, (branches.to_vec(), Told::Nothing));
+        self.transactions.insert(self.last, (branches.to_vec(), Outcome::Nothing));
         self.last
     }
 
-    fn tell(&mut self, id: i64, told: Told) {
-        self.transactions.get_mut(&id).expect("it has begun").1 = told;
+    fn record(&mut self, id: i64, reported: Outcome) {
+        self.transactions.get_mut(&id).expect("it has begun").1 = reported;
     }
 }
 
@@ -92,12 +92,12 @@ impl Writer<'_> {
         let id = ledger.lock().unwrap().begin(&branches);
         let slot = 1 + self.world.below(SLOTS) as i64;
         let outcome = self.commit(id, slot);
-        let told = match &outcome {
-            Ok(true) => Told::Committed(self.durability),
-            Ok(false) => Told::Failed("it was rolled back".into()),
-            Err(error) => Told::Failed(error.to_string()),
+        let reported = match &outcome {
+            Ok(true) => Outcome::Committed(self.durability),
+            Ok(false) => Outcome::Failed("it was rolled back".into()),
+            Err(error) => Outcome::Failed(error.to_string()),
         };
-        ledger.lock().unwrap().tell(id, told);
+        ledger.lock().unwrap().record(id, reported);
         outcome.map(drop)
     }
 
@@ -144,7 +144,7 @@ impl Writer<'_> {
         if let Some(name) = group {
             self.process.commit_group(name)?;
         }
-        self.databases.iter_mut().try_for_each(Database::commit_is_over)?;
+        self.databases.iter_mut().try_for_each(Database::finish_commit)?;
         Ok(true)
     }
 
@@ -158,9 +158,9 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>, syncs_fail:
     let store = open_store(world, process)?;
     let shared = Process::new(|_| ());
     for _ in 0..2 + world.below(4) {
-        let mut branches: Vec<_> = store.branches()?.iter().map(|branch| branch.id).collect();
+        let mut branches: Vec<_> = store.refs().branches()?.iter().map(|branch| branch.id).collect();
         if branches.len() < 3 && world.below(3) == 0 {
-            match store.branch_create(&format!("b{}", world.below(1000)), "main", None) {
+            match store.refs().create_branch(&format!("b{}", world.below(1000)), "main", None) {
                 Err(StoreError::BranchExists { .. }) | Ok(_) => continue,
                 Err(error) => return Err(error.into()),
             }
@@ -171,7 +171,7 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>, syncs_fail:
         let durability = if world.below(4) == 0 { Durability::Off } else { Durability::Full };
         let open = |branch: BranchId| {
             let target = Target { branch, at: None, read_only: false };
-            let mut database = Database::open(&shared, Arc::new(InStore), store.clone(), target);
+            let mut database = Database::open(&shared, Arc::new(StoreCommitter), store.clone(), target);
             database.set_durability(durability);
             database
         };
@@ -180,7 +180,7 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>, syncs_fail:
         for _ in 0..1 + world.below(4) {
             if let Err(error) = writer.write(ledger) {
                 writer.unlock();
-                // The disk has failed, and the next one tries again; or others were faster.
+                // The disk has failed, and the next one retries; or others were faster.
                 if !by_disk(&error) && !error.is_busy() {
                     return Err(error);
                 }
@@ -213,11 +213,11 @@ fn look(writer: &mut Writer<'_>) -> Result<(), ConnectionError> {
 fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
     let store = open_store(world, 0).unwrap();
     // What a killed process has written counts.
-    for branch in store.branches().unwrap() {
-        store.publish_left_over(branch.id).unwrap();
+    for branch in store.refs().branches().unwrap() {
+        store.appender().publish_abandoned(branch.id).unwrap();
     }
     let mut found: HashMap<i64, Vec<BranchId>> = HashMap::new();
-    for branch in store.branches().unwrap() {
+    for branch in store.refs().branches().unwrap() {
         let mut before = Tables::default();
         for entry in store.entries(branch.id, Version(0)).unwrap().map(Result::unwrap) {
             if entry.kind != EntryKind::Transaction {
@@ -239,27 +239,27 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
             before = tables;
         }
     }
-    for (id, (branches, told)) in &mut ledger.transactions {
+    for (id, (branches, reported)) in &mut ledger.transactions {
         let there = found.get_mut(id).is_some_and(|found| {
             found.sort_unstable_by_key(|branch| branch.0);
             assert_eq!(found, branches, "transaction {id} is on some of its branches");
             true
         });
-        match told {
-            Told::Committed(durability) if stopped && *durability != Durability::Full => (),
-            Told::Committed(_) => assert!(there, "transaction {id} is gone"),
-            // The disk has failed to take it, and may have it all the same: that it is gone was
-            // not on disk yet.
-            Told::Failed(_) if stopped => (),
-            Told::Failed(reason) => assert!(!there, "transaction {id} is there: {reason}"),
-            Told::Nothing => (),
+        match reported {
+            Outcome::Committed(durability) if stopped && *durability != Durability::Full => (),
+            Outcome::Committed(_) => assert!(there, "transaction {id} is gone"),
+            // The sync failed, but the entry may survive a crash, because its truncation was not
+            // yet durable.
+            Outcome::Failed(_) if stopped => (),
+            Outcome::Failed(reason) => assert!(!there, "transaction {id} is there: {reason}"),
+            Outcome::Nothing => (),
         }
         // Whatever is there has been seen, and after a stop it is on disk.
-        *told = match (there, &told) {
-            (false, _) => Told::Failed("it was not there before".into()),
-            (true, Told::Committed(Durability::Full)) => Told::Committed(Durability::Full),
-            (true, _) if stopped => Told::Committed(Durability::Full),
-            (true, _) => Told::Committed(Durability::Off),
+        *reported = match (there, &reported) {
+            (false, _) => Outcome::Failed("it was not there before".into()),
+            (true, Outcome::Committed(Durability::Full)) => Outcome::Committed(Durability::Full),
+            (true, _) if stopped => Outcome::Committed(Durability::Full),
+            (true, _) => Outcome::Committed(Durability::Off),
         };
     }
 }
@@ -268,8 +268,8 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
 fn set_up(world: &Arc<World>) {
     let run = Box::new(|process| {
         let store = open_store(world, process).unwrap();
-        let target = Target { branch: store.branch("main").unwrap().id, at: None, read_only: false };
-        let mut database = Database::open(&Process::new(|_| ()), Arc::new(InStore), store, target);
+        let target = Target { branch: store.refs().branch("main").unwrap().id, at: None, read_only: false };
+        let mut database = Database::open(&Process::new(|_| ()), Arc::new(StoreCommitter), store, target);
         database.lock(Level::Reserved, None).unwrap();
         for n in 0..crate::common::TABLES {
             database.write(&crate::common::table_page(&crate::common::Rows::new()), ((1 + n) * PAGE) as u64).unwrap();
@@ -306,11 +306,11 @@ fn case(seed: u64) -> u64 {
         ledger = shared.into_inner().unwrap();
         check(&world, &mut ledger, ended.stopped);
     }
-    ledger.transactions.values().filter(|(_, told)| matches!(told, Told::Committed(_))).count() as u64
+    ledger.transactions.values().filter(|(_, reported)| matches!(reported, Outcome::Committed(_))).count() as u64
 }
 
 #[test]
-fn what_was_acknowledged_is_there_and_nothing_in_part() {
+fn acknowledged_commits_survive_and_none_is_partial() {
     let made = each_seed("simulation", 200, case);
     let commits: u64 = made.iter().sum();
     println!("simulation: {commits} commits");

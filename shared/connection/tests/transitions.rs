@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crate::common::{Rows, count_change, counter, first_page, read_table, table_page, write_table};
 use maniac_base::Version;
-use maniac_connection::{Committer, ConnectionError, ConnectionId, Database, InStore, Level, Process, Target};
+use maniac_connection::{Committer, ConnectionError, ConnectionId, Database, Level, Process, StoreCommitter, Target};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_store::{Commit, Durability, Losses, OpenOptions, Retention, Store, StoreError};
+use maniac_store::{Commit, Durability, OpenOptions, Retention, Store, StoreError, TruncationCount};
 
 /// A process with a store open.
 struct Host {
@@ -28,17 +28,17 @@ impl Host {
     }
 
     fn open_with(&self, branch: &str, committer: Arc<dyn Committer>) -> Database {
-        let branch = self.store.branch(branch).unwrap().id;
+        let branch = self.store.refs().branch(branch).unwrap().id;
         let target = Target { branch, at: None, read_only: false };
         Database::open(&self.process, committer, self.store.clone(), target)
     }
 
     fn open(&self, branch: &str) -> Database {
-        self.open_with(branch, Arc::new(InStore))
+        self.open_with(branch, Arc::new(StoreCommitter))
     }
 
     fn head(&self, branch: &str) -> Version {
-        self.store.branch(branch).unwrap().head
+        self.store.refs().branch(branch).unwrap().head
     }
 
     /// A branch with an empty database.
@@ -76,7 +76,7 @@ fn begin(database: &mut Database) {
 }
 
 #[test]
-fn a_reader_sees_one_version_until_it_lets_go() {
+fn a_reader_sees_one_version_until_it_unlocks() {
     let host = Host::with_database();
     let (mut reader, mut writer) = (host.open("main"), host.open("main"));
     assert_eq!(reader.level(), Level::Unlocked);
@@ -94,7 +94,7 @@ fn a_reader_sees_one_version_until_it_lets_go() {
 }
 
 #[test]
-fn one_writer_at_a_time_and_the_next_one_has_a_turn() {
+fn a_second_writer_is_queued() {
     let host = Host::with_database();
     let (mut first, mut second) = (host.open("main"), host.open("main"));
     begin(&mut first);
@@ -127,7 +127,7 @@ fn a_snapshot_that_is_not_the_head_cannot_be_written_on() {
 }
 
 #[test]
-fn nothing_is_written_without_the_right_to() {
+fn a_write_needs_the_write_lock() {
     let host = Host::with_database();
     let page = table_page(&rows(1));
     let mut database = host.open("main");
@@ -140,10 +140,10 @@ fn nothing_is_written_without_the_right_to() {
     assert!(matches!(database.write(&page, 100), Err(ConnectionError::PartOfPage)));
     assert!(matches!(database.write(&page, 512 << 32), Err(ConnectionError::TooManyPages)));
     database.unlock();
-    let branch = host.store.branch("main").unwrap().id;
+    let branch = host.store.refs().branch("main").unwrap().id;
     for (at, read_only) in [(Some(host.head("main")), false), (None, true)] {
         let target = Target { branch, at, read_only };
-        let mut reader = Database::open(&host.process, Arc::new(InStore), host.store.clone(), target);
+        let mut reader = Database::open(&host.process, Arc::new(StoreCommitter), host.store.clone(), target);
         assert!(reader.is_read_only());
         reader.lock(Level::Reserved, None).unwrap();
         assert!(matches!(reader.write(&page, 512), Err(ConnectionError::ReadOnly)));
@@ -151,7 +151,7 @@ fn nothing_is_written_without_the_right_to() {
 }
 
 #[test]
-fn a_commit_is_seen_by_those_who_come_after() {
+fn later_readers_see_a_commit() {
     let host = Host::with_database();
     let mut database = host.open("main");
     let base = host.head("main");
@@ -162,7 +162,7 @@ fn a_commit_is_seen_by_those_who_come_after() {
     database.commit(None).unwrap();
     assert_eq!((host.head("main"), database.version().unwrap()), (base.next(), base.next()));
     assert_eq!(database.level(), Level::Exclusive, "the host still has its lock");
-    database.commit_is_over().unwrap();
+    database.finish_commit().unwrap();
     database.commit(None).unwrap();
     assert_eq!(host.head("main"), base.next(), "nothing was written since");
     database.stop_writing();
@@ -171,7 +171,7 @@ fn a_commit_is_seen_by_those_who_come_after() {
 }
 
 #[test]
-fn a_lock_that_is_kept_counts_each_change() {
+fn exclusive_mode_increments_the_change_counter() {
     let host = Host::with_database();
     let mut database = host.open("main");
     begin(&mut database);
@@ -213,7 +213,7 @@ fn a_rollback_leaves_no_version() {
 }
 
 #[test]
-fn what_is_not_committed_goes_with_the_lock() {
+fn unlocking_discards_uncommitted_writes() {
     let host = Host::with_database();
     let (mut database, mut other) = (host.open("main"), host.open("main"));
     let base = host.head("main");
@@ -250,7 +250,7 @@ fn a_database_ends_where_its_first_page_says() {
 }
 
 #[test]
-fn a_wish_for_a_wal_file_is_not_kept_and_the_host_reads_again() {
+fn wal_flags_are_cleared_and_the_cache_is_invalidated() {
     let host = Host::with_database();
     let mut database = host.open("main");
     begin(&mut database);
@@ -277,7 +277,7 @@ impl Committer for Fails {
         &self,
         _: &[Commit<'_>],
         _: Durability,
-        _: &mut dyn FnMut(&[Version], Losses),
+        _: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError> {
         Err((self.0)())
     }
@@ -288,7 +288,7 @@ fn stale() -> ConnectionError {
 }
 
 fn unavailable() -> ConnectionError {
-    StoreError::Undecided { reason: "no leader".into() }.into()
+    StoreError::InDoubt { reason: "no leader".into() }.into()
 }
 
 #[test]
@@ -312,12 +312,13 @@ fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
     begin(&mut database);
     change(&mut database, 4);
     database.commit(None).unwrap();
-    let entry = host.store.entries(host.store.branch("main").unwrap().id, base).unwrap().next().unwrap().unwrap();
+    let entry =
+        host.store.entries(host.store.refs().branch("main").unwrap().id, base).unwrap().next().unwrap().unwrap();
     assert_eq!(crate::common::changes_of(&entry.changeset), [("t0".to_owned(), 1, None, Some(4))]);
 }
 
 #[test]
-fn after_a_panic_nothing_works_until_all_is_let_go_of() {
+fn calls_fail_after_a_panic_until_unlock() {
     let host = Host::with_database();
     let base = host.head("main");
     let mut database = host.open_with("main", Arc::new(Fails(|| panic!("on purpose"))));
@@ -327,7 +328,7 @@ fn after_a_panic_nothing_works_until_all_is_let_go_of() {
     assert!(panicked.is_err());
     let broken = |outcome: Result<(), ConnectionError>| matches!(outcome, Err(ConnectionError::Broken));
     assert!(broken(database.commit(None)));
-    assert!(broken(database.commit_is_over()));
+    assert!(broken(database.finish_commit()));
     assert!(broken(database.write(&[0; 512], 0)));
     assert!(broken(database.truncate(0)));
     assert!(broken(database.read(&mut [0; 4], 0).map(drop)));
@@ -342,7 +343,7 @@ fn after_a_panic_nothing_works_until_all_is_let_go_of() {
 
 /// Two branches with a database each, open by one connection that has written to both.
 fn two(host: &Host, journalled: [bool; 2]) -> [Database; 2] {
-    two_with(host, journalled, Arc::new(InStore))
+    two_with(host, journalled, Arc::new(StoreCommitter))
 }
 
 fn two_with(host: &Host, journalled: [bool; 2], committer: Arc<dyn Committer>) -> [Database; 2] {
@@ -360,15 +361,15 @@ fn two_with(host: &Host, journalled: [bool; 2], committer: Arc<dyn Committer>) -
 
 fn with_branch() -> Host {
     let host = Host::with_database();
-    host.store.branch_create("dev", "main", None).unwrap();
+    host.store.refs().create_branch("dev", "main", None).unwrap();
     host
 }
 
-/// Both are versions of one commit, and go on from there.
+/// Both are versions of one commit, and continue from there.
 fn check_two(host: &Host, both: &mut [Database; 2], base: Version) {
     assert_eq!([host.head("main"), host.head("dev")], [base.next(), base.next().next()]);
     for (n, database) in both.iter_mut().enumerate() {
-        database.commit_is_over().unwrap();
+        database.finish_commit().unwrap();
         assert_eq!(database.level(), Level::Exclusive);
         assert_eq!(read_table(database, 0).unwrap(), rows(20 + n as i64));
         change(database, 30);
@@ -406,7 +407,7 @@ fn one_that_rolls_back_has_left_its_group() {
     host.process.commit_group(b"all").unwrap();
     assert_eq!(host.head("dev"), base.next());
     assert!(host.head("main") < base);
-    both[0].commit_is_over().unwrap();
+    both[0].finish_commit().unwrap();
     both[0].unlock();
     both[1].unlock();
     begin(&mut both[0]);
@@ -447,9 +448,9 @@ fn a_writer_that_changed_nothing_is_not_waited_for_in_the_end() {
     both[0].commit(None).unwrap();
     assert_eq!(host.store.head(), base, "it might still come");
     both[1].commit(None).unwrap();
-    both[0].commit_is_over().unwrap();
+    both[0].finish_commit().unwrap();
     assert_eq!(host.head("main"), base.next());
-    both[1].commit_is_over().unwrap();
+    both[1].finish_commit().unwrap();
     // With journals it is known from the start.
     both[0].journalled().store(true, Ordering::Relaxed);
     change(&mut both[0], 21);
@@ -458,12 +459,12 @@ fn a_writer_that_changed_nothing_is_not_waited_for_in_the_end() {
 }
 
 #[test]
-fn a_commit_of_several_that_fails_counts_for_none() {
+fn a_failed_group_commit_commits_no_member() {
     let host = with_branch();
     let base = host.store.head();
     let mut both = two_with(&host, [true, true], Arc::new(Fails(unavailable)));
     both[0].commit(None).unwrap();
-    assert!(matches!(both[1].commit(None), Err(ConnectionError::Store(StoreError::Undecided { .. }))));
+    assert!(matches!(both[1].commit(None), Err(ConnectionError::Store(StoreError::InDoubt { .. }))));
     // The host rolls both back, and neither is taken up by what comes next.
     for database in &mut both {
         write_table(database, 0, &Rows::new()).unwrap();
@@ -476,10 +477,10 @@ fn a_commit_of_several_that_fails_counts_for_none() {
     check_two(&host, &mut other, base);
 }
 
-/// The lock goes on to a waiter before the commit is on disk, and a host in exclusive locking mode
-/// goes on without a new one.
+/// The lock continues to a waiter before the commit is on disk, and a host in exclusive locking
+/// mode continues without a new one.
 #[test]
-fn a_lock_that_was_handed_on_is_not_taken_for_granted() {
+fn a_lock_that_was_passed_on_is_reacquired() {
     let world = World::new(1);
     let host = Host::with_database_on(&world);
     let base = host.head("main");
@@ -500,7 +501,7 @@ fn a_lock_that_was_handed_on_is_not_taken_for_granted() {
         change(&mut database, 3);
         let error = database.commit(None).unwrap_err();
         let head = base.next().next();
-        let overtaken = ConnectionError::Overtaken { base: base.next(), head };
+        let overtaken = ConnectionError::StaleExclusive { base: base.next(), head };
         assert_eq!(error.to_string(), overtaken.to_string());
         assert_eq!(read_table(&mut database, 0).unwrap(), rows(3), "it can be rolled back");
         write_table(&mut database, 0, &rows(1)).unwrap();
@@ -532,10 +533,10 @@ impl Committer for Remembers {
         &self,
         commits: &[Commit<'_>],
         durability: Durability,
-        written: &mut dyn FnMut(&[Version], Losses),
+        written: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError> {
         self.0.lock().unwrap().push((commits.len(), durability));
-        InStore.commit(commits, durability, written)
+        StoreCommitter.commit(commits, durability, written)
     }
 }
 
@@ -563,10 +564,10 @@ impl Committer for FailsFirst {
         &self,
         commits: &[Commit<'_>],
         durability: Durability,
-        written: &mut dyn FnMut(&[Version], Losses),
+        written: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError> {
         if self.0.swap(true, Ordering::Relaxed) {
-            InStore.commit(commits, durability, written)
+            StoreCommitter.commit(commits, durability, written)
         } else {
             Err(unavailable())
         }
@@ -574,13 +575,13 @@ impl Committer for FailsFirst {
 }
 
 #[test]
-fn what_was_ready_for_a_commit_that_failed_waits_for_no_other() {
+fn members_of_a_failed_commit_join_no_later_commit() {
     let host = with_branch();
     let base = host.store.head();
     let mut both = two_with(&host, [true, true], Arc::new(FailsFirst::default()));
     both[0].commit(None).unwrap();
     assert!(both[1].commit(None).is_err());
-    both[0].commit_is_over().unwrap();
+    both[0].finish_commit().unwrap();
     assert_eq!(host.store.head(), base);
 }
 
@@ -603,7 +604,7 @@ fn a_commit_notes_what_it_merges() {
 }
 
 #[test]
-fn a_host_reads_again_when_the_disk_has_lost_something() {
+fn a_truncation_invalidates_the_page_cache() {
     let world = World::new(1);
     let host = Host::with_database_on(&world);
     let base = host.head("main");
@@ -629,7 +630,7 @@ fn a_host_reads_again_when_the_disk_has_lost_something() {
 
 /// A process that died between writing an entry and making it visible is in nobody's way.
 #[test]
-fn what_a_dead_writer_left_behind_can_be_written_on() {
+fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
     let mut left_behind = 0;
     for seed in 1..=60 {
         let world = World::new(seed);
@@ -664,9 +665,9 @@ impl Committer for Lingers {
         &self,
         commits: &[Commit<'_>],
         durability: Durability,
-        written: &mut dyn FnMut(&[Version], Losses),
+        written: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, ConnectionError> {
-        let committed = InStore.commit(commits, durability, written);
+        let committed = StoreCommitter.commit(commits, durability, written);
         self.0.lock().unwrap().recv().unwrap();
         committed
     }
@@ -690,7 +691,11 @@ fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
             if has_overtaken {
                 change(&mut next, 2);
                 next.commit(None).unwrap();
-                host.store.retain(Retention::Versions(0)).and_then(|()| host.store.gc()).unwrap();
+                host.store
+                    .settings()
+                    .set_retention(Retention::Versions(0))
+                    .and_then(|()| host.store.garbage_collector().collect())
+                    .unwrap();
             }
             tell.send(()).unwrap();
         });

@@ -1,4 +1,4 @@
-//! The capture of one transaction: from dirty pages to a changeset.
+//! Captures the changeset of one transaction from its dirty pages.
 
 use std::sync::Arc;
 
@@ -15,20 +15,21 @@ use crate::page_map::MapDelta;
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::schema_match::{TableMatch, match_changes};
 use crate::segments::Cells;
-use crate::snapshots::{Wanted, diff_all};
+use crate::snapshots::{TableFilter, diff_all};
 use crate::touched::Touched;
 use crate::tracked_schema::{SchemaStep, TrackedSchema, TrackedTable};
-use crate::tracker::{Captured, Step, Tracker, TrackerUpdate, Update, note_chains};
+use crate::tracker::{Captured, Step, Tracker, TrackerUpdate, Update, map_chains};
 use crate::tree_diff::{Segment, TreeDiff, TreeDiffer};
 
-/// Bytes of page 1 before its b-tree page starts.
+/// The size of the database header on page 1.
 const HEADER_LEN: usize = 100;
 
-/// A b-tree before and after, and the table whose rows are in it.
+/// A b-tree's root before and after the transaction, and the result of comparing the two.
 struct Tree {
     old: Option<PageNo>,
     new: Option<PageNo>,
-    /// Rows of the older snapshot alone make no changes: their table was dropped.
+    /// The table whose rows are compared. It is `None` for indexes and for internal or dropped
+    /// tables.
     rows: Option<TrackedTable>,
     tracked: bool,
     diff: TreeDiff,
@@ -39,31 +40,39 @@ struct Capture<'a, 's> {
     tracker: &'a Tracker,
     old: &'a Database<'s>,
     new: &'a Database<'s>,
-    /// The schema of the newer snapshot, where it is known.
+    /// The schema of the new snapshot, if the caller already has it.
     newer: Option<Arc<TrackedSchema>>,
     touched: Touched,
     chains: Chains,
 }
 
 impl Tracker {
-    /// What changed from `old`, the snapshot that the tracker is at, to `new`, which was built on it. `dirty` are the pages whose bytes may
-    /// differ; pages that SQLite freed without writing them need not be among them.
+    /// Returns the changes from `old`, the tracker's current snapshot, to its descendant `new`.
+    /// `dirty` lists the pages whose bytes may differ. It can omit pages that SQLite freed without
+    /// writing them.
+    ///
+    /// # Errors
+    /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
+    /// [`DiffError::OutOfSync`] if `old` does not have the tracker's page count.
     pub fn capture(&self, old: &dyn PageSource, new: &dyn PageSource, dirty: &[PageNo]) -> Result<Captured, DiffError> {
         self.capture_for(old, new, dirty, None, None)
     }
 
-    /// The same without the rows of tables that are not wanted.
-    pub fn capture_wanted(
+    /// Captures like [`Tracker::capture`], but omits the rows of tables that `filter` rejects.
+    ///
+    /// # Errors
+    /// See [`Tracker::capture`].
+    pub fn capture_filtered(
         &self,
         old: &dyn PageSource,
         new: &dyn PageSource,
         dirty: &[PageNo],
-        wanted: Wanted<'_>,
+        filter: TableFilter<'_>,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, Some(wanted), None)
+        self.capture_for(old, new, dirty, Some(filter), None)
     }
 
-    /// The same where the newer snapshot's tracker is known, or that of a part of its tables.
+    /// Captures like [`Tracker::capture`], but takes the new schema from an existing tracker.
     pub(crate) fn capture_as(
         &self,
         old: &dyn PageSource,
@@ -79,14 +88,14 @@ impl Tracker {
         old: &dyn PageSource,
         new: &dyn PageSource,
         dirty: &[PageNo],
-        wanted: Option<Wanted<'_>>,
+        filter: Option<TableFilter<'_>>,
         newer: Option<&Tracker>,
     ) -> Result<Captured, DiffError> {
         if old.page_count() != self.page_count() {
-            return Err(DiffError::OutOfStep { expected: self.page_count(), found: old.page_count() });
+            return Err(DiffError::OutOfSync { expected: self.page_count(), found: old.page_count() });
         }
         let old_db = self.header.map(|header| Database::known(old, header));
-        if wanted.is_none()
+        if filter.is_none()
             && let Some(old_db) = &old_db
             && let Some(captured) = leaves::capture(self, old_db, new, dirty)?
         {
@@ -99,12 +108,12 @@ impl Tracker {
             let touched = Touched::new(&self.map, dirty);
             let chains = Chains { dirty: touched.dirty().collect(), ..Chains::default() };
             let newer = newer.map(|newer| newer.schema.clone());
-            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, chains }.run(wanted);
+            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, chains }.run(filter);
         }
-        if self.is_part {
+        if self.is_partial {
             return Err(DiffError::BeyondPart);
         }
-        // The first transaction of a database, or a VACUUM that gave its pages another shape.
+        // This is the database's first transaction, or a VACUUM has changed the page layout.
         let tracker = Box::new(match newer {
             Some(newer) => newer.clone(),
             None => Tracker::start(new, self.schema.selection)?,
@@ -115,7 +124,7 @@ impl Tracker {
             (old_db.as_ref(), &self.schema.schema),
             (new_db.as_ref(), &newer.schema),
             newer.selection,
-            wanted,
+            filter,
             &mut |table| {
                 changeset.extend(table.changeset);
                 Ok(())
@@ -131,7 +140,7 @@ fn same_geometry(old: &Database<'_>, new: &Database<'_>) -> bool {
         == (new.page_size, new.usable, new.auto_vacuum, new.encoding)
 }
 
-/// The rowids in a changeset of `sqlite_schema` that was written here, of the rows that changed, came or went.
+/// Returns the rowids of the inserted, updated and deleted rows in a changeset of `sqlite_schema`.
 pub fn changed_rows(schema: &[u8]) -> Vec<i64> {
     let rowid = |item| match item {
         Ok(Item::Change(change)) => change.keyed().values().next()??.as_integer(),
@@ -140,7 +149,7 @@ pub fn changed_rows(schema: &[u8]) -> Vec<i64> {
     Reader::new(schema).filter_map(rowid).collect()
 }
 
-/// Whether the part of `sqlite_schema` that lies on page 1 is the same.
+/// Returns true if the part of `sqlite_schema` on page 1 is unchanged.
 fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result<bool, DiffError> {
     let first = PageNo(1);
     if new.source().changed_bytes(first).end <= HEADER_LEN {
@@ -152,7 +161,7 @@ fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result<bool, Diff
 }
 
 impl Capture<'_, '_> {
-    fn run(mut self, mut wanted: Option<Wanted<'_>>) -> Result<Captured, DiffError> {
+    fn run(mut self, mut filter: Option<TableFilter<'_>>) -> Result<Captured, DiffError> {
         let mut unknown = self.unknown_pages();
         self.chains.untouched = unknown.is_empty();
         let (schema, schema_delta, schema_tree) = self.schema_change(&unknown)?;
@@ -165,7 +174,7 @@ impl Capture<'_, '_> {
             None => self.tracker.schema.step(self.new, &changed_rows(&schema)).map_err(DiffError::New)?,
         };
         let mut trees = self.trees(&step.changes)?;
-        let (noted, owners) = self.explain(unknown, &schema_tree, &trees)?;
+        let (old_chains, owners) = self.explain(unknown, &schema_tree, &trees)?;
         if !owners.is_empty() {
             for owner in owners {
                 self.touched.add(&self.tracker.map, owner);
@@ -173,7 +182,7 @@ impl Capture<'_, '_> {
             trees = self.trees(&step.changes)?;
         }
         let schema_chains = self.chains_of([&schema_tree])?;
-        let chains = if noted.is_some() || self.tracker.overflow.is_some() {
+        let chains = if old_chains.is_some() || self.tracker.overflow.is_some() {
             self.chains_of(trees.iter().filter(|tree| tree.tracked).map(|tree| &tree.diff))?
         } else {
             OverflowMap::default()
@@ -182,8 +191,8 @@ impl Capture<'_, '_> {
         let mut changeset = Vec::new();
         for tree in &trees {
             let Some((table, shape)) = &tree.rows else { continue };
-            if let Some(wanted) = &mut wanted
-                && !wanted(table, self.extent(tree, table)?)
+            if let Some(filter) = &mut filter
+                && !filter(table, self.extent(tree, table)?)
             {
                 continue;
             }
@@ -200,7 +209,7 @@ impl Capture<'_, '_> {
             page_count: self.new.page_count(),
             header: *self.new.header(),
             schema: step,
-            noted,
+            old_chains,
             chains,
             schema_chains,
         };
@@ -212,7 +221,7 @@ impl Capture<'_, '_> {
         extent(old, new, &tree.diff, !table.without_rowid)
     }
 
-    /// Dirty pages that were part of no b-tree and may have been overflow pages.
+    /// Returns the dirty pages that belonged to no b-tree and may have been overflow pages.
     fn unknown_pages(&self) -> FxHashSet<PageNo> {
         let may_be_overflow = |page: &PageNo| {
             page.0 > 1
@@ -224,7 +233,7 @@ impl Capture<'_, '_> {
         self.touched.dirty().filter(may_be_overflow).collect()
     }
 
-    /// The changes of `sqlite_schema` itself.
+    /// Compares `sqlite_schema` itself.
     fn schema_change(&mut self, unknown: &FxHashSet<PageNo>) -> Result<(Vec<u8>, MapDelta, TreeDiff), DiffError> {
         let owners: Vec<PageNo> = unknown.iter().filter_map(|&page| self.tracker.schema_chains.owner(page)).collect();
         for &leaf in &owners {
@@ -233,7 +242,7 @@ impl Capture<'_, '_> {
         let mut delta = MapDelta::default();
         let root = Some(PageNo(1));
         let tree = self.differ(false).run(root, root, &mut delta)?;
-        // Every transaction writes the header, so page 1 is always dirty; most leave the rest of it as it is.
+        // Page 1 is always dirty because of its header, but the rest of it rarely changes.
         let page_1 = [Segment { page: PageNo(1), cell: None }];
         if owners.is_empty() && tree.old == page_1 && tree.new == page_1 && same_schema_page(self.old, self.new)? {
             return Ok((Vec::new(), delta, TreeDiff::default()));
@@ -250,18 +259,18 @@ impl Capture<'_, '_> {
         TreeDiffer { map: &self.tracker.map, touched: &self.touched, old: Some(self.old), new: Some(self.new), all }
     }
 
-    /// The trees that the transaction may have changed, compared.
+    /// Compares the b-trees that the transaction may have changed.
     fn trees(&self, changes: &SchemaChanges) -> Result<Vec<Tree>, DiffError> {
         let mut trees = self.plan(changes);
         for tree in &mut trees {
-            // Rows that mean something else now have to be looked at wherever they are.
+            // If a schema change alters how stored rows decode, clean pages must be compared too.
             let all = tree.rows.as_ref().is_some_and(|(_, shape)| tree.old.is_some() && !shape.raw_comparable);
             tree.diff = self.differ(all).run(tree.old, tree.new, &mut tree.delta)?;
         }
         Ok(trees)
     }
 
-    /// The trees with dirty pages, and those whose rows of the schema changed.
+    /// Lists the b-trees that have dirty pages or whose `sqlite_schema` rows changed.
     fn plan(&self, changes: &SchemaChanges) -> Vec<Tree> {
         let older = &self.tracker.schema;
         let tree = |old, new, rows: Option<TrackedTable>, tracked| Tree {
@@ -306,13 +315,13 @@ impl Capture<'_, '_> {
             trees.push(tree(Some(*root), new, None, false));
         }
         trees.extend(new_roots.into_iter().map(|root| tree(None, Some(root), None, false)));
-        // The order of the schema, whatever the roots.
+        // The changeset lists tables in schema order.
         trees.sort_by_key(|tree| tree.rows.as_ref().map(|(table, _)| table.schema_rowid));
         trees
     }
 
-    /// Finds the b-tree pages that hold a row whose overflow chain changed though the page didn't. Returns the chains of
-    /// all tables of the older snapshot too, if they had to be noted.
+    /// Finds the clean b-tree pages that own a dirty overflow page. Also returns the overflow map
+    /// of the old snapshot, if it had to be built for this.
     fn explain(
         &mut self,
         mut unknown: FxHashSet<PageNo>,
@@ -335,25 +344,25 @@ impl Capture<'_, '_> {
             chains.explain_by_cells(self.new, &diff.new, false, &mut unknown).map_err(DiffError::New)?;
         }
         self.chains.unexplained = unexplained;
-        let mut noted = None;
+        let mut old_chains = None;
         let mut owners = Vec::new();
         for page in unknown {
             if self.old.header().auto_vacuum {
                 owners.extend(owner_by_ptrmap(self.old, page).map_err(DiffError::Old)?);
                 continue;
             }
-            if self.tracker.is_part {
+            if self.tracker.is_partial {
                 return Err(DiffError::BeyondPart);
             }
-            if self.tracker.overflow.is_none() && noted.is_none() {
-                noted = Some(note_chains(self.old, self.tracker.schema.roots()).map_err(DiffError::Old)?);
+            if self.tracker.overflow.is_none() && old_chains.is_none() {
+                old_chains = Some(map_chains(self.old, self.tracker.schema.roots()).map_err(DiffError::Old)?);
             }
-            owners.extend(noted.as_ref().or(self.tracker.overflow.as_ref()).and_then(|map| map.owner(page)));
+            owners.extend(old_chains.as_ref().or(self.tracker.overflow.as_ref()).and_then(|map| map.owner(page)));
         }
-        Ok((noted, owners))
+        Ok((old_chains, owners))
     }
 
-    /// The chains of the cells that a transaction may have written.
+    /// Maps the overflow chains of the cells that the transaction may have written.
     fn chains_of<'t>(&self, diffs: impl IntoIterator<Item = &'t TreeDiff>) -> Result<OverflowMap, DiffError> {
         let mut chains = OverflowMap::default();
         for diff in diffs {

@@ -1,14 +1,14 @@
-//! Turns stored records into the records of a changeset, without values in between.
+//! Transcodes SQLite records directly into changeset records.
 
 use maniac_base::{Value, write_varint};
 use maniac_changeset::push_value;
 use maniac_sqlite_format::{Encoding, FieldReader, FieldSource, RowLayout, Serial, utf16_to_utf8};
 
-/// Reads the rows of one table of one snapshot, in the columns that the changeset has.
+/// Encodes the rows of one table in one snapshot, using the changeset's columns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowEncoder<'a> {
     layout: &'a RowLayout,
-    /// The rowid comes first, as the key.
+    /// The rowid is prepended as the key column.
     rowid_first: bool,
 }
 
@@ -29,7 +29,7 @@ impl<'a> RowEncoder<'a> {
                 FieldSource::Rowid => push_value(out, &Value::Integer(rowid)),
                 FieldSource::Field { index, real, default } => {
                     if *index < next {
-                        // Only the key of a WITHOUT ROWID table is stored out of its columns' order.
+                        // Only the key of a WITHOUT ROWID table is stored out of column order.
                         fields = FieldReader::new(payload)?;
                         next = 0;
                     }

@@ -1,8 +1,9 @@
-//! Why two snapshots could not be compared.
+//! The error type of this crate.
 
 use maniac_base::{Kind, PageError, PageErrorKind};
 use maniac_sqlite_format::FormatError;
 
+/// The reason why two snapshots could not be compared.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DiffError {
     /// The older snapshot can't be read.
@@ -13,42 +14,48 @@ pub enum DiffError {
     #[error("after the change: {0}")]
     New(FormatError),
 
-    /// The tracker is not at the snapshot that it was given as the older one.
+    /// The old snapshot is not the tracker's current snapshot.
     #[error("the older snapshot has {found} pages, not {expected}")]
-    OutOfStep { expected: u32, found: u32 },
+    OutOfSync {
+        /// The tracker's page count.
+        expected: u32,
+        /// The snapshot's page count.
+        found: u32,
+    },
 
-    /// The tracker knows a part of the older snapshot, and that is not enough.
-    #[error("more has changed than the part that was to be compared")]
+    /// The comparison needs more than the tables that a partial tracker covers.
+    #[error("the snapshots differ outside the tables selected for comparison")]
     BeyondPart,
 }
 
 impl DiffError {
+    /// Returns the error's category.
     pub fn kind(&self) -> Kind {
         match self {
             DiffError::Old(error) | DiffError::New(error) => error.kind(),
-            DiffError::OutOfStep { .. } | DiffError::BeyondPart => Kind::Internal,
+            DiffError::OutOfSync { .. } | DiffError::BeyondPart => Kind::Internal,
         }
     }
 
-    /// Whether what SQLite has stored makes no sense here, as after a `PRAGMA writable_schema`; not because a page could not
-    /// be had.
-    pub fn is_about_content(&self) -> bool {
+    /// Returns true if the database content is invalid, for example after misuse of `PRAGMA
+    /// writable_schema`, and false if a page could not be fetched.
+    pub fn is_invalid_content(&self) -> bool {
         match self {
-            DiffError::Old(error) | DiffError::New(error) => is_about_content(error),
-            DiffError::OutOfStep { .. } | DiffError::BeyondPart => false,
+            DiffError::Old(error) | DiffError::New(error) => is_invalid_content(error),
+            DiffError::OutOfSync { .. } | DiffError::BeyondPart => false,
         }
     }
 
-    /// What is wrong, without saying in which of the two.
+    /// Returns the message without the prefix that names the snapshot.
     pub fn reason(&self) -> String {
         match self {
             DiffError::Old(error) | DiffError::New(error) => error.to_string(),
-            DiffError::OutOfStep { .. } | DiffError::BeyondPart => self.to_string(),
+            DiffError::OutOfSync { .. } | DiffError::BeyondPart => self.to_string(),
         }
     }
 }
 
-pub(crate) fn is_about_content(error: &FormatError) -> bool {
+pub(crate) fn is_invalid_content(error: &FormatError) -> bool {
     match error {
         FormatError::Page(PageError { kind, .. }) => *kind == PageErrorKind::OutOfRange,
         FormatError::Malformed { .. } | FormatError::Schema { .. } => true,

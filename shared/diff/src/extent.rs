@@ -1,8 +1,8 @@
-//! About how much of a table's rows a transaction changed, from a sample of the pages that may differ: enough to tell whether
-//! it is worth comparing them all.
+//! Estimates the size of a table's changes by sampling, so that a caller can decide whether a full
+//! comparison is worthwhile.
 //!
-//! Rows are looked up by their rowids on the other side, so that a row which only moved to another page counts as the same.
-//! Rows of a WITHOUT ROWID table are looked for on the page of the same number.
+//! A sampled row is looked up by rowid in the other snapshot, so a row that only moved counts as
+//! unchanged. A row of a WITHOUT ROWID table is only looked for on the same page.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, Database, FormatError};
@@ -11,76 +11,78 @@ use rustc_hash::FxHashSet;
 use crate::DiffError;
 use crate::tree_diff::{Segment, TreeDiff};
 
-/// About how many rows of a table changed, and how many bytes their records have before and after.
+/// The estimated size of the changes to one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
+    /// The number of changed rows.
     pub rows: u64,
+    /// The total size of their old and new records.
     pub bytes: u64,
 }
 
-/// What a sample has of each side: so many segments, and so many rows of each.
+/// The sample size: segments per snapshot, and cells per segment.
 const SEGMENTS: usize = 64;
 const CELLS: usize = 8;
 
-/// A b-tree on one side, for those who look for rows of the other.
+/// A b-tree in one of the two snapshots.
 #[derive(Clone, Copy)]
 pub(crate) struct Side<'a, 's> {
     pub db: Option<&'a Database<'s>>,
     pub root: Option<PageNo>,
 }
 
-/// What was seen of one side's rows.
+/// Statistics of the sample from one snapshot.
 #[derive(Clone, Copy, Default)]
-struct Seen {
+struct Sample {
     segments: u64,
     rows: u64,
-    looked_at: u64,
-    /// Of those that were looked at, on the other side not at all, or not so.
+    sampled: u64,
+    /// The number of sampled rows that are absent from the other snapshot.
     missing: u64,
     differing: u64,
     bytes: u64,
 }
 
-impl Seen {
-    /// So many of the rows in `segments`, as `share` is of those looked at.
-    fn of(self, segments: usize, share: u64) -> u64 {
+impl Sample {
+    /// Scales a count of sampled rows up to all rows in `segments` segments.
+    fn extrapolate(self, segments: usize, share: u64) -> u64 {
         let scaled = u128::from(self.rows) * segments as u128 * u128::from(share);
-        u64::try_from(scaled / u128::from((self.segments * self.looked_at).max(1))).unwrap_or(u64::MAX)
+        u64::try_from(scaled / u128::from((self.segments * self.sampled).max(1))).unwrap_or(u64::MAX)
     }
 
     fn row_bytes(self) -> u64 {
-        self.bytes / self.looked_at.max(1)
+        self.bytes / self.sampled.max(1)
     }
 }
 
-/// How much of a tree's rows differs. `by_rowid`: it is a tree of rowids.
+/// Estimates the changes to a b-tree. `by_rowid` is false for a WITHOUT ROWID table.
 pub(crate) fn extent(
     old: Side<'_, '_>,
     new: Side<'_, '_>,
     diff: &TreeDiff,
     by_rowid: bool,
 ) -> Result<Extent, DiffError> {
-    let before = look(old, new, (&diff.old, &diff.new), by_rowid).map_err(DiffError::Old)?;
-    let after = look(new, old, (&diff.new, &diff.old), by_rowid).map_err(DiffError::New)?;
-    let gone = before.of(diff.old.len(), before.missing);
-    let come = after.of(diff.new.len(), after.missing);
+    let before = take_sample(old, new, (&diff.old, &diff.new), by_rowid).map_err(DiffError::Old)?;
+    let after = take_sample(new, old, (&diff.new, &diff.old), by_rowid).map_err(DiffError::New)?;
+    let deleted = before.extrapolate(diff.old.len(), before.missing);
+    let inserted = after.extrapolate(diff.new.len(), after.missing);
     let rows = match by_rowid {
-        true => gone + come + after.of(diff.new.len(), after.differing),
-        // An update is one row that is gone and one that came.
-        false => gone.max(come),
+        true => deleted + inserted + after.extrapolate(diff.new.len(), after.differing),
+        // An update appears as one deleted and one inserted row.
+        false => deleted.max(inserted),
     };
     Ok(Extent { rows, bytes: rows * (before.row_bytes() + after.row_bytes()) })
 }
 
-fn look(
+fn take_sample(
     side: Side<'_, '_>,
     other: Side<'_, '_>,
     (segments, others): (&[Segment], &[Segment]),
     by_rowid: bool,
-) -> Result<Seen, FormatError> {
-    let mut seen = Seen::default();
-    let Some(db) = side.db else { return Ok(seen) };
-    // A page that left the tree may still have its bytes.
+) -> Result<Sample, FormatError> {
+    let mut sample = Sample::default();
+    let Some(db) = side.db else { return Ok(sample) };
+    // A freed page may keep its content, so only pages of the other tree are searched.
     let pages: FxHashSet<PageNo> = others.iter().filter(|_| !by_rowid).map(|segment| segment.page).collect();
     let count = segments.len().min(SEGMENTS);
     for n in 0..count {
@@ -90,35 +92,35 @@ fn look(
             Some(cell) => cell..(cell + 1).min(page.cell_count()),
             None => 0..page.cell_count(),
         };
-        seen.segments += 1;
-        seen.rows += cells.len() as u64;
+        sample.segments += 1;
+        sample.rows += cells.len() as u64;
         let known = pages.get(&segment.page).map(|page| records_of(other, *page)).unwrap_or_default();
         for cell in cells.clone().step_by(cells.len().div_ceil(CELLS).max(1)) {
             let cell = page.cell(cell)?;
-            seen.looked_at += 1;
-            seen.bytes += cell.len as u64;
+            sample.sampled += 1;
+            sample.bytes += cell.len as u64;
             match by_rowid {
                 true => match find(other, &cell)? {
-                    None => seen.missing += 1,
-                    Some(same) => seen.differing += u64::from(!same),
+                    None => sample.missing += 1,
+                    Some(same) => sample.differing += u64::from(!same),
                 },
-                false => seen.missing += u64::from(!known.contains(cell.local)),
+                false => sample.missing += u64::from(!known.contains(cell.local)),
             }
         }
     }
-    Ok(seen)
+    Ok(sample)
 }
 
-/// Whether the other side has the row as it is here; nothing if it has none of the rowid. Of a row that goes on elsewhere
-/// nobody knows without reading that.
+/// Returns whether the other snapshot has an identical row, or `None` if it lacks the rowid. Rows
+/// with overflow pages count as different, to avoid reading those pages.
 fn find(other: Side<'_, '_>, cell: &Cell<'_>) -> Result<Option<bool>, FormatError> {
     let (Some(db), Some(root)) = (other.db, other.root) else { return Ok(None) };
-    let Some((page, place)) = db.seek(root, cell.rowid)? else { return Ok(None) };
-    let found = page.cell(place)?;
+    let Some((page, index)) = db.seek(root, cell.rowid)? else { return Ok(None) };
+    let found = page.cell(index)?;
     Ok(Some(cell.overflow.is_none() && found.overflow.is_none() && found.local == cell.local))
 }
 
-/// The records on a page of the other side.
+/// Returns the local payloads on a page of the other snapshot.
 fn records_of(other: Side<'_, '_>, page: PageNo) -> FxHashSet<Vec<u8>> {
     let page = other.db.and_then(|db| db.tree_page(page, page, 0).ok());
     let cells = |page: maniac_sqlite_format::TreePage<'_>| {

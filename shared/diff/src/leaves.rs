@@ -1,8 +1,7 @@
-//! The transaction that most are: rows on some leaves changed, and every page kept its place.
+//! The fast path of capture, for transactions that only modify existing leaf pages.
 //!
-//! A leaf whose parent isn't dirty, and that is a leaf still, hangs where it hung. If that holds of every dirty page, and
-//! page 1 says the same of the schema, then no tree changed its shape, no page of an overflow chain was written, and the
-//! rows of those leaves are all there is to compare.
+//! If every dirty page was a leaf and still is one, and page 1 differs only in its counters, then
+//! no b-tree changed shape and no overflow page was written. Only those leaves need comparing.
 
 use std::ops::Range;
 
@@ -22,14 +21,14 @@ struct Leaf<'t, 's> {
     after: TreePage<'s>,
 }
 
-/// What changed, if the transaction is one of those; nothing if it has to be looked at more closely.
+/// Returns the changes, or `None` if the transaction needs the general path.
 pub(crate) fn capture(
     tracker: &Tracker,
     old: &Database<'_>,
     new: &dyn PageSource,
     dirty: &[PageNo],
 ) -> Result<Option<Captured>, DiffError> {
-    // Where chains are kept track of, those of the rows have to be noted.
+    // Only the general path maintains the overflow map.
     if old.page_count() != new.page_count() || tracker.overflow.is_some() {
         return Ok(None);
     }
@@ -42,9 +41,9 @@ pub(crate) fn capture(
     let mut changeset = Vec::new();
     if let [page] = *pages {
         match leaf(tracker, old, new, page) {
-            Found::Leaf(leaf) => compare(&[leaf], old, new, &mut changeset)?,
-            Found::Nothing => {}
-            Found::Else => return Ok(None),
+            DirtyPage::Leaf(leaf) => compare(&[leaf], old, new, &mut changeset)?,
+            DirtyPage::Untracked => {}
+            DirtyPage::Unsupported => return Ok(None),
         }
     } else {
         let Some(leaves) = leaves(tracker, old, new, pages)? else { return Ok(None) };
@@ -55,10 +54,10 @@ pub(crate) fn capture(
     Ok(Some(Captured { changeset, schema: Vec::new(), update: TrackerUpdate(Update::InPlace) }))
 }
 
-/// The counters in the header that every transaction writes, and no row or page depends on.
+/// The header fields that every transaction updates and that affect no row or page.
 const COUNTERS: [Range<usize>; 2] = [24..28, 92..100];
 
-/// Whether page 1 differs in nothing but its counters.
+/// Returns true if page 1 differs only in its counters.
 fn same_first_page(old: &Database<'_>, new: &dyn PageSource) -> Result<bool, DiffError> {
     let first = PageNo(1);
     let [change_counter, version_valid_for] = COUNTERS;
@@ -71,32 +70,32 @@ fn same_first_page(old: &Database<'_>, new: &dyn PageSource) -> Result<bool, Dif
         && (end <= version_valid_for.end || before[version_valid_for.end..end] == after[version_valid_for.end..end]))
 }
 
-/// What a dirty page is.
-enum Found<'t, 's> {
+/// The classification of a dirty page.
+enum DirtyPage<'t, 's> {
     Leaf(Leaf<'t, 's>),
-    /// Part of an index, or of a table whose rows nobody asks for.
-    Nothing,
-    /// Not a leaf that kept its place.
-    Else,
+    /// A leaf of an index or of an untracked table.
+    Untracked,
+    /// A page that the fast path cannot handle.
+    Unsupported,
 }
 
-fn leaf<'t, 's>(tracker: &'t Tracker, old: &Database<'s>, new: &Database<'s>, page: PageNo) -> Found<'t, 's> {
-    let Some(root) = tracker.map.root_of(page).filter(|root| root.0 != 1) else { return Found::Else };
-    // Whatever is malformed is for the general way to name.
+fn leaf<'t, 's>(tracker: &'t Tracker, old: &Database<'s>, new: &Database<'s>, page: PageNo) -> DirtyPage<'t, 's> {
+    let Some(root) = tracker.map.root_of(page).filter(|root| root.0 != 1) else { return DirtyPage::Unsupported };
+    // The general path reports malformed pages.
     let (Ok(before), Ok(after)) = (old.tree_page(page, page, 0), new.tree_page(page, page, 0)) else {
-        return Found::Else;
+        return DirtyPage::Unsupported;
     };
     if !before.kind().is_leaf() || before.kind() != after.kind() {
-        return Found::Else;
+        return DirtyPage::Unsupported;
     }
     match tracker.schema.by_root.get(&root) {
-        Some(table) => Found::Leaf(Leaf { table, before, after }),
-        None => Found::Nothing,
+        Some(table) => DirtyPage::Leaf(Leaf { table, before, after }),
+        None => DirtyPage::Untracked,
     }
 }
 
-/// The dirty leaves of tables whose rows are tracked, if every dirty page is a leaf that kept its place. In the order of
-/// the schema, and of the rows, whatever the pages.
+/// Returns the dirty leaves of tracked tables in schema and rowid order, or `None` if the fast path
+/// does not apply.
 fn leaves<'t, 's>(
     tracker: &'t Tracker,
     old: &Database<'s>,
@@ -106,16 +105,16 @@ fn leaves<'t, 's>(
     let mut leaves: Vec<Leaf<'t, 's>> = Vec::new();
     for &page in pages {
         match leaf(tracker, old, new, page) {
-            Found::Leaf(leaf) => {
+            DirtyPage::Leaf(leaf) => {
                 let same_table = |other: &Leaf<'_, '_>| other.table.0.root == leaf.table.0.root;
                 if !leaf.before.kind().is_table() && leaves.iter().any(same_table) {
-                    // Their order is that of their keys.
+                    // Sorting the leaves of a WITHOUT ROWID table would require comparing keys.
                     return Ok(None);
                 }
                 leaves.push(leaf);
             }
-            Found::Nothing => {}
-            Found::Else => return Ok(None),
+            DirtyPage::Untracked => {}
+            DirtyPage::Unsupported => return Ok(None),
         }
     }
     let first_rowid = |leaf: &Leaf<'_, '_>| -> Result<i64, FormatError> {
@@ -128,7 +127,7 @@ fn leaves<'t, 's>(
     Ok(Some(leaves))
 }
 
-/// Appends what changed on leaves of one table.
+/// Appends the changes on the leaves of one table.
 fn compare(
     leaves: &[Leaf<'_, '_>],
     old: &Database<'_>,

@@ -1,4 +1,4 @@
-//! What changed between two snapshots of a database, row by row.
+//! Computes the row-level difference between two snapshots of a database.
 //!
 //! ```text
 //! dirty pages ─┐
@@ -8,8 +8,11 @@
 //!                chains differ                   columns of the new table
 //! ```
 //!
-//! One primitive serves the capture of a commit (dirty pages known, cost proportional to them), the difference of any
-//! two versions or branches, and a consumer that fell behind. It needs nothing but pages: no hooks, no triggers, no SQL.
+//! The same algorithm captures a commit, compares any two versions or branches, and lets a lagging
+//! consumer catch up. If the dirty pages are known, its cost is proportional to their number. It
+//! reads only pages and needs no hooks, triggers or SQL.
+
+#![warn(missing_docs)]
 
 mod capture;
 mod encode;
@@ -33,7 +36,7 @@ mod trim;
 pub use capture::changed_rows;
 pub use error::DiffError;
 pub use extent::Extent;
-pub use readable::{Readable, Trees, Unsound};
+pub use readable::{Readable, Trees, UnreadableTable};
 pub use schema_match::{TableMatch, match_changed, match_tables};
-pub use snapshots::{TableDiff, Wanted, diff, table_changes, whole_table, whole_tables};
+pub use snapshots::{TableDiff, TableFilter, diff, table_changes, whole_table, whole_tables};
 pub use tracker::{Captured, Tracker, TrackerUpdate};

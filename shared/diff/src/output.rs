@@ -1,25 +1,25 @@
-//! Collects the changes of one table: pairs old and new rows by their key and writes the table's part of a changeset.
+//! Builds one table's part of a changeset, pairing old and new rows by key.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 
 use maniac_changeset::{Op, Record, TableHeader, Writer};
 
-/// Where a row lies in the buffer that it was written to, with the two bytes in front of its record.
+/// The byte range of a change in its buffer, including the operation and indirect bytes.
 type Span = std::ops::Range<usize>;
 
 const PREFIX: usize = 2;
 
-/// Bytes set aside for inserts at once: a row or two.
-const ROOM: usize = 512;
+/// The initial size of the insert buffer in bytes, enough for a row or two.
+const INITIAL_CAPACITY: usize = 512;
 
-/// Rows are written to the buffers as deletes and inserts right away. Only if a table has both does anything need to be
-/// paired, so that a bulk insert is copied once and costs no memory beyond its own changeset.
+/// Buffers the changes of one table. Rows are first written as deletes and inserts, and are paired
+/// only if there are both. A bulk insert is therefore copied only once.
 pub(crate) struct Output<'a> {
     name: Cow<'a, str>,
     key: Cow<'a, [u8]>,
     deletes: Vec<u8>,
-    /// Starts with the table's header, so that a table with nothing but inserts is complete as it is.
+    /// Starts with the table header, so that it is a complete changeset if there are only inserts.
     inserts: Vec<u8>,
     header_len: usize,
     updates: Writer,
@@ -29,7 +29,7 @@ pub(crate) struct Output<'a> {
 
 impl<'a> Output<'a> {
     pub fn new(name: Cow<'a, str>, key: Cow<'a, [u8]>) -> Output<'a> {
-        let mut inserts = Vec::with_capacity(ROOM);
+        let mut inserts = Vec::with_capacity(INITIAL_CAPACITY);
         TableHeader { name: &name, key: &key }.write(&mut inserts);
         Output {
             name,
@@ -43,7 +43,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// The buffer that rows of one side go to, ready for a record.
+    /// Starts a change. Returns the buffer to append its record to, and the change's offset.
     pub fn start(&mut self, op: Op) -> (&mut Vec<u8>, usize) {
         let buffer = if op == Op::Delete { &mut self.deletes } else { &mut self.inserts };
         let start = buffer.len();
@@ -51,15 +51,16 @@ impl<'a> Output<'a> {
         (buffer, start)
     }
 
-    /// Takes back the row that was begun at `start` and returns its record.
-    pub fn take_back(&mut self, op: Op, start: usize) -> Vec<u8> {
+    /// Removes the change that begins at `start` and returns its record.
+    pub fn pop(&mut self, op: Op, start: usize) -> Vec<u8> {
         let buffer = if op == Op::Delete { &mut self.deletes } else { &mut self.inserts };
         let record = buffer[start + PREFIX..].to_vec();
         buffer.truncate(start);
         record
     }
 
-    /// The row begun at `start` is complete. `paired` if no row of the other side can have the same key.
+    /// Completes the change that begins at `start`. `paired` means that no row of the other
+    /// snapshot can have the same key.
     pub fn end(&mut self, op: Op, start: usize, paired: bool) {
         let (buffer, unpaired) = match op {
             Op::Delete => (&self.deletes, &mut self.unpaired_old),
@@ -70,7 +71,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// A row before and after, in whole records.
+    /// Adds an update, given the complete old and new records.
     pub fn update(&mut self, old: &[u8], new: &[u8]) {
         let header = TableHeader { name: &self.name, key: &self.key };
         let (Ok(old), Ok(new)) = (Record::parse(old, self.key.len()), Record::parse(new, self.key.len())) else {
@@ -80,8 +81,8 @@ impl<'a> Output<'a> {
         self.updates.update(&header, old, new);
     }
 
-    /// Pairs what is left and appends the table to a changeset, if anything changed: deletes first, then updates, then
-    /// inserts, so that a row may take a unique value that another one gave up.
+    /// Pairs the remaining rows and appends the table's changes, if any. Deletes come first, then
+    /// updates, then inserts, so that a row can take a unique value that another row has released.
     pub fn finish(mut self, changeset: &mut Vec<u8>) {
         self.pair();
         let updates = self.updates.take();
@@ -113,9 +114,9 @@ impl<'a> Output<'a> {
                 Some(old) => self.update(&old_rows[old.start + PREFIX..old.end], &row[PREFIX..]),
             }
         }
-        let mut gone: Vec<Span> = by_key.into_values().collect();
-        gone.sort_unstable_by_key(|span| span.start);
-        self.deletes = gone.into_iter().flat_map(|span| &old_rows[span]).copied().collect();
+        let mut deleted: Vec<Span> = by_key.into_values().collect();
+        deleted.sort_unstable_by_key(|span| span.start);
+        self.deletes = deleted.into_iter().flat_map(|span| &old_rows[span]).copied().collect();
         self.inserts = inserts;
     }
 

@@ -1,15 +1,16 @@
-//! Overflow pages that changed under leaves that didn't.
+//! Detects rows whose overflow pages changed while their leaf did not.
 //!
-//! SQLite overwrites a row of the same size in place. If only its tail differs, the leaf isn't written: a commit may
-//! dirty page 1 and one overflow page and nothing else. So every dirty page that belonged to no b-tree before has to be
-//! explained. In the newer snapshot it can be
+//! SQLite overwrites a row of the same size in place. If only the row's tail differs, the leaf
+//! stays clean. Every dirty page that belonged to no b-tree must therefore be accounted for. In the
+//! new snapshot it is one of these:
 //!
-//! - part of a b-tree, beyond the old end, a pointer map: nothing to do;
-//! - in the chain of a cell on a dirty page, or on the freelist: it is looked at anyway, or holds nothing;
-//! - in the chain of a cell whose page is not dirty: that page has to be looked at as if it were.
+//! - A b-tree page, a pointer map, a free page or a page past the old end: nothing to do.
+//! - An overflow page of a cell on a dirty page: that cell is compared anyway.
+//! - An overflow page of a cell on a clean page: the clean page must be treated as dirty.
 //!
-//! The last case needs to know whose page it is. An auto-vacuum database says so in its pointer maps. Otherwise the
-//! chains of all tables are noted once, when the first such page shows up, and kept up to date from then on.
+//! The last case requires finding the owner. An auto-vacuum database records it in its pointer
+//! maps. Otherwise all tables are scanned when the case first occurs, and the resulting
+//! `OverflowMap` is maintained from then on.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, Database, FormatError, PtrmapKind, chain};
@@ -18,8 +19,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::segments::Cells;
 use crate::tree_diff::Segment;
 
-/// The overflow chains of a database's tables. Entries of chains that are gone may linger, so what it says is a hint: the
-/// cell itself tells whether a page is in its chain.
+/// Maps overflow pages to the b-tree pages that own them. Entries of freed chains are not removed,
+/// so a result is only a hint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OverflowMap {
     /// A page of a chain -> the chain's first page.
@@ -47,7 +48,7 @@ impl OverflowMap {
         self.owners.extend(newer.owners);
     }
 
-    /// Whether everything that `exact` says is here too.
+    /// Returns true if this map contains every entry of `exact`.
     pub fn covers(&self, exact: &OverflowMap) -> bool {
         exact.heads.iter().all(|(page, head)| self.heads.get(page) == Some(head))
             && exact.owners.iter().all(|(head, owner)| self.owners.get(head) == Some(owner))
@@ -62,12 +63,12 @@ pub(crate) struct Chains {
     pub dirty: FxHashSet<PageNo>,
     /// Dirty pages that may be in the chain of a cell whose first overflow page isn't dirty.
     pub unexplained: FxHashSet<PageNo>,
-    /// No page that may have been in a chain is dirty: every cell that stayed kept its chain.
+    /// No possible overflow page is dirty, so an unchanged cell implies an unchanged row.
     pub untouched: bool,
 }
 
 impl Chains {
-    /// Whether the chain of a cell that is otherwise the same in both snapshots may hold a dirty page.
+    /// Returns true if the overflow chain of an unchanged cell may contain a dirty page.
     pub fn may_differ(&self, db: &Database<'_>, cell: &Cell<'_>) -> Result<bool, FormatError> {
         let Some(head) = cell.overflow else { return Ok(false) };
         if self.all || self.dirty.contains(&head) {
@@ -79,7 +80,8 @@ impl Chains {
         Ok(chain(db, cell)?.iter().any(|page| self.unexplained.contains(page)))
     }
 
-    /// Strikes off the pages in chains that start with a dirty page (`rewritten`), or in the others.
+    /// Removes from `left` the overflow pages of the cells in `segments`. Only chains whose first
+    /// page is dirty are followed if `rewritten` is true, and only the others if it is false.
     pub fn explain_by_cells(
         &self,
         db: &Database<'_>,
@@ -101,7 +103,8 @@ impl Chains {
     }
 }
 
-/// Strikes off the pages of the freelist. It is a chain of trunk pages: the next trunk, a count, that many free pages.
+/// Removes the freelist's pages from `left`. Each trunk page holds the number of the next trunk, a
+/// count, and that many page numbers.
 pub(crate) fn explain_by_freelist(db: &Database<'_>, left: &mut FxHashSet<PageNo>) -> Result<(), FormatError> {
     let header = db.header();
     let mut next = PageNo(header.freelist_trunk);
@@ -128,7 +131,7 @@ pub(crate) fn explain_by_freelist(db: &Database<'_>, left: &mut FxHashSet<PageNo
     Ok(())
 }
 
-/// The b-tree page whose cell has an overflow page in its chain, as the pointer maps of an auto-vacuum database say.
+/// Follows the pointer maps to the b-tree page that owns an overflow page.
 pub(crate) fn owner_by_ptrmap(db: &Database<'_>, page: PageNo) -> Result<Option<PageNo>, FormatError> {
     let mut page = page;
     for _ in 0..db.page_count() {
@@ -143,5 +146,5 @@ pub(crate) fn owner_by_ptrmap(db: &Database<'_>, page: PageNo) -> Result<Option<
             _ => return Ok(None),
         }
     }
-    Err(FormatError::malformed(page, 0, "the pointer maps go round in a circle"))
+    Err(FormatError::malformed(page, 0, "the pointer maps contain a cycle"))
 }

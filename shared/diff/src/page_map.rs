@@ -1,16 +1,16 @@
-//! Which page of a b-tree refers to which: enough to tell what tree any page belongs to.
+//! Maps each b-tree page to its parent, and thereby to its b-tree.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Database, FormatError, tree_pages};
 
-/// Not part of a b-tree: overflow, freelist, pointer map.
+/// Marks a page outside all b-trees: an overflow, free or pointer map page.
 const NONE: u32 = 0;
-/// The root of a b-tree, which no page refers to.
+/// Marks a root page.
 const ROOT: u32 = u32::MAX;
-/// More levels than a b-tree can have.
+/// SQLite's limit on the depth of a b-tree.
 const MAX_DEPTH: usize = 20;
 
-/// Four bytes a page: its parent.
+/// The parent of each page, indexed by page number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageMap {
     parents: Vec<u32>,
@@ -22,16 +22,16 @@ pub(crate) enum Parent {
     Page(PageNo),
 }
 
-/// What a transaction did to the map.
+/// The changes that a transaction makes to a `PageMap`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MapDelta {
-    /// Pages that left their tree. A page may at the same time be set as part of another.
+    /// Pages that left their b-tree. They are removed before `set` is applied.
     pub removed: Vec<PageNo>,
     pub set: Vec<(PageNo, Parent)>,
 }
 
 impl PageMap {
-    /// The pages of all trees with these roots, by reading interior pages only.
+    /// Maps the b-trees with the given roots by reading their interior pages.
     pub fn build(db: &Database<'_>, roots: impl Iterator<Item = PageNo>) -> Result<PageMap, FormatError> {
         let mut map = PageMap::empty(db);
         for root in roots {
@@ -44,22 +44,23 @@ impl PageMap {
         PageMap { parents: vec![NONE; db.page_count() as usize + 1] }
     }
 
-    /// Adds the pages of a tree. Fails half way where it can't be read, and where it meets another tree, whose root is told.
+    /// Adds the pages of a b-tree. After an error the map contains some of them. If the tree
+    /// overlaps another one, the error includes that tree's root.
     pub fn add(&mut self, db: &Database<'_>, root: PageNo) -> Result<(), (FormatError, Option<PageNo>)> {
-        let mut meets = None;
+        let mut overlaps = None;
         let added = tree_pages(db, root, |page, parent| {
-            // A root comes from `sqlite_schema`, which may say anything.
+            // Root page numbers come from `sqlite_schema` and cannot be trusted.
             let beyond = || FormatError::malformed(parent, 0, "a tree's page lies beyond the end of the database");
             let other = self.root_of(page);
             let slot = self.parents.get_mut(page.0 as usize).ok_or_else(beyond)?;
             if *slot != NONE {
-                meets = other.filter(|other| *other != root);
+                overlaps = other.filter(|other| *other != root);
                 return Err(FormatError::malformed(parent, 0, "two pages refer to the same page"));
             }
             *slot = if page == root { ROOT } else { parent.0 };
             Ok(())
         });
-        added.map_err(|error| (error, meets))
+        added.map_err(|error| (error, overlaps))
     }
 
     pub fn page_count(&self) -> u32 {
@@ -74,7 +75,7 @@ impl PageMap {
         }
     }
 
-    /// The root of the tree that a page belongs to.
+    /// Returns the root of the b-tree that contains `page`.
     pub fn root_of(&self, page: PageNo) -> Option<PageNo> {
         let mut page = page;
         for _ in 0..MAX_DEPTH {

@@ -1,47 +1,49 @@
-//! What can be told of a snapshot of which a part makes no sense.
+//! Compares the readable tables of a partly corrupt snapshot.
 //!
-//! `PRAGMA writable_schema` lets anybody write nonsense into `sqlite_schema`, and a file that was imported may be
-//! damaged. A table is sound if its row of `sqlite_schema` is understood, no other b-tree has pages of its own, and its
-//! interior pages can be read. The others are left out here, each with the reason, as if they were not there.
+//! `PRAGMA writable_schema` allows invalid rows in `sqlite_schema`, and an imported file may be
+//! corrupt. A table is readable if its definition can be parsed, it shares no page with another
+//! b-tree, and its interior pages are valid. Other tables are excluded, each with a reason.
 
 use std::sync::Arc;
 
 use maniac_base::{PageNo, PageSource};
 use maniac_sqlite_format::{
-    Database, FormatError, RecordFields, Schema, Selection, Table, TreeWalk, UnsoundRow, full_payload,
+    Database, FormatError, InvalidSchemaRow, RecordFields, Schema, Selection, Table, TreeWalk, full_payload,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::DiffError;
-use crate::error::is_about_content;
+use crate::error::is_invalid_content;
 use crate::overflow::OverflowMap;
 use crate::page_map::PageMap;
 use crate::schema_match::match_tables;
 use crate::snapshots::{rows_of_pair, schema_rows};
 use crate::tracked_schema::{TrackedSchema, check_root};
-use crate::tracker::{Tracker, note_chains};
+use crate::tracker::{Tracker, map_chains};
 
-/// The sound tables of a snapshot.
+/// The readable tables of a snapshot.
 pub struct Readable {
     tracker: Tracker,
-    unsound: Vec<Unsound>,
+    unreadable: Vec<UnreadableTable>,
 }
 
-/// A table that can't be read.
+/// A table that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unsound {
-    /// That of its row in `sqlite_schema`.
+pub struct UnreadableTable {
+    /// The table's rowid in `sqlite_schema`.
     pub rowid: i64,
+    /// The table name.
     pub name: String,
+    /// A message that describes the problem.
     pub reason: String,
 }
 
-/// Which b-trees are looked at besides that of `sqlite_schema`.
+/// Selects the b-trees to map in addition to `sqlite_schema`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trees {
-    /// Tells at once what a page is of.
+    /// Tables and indexes, so that the b-tree of every dirty page is known.
     All,
-    /// Where an index is damaged that doesn't keep the tables from being compared, at the price of reading all of them.
+    /// Tables only. This tolerates corrupt indexes, but a comparison may have to scan all tables.
     Tables,
 }
 
@@ -54,27 +56,35 @@ struct Owner {
 }
 
 impl Readable {
-    /// Reads interior pages alone. The tables in `left_out` are left out too: their leaves can't be read, or they are not
-    /// asked for. Fails if `sqlite_schema` itself can't be read.
+    /// Finds the readable tables by reading the schema and the interior pages. The tables in
+    /// `excluded` are treated as unreadable too.
+    ///
+    /// # Errors
+    /// Fails if `sqlite_schema` itself is corrupt, or a page cannot be fetched.
     pub fn read(
         source: &dyn PageSource,
         selection: Selection,
         trees: Trees,
-        left_out: &[Unsound],
+        excluded: &[UnreadableTable],
     ) -> Result<Readable, DiffError> {
-        read(source, selection, trees, left_out).map_err(DiffError::New)
+        read(source, selection, trees, excluded).map_err(DiffError::New)
     }
 
+    /// Returns the schema without the unreadable tables.
     pub fn schema(&self) -> &Schema {
         self.tracker.schema()
     }
 
-    pub fn unsound(&self) -> &[Unsound] {
-        &self.unsound
+    /// Returns the unreadable tables in schema order.
+    pub fn unreadable(&self) -> &[UnreadableTable] {
+        &self.unreadable
     }
 
-    /// Reads every row of a table, and says what is wrong with one, if anything is.
-    pub fn fault(&self, source: &dyn PageSource, table: &Table) -> Result<Option<Unsound>, DiffError> {
+    /// Reads every row of a table and returns the first corruption found, if any.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be fetched.
+    pub fn check_table(&self, source: &dyn PageSource, table: &Table) -> Result<Option<UnreadableTable>, DiffError> {
         if !table.is_tracked() {
             return Ok(None);
         }
@@ -90,16 +100,19 @@ impl Readable {
         };
         match read().map_err(DiffError::New) {
             Ok(()) => Ok(None),
-            Err(error) if error.is_about_content() => {
+            Err(error) if error.is_invalid_content() => {
                 let (rowid, name) = (table.schema_rowid, table.name.clone());
-                Ok(Some(Unsound { rowid, name, reason: error.reason() }))
+                Ok(Some(UnreadableTable { rowid, name, reason: error.reason() }))
             }
             Err(error) => Err(error),
         }
     }
 
-    /// What changed in the tables of both, from this snapshot to a newer one that was built on it: the changesets of
-    /// `sqlite_schema` and of the rows. `dirty` is as for [`Tracker::capture`].
+    /// Returns the changesets of `sqlite_schema` and of the readable tables, from this snapshot to
+    /// its descendant `new`. `dirty` is as for [`Tracker::capture`].
+    ///
+    /// # Errors
+    /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
     pub fn changes_to(
         &self,
         old: &dyn PageSource,
@@ -108,7 +121,7 @@ impl Readable {
     ) -> Result<(Vec<u8>, Vec<u8>), DiffError> {
         let mut tracker = newer.tracker.clone();
         if let Some(db) = Database::open(new).map_err(DiffError::New)? {
-            // Both have the tables that are the same from one place: only the others are matched.
+            // Unchanged tables must share their `Arc`, so that only changed tables are matched.
             let mut schema = newer.schema().clone();
             schema.share(self.schema());
             tracker.schema = self.tracker.schema.with(schema, &db).map_err(DiffError::New)?.into();
@@ -117,7 +130,10 @@ impl Readable {
         Ok((captured.schema, captured.changeset))
     }
 
-    /// What changed in the rows of a table of this snapshot since an older one, whatever happened in between.
+    /// Returns the changes to one table since an older snapshot, by comparing all its rows.
+    ///
+    /// # Errors
+    /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
     pub fn rows_since(
         &self,
         new: &dyn PageSource,
@@ -137,7 +153,10 @@ impl Readable {
         Ok(changeset)
     }
 
-    /// What changed in `sqlite_schema` between two snapshots.
+    /// Returns the changeset of `sqlite_schema` between two snapshots.
+    ///
+    /// # Errors
+    /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
     pub fn schema_between(old: &dyn PageSource, new: &dyn PageSource) -> Result<Vec<u8>, DiffError> {
         let old = Database::open(old).map_err(DiffError::Old)?;
         let new = Database::open(new).map_err(DiffError::New)?;
@@ -145,21 +164,21 @@ impl Readable {
     }
 }
 
-/// What is left out so far.
+/// The schema objects excluded so far.
 #[derive(Default)]
-struct LeftOut {
+struct Excluded {
     rowids: FxHashSet<i64>,
-    unsound: Vec<Unsound>,
+    unreadable: Vec<UnreadableTable>,
 }
 
-impl LeftOut {
+impl Excluded {
     fn table(&mut self, rowid: i64, name: &str, reason: String) {
         if self.rowids.insert(rowid) {
-            self.unsound.push(Unsound { rowid, name: name.to_owned(), reason });
+            self.unreadable.push(UnreadableTable { rowid, name: name.to_owned(), reason });
         }
     }
 
-    /// Indexes have no rows of their own to be told.
+    /// Excludes a b-tree. Only tables are reported, because indexes do not appear in changesets.
     fn owner(&mut self, owner: &Owner, reason: String) {
         match owner.is_table {
             true => self.table(owner.rowid, &owner.name, reason),
@@ -172,7 +191,7 @@ fn read(
     source: &dyn PageSource,
     selection: Selection,
     which: Trees,
-    left_out: &[Unsound],
+    excluded: &[UnreadableTable],
 ) -> Result<Readable, FormatError> {
     let Some(db) = Database::open(source)? else {
         let tracker = Tracker {
@@ -181,63 +200,63 @@ fn read(
             schema_chains: OverflowMap::default(),
             overflow: None,
             header: None,
-            is_part: false,
+            is_partial: false,
         };
-        return Ok(Readable { tracker, unsound: Vec::new() });
+        return Ok(Readable { tracker, unreadable: Vec::new() });
     };
-    let (mut schema, rows) = Schema::read_sound(&db)?;
+    let (mut schema, rows) = Schema::read_valid(&db)?;
     let owners = owners(&schema, &rows);
-    let mut out = LeftOut::default();
+    let mut out = Excluded::default();
     for row in rows.into_iter().filter(|row| row.is_table) {
         out.table(row.rowid, &row.name, row.reason);
     }
-    for table in left_out {
+    for table in excluded {
         if schema.tables.iter().any(|known| known.schema_rowid == table.rowid) {
             out.table(table.rowid, &table.name, table.reason.clone());
         }
     }
-    for (owner, other) in rivals(&owners) {
+    for (owner, other) in shared_roots(&owners) {
         let Owner { name, root, .. } = owner;
-        out.owner(owner, format!("table {name}: it has its root page, {root}, in common with {}", other.name));
+        out.owner(owner, format!("table {name}: it shares root page {root} with {}", other.name));
     }
     if which == Trees::Tables {
         owners.iter().filter(|owner| !owner.is_table).for_each(|owner| _ = out.rowids.insert(owner.rowid));
     }
     let map = loop {
-        let sound: Vec<&Owner> = owners.iter().filter(|owner| !out.rowids.contains(&owner.rowid)).collect();
-        match trees(&db, &schema, &sound) {
+        let readable: Vec<&Owner> = owners.iter().filter(|owner| !out.rowids.contains(&owner.rowid)).collect();
+        match trees(&db, &schema, &readable) {
             Ok(map) => break map,
             Err((None, error, _)) => return Err(error),
-            Err((_, error, _)) if !is_about_content(&error) => return Err(error),
-            // Of two trees that meet nobody knows which one the pages belong to.
-            Err((Some(owner), error, meets)) => {
+            Err((_, error, _)) if !is_invalid_content(&error) => return Err(error),
+            // If two b-trees overlap, the true owner of the pages is unknown, so both are excluded.
+            Err((Some(owner), error, overlaps)) => {
                 out.owner(owner, error.to_string());
-                let others = sound.iter().filter(|other| Some(other.root) == meets);
+                let others = readable.iter().filter(|other| Some(other.root) == overlaps);
                 others.for_each(|other| out.owner(other, error.to_string()));
             }
         }
     };
     schema.rows.retain(|row| !out.rowids.contains(&row.rowid));
     schema.tables.retain(|table| !out.rowids.contains(&table.schema_rowid));
-    out.unsound.sort_by_key(|table| table.rowid);
+    out.unreadable.sort_by_key(|table| table.rowid);
     let schema = TrackedSchema::none(selection).with(schema, &db)?;
-    let schema_chains = note_chains(&db, [PageNo(1)])?;
+    let schema_chains = map_chains(&db, [PageNo(1)])?;
     let (schema, header) = (schema.into(), Some(*db.header()));
-    let tracker = Tracker { map, schema, schema_chains, overflow: None, header, is_part: false };
-    Ok(Readable { tracker, unsound: out.unsound })
+    let tracker = Tracker { map, schema, schema_chains, overflow: None, header, is_partial: false };
+    Ok(Readable { tracker, unreadable: out.unreadable })
 }
 
-/// The first tree that is wrong, what is wrong with it, and the root of the other tree that it meets.
-type Fault<'o> = (Option<&'o Owner>, FormatError, Option<PageNo>);
+/// The first invalid b-tree, its error, and the root of the b-tree that it overlaps, if any.
+type TreeError<'o> = (Option<&'o Owner>, FormatError, Option<PageNo>);
 
-/// The pages of all trees.
-fn trees<'o>(db: &Database<'_>, schema: &Schema, sound: &[&'o Owner]) -> Result<PageMap, Fault<'o>> {
+/// Maps the pages of `sqlite_schema` and of the given b-trees.
+fn trees<'o>(db: &Database<'_>, schema: &Schema, readable: &[&'o Owner]) -> Result<PageMap, TreeError<'o>> {
     let tables: FxHashMap<i64, &Arc<Table>> =
         schema.tables.iter().filter(|table| table.is_tracked()).map(|table| (table.schema_rowid, table)).collect();
     let mut map = PageMap::empty(db);
     map.add(db, PageNo(1)).map_err(|(error, _)| (None, error, None))?;
-    for &owner in sound {
-        map.add(db, owner.root).map_err(|(error, meets)| (Some(owner), error, meets))?;
+    for &owner in readable {
+        map.add(db, owner.root).map_err(|(error, overlaps)| (Some(owner), error, overlaps))?;
         if let Some(table) = tables.get(&owner.rowid) {
             check_root(db, table).map_err(|error| (Some(owner), error, None))?;
         }
@@ -245,10 +264,10 @@ fn trees<'o>(db: &Database<'_>, schema: &Schema, sound: &[&'o Owner]) -> Result<
     Ok(map)
 }
 
-/// All rows that name a root page, sound or not.
-fn owners(schema: &Schema, unsound: &[UnsoundRow]) -> Vec<Owner> {
+/// Returns all schema rows that have a root page, including invalid rows.
+fn owners(schema: &Schema, unreadable: &[InvalidSchemaRow]) -> Vec<Owner> {
     let rows = schema.rows.iter().map(|row| (row.rowid, &row.name, row.kind == "table", row.root));
-    let others = unsound.iter().map(|row| (row.rowid, &row.name, row.is_table, row.root));
+    let others = unreadable.iter().map(|row| (row.rowid, &row.name, row.is_table, row.root));
     let owner = |(rowid, name, is_table, root): (i64, &String, bool, u32)| {
         Some(Owner { rowid, name: name.clone(), is_table, root: PageNo(root) }).filter(|_| root != 0)
     };
@@ -257,8 +276,8 @@ fn owners(schema: &Schema, unsound: &[UnsoundRow]) -> Vec<Owner> {
     owners
 }
 
-/// Those that have their root page in common with another one, and that other one.
-fn rivals(owners: &[Owner]) -> Vec<(&Owner, &Owner)> {
+/// Returns each object that shares its root page, paired with another object that has that root.
+fn shared_roots(owners: &[Owner]) -> Vec<(&Owner, &Owner)> {
     let mut by_root: FxHashMap<PageNo, Vec<&Owner>> = FxHashMap::default();
     for owner in owners {
         by_root.entry(owner.root).or_default().push(owner);

@@ -1,8 +1,8 @@
 //! Compares the rows of one table.
 //!
-//! Both sides come in key order, so equal rows meet and cancel out by their stored bytes, without being decoded. Where
-//! the key of a change is the rowid, rows that differ meet too. Where it is a declared key, a row can have moved to
-//! another rowid, and what is left of both sides is paired by key in the end.
+//! The old and new rows are merged in b-tree order, and equal cells are skipped without decoding.
+//! If changes are keyed by rowid, the merge also finds the updates. With any other key a row may
+//! have moved to another rowid, so the remaining rows are paired by key at the end.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -21,7 +21,7 @@ use crate::segments::Cells;
 use crate::tree_diff::TreeDiff;
 use crate::trim::same_cells;
 
-/// How the rows of a table are read on both sides, and told apart.
+/// Describes how to decode and identify a table's rows in the old and the new snapshot.
 #[derive(Debug)]
 pub(crate) struct TableShape {
     name: String,
@@ -29,10 +29,10 @@ pub(crate) struct TableShape {
     key: Vec<u8>,
     old: RowLayout,
     new: RowLayout,
-    /// Changes are keyed by the rowid, as a column of its own or not.
+    /// Changes are keyed by rowid, either as an extra column or as the INTEGER PRIMARY KEY.
     by_rowid: bool,
     rowid_first: bool,
-    /// Columns of the changeset of which none may be NULL for the key to name a row. Empty where none can be.
+    /// The changeset's key columns if the key can contain NULL, otherwise empty.
     nullable_key: Vec<usize>,
     order: Option<KeyOrder>,
     /// Equal stored bytes mean equal rows.
@@ -40,7 +40,7 @@ pub(crate) struct TableShape {
 }
 
 impl TableShape {
-    /// The shape of a table that is there after the change.
+    /// Returns the shape of a table that exists in the new snapshot.
     pub fn new(
         pair: &TableMatch,
         table: &Table,
@@ -83,7 +83,7 @@ impl TableShape {
         }
     }
 
-    /// The shape of `sqlite_schema` itself: its five columns, keyed by rowid.
+    /// Returns the shape of `sqlite_schema`: five columns, keyed by rowid.
     pub fn of_schema(old: Option<&Database<'_>>, new: Option<&Database<'_>>) -> TableShape {
         let layout = |db: Option<&Database<'_>>| RowLayout {
             encoding: db.map(|db| db.header().encoding).unwrap_or_default(),
@@ -102,7 +102,7 @@ impl TableShape {
         }
     }
 
-    /// Whether the key of a record that this crate has written holds NULL.
+    /// Returns true if the key of an encoded changeset record contains NULL.
     fn has_null_key(&self, record: &[u8]) -> bool {
         let Ok(record) = Record::parse(record, self.key.len()) else { return false };
         record.fields().enumerate().any(|(column, field)| field.is_null() && self.nullable_key.contains(&column))
@@ -133,11 +133,11 @@ enum Step {
 }
 
 impl Step {
-    fn passes_old(self) -> bool {
+    fn advances_old(self) -> bool {
         matches!(self, Step::Old | Step::Both | Step::Skip)
     }
 
-    fn passes_new(self) -> bool {
+    fn advances_new(self) -> bool {
         matches!(self, Step::New | Step::Both | Step::Skip)
     }
 }
@@ -178,10 +178,10 @@ impl<'a, 's> RowDiffer<'a, 's> {
             if step == Step::Done {
                 break;
             }
-            if step.passes_old() {
+            if step.advances_old() {
                 old.advance().map_err(DiffError::Old)?;
             }
-            if step.passes_new() {
+            if step.advances_new() {
                 new.advance().map_err(DiffError::New)?;
             }
         }
@@ -189,10 +189,15 @@ impl<'a, 's> RowDiffer<'a, 's> {
         Ok(())
     }
 
-    /// Compares one leaf of a tree before and after. From byte `reach` on the two are known to be equal.
-    pub fn compare_leaf(&mut self, old: &TreePage<'_>, new: &TreePage<'_>, reach: usize) -> Result<(), DiffError> {
+    /// Compares two versions of a leaf, which are known to be equal from byte `changed_end` on.
+    pub fn compare_leaf(
+        &mut self,
+        old: &TreePage<'_>,
+        new: &TreePage<'_>,
+        changed_end: usize,
+    ) -> Result<(), DiffError> {
         let may_skip = self.shape.raw_comparable && self.chains.untouched;
-        let (front, back) = if may_skip { same_cells(old, new, reach) } else { (0, 0) };
+        let (front, back) = if may_skip { same_cells(old, new, changed_end) } else { (0, 0) };
         let (mut at_old, mut at_new) = (front, front);
         let (end_old, end_new) = (old.cell_count() - back, new.cell_count() - back);
         loop {
@@ -202,12 +207,12 @@ impl<'a, 's> RowDiffer<'a, 's> {
             if step == Step::Done {
                 return Ok(());
             }
-            at_old += usize::from(step.passes_old());
-            at_new += usize::from(step.passes_new());
+            at_old += usize::from(step.advances_old());
+            at_new += usize::from(step.advances_new());
         }
     }
 
-    /// Takes down how the rows that both sides are at differ, and says which side goes on.
+    /// Records the difference between the two current rows and returns which cursor advances.
     #[inline]
     fn compare(&mut self, before: Option<&Cell<'_>>, after: Option<&Cell<'_>>) -> Result<Step, DiffError> {
         let step = self.step(before, after)?;
@@ -228,8 +233,8 @@ impl<'a, 's> RowDiffer<'a, 's> {
         }
     }
 
-    /// What to do with the rows that both sides are at. Cells are equal by their bytes, unless an overflow chain says
-    /// otherwise.
+    /// Decides how to handle the two current rows. Cells with equal bytes are skipped unless their
+    /// overflow chain may have changed.
     fn step(&mut self, old: Option<&Cell<'_>>, new: Option<&Cell<'_>>) -> Result<Step, DiffError> {
         let (old, new) = match (old, new) {
             (None, None) => return Ok(Step::Done),
@@ -264,7 +269,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         })
     }
 
-    /// A row that is on one side only, as far as the order of the tree tells.
+    /// Records a row as a delete or an insert. It may later be paired into an update.
     fn put(&mut self, op: Op, cell: &Cell<'_>) -> Result<(), DiffError> {
         let (db, encoder) = if op == Op::Delete { (self.old_db, self.old) } else { (self.new_db, self.new) };
         let error = |error| if op == Op::Delete { DiffError::Old(error) } else { DiffError::New(error) };
@@ -275,7 +280,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
             self.rows.end(op, start, self.shape.by_rowid);
             return Ok(());
         }
-        let record = self.rows.take_back(op, start);
+        let record = self.rows.pop(op, start);
         let null_rows = self.null_rows.get_or_insert_with(|| {
             let mut key = vec![0; self.shape.key.len() + 1];
             key[0] = 1;
@@ -288,7 +293,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         Ok(())
     }
 
-    /// Two rows at the same place in the tree, which may still be equal once they are decoded.
+    /// Compares two rows with the same b-tree key. They may turn out equal once decoded.
     fn both(&mut self, old: &Cell<'_>, new: &Cell<'_>) -> Result<(), DiffError> {
         let (before, after) = (&mut self.scratch.0, &mut self.scratch.1);
         before.clear();

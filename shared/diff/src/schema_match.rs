@@ -1,51 +1,54 @@
-//! Which table of the newer schema is which of the older one, and column by column.
+//! Matches the tables and columns of an old schema with those of a new one.
 //!
-//! Everyone who turns a change of schema into an action of their own has to decide this the same way, so it depends on
-//! the two schemas alone:
+//! Every consumer of a schema change must reach the same result, so it depends only on the schemas:
 //!
-//! - Tables with the same name are the same table, if both have a rowid or both don't, and have the same key.
-//! - A table whose name is gone and one whose name is new are the same table, renamed, if they share their row in
-//!   `sqlite_schema`, which ALTER TABLE RENAME keeps, their key and at least half of their columns. A table that took the
-//!   place of a dropped one in the same transaction may look the same: then the changes lead from the dropped table's
-//!   rows to the new one's, which is as true.
-//! - Columns are the same by name, if both are generated or both are not. One that is left over on both sides, between the same neighbours and with the same
-//!   type, was renamed. Where several statements changed a table in one transaction there can be more than one reading;
-//!   the changes of rows are those of the reading taken here.
+//! - Tables with the same name match if they have the same key and agree on WITHOUT ROWID.
+//! - A table was renamed if its old name has disappeared and a table with a new name has the same
+//!   `sqlite_schema` rowid, the same key and at least half of the columns. A DROP and a CREATE in
+//!   one transaction can look the same; the row changes are correct for that case too.
+//! - Columns match by name if both or neither are generated. An unmatched column was renamed if the
+//!   other table has an unmatched column of the same type between the same neighbours. Several
+//!   ALTER TABLE statements in one transaction can be ambiguous; the row changes follow the match
+//!   chosen here.
 //!
-//! A table that has no match was dropped or created.
+//! An unmatched table was dropped or created.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_sqlite_format::{Changed, Column, Generated, KeyForm, Schema, Table};
 
-/// A table before and after. At least one of the two is there.
+/// A table before and after a schema change. At least one side is present.
 #[derive(Clone, Debug)]
 pub struct TableMatch {
+    /// The old table, or `None` if the table was created.
     pub old: Option<Arc<Table>>,
+    /// The new table, or `None` if the table was dropped.
     pub new: Option<Arc<Table>>,
-    /// For each column of the newer table, the older table's column that it was.
+    /// For each column of the new table, the index of the matching old column.
     pub columns: Vec<Option<usize>>,
 }
 
-/// Pairs the tables of two schemas: the newer one's in their order, then those that were dropped.
+/// Matches the tables of two schemas. The result lists the new tables in schema order, followed by
+/// the dropped ones.
 pub fn match_tables(old: &Schema, new: &Schema) -> Vec<TableMatch> {
     match_lists(&old.tables, &new.tables)
 }
 
-/// The same without the tables that the newer schema has from the older one as they are (see [`Schema::with_changes`]).
+/// Matches like [`match_tables`], but skips tables whose `Arc` both schemas share (see
+/// [`Schema::with_changes`]).
 pub fn match_changed(old: &Schema, new: &Schema) -> Vec<TableMatch> {
     match_changes(&differing(&old.tables, &new.tables, |table| table.schema_rowid))
 }
 
-/// The same where it is known which tables have changed.
+/// Matches the tables that are known to have changed.
 pub(crate) fn match_changes(tables: &[Changed<Table>]) -> Vec<TableMatch> {
     let side = |side: fn(&Changed<Table>) -> &Option<Arc<Table>>| tables.iter().flat_map(side).cloned().collect();
     let (old, new): (Vec<_>, Vec<_>) = (side(|table| &table.old), side(|table| &table.new));
     match_lists(&old, &new)
 }
 
-/// What two lists in the order of the rowids don't share.
+/// Returns the elements that two lists do not share by pointer. Both must be sorted by rowid.
 pub(crate) fn differing<T>(old: &[Arc<T>], new: &[Arc<T>], rowid_of: fn(&T) -> i64) -> Vec<Changed<T>> {
     let mut changed = Vec::new();
     let (mut olds, mut news) = (old.iter().peekable(), new.iter().peekable());
@@ -86,7 +89,7 @@ fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
     matches
 }
 
-/// Tables by what they are looked up by.
+/// Tables indexed by lower-case name and by `sqlite_schema` rowid.
 struct Names<'s> {
     tables: &'s [Arc<Table>],
     by_name: HashMap<String, usize>,
@@ -107,11 +110,11 @@ impl<'s> Names<'s> {
         self.by_name.get(&name.to_ascii_lowercase()).copied()
     }
 
-    /// The table of these that a table of the newer ones was.
+    /// Returns the index of the old table that matches the new `table`, and the column mapping.
     fn find(&self, newer: &Names<'_>, table: &Table) -> Option<(usize, Vec<Option<usize>>)> {
         if let Some(i) = self.by_name(&table.name) {
             let columns = match_columns(&self.tables[i], table);
-            return same_rows(&self.tables[i], table, &columns).then_some((i, columns));
+            return same_row_identity(&self.tables[i], table, &columns).then_some((i, columns));
         }
         let i = *self.by_rowid.get(&table.schema_rowid)?;
         let before = &self.tables[i];
@@ -119,20 +122,21 @@ impl<'s> Names<'s> {
         let shared = columns.iter().flatten().count();
         let renamed = newer.by_name(&before.name).is_none()
             && shared * 2 >= columns.len().max(before.columns.len())
-            && same_rows(before, table, &columns);
+            && same_row_identity(before, table, &columns);
         renamed.then_some((i, columns))
     }
 }
 
 fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     let is_generated = |column: &Column| column.generated != Generated::No;
-    // No statement makes a generated column of another one: where they have changed names, they were renamed.
+    // ALTER TABLE cannot make a column generated or ordinary. If that differs under the same name,
+    // columns were renamed.
     let before = |after: &Column| {
         let same = |before: &Column| before.name.eq_ignore_ascii_case(&after.name);
         old.columns.iter().position(|column| same(column) && is_generated(column) == is_generated(after))
     };
     let mut columns: Vec<Option<usize>> = new.columns.iter().map(before).collect();
-    // What is left over between two columns that stayed can only have been there before, too.
+    // Unmatched columns between the same matched neighbours are taken as renamed.
     let mut from = 0;
     for i in 0..columns.len() {
         if let Some(known) = columns[i] {
@@ -152,8 +156,8 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     columns
 }
 
-/// Whether rows of the two can be told apart in the same way.
-fn same_rows(old: &Table, new: &Table, columns: &[Option<usize>]) -> bool {
+/// Returns true if both tables are of the same kind and identify their rows by the same key.
+fn same_row_identity(old: &Table, new: &Table, columns: &[Option<usize>]) -> bool {
     let keyed = |table: &Table| table.key_form() != KeyForm::Rowid;
     old.is_tracked() == new.is_tracked()
         && std::mem::discriminant(&old.kind) == std::mem::discriminant(&new.kind)
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_by_name_and_by_their_row() {
+    fn tables_match_by_name_or_schema_rowid() {
         let name = |name: &str| Some(name.to_string());
         let old = [(1, "CREATE TABLE a(x INTEGER PRIMARY KEY, y)"), (2, "CREATE TABLE b(x, y)")];
         let new = [(1, "CREATE TABLE c(x INTEGER PRIMARY KEY, y)"), (5, "CREATE TABLE B(x, y)")];

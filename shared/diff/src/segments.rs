@@ -1,4 +1,4 @@
-//! The cells of some segments of a tree, one after the other.
+//! Iterates over the cells in a list of b-tree segments.
 
 use maniac_sqlite_format::{Cell, Database, FormatError, TreePage};
 
@@ -10,7 +10,7 @@ pub(crate) struct Cells<'s, 'g> {
     db: Option<Database<'s>>,
     segments: std::slice::Iter<'g, Segment>,
     page: Option<TreePage<'s>>,
-    /// The kind of the tree, as its first page has it.
+    /// Whether this is a table b-tree, according to the first page read.
     is_table: Option<bool>,
     cell: usize,
     end: usize,
@@ -25,14 +25,15 @@ impl<'s, 'g> Cells<'s, 'g> {
         Ok(cells)
     }
 
-    /// Goes to the next segment that has a cell.
+    /// Moves to the next non-empty segment if the current one is exhausted.
     fn load(&mut self) -> Result<(), FormatError> {
         while self.cell >= self.end {
             let (Some(segment), Some(db)) = (self.segments.next(), &self.db) else {
                 self.page = None;
                 return Ok(());
             };
-            // The cells of an interior page come one by one, with other pages between them.
+            // Each cell of an interior page is a separate segment, so the page may already be
+            // loaded.
             if self.page.as_ref().is_none_or(|page| page.no() != segment.page) {
                 let page = db.tree_page(segment.page, segment.page, 0)?;
                 if segment.cell.is_none() && !page.kind().is_leaf() {
@@ -52,7 +53,7 @@ impl<'s, 'g> Cells<'s, 'g> {
         Ok(())
     }
 
-    /// The cell that the cursor is on.
+    /// Returns the current cell, or `None` at the end.
     #[inline]
     pub fn current(&self) -> Result<Option<Cell<'_>>, FormatError> {
         self.page.as_ref().map(|page| page.cell(self.cell)).transpose()
@@ -64,21 +65,26 @@ impl<'s, 'g> Cells<'s, 'g> {
         if self.cell < self.end { Ok(()) } else { self.load() }
     }
 
-    /// Passes over the cells that are the same on both sides, if each side is at the start of one and the same leaf. The
-    /// other side is the newer.
+    /// Skips the unchanged leading and trailing cells, if both cursors are at the start of the same
+    /// leaf. `other` is the cursor of the new snapshot.
     pub fn skip_same(&mut self, other: &mut Cells<'_, '_>) -> Result<(), FormatError> {
-        let (Some(mine), Some(theirs)) = (&self.page, &other.page) else { return Ok(()) };
+        let (Some(old_page), Some(new_page)) = (&self.page, &other.page) else { return Ok(()) };
         let at_start = |cells: &Cells<'_, '_>, page: &TreePage<'_>| cells.cell == 0 && cells.end == page.cell_count();
-        if mine.no() != theirs.no() || !mine.kind().is_leaf() || !at_start(self, mine) || !at_start(other, theirs) {
+        if old_page.no() != new_page.no()
+            || !old_page.kind().is_leaf()
+            || !at_start(self, old_page)
+            || !at_start(other, new_page)
+        {
             return Ok(());
         }
-        let reach = other.db.as_ref().map_or(theirs.bytes().len(), |db| db.source().changed_bytes(theirs.no()).end);
-        let (front, back) = same_cells(mine, theirs, reach);
-        self.leave_out(front, back)?;
-        other.leave_out(front, back)
+        let changed_end =
+            other.db.as_ref().map_or(new_page.bytes().len(), |db| db.source().changed_bytes(new_page.no()).end);
+        let (front, back) = same_cells(old_page, new_page, changed_end);
+        self.trim(front, back)?;
+        other.trim(front, back)
     }
 
-    fn leave_out(&mut self, front: usize, back: usize) -> Result<(), FormatError> {
+    fn trim(&mut self, front: usize, back: usize) -> Result<(), FormatError> {
         self.cell += front;
         self.end -= back;
         self.load()

@@ -1,4 +1,4 @@
-//! The difference of two whole snapshots.
+//! Compares two snapshots in full, without knowing their dirty pages.
 
 use std::sync::Arc;
 
@@ -14,26 +14,29 @@ use crate::schema_match::{TableMatch, match_tables};
 use crate::touched::Touched;
 use crate::tree_diff::TreeDiffer;
 
-/// What changed in one table.
+/// The changes to one table.
 #[derive(Debug)]
 pub struct TableDiff<'t> {
-    /// As it is in the newer snapshot.
+    /// The table's definition in the new snapshot.
     pub table: &'t Table,
     /// This table's part of the changeset, header included.
     pub changeset: Vec<u8>,
 }
 
-/// Is asked whether the rows of a table are wanted, of which about so many changed.
-pub type Wanted<'f> = &'f mut dyn FnMut(&Table, Extent) -> bool;
+/// Decides whether to capture a table's rows, given the estimated size of its changes.
+pub type TableFilter<'f> = &'f mut dyn FnMut(&Table, Extent) -> bool;
 
 type Sink<'f> = &'f mut dyn FnMut(TableDiff<'_>) -> Result<(), DiffError>;
 
-/// Compares two snapshots, of which the older may be empty, and hands each table with changes to `sink`, in the order of
-/// the newer schema. Returns the changeset of `sqlite_schema`.
+/// Compares two snapshots and passes each changed table to `sink`, in the order of the new schema.
+/// The old snapshot may be empty. Returns the changeset of `sqlite_schema`.
 ///
-/// This reads both snapshots whole. Where the pages that may differ are known, a [`Tracker`](crate::Tracker) of the older
-/// snapshot compares at a cost proportional to those; and the rows of a single snapshot are read faster and without a
-/// changeset by [`Rows`](maniac_sqlite_format::Rows).
+/// This reads both snapshots in full. A [`Tracker`](crate::Tracker) is faster if the dirty pages
+/// are known, and [`Rows`](maniac_sqlite_format::Rows) is faster for scanning one snapshot.
+///
+/// # Errors
+/// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt. Errors from
+/// `sink` are passed on.
 pub fn diff(old: &dyn PageSource, new: &dyn PageSource, sink: Sink<'_>) -> Result<Vec<u8>, DiffError> {
     let open = |source| Database::open(source);
     let (old, new) = (open(old).map_err(DiffError::Old)?, open(new).map_err(DiffError::New)?);
@@ -43,19 +46,28 @@ pub fn diff(old: &dyn PageSource, new: &dyn PageSource, sink: Sink<'_>) -> Resul
     diff_all((old.as_ref(), &old_schema), (new.as_ref(), &new_schema), Selection::Changeset, None, sink)
 }
 
-/// All rows of some tables of a snapshot, as inserts.
-pub fn whole_tables(source: &dyn PageSource, wanted: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
+/// Returns all rows of the selected tables as a changeset of inserts.
+///
+/// # Errors
+/// Fails if a page cannot be read or is malformed, or a table definition is invalid.
+pub fn whole_tables(source: &dyn PageSource, filter: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
     let Some(db) = Database::open(source).map_err(DiffError::New)? else { return Ok(Vec::new()) };
-    whole(&db, &Schema::read_from(&db).map_err(DiffError::New)?, wanted)
+    whole(&db, &Schema::read_from(&db).map_err(DiffError::New)?, filter)
 }
 
-/// All rows of one table of a snapshot, as inserts.
+/// Returns all rows of one table as a changeset of inserts.
+///
+/// # Errors
+/// Fails if a page cannot be read or is malformed.
 pub fn whole_table(source: &dyn PageSource, table: &Arc<Table>) -> Result<Vec<u8>, DiffError> {
     let Some(db) = Database::open(source).map_err(DiffError::New)? else { return Ok(Vec::new()) };
     whole(&db, &Schema { rows: Vec::new(), tables: vec![table.clone()] }, &|_| true)
 }
 
-/// What changed in the rows of a table, where it is known from elsewhere which table and columns it was.
+/// Returns the changes to one table, using a match that the caller supplies.
+///
+/// # Errors
+/// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
 pub fn table_changes(old: &dyn PageSource, new: &dyn PageSource, pair: &TableMatch) -> Result<Vec<u8>, DiffError> {
     let (old, new) = (Database::open(old).map_err(DiffError::Old)?, Database::open(new).map_err(DiffError::New)?);
     let mut changeset = Vec::new();
@@ -65,22 +77,22 @@ pub fn table_changes(old: &dyn PageSource, new: &dyn PageSource, pair: &TableMat
     Ok(changeset)
 }
 
-fn whole(db: &Database<'_>, schema: &Schema, wanted: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
+fn whole(db: &Database<'_>, schema: &Schema, filter: &dyn Fn(&Table) -> bool) -> Result<Vec<u8>, DiffError> {
     let mut changeset = Vec::new();
     for pair in match_tables(&Schema::default(), schema) {
-        let Some(table) = pair.new.as_ref().filter(|table| table.root.0 != 0 && wanted(table)) else { continue };
+        let Some(table) = pair.new.as_ref().filter(|table| table.root.0 != 0 && filter(table)) else { continue };
         rows_of_pair(&pair, table, Selection::Changeset, (None, Some(db)), &mut None, &mut changeset)?;
     }
     Ok(changeset)
 }
 
-/// Appends what changed in the rows of one table, if they are wanted.
+/// Appends the changes to one table, unless the filter rejects it.
 pub(crate) fn rows_of_pair(
     pair: &TableMatch,
     table: &Table,
     selection: Selection,
     (old, new): (Option<&Database<'_>>, Option<&Database<'_>>),
-    wanted: &mut Option<Wanted<'_>>,
+    filter: &mut Option<TableFilter<'_>>,
     changeset: &mut Vec<u8>,
 ) -> Result<(), DiffError> {
     let (map, touched) = (PageMap::default(), Touched::default());
@@ -88,9 +100,9 @@ pub(crate) fn rows_of_pair(
     let chains = Chains { all: true, ..Chains::default() };
     let before = pair.old.as_ref().map(|table| table.root);
     let tree = differ.run(before, Some(table.root), &mut MapDelta::default())?;
-    if let Some(wanted) = wanted {
+    if let Some(filter) = filter {
         let (old, new) = (Side { db: old, root: before }, Side { db: new, root: Some(table.root) });
-        if !wanted(table, extent(old, new, &tree, !table.without_rowid)?) {
+        if !filter(table, extent(old, new, &tree, !table.without_rowid)?) {
             return Ok(());
         }
     }
@@ -101,14 +113,14 @@ pub(crate) fn diff_all<'s>(
     (old, old_schema): (Option<&Database<'s>>, &Schema),
     (new, new_schema): (Option<&Database<'s>>, &Schema),
     selection: Selection,
-    mut wanted: Option<Wanted<'_>>,
+    mut filter: Option<TableFilter<'_>>,
     sink: Sink<'_>,
 ) -> Result<Vec<u8>, DiffError> {
     let schema = schema_rows(old, new)?;
     for pair in match_tables(old_schema, new_schema) {
         let Some(table) = pair.new.as_ref().filter(|table| table.is_tracked()) else { continue };
         let mut changeset = Vec::new();
-        rows_of_pair(&pair, table, selection, (old, new), &mut wanted, &mut changeset)?;
+        rows_of_pair(&pair, table, selection, (old, new), &mut filter, &mut changeset)?;
         if !changeset.is_empty() {
             sink(TableDiff { table, changeset })?;
         }
@@ -116,7 +128,7 @@ pub(crate) fn diff_all<'s>(
     Ok(schema)
 }
 
-/// What changed in `sqlite_schema` itself.
+/// Returns the changeset of `sqlite_schema`.
 pub(crate) fn schema_rows<'s>(old: Option<&Database<'s>>, new: Option<&Database<'s>>) -> Result<Vec<u8>, DiffError> {
     let (map, touched) = (PageMap::default(), Touched::default());
     let differ = TreeDiffer { map: &map, touched: &touched, old, new, all: true };

@@ -1,16 +1,16 @@
-//! The part of the b-trees that dirty pages lie in.
+//! Tracks the dirty pages of a transaction and their ancestors.
 
 use maniac_base::PageNo;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::page_map::{PageMap, Parent};
 
-/// Pages whose bytes may differ, and the way from each up to its root in the older snapshot. A subtree without a touched
-/// page is the same in both snapshots.
+/// A page is touched if it is dirty or an ancestor of a dirty page in the old snapshot. A subtree
+/// without a touched page is identical in both snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
     dirty: FxHashSet<PageNo>,
-    /// Dirty pages of trees and everything above them.
+    /// Dirty b-tree pages and their ancestors.
     seen: FxHashSet<PageNo>,
     /// The touched children of a page, in no order.
     children: FxHashMap<PageNo, Vec<PageNo>>,
@@ -26,7 +26,7 @@ impl Touched {
         touched
     }
 
-    /// Adds one more page to the dirty ones.
+    /// Marks a page as dirty and its ancestors as touched.
     pub fn add(&mut self, map: &PageMap, page: PageNo) {
         self.dirty.insert(page);
         let mut page = page;
@@ -63,7 +63,7 @@ impl Touched {
         self.children.get(&page).map_or(&[], Vec::as_slice)
     }
 
-    /// The roots of the older snapshot's trees that hold a dirty page.
+    /// Returns the roots of the old snapshot's b-trees that contain a dirty page.
     pub fn roots(&self) -> &FxHashSet<PageNo> {
         &self.roots
     }

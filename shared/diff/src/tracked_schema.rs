@@ -1,4 +1,4 @@
-//! The schema of a snapshot that a tracker is at, and how it gets to the next one: at a cost that follows what changed.
+//! Maintains a tracker's schema incrementally.
 
 use std::sync::Arc;
 
@@ -9,25 +9,25 @@ use rustc_hash::FxHashMap;
 use crate::row_diff::TableShape;
 use crate::schema_match::{TableMatch, differing};
 
-/// A schema with what is looked up in it at every commit.
+/// A schema with the lookup tables that every capture needs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TrackedSchema {
     pub schema: Schema,
-    /// The tables whose rows are tracked, by root page, and how their rows are compared while the schema stays.
+    /// The tracked tables by root page, each with its shape for an unchanged schema.
     pub by_root: FxHashMap<PageNo, TrackedTable>,
-    /// The rowid in `sqlite_schema` of what has a root page.
+    /// Maps each root page to the `sqlite_schema` rowid of its table or index.
     owners: FxHashMap<u32, i64>,
-    /// Which columns changesets have.
+    /// The columns that changesets include.
     pub selection: Selection,
 }
 
 pub(crate) type TrackedTable = (Arc<Table>, Arc<TableShape>);
 
-/// What a transaction did to the schema.
+/// The schema changes of one transaction.
 #[derive(Debug, Default)]
 pub(crate) struct SchemaStep {
     pub changes: SchemaChanges,
-    /// The tables among them that are there after it.
+    /// The changed tables that exist and are tracked after the transaction.
     tracked: Vec<TrackedTable>,
 }
 
@@ -46,7 +46,7 @@ impl TrackedSchema {
         TrackedSchema::none(selection).with(Schema::read_from(db)?, db)
     }
 
-    /// A schema of `db`, of which this one knows the tables that they share.
+    /// Indexes `schema`, the schema of `db`. Tables shared with `self` keep their shapes.
     pub fn with(&self, schema: Schema, db: &Database<'_>) -> Result<TrackedSchema, FormatError> {
         let mut owners = FxHashMap::default();
         for row in schema.rows.iter().filter(|row| row.root != 0) {
@@ -63,14 +63,15 @@ impl TrackedSchema {
         Ok(TrackedSchema { schema, by_root, owners, selection: self.selection })
     }
 
-    /// How to get to the schema of `db`, which differs from this one in these rows of `sqlite_schema` alone.
+    /// Returns the step to the schema of `db`, which differs only in the given `sqlite_schema`
+    /// rows.
     pub fn step(&self, db: &Database<'_>, rowids: &[i64]) -> Result<SchemaStep, FormatError> {
         let changes = self.schema.changes(db, rowids)?;
         let has_changed = |rowid: &i64| changes.rows.binary_search_by_key(rowid, |row| row.rowid).is_ok();
         let mut owners = FxHashMap::default();
         for row in changes.rows.iter().filter_map(|row| row.new.as_ref()).filter(|row| row.root != 0) {
-            let stayed = self.owners.get(&row.root).copied().filter(|other| !has_changed(other));
-            if let Some(other) = owners.insert(row.root, row.rowid).or(stayed) {
+            let unchanged = self.owners.get(&row.root).copied().filter(|other| !has_changed(other));
+            if let Some(other) = owners.insert(row.root, row.rowid).or(unchanged) {
                 return Err(shared_root(row, &self.schema, other));
             }
         }
@@ -79,7 +80,7 @@ impl TrackedSchema {
         Ok(SchemaStep { changes, tracked })
     }
 
-    /// How to get to a schema that is known, and has from this one what is the same in both.
+    /// Returns the step to `newer`, which must share the `Arc`s of unchanged objects with `self`.
     pub fn step_to(&self, newer: &TrackedSchema) -> SchemaStep {
         let rows = differing(&self.schema.rows, &newer.schema.rows, |row| row.rowid);
         let tables = differing(&self.schema.tables, &newer.schema.tables, |table| table.schema_rowid);
@@ -91,19 +92,19 @@ impl TrackedSchema {
     pub fn apply(&mut self, step: SchemaStep) {
         let SchemaStep { changes, tracked } = step;
         changes.rows.iter().flat_map(|row| &row.old).for_each(|row| _ = self.owners.remove(&row.root));
-        let come = changes.rows.iter().flat_map(|row| &row.new).filter(|row| row.root != 0);
-        self.owners.extend(come.map(|row| (row.root, row.rowid)));
+        let added = changes.rows.iter().flat_map(|row| &row.new).filter(|row| row.root != 0);
+        self.owners.extend(added.map(|row| (row.root, row.rowid)));
         changes.tables.iter().flat_map(|table| &table.old).for_each(|table| _ = self.by_root.remove(&table.root));
         self.by_root.extend(tracked.into_iter().map(|tracked| (tracked.0.root, tracked)));
         self.schema.apply(&changes);
     }
 
-    /// The roots of the tables whose rows are tracked.
+    /// Returns the root pages of the tracked tables.
     pub fn roots(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.by_root.keys().copied()
     }
 
-    /// Whether this knows what one that was read anew does.
+    /// Returns true if this incrementally maintained schema equals a freshly read one.
     pub fn agrees_with(&self, fresh: &TrackedSchema) -> bool {
         let same =
             |(root, (table, _)): (&PageNo, &TrackedTable)| fresh.by_root.get(root).is_some_and(|(t, _)| t == table);
@@ -114,7 +115,7 @@ impl TrackedSchema {
     }
 }
 
-/// A table whose rows are compared in its own shape, if it has a b-tree of its kind.
+/// Validates a table's root page and computes the table's shape for an unchanged schema.
 fn tracked(table: &Arc<Table>, db: &Database<'_>, selection: Selection) -> Result<TrackedTable, FormatError> {
     check_root(db, table)?;
     let columns = (0..table.columns.len()).map(Some).collect();
@@ -122,18 +123,17 @@ fn tracked(table: &Arc<Table>, db: &Database<'_>, selection: Selection) -> Resul
     Ok((table.clone(), Arc::new(TableShape::new(&pair, table, selection, (Some(db), Some(db))))))
 }
 
-/// `PRAGMA writable_schema` can put two tables, or a table and an index, into one b-tree; whose rows these are nobody can
-/// tell.
+/// Returns the error for two objects with one root page, which `PRAGMA writable_schema` can cause.
 fn shared_root(row: &SchemaRow, schema: &Schema, other: i64) -> FormatError {
-    let other = schema.rows.iter().find(|row| row.rowid == other).map_or("another one", |row| &row.name);
-    let reason = format!("it has its root page, {}, in common with {other}", row.root);
+    let other = schema.rows.iter().find(|row| row.rowid == other).map_or("another object", |row| &row.name);
+    let reason = format!("it shares root page {} with {other}", row.root);
     FormatError::Schema { table: row.name.clone(), reason }
 }
 
-/// Whether a table has a b-tree of its kind: `sqlite_schema` may say anything.
+/// Checks that a table's root page is of the b-tree kind that its definition requires.
 pub(crate) fn check_root(db: &Database<'_>, table: &Table) -> Result<(), FormatError> {
     if db.tree_page(table.root, PageNo(1), 0)?.kind().is_table() == table.without_rowid {
-        let reason = format!("its root page, {}, is that of another kind of b-tree", table.root);
+        let reason = format!("its root page, {}, belongs to the wrong kind of b-tree", table.root);
         return Err(FormatError::Schema { table: table.name.clone(), reason });
     }
     Ok(())

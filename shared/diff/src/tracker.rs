@@ -1,4 +1,4 @@
-//! What has to be known of a snapshot to compare the next one with it cheaply.
+//! The state that makes comparing a snapshot with its successor cheap.
 
 use std::sync::Arc;
 
@@ -10,41 +10,44 @@ use crate::overflow::OverflowMap;
 use crate::page_map::{MapDelta, PageMap};
 use crate::tracked_schema::{SchemaStep, TrackedSchema};
 
-/// Follows one branch from snapshot to snapshot.
+/// Captures the changes of one branch, snapshot by snapshot.
 ///
-/// Holds four bytes a page and the schema. To start costs reading the interior pages of all b-trees, about a hundredth of
-/// a database.
+/// A tracker holds the schema and four bytes per page. Creating one reads the interior pages of all
+/// b-trees, about 1% of a database. It always describes exactly one snapshot: [`Tracker::capture`]
+/// leaves it unchanged, and [`Tracker::advance`] moves it to the next.
 #[derive(Clone, Debug)]
 pub struct Tracker {
     pub(crate) map: PageMap,
     pub(crate) schema: Arc<TrackedSchema>,
-    /// The overflow chains of `sqlite_schema`, always noted: whether the schema changed must be known first.
+    /// The overflow chains of `sqlite_schema`. They are always mapped, because schema changes must
+    /// be detected before any table is compared.
     pub(crate) schema_chains: OverflowMap,
-    /// Those of all tables, once they were needed.
+    /// The overflow chains of all tracked tables, mapped when first needed.
     pub(crate) overflow: Option<OverflowMap>,
-    /// Nothing while the database is empty.
+    /// `None` while the database is empty.
     pub(crate) header: Option<Header>,
-    /// Only some tables are known here: those that can have changed.
-    pub(crate) is_part: bool,
+    /// The tracker covers only some tables; see [`Tracker::of_part`].
+    pub(crate) is_partial: bool,
 }
 
-/// What a transaction changed, and the way from the snapshot before it to the one after.
+/// The result of capturing one transaction.
 #[derive(Debug)]
 pub struct Captured {
-    /// Row changes, in the shape of the newer schema.
+    /// The row changes, with the columns of the new schema.
     pub changeset: Vec<u8>,
     /// A changeset of `sqlite_schema`, keyed by rowid. Empty when the schema didn't change.
     pub schema: Vec<u8>,
+    /// Moves the tracker to the new snapshot when passed to [`Tracker::advance`].
     pub update: TrackerUpdate,
 }
 
-/// How to get from one snapshot to the next; see [`Tracker::advance`].
+/// The change to a tracker's state from one snapshot to the next.
 #[derive(Debug)]
 pub struct TrackerUpdate(pub(crate) Update);
 
 #[derive(Debug)]
 pub(crate) enum Update {
-    /// Every page of a tree stayed where it was, and the header says what it said.
+    /// The b-tree structure and the relevant header fields are unchanged.
     InPlace,
     Step(Box<Step>),
     Rebuilt(Box<Tracker>),
@@ -56,20 +59,26 @@ pub(crate) struct Step {
     pub page_count: u32,
     pub header: Header,
     pub schema: SchemaStep,
-    /// The chains of all tables before the step, if they had to be noted for it.
-    pub noted: Option<OverflowMap>,
+    /// The overflow map of the old snapshot, if this capture had to build it.
+    pub old_chains: Option<OverflowMap>,
     /// Chains that are new or have another owner.
     pub chains: OverflowMap,
     pub schema_chains: OverflowMap,
 }
 
 impl Tracker {
-    /// Starts at a snapshot. `page_count() == 0` is an empty database.
+    /// Creates a tracker at a snapshot, which may be empty.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn new(source: &dyn PageSource) -> Result<Tracker, DiffError> {
         Tracker::start(source, Selection::Changeset)
     }
 
-    /// The same for changesets that have stored generated columns too, unlike SQLite's.
+    /// Creates a tracker whose changesets, unlike SQLite's, include stored generated columns.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn of_records(source: &dyn PageSource) -> Result<Tracker, DiffError> {
         Tracker::start(source, Selection::Stored)
     }
@@ -83,15 +92,19 @@ impl Tracker {
                 schema_chains: OverflowMap::default(),
                 overflow: None,
                 header: None,
-                is_part: false,
+                is_partial: false,
             },
         };
         Ok(tracker)
     }
 
-    /// Starts at a snapshot that is to be compared with another one, and not to be followed. The two differ in nothing but
-    /// some rows of `sqlite_schema` and the rows of some tables, which is known from elsewhere; only these are looked at. If
-    /// it takes more to compare the two, the capture says so with [`DiffError::BeyondPart`].
+    /// Creates a partial tracker for a single comparison. The caller guarantees that only the given
+    /// `sqlite_schema` rows and tables differ. If a capture needs more than these, it fails with
+    /// [`DiffError::BeyondPart`].
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
+    /// [`DiffError::BeyondPart`] if the database is empty.
     pub fn of_part<'n>(
         source: &dyn PageSource,
         rowids: &[i64],
@@ -103,37 +116,38 @@ impl Tracker {
                 TrackedSchema::none(Selection::Changeset).with(Schema::read_part(&db, rowids, tables)?, &db)?;
             let mut schema_chains = OverflowMap::default();
             for &rowid in rowids {
-                if let Some((page, place)) = db.seek(PageNo(1), rowid)? {
-                    schema_chains.add(&db, &page.cell(place)?)?;
+                if let Some((page, index)) = db.seek(PageNo(1), rowid)? {
+                    schema_chains.add(&db, &page.cell(index)?)?;
                 }
             }
-            Ok(Tracker { is_part: true, ..Tracker::of(&db, schema, schema_chains)? })
+            Ok(Tracker { is_partial: true, ..Tracker::of(&db, schema, schema_chains)? })
         };
         build().map_err(DiffError::Old)
     }
 
     fn build(db: &Database<'_>, selection: Selection) -> Result<Tracker, FormatError> {
-        Tracker::of(db, TrackedSchema::read(db, selection)?, note_chains(db, [PageNo(1)])?)
+        Tracker::of(db, TrackedSchema::read(db, selection)?, map_chains(db, [PageNo(1)])?)
     }
 
     fn of(db: &Database<'_>, schema: TrackedSchema, schema_chains: OverflowMap) -> Result<Tracker, FormatError> {
         let roots = std::iter::once(PageNo(1)).chain(schema.schema.roots());
         let map = PageMap::build(db, roots)?;
         let header = Some(*db.header());
-        Ok(Tracker { map, schema: Arc::new(schema), schema_chains, overflow: None, header, is_part: false })
+        Ok(Tracker { map, schema: Arc::new(schema), schema_chains, overflow: None, header, is_partial: false })
     }
 
+    /// Returns the schema of the current snapshot.
     pub fn schema(&self) -> &Schema {
         &self.schema.schema
     }
 
-    /// Pages of the snapshot that the tracker is at.
+    /// Returns the page count of the current snapshot.
     pub fn page_count(&self) -> u32 {
         self.map.page_count()
     }
 
-    /// Moves to the snapshot that a capture compared with, once that is durable. Updates must be applied in the order of
-    /// the captures that gave them; one whose transaction was rolled back is thrown away.
+    /// Moves the tracker to the new snapshot of a capture. Apply updates in capture order, and
+    /// discard the update of a transaction that was rolled back.
     pub fn advance(&mut self, update: TrackerUpdate) {
         match update.0 {
             Update::InPlace => {}
@@ -145,8 +159,8 @@ impl Tracker {
                 if !step.schema.is_none() {
                     Arc::make_mut(&mut self.schema).apply(step.schema);
                 }
-                if step.noted.is_some() {
-                    self.overflow = step.noted;
+                if step.old_chains.is_some() {
+                    self.overflow = step.old_chains;
                 }
                 if let Some(overflow) = &mut self.overflow {
                     overflow.merge(step.chains);
@@ -155,12 +169,15 @@ impl Tracker {
         }
     }
 
-    /// Whether this tracker knows what one that is freshly built from `source` knows: the invariant that every
-    /// [`Tracker::advance`] must keep.
+    /// Returns true if this tracker is equivalent to one freshly built from `source`. Every
+    /// [`Tracker::advance`] must preserve this invariant.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn agrees_with(&self, source: &dyn PageSource) -> Result<bool, DiffError> {
         let fresh = Tracker::new(source)?;
         let same_chains = match (&self.overflow, Database::open(source).map_err(DiffError::Old)?) {
-            (Some(known), Some(db)) => known.covers(&note_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?),
+            (Some(known), Some(db)) => known.covers(&map_chains(&db, fresh.schema.roots()).map_err(DiffError::Old)?),
             _ => true,
         };
         Ok(self.map == fresh.map
@@ -171,8 +188,8 @@ impl Tracker {
     }
 }
 
-/// Notes the overflow chains of these trees, which means reading every leaf of them.
-pub(crate) fn note_chains(
+/// Maps the overflow chains of the given b-trees. This reads all their leaves.
+pub(crate) fn map_chains(
     db: &Database<'_>,
     roots: impl IntoIterator<Item = PageNo>,
 ) -> Result<OverflowMap, FormatError> {

@@ -1,14 +1,14 @@
-//! Finds the pages of one b-tree whose rows have to be looked at.
+//! Finds the pages of one b-tree whose rows must be compared.
 //!
-//! The newer tree is walked from its root along touched pages only, which tells what it looks like now; then the older
-//! one, which tells what it lost. Two facts make that complete at a cost proportional to the dirty pages:
+//! The new tree is walked first, along touched pages only. The old tree is walked next, to find the
+//! pages that it has lost. Two facts make this complete at a cost proportional to the change:
 //!
-//! - A page that isn't dirty has the same children in both snapshots, so below it only touched children matter.
-//! - A subtree without a dirty page that some page of the newer tree refers to is unchanged, wherever it hangs; one that
-//!   none refers to any more is gone, though no page of it was written (SQLite frees pages without writing them).
+//! - A clean page has the same children in both snapshots, so only its touched children matter.
+//! - A clean subtree is unchanged if the new tree references it, even from another parent.
+//!   Otherwise it was deleted: SQLite frees pages without writing them.
 //!
-//! SQLite keeps all leaves of a tree at one depth. So where one child of a page is a leaf, the others aren't read here:
-//! whoever looks at their rows does that, and finds one that is no leaf.
+//! All leaves of a b-tree have the same depth, so the siblings of a leaf are not read here. `Cells`
+//! checks later that they are leaves.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Database, FormatError, TreePage};
@@ -18,21 +18,21 @@ use crate::DiffError;
 use crate::page_map::{MapDelta, PageMap, Parent};
 use crate::touched::Touched;
 
-/// Some rows of a tree: all cells of a leaf, or one cell of an interior page of an index b-tree.
+/// A run of rows: all cells of a leaf, or one cell of an interior index page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub page: PageNo,
     pub cell: Option<usize>,
 }
 
-/// The rows of a tree that may differ, each side in key order. Rows that are on neither side are unchanged.
+/// The rows that may differ, in key order for each snapshot. All other rows are unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct TreeDiff {
     pub old: Vec<Segment>,
     pub new: Vec<Segment>,
 }
 
-/// More levels than a b-tree can have.
+/// SQLite's limit on the depth of a b-tree.
 const MAX_DEPTH: usize = 20;
 
 pub(crate) struct TreeDiffer<'a, 's> {
@@ -48,15 +48,15 @@ struct Walk<'a, 's, 'd> {
     differ: &'a TreeDiffer<'a, 's>,
     old_root: Option<PageNo>,
     /// Pages that visited pages of the newer tree refer to.
-    referred: FxHashSet<PageNo>,
+    referenced: FxHashSet<PageNo>,
     result: TreeDiff,
     delta: &'d mut MapDelta,
     visits: u64,
 }
 
 impl<'s> TreeDiffer<'_, 's> {
-    /// Compares a tree's older and newer form; a missing root means that there is none. What happens to the page map is
-    /// added to `delta`.
+    /// Compares the old and new versions of a b-tree, and adds the page map changes to `delta`. A
+    /// root is `None` if the tree does not exist in that snapshot.
     pub fn run(
         &self,
         old_root: Option<PageNo>,
@@ -66,7 +66,7 @@ impl<'s> TreeDiffer<'_, 's> {
         let mut walk = Walk {
             differ: self,
             old_root,
-            referred: FxHashSet::default(),
+            referenced: FxHashSet::default(),
             result: TreeDiff::default(),
             delta,
             visits: 0,
@@ -80,7 +80,7 @@ impl<'s> TreeDiffer<'_, 's> {
         }
         if let (Some(root), Some(db)) = (old_root, self.old) {
             walk.visits = 0;
-            let retained = old_root == new_root || walk.referred.contains(&root);
+            let retained = old_root == new_root || walk.referenced.contains(&root);
             walk.older(db, root, retained, 0, false).map_err(DiffError::Old)?;
         }
         Ok(walk.result)
@@ -95,13 +95,13 @@ impl<'s> Walk<'_, 's, '_> {
     fn visit(&mut self, db: &Database<'_>, page: PageNo, depth: usize) -> Result<(), FormatError> {
         self.visits += 1;
         if depth >= MAX_DEPTH || self.visits > u64::from(db.page_count()) {
-            return Err(FormatError::malformed(page, 0, "the b-tree refers back to itself"));
+            return Err(FormatError::malformed(page, 0, "the b-tree contains a cycle"));
         }
         Ok(())
     }
 
-    /// Walks the newer tree. `fresh`: the page was not part of this tree before. `leaf`: a sibling is a leaf. Returns whether
-    /// the page is one.
+    /// Walks the new tree and returns true if page `no` is a leaf. `fresh` means that the page was
+    /// not in this tree before, and `leaf` that a sibling is a leaf.
     fn newer(
         &mut self,
         db: &Database<'s>,
@@ -134,7 +134,7 @@ impl<'s> Walk<'_, 's, '_> {
         }
         for i in 0..page.child_count() {
             let child = page.child(i)?;
-            if !self.referred.insert(child) {
+            if !self.referenced.insert(child) {
                 return Err(FormatError::malformed(no, 0, "two pages refer to the same page"));
             }
             let parent = self.differ.map.parent(child);
@@ -154,7 +154,7 @@ impl<'s> Walk<'_, 's, '_> {
         Ok(false)
     }
 
-    /// Walks the older tree, after the newer one. `retained`: the page is part of the newer tree too.
+    /// Walks the old tree, after the new one. `retained` means that the page is in both trees.
     fn older(
         &mut self,
         db: &Database<'s>,
@@ -185,7 +185,7 @@ impl<'s> Walk<'_, 's, '_> {
         }
         for i in 0..page.child_count() {
             let child = page.child(i)?;
-            let retained = self.referred.contains(&child);
+            let retained = self.referenced.contains(&child);
             if !retained || self.differ.all || self.differ.touched.is_touched(child) {
                 leaves = self.older(db, child, retained, depth + 1, leaves)?;
             }
@@ -196,7 +196,7 @@ impl<'s> Walk<'_, 's, '_> {
         Ok(false)
     }
 
-    /// The touched children of a page that is the same in both snapshots, in key order.
+    /// Returns the touched children of a clean page, in key order.
     fn touched_children(&self, db: &Database<'s>, no: PageNo) -> Result<Vec<PageNo>, FormatError> {
         let touched = self.differ.touched.children(no);
         if touched.len() < 2 {

@@ -1,10 +1,13 @@
-//! What a store needs of the operating system, and nothing else of it: files, locks, words that processes share, time,
-//! randomness, threads.
+//! The interface to the operating system: files, locks, shared memory, time, randomness and
+//! threads.
 //!
-//! ```text
-//!   log, store ──> Disk, File, Locks ──┬── os    the real ones: all `unsafe` code below the hosts is there
-//!                                      └── sim   a machine in memory, for tests
-//! ```
+//! [`os`] implements it for Linux, and holds all `unsafe` code of the storage layer. With the
+//! feature `sim`, the module `sim` implements it as a deterministic simulation for crash tests.
+
+#![warn(missing_docs)]
+
+#[cfg(not(target_os = "linux"))]
+compile_error!("Maniac supports only Linux. To port it, implement shared/disk/src/os for this system.");
 
 pub mod os;
 #[cfg(feature = "sim")]
@@ -19,143 +22,193 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-pub use whole::{read_whole, replace_whole};
+pub use whole::{discard_temporary, read_whole, replace_whole};
 pub use words::{CUTS, HEAD_BYTES, HeadWords, SLOTS, Slot, Slots};
 
-/// How to open a file.
+/// The mode in which a file is opened. All modes allow reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Open {
+    /// Opens an existing file read-only.
     Read,
+    /// Opens an existing file for writing.
     Write,
-    /// For writing, and make it if it isn't there.
+    /// Opens a file for writing, and creates it if necessary.
     Create,
-    /// For writing, and it must not be there.
+    /// Creates a file, and fails if it exists.
     CreateNew,
-    /// For writing, and empty it if it is there.
+    /// Creates a file, or truncates an existing one.
     Replace,
 }
 
-/// What is known of a file without reading it.
+/// The metadata of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
+    /// The length in bytes.
     pub length: u64,
+    /// True for a directory.
     pub is_directory: bool,
-    /// Device and inode: which file it is, whatever it is called.
+    /// The device and inode, which identify the file regardless of its name.
     pub identity: (u64, u64),
 }
 
-/// A file system and a machine.
+/// A file system, with the clocks and threads of its machine.
+///
+/// Creating, renaming or removing a file is durable only after [`Disk::sync_directory`].
+///
+/// # Errors
+/// All fallible methods return the operating system's error, without the path.
 pub trait Disk: Send + Sync {
+    /// Opens a file.
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn File>>;
-    /// A new file in a directory, with a name that nothing else has.
+    /// Creates a file with a unique name in `directory`. The caller must rename or remove it.
     fn create_temporary(&self, directory: &Path, prefix: &str, suffix: &str) -> io::Result<(PathBuf, Box<dyn File>)>;
-    /// A file in a directory that has no name and ends with its handle.
+    /// Creates an anonymous file, which is deleted when it is closed.
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn File>>;
+    /// Returns the metadata of a path, following symbolic links.
     fn stat(&self, path: &Path) -> io::Result<Stat>;
-    /// The path without links.
+    /// Returns the canonical path, without symbolic links.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf>;
+    /// Returns the names in a directory, in arbitrary order.
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>>;
-    /// A directory that is not there yet.
+    /// Creates a directory, and fails if it exists.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
-    /// Takes the place of what is at `to`, if that is a file or an empty directory.
+    /// Creates a directory and its missing ancestors. Succeeds if the directory exists.
+    fn create_directories(&self, path: &Path) -> io::Result<()> {
+        let Some(parent) = path.parent() else { return Ok(()) };
+        if self.stat(parent).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            self.create_directories(parent)?;
+        }
+        match self.create_directory(path) {
+            Err(_) if self.stat(path).is_ok_and(|stat| stat.is_directory) => Ok(()),
+            result => result,
+        }
+    }
+    /// Renames atomically, replacing a file or an empty directory at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and all that is in it.
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
-    /// Returns when the names in a directory are on disk.
+    /// Makes the entries of a directory durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
-    /// A handle of the lock file at `path`, which is made if it isn't there.
+    /// Opens a lock file, and creates it if necessary.
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
     /// Opens a directory for locks. Only shared locks can be taken on it.
     fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
 
-    /// Milliseconds since 1970-01-01 UTC. May jump.
+    /// Returns the wall-clock time, in milliseconds since the Unix epoch. It may jump.
     fn now_ms(&self) -> i64;
-    /// Nanoseconds since some moment, the same in all processes. Never jumps back.
+    /// Returns the time of a monotonic clock that all processes share, in nanoseconds.
     fn monotonic_ns(&self) -> u64;
+    /// Blocks the calling thread.
     fn sleep(&self, duration: Duration);
     /// Sleeps while the word has the value, at most for `timeout`; may return early.
     fn wait(&self, word: &AtomicU32, value: u32, timeout: Duration);
-    /// Wakes up to `count` of those, in whatever process, who wait for the word.
+    /// Wakes up to `count` threads, in any process, that wait on `word`.
     fn wake(&self, word: &AtomicU32, count: u32);
+    /// Returns 128 cryptographically secure random bits.
     fn random(&self) -> io::Result<u128>;
-    /// Which run of the machine this is: what was not on disk is gone in the next one.
-    /// Zeroes if it is unknown.
+    /// Returns an id that changes at each reboot, or zeroes if it is unknown.
     fn boot(&self) -> [u64; 2];
-    /// How often this process, or the ones that it was forked from, forked since the first handle of a lock file was
-    /// opened: a child's number differs from its parent's.
+    /// Returns a counter that differs between a forked child and its parent. Forks are counted from
+    /// the time the first lock file is opened.
     fn forks(&self) -> u64;
+    /// Starts a detached thread.
     fn spawn(&self, name: &str, run: Box<dyn FnOnce() + Send>) -> io::Result<()>;
 }
 
+/// An open file. Offsets and lengths are in bytes.
+///
+/// # Errors
+/// All methods return the operating system's error. A failed write may have been partly applied.
 pub trait File: Send + Sync {
+    /// Fills `buffer` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Writes all of `bytes` at `offset`, without syncing.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Returns when the file's bytes are on disk.
+    /// Makes the contents durable, like `fdatasync`.
     fn sync_data(&self) -> io::Result<()>;
-    /// Returns when all of the file is on disk.
+    /// Makes the contents and all metadata durable, like `fsync`.
     fn sync_all(&self) -> io::Result<()>;
+    /// Truncates the file, or extends it with zeroes.
     fn set_length(&self, length: u64) -> io::Result<()>;
+    /// Reads up to `buffer.len()` bytes and returns their number: 0 at the end of the file.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Frees the disk space of a byte range, which then reads as zeroes. The length is unchanged.
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()>;
+    /// Returns the disk space that the file occupies, which excludes its holes.
+    fn allocated_bytes(&self) -> io::Result<u64>;
+    /// Returns the file's metadata.
     fn stat(&self) -> io::Result<Stat>;
-    /// The file's bytes in memory, and room for what it grows by, up to `length`.
+    /// Maps `length` bytes for reading. The mapping may extend past the end, to allow for growth.
     fn map(&self, length: usize) -> io::Result<Box<dyn Map>>;
-    /// The file's words in memory, shared with all who map them.
+    /// Maps the file as a `HEAD` that is shared with other processes.
     fn words(&self, writable: bool) -> io::Result<Box<dyn Words>>;
 }
 
 /// A file's bytes, mapped for reading.
 pub trait Map: Send + Sync {
+    /// Returns the length of the mapping in bytes.
     fn length(&self) -> usize;
 
-    /// Bytes of the file.
+    /// Returns mapped bytes.
     ///
-    /// The range must lie within the mapping and the file, and its bytes must not change while the slice lives. (Writing the
-    /// same bytes again changes nothing.) Where they may, the caller relies on none of them before it has looked whether
-    /// they have.
+    /// The range must lie within the file, and must not change while the slice is alive. If it can
+    /// change, the caller must validate the bytes after reading them.
     ///
     /// # Panics
     /// If the range does not lie within the mapping.
     fn slice(&self, offset: usize, length: usize) -> &[u8];
 
-    /// The same of a file that may be partly elsewhere: what is asked for is brought here first.
+    /// Works like `slice`, but first downloads the range if the file is only partly cached.
+    ///
+    /// # Errors
+    /// Fails if the download fails.
     fn read(&self, offset: usize, length: usize) -> io::Result<&[u8]> {
         Ok(self.slice(offset, length))
     }
 
-    /// Whether what was read stays. If not, it may turn to zeroes at any time: whoever uses it copies it first, and checks the
-    /// copy.
-    fn keeps(&self) -> bool {
+    /// Returns false if bytes can be evicted, and thus zeroed, at any time. The caller must then
+    /// copy them, and verify the copy.
+    fn is_stable(&self) -> bool {
         true
     }
 
-    /// Takes what has been read out of the process's resident memory.
+    /// Drops the mapped pages from the process's resident memory.
     fn release(&self);
 }
 
 /// The words of a mapped `HEAD`.
 pub trait Words: Send + Sync {
+    /// Returns the mapped words.
     fn get(&self) -> &HeadWords;
 }
 
-/// Those of a process alone.
+/// Words in private memory, which no other process sees.
 impl Words for HeadWords {
     fn get(&self) -> &HeadWords {
         self
     }
 }
 
-/// Locks on single bytes of a file. Each handle locks for itself, so that two of one process exclude each other, and a lock
-/// ends with its handle, however the process ends. Children of a fork don't share it.
+/// Locks on single bytes of a file.
+///
+/// Locks belong to the handle, so two handles in one process exclude each other. They are released
+/// when the handle is closed or the process dies. Forked children do not inherit them.
+///
+/// # Errors
+/// All fallible methods return the operating system's error. A conflict is not an error.
 pub trait Locks: Send + Sync {
-    /// Takes the lock if nobody has it.
+    /// Takes an exclusive lock. Returns false if another handle holds the byte.
     fn try_lock(&self, byte: u64) -> io::Result<bool>;
-    /// Waits for the lock.
+    /// Waits for an exclusive lock.
     fn lock(&self, byte: u64) -> io::Result<()>;
-    /// Takes a lock that several may have at a time, unless somebody has it alone.
+    /// Takes a shared lock, unless another handle holds the byte exclusively.
     fn share(&self, byte: u64) -> io::Result<()>;
+    /// Releases this handle's lock on `byte`.
     fn unlock(&self, byte: u64);
-    /// Whether another handle has locked any of the bytes, in this process or in any other.
+    /// Returns true if another handle, in any process, has locked any of the bytes.
     fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool>;
-    /// The inode of the open file, which may no longer be the file at its path.
+    /// Returns the inode of the open file, which may no longer be the file at its path.
     fn inode(&self) -> io::Result<u64>;
 }

@@ -1,4 +1,4 @@
-//! The layout of `HEAD`, by which processes on one store tell each other how far the log goes.
+//! The layout of `HEAD`, the shared memory through which the processes of a store coordinate.
 
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
@@ -6,55 +6,66 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 #[repr(C)]
 #[derive(Default)]
 pub struct HeadWords {
+    /// `MANIHEAD`, stored last when the file is initialised.
     pub magic: AtomicU64,
+    /// The version of this layout and its protocol.
     pub format: AtomicU64,
+    /// The store's id.
     pub store: [AtomicU64; 2],
+    /// The boot id at the time the file was created.
     pub boot: [AtomicU64; 2],
+    /// The file's own inode, which detects a copy.
     pub inode: AtomicU64,
     /// Newest version that readers may see.
     pub visible: AtomicU64,
-    /// Newest version whose bytes are written, and where the next entry goes.
+    /// The newest version that is completely written.
     pub written: AtomicU64,
+    /// The first version of the active segment.
     pub segment: AtomicU64,
+    /// The byte offset of the next entry in that segment.
     pub position: AtomicU64,
     /// Newest version that is known to be on disk.
     pub durable: AtomicU64,
-    /// The sum of 1 while somebody who holds the append lock changes the log, and 2 while the log's key changes.
-    /// 4 is added while a copy of a node's log has entries that may or may not be committed.
+    /// Flags: 1 during an append, 2 during a key rotation, and 4 while a copy of a node's log has
+    /// entries that may or may not be committed.
     pub appending: AtomicU32,
-    /// Changes whenever a waiter should look again.
-    pub bell: AtomicU32,
+    /// A futex that is incremented to wake the threads that wait for new versions.
+    pub wakeups: AtomicU32,
+    /// The number of threads that wait on `wakeups`.
     pub waiters: AtomicU32,
-    /// 1 after a failed fsync, until what it may have lost is written again.
+    /// 1 after a failed fsync, until the affected entries have been rewritten.
     pub unsynced: AtomicU32,
-    /// How often written entries were cut off since this file was made, and behind which version, the last times.
-    pub losses: AtomicU64,
+    /// The number of truncations since the file was created.
+    pub truncations: AtomicU64,
+    /// A ring buffer of the last version that each recent truncation kept.
     pub cuts: [AtomicU64; CUTS],
     /// Newest version that was written with `Durability::Full`.
     pub full: AtomicU64,
-    /// Newest version that the fsync under way, or the last one, is for.
+    /// The newest version that the current or last fsync covers.
     pub syncing: AtomicU64,
-    /// Change when an fsync has ended that the waiter's version is part of, and one that it isn't; futexes that change
-    /// places with each fsync.
+    /// Two futexes, for the waiters of the current fsync and of the next. They swap roles each
+    /// time.
     pub synced: [AtomicU32; 2],
     /// How many fsyncs have begun.
     pub syncs: AtomicU32,
+    /// The number of threads that wait on `synced`.
     pub sync_waiters: AtomicU32,
-    /// The queue of writers: places taken.
+    /// The number of occupied slots in the write queue.
     pub queued: AtomicU32,
-    /// Who appends; a futex.
+    /// A futex that identifies the holder of the append lock.
     pub append_lock: AtomicU32,
-    /// The last number that was given to a place in the queue, or to an open log.
+    /// The last ticket issued to a queued writer or an open log.
     pub tickets: AtomicU64,
+    /// The write queue.
     pub slots: Slots,
 }
 
-/// The last cuts that are remembered.
+/// The number of recent truncations that `HEAD` records.
 pub const CUTS: usize = 8;
-/// Writers that can wait in order, over all branches; more of them wait as SQLite does.
+/// The capacity of the write queue, over all branches. Further writers poll, as in SQLite.
 pub const SLOTS: usize = 120;
 
-/// The queue's places.
+/// The slots of the write queue.
 #[repr(transparent)]
 pub struct Slots(pub [Slot; SLOTS]);
 
@@ -64,28 +75,30 @@ impl Default for Slots {
     }
 }
 
-/// A place in the queue of writers.
+/// One waiting writer.
 #[repr(C)]
 #[derive(Default)]
 pub struct Slot {
-    /// Whose it is; 0 for nobody's.
+    /// The writer's ticket, or 0 if the slot is free.
     pub ticket: AtomicU64,
-    /// When it was last touched, by the monotonic clock, in nanoseconds.
+    /// The time of the last update, in nanoseconds of the monotonic clock.
     pub since: AtomicU64,
+    /// The id of the branch that the writer waits for.
     pub branch: AtomicU32,
-    /// A futex.
+    /// The futex that the writer sleeps on.
     pub state: AtomicU32,
 }
 
+/// The length of a `HEAD` file in bytes.
 pub const HEAD_BYTES: usize = size_of::<HeadWords>();
 
-/// Words that a file starts with, up to the first one of four bytes and the rest of its pair.
+/// The number of leading 64-bit words that the simulation reflects in the file.
 #[cfg(feature = "sim")]
 const FIRST: usize = 14;
 
 #[cfg(feature = "sim")]
 impl HeadWords {
-    /// What a reader of the file finds first.
+    /// Returns the leading words as a read of the file would see them.
     pub(crate) fn first_words(&self) -> [u64; FIRST] {
         use std::sync::atomic::Ordering::SeqCst;
         let long = |word: &AtomicU64| word.load(SeqCst);
@@ -103,12 +116,12 @@ impl HeadWords {
             long(&self.segment),
             long(&self.position),
             long(&self.durable),
-            pair(&self.appending, &self.bell),
+            pair(&self.appending, &self.wakeups),
             pair(&self.waiters, &self.unsynced),
         ]
     }
 
-    /// The words of a file that was not mapped yet.
+    /// Initialises the words from the file's contents.
     pub(crate) fn from_bytes(bytes: &[u8]) -> HeadWords {
         let word = |n: usize| AtomicU64::new(u64::from_le_bytes(bytes[8 * n..8 * n + 8].try_into().expect("eight")));
         let half = |n: usize| AtomicU32::new(u32::from_le_bytes(bytes[4 * n..4 * n + 4].try_into().expect("four")));
@@ -124,7 +137,7 @@ impl HeadWords {
             position: word(10),
             durable: word(11),
             appending: half(24),
-            bell: half(25),
+            wakeups: half(25),
             waiters: half(26),
             unsynced: half(27),
             ..HeadWords::default()

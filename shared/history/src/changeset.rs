@@ -8,11 +8,14 @@ use maniac_store::Store;
 
 use crate::{HistoryError, difference, entries};
 
-/// The session changeset that leads from version `from` of a branch to version `to`: each row once, netted as the
-/// session extension nets. An empty range, or one that changed no row, is empty.
+/// Returns the session changeset from version `from` of a branch to version `to`. It has the net
+/// change of each row, and is empty if no row changed.
 ///
-/// Where the schema changed on the way there are no shapes that the steps could be joined in; then the two ends are
-/// compared, in the shapes of the newer one. So they are where a version on the way can't be read.
+/// If the range has a schema change or an unreadable version, its changesets cannot be combined.
+/// The two snapshots are then compared instead, using the columns of the newer one.
+///
+/// # Errors
+/// `Backwards` if `from` is after `to`. `Store` if the range has been pruned or cannot be read.
 pub fn changeset(store: &Arc<Store>, branch: BranchId, from: Version, to: Version) -> Result<Vec<u8>, HistoryError> {
     if from > to {
         return Err(HistoryError::Backwards { from, to });

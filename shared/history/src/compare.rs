@@ -1,4 +1,4 @@
-//! The changes that lead from one snapshot to a newer one, from the pages that differ.
+//! Derives the row changes between two snapshots from the pages that differ.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -9,49 +9,50 @@ use maniac_diff::{DiffError, Extent, Tracker};
 use maniac_sqlite_format::Table;
 use maniac_store::Snapshot;
 
-/// What comparing pages told.
-pub struct Compared {
+/// The changesets that a comparison of pages has produced.
+pub struct Comparison {
     pub schema: Vec<u8>,
     pub changeset: Vec<u8>,
-    /// Tables with changes that were not wanted.
+    /// The changed tables that the filter rejected.
     pub left_out: Vec<String>,
 }
 
-/// What leads from one snapshot to a newer one by these pages, without the rows of tables that are not wanted.
+/// Derives the changes from `before` to `after` in `pages`. The rows of tables that `wanted`
+/// rejects are omitted.
 pub fn compare(
     before: &Snapshot,
     after: &Snapshot,
     pages: &[PageNo],
     wanted: &mut dyn FnMut(&Table, Extent) -> bool,
-) -> Result<Compared, DiffError> {
-    let (before, after) = (&Passing::through(before), &Passing::through(after));
+) -> Result<Comparison, DiffError> {
+    let (before, after) = (&ScannedSnapshot::new(before), &ScannedSnapshot::new(after));
     let mut left_out = Vec::new();
-    let captured = Tracker::new(before)?.capture_wanted(before, after, pages, &mut |table, extent| {
+    let captured = Tracker::new(before)?.capture_filtered(before, after, pages, &mut |table, extent| {
         let wanted = wanted(table, extent);
         if !wanted {
             left_out.push(table.name.clone());
         }
         wanted
     })?;
-    Ok(Compared { schema: captured.schema, changeset: captured.changeset, left_out })
+    Ok(Comparison { schema: captured.schema, changeset: captured.changeset, left_out })
 }
 
-/// So much of the mapped log stays in memory of pages that are looked at once.
-const MAPPED: usize = 32 << 20;
+/// The number of bytes that a scan reads before it releases the mapped memory.
+const MAX_MAPPED_BYTES: usize = 32 << 20;
 
-/// A snapshot whose pages are looked at once.
-struct Passing<'s> {
+/// Wraps a snapshot whose pages are read only once, and limits its resident memory.
+struct ScannedSnapshot<'s> {
     snapshot: &'s Snapshot,
-    looked_at: AtomicUsize,
+    pages_read: AtomicUsize,
 }
 
-impl Passing<'_> {
-    fn through(snapshot: &Snapshot) -> Passing<'_> {
-        Passing { snapshot, looked_at: AtomicUsize::new(0) }
+impl ScannedSnapshot<'_> {
+    fn new(snapshot: &Snapshot) -> ScannedSnapshot<'_> {
+        ScannedSnapshot { snapshot, pages_read: AtomicUsize::new(0) }
     }
 }
 
-impl PageSource for Passing<'_> {
+impl PageSource for ScannedSnapshot<'_> {
     fn page_size(&self) -> usize {
         self.snapshot.page_size()
     }
@@ -61,8 +62,8 @@ impl PageSource for Passing<'_> {
     }
 
     fn page(&self, no: PageNo) -> Result<Cow<'_, [u8]>, PageError> {
-        let pages = (MAPPED / self.page_size()).max(1);
-        if self.looked_at.fetch_add(1, Ordering::Relaxed) % pages == pages - 1 {
+        let pages = (MAX_MAPPED_BYTES / self.page_size()).max(1);
+        if self.pages_read.fetch_add(1, Ordering::Relaxed) % pages == pages - 1 {
             self.snapshot.release();
         }
         self.snapshot.page(no)

@@ -1,4 +1,4 @@
-//! What differs between any two snapshots of a store, without the history in between.
+//! Computes the net difference between any two snapshots of a store.
 
 use std::sync::Arc;
 
@@ -19,13 +19,18 @@ use crate::{HistoryError, TableRow, TableRows};
 pub struct Difference {
     /// A changeset of `sqlite_schema`, keyed by rowid.
     pub schema: Vec<u8>,
-    /// Row changes, in the shape of the newer schema.
+    /// The row changes, with the columns of the newer schema.
     pub changeset: Vec<u8>,
 }
 
-/// The difference of two snapshots, of the same branch or not. Where one transaction leads from one to the other the log
-/// has it already. Else the pages that differ are compared, which the index tells, after the schema of the older snapshot
-/// and the interior pages of its b-trees have been read: of the tables that can differ, where the log tells which.
+/// Returns the difference between two snapshots, which may be on different branches.
+///
+/// If one transaction separates them, its changesets are read from the log. Otherwise the differing
+/// pages are compared. That reads the schema and the interior b-tree pages of `from`: only for the
+/// changed tables if the log names them, or else for all tables.
+///
+/// # Errors
+/// `Store` or `Diff` if a page cannot be read or is malformed.
 pub fn difference(from: &Snapshot, to: &Snapshot) -> Result<Difference, HistoryError> {
     if let Some(difference) = logged(from, to) {
         return Ok(difference);
@@ -40,14 +45,18 @@ pub fn difference(from: &Snapshot, to: &Snapshot) -> Result<Difference, HistoryE
     });
     match part {
         Some(Ok(difference)) => Ok(difference),
-        // Whatever is wrong is for a comparison of the whole to say.
-        Some(Err(_)) | None => Tracker::new(from).and_then(compared),
+        // If the partial comparison has failed, the full one reports the cause.
+        Some(Err(error)) => {
+            tracing::debug!(kind = ?error.kind(), "partial comparison failed; comparing all tables");
+            Tracker::new(from).and_then(compared)
+        }
+        None => Tracker::new(from).and_then(compared),
     }
     .map_err(|source| HistoryError::Diff { version: to.version(), source })
 }
 
-/// What the log says, at a cost that follows the one transaction between the snapshots, whatever else the database holds.
-/// Nothing where it doesn't say: an entry that is cut off or damaged is no obstacle to a comparison of pages.
+/// Reads the difference from the log if exactly one transaction separates the snapshots. Also
+/// returns `None` if that entry is pruned or corrupt, because the pages can still be compared.
 fn logged(from: &Snapshot, to: &Snapshot) -> Option<Difference> {
     let (branch, version) = (to.branch(), to.version());
     if from.branch() != branch || from.version() >= version {
@@ -58,8 +67,13 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<Difference> {
     (is_all && !entry.derived).then_some(Difference { schema: entry.schema, changeset: entry.changeset })
 }
 
-/// The same as rows: those of `sqlite_schema` first, where only a root page has moved left out, then the numbers in the
-/// header and the counters of AUTOINCREMENT, then the tables'.
+/// Returns the [`difference`] as rows, for all tables or `only` for one.
+///
+/// Rows of `sqlite_schema` come first, except those that differ only in their root page. Header
+/// fields and AUTOINCREMENT counters follow, and then the rows of the other tables.
+///
+/// # Errors
+/// Fails like [`difference`], or with `Schema` if a schema cannot be read.
 pub fn difference_rows(
     from: &Snapshot,
     to: &Snapshot,
@@ -83,35 +97,40 @@ pub fn difference_rows(
     Ok(of_schema.chain(settings.into_iter().map(Ok)).chain(of_tables))
 }
 
-/// The changesets of `sqlite_schema` and of the rows, of the tables that can be read in both snapshots.
+/// Returns the changesets of `sqlite_schema` and of the rows, restricted to the tables that are
+/// readable in both snapshots.
+///
+/// # Errors
+/// `Store` or `Diff` if the snapshots cannot be compared at all.
 pub fn sound_difference(
     from: &Snapshot,
     to: &Snapshot,
     selection: Selection,
 ) -> Result<(Vec<u8>, Vec<u8>), HistoryError> {
     let pages = from.differing_pages(to)?;
-    let told = || {
+    let changesets = || {
         let compare = |trees| {
             let read = |snapshot| Readable::read(snapshot, selection, trees, &[]);
             read(from)?.changes_to(from, (to, &read(to)?), &pages)
         };
         compare(Trees::All).or_else(|_| compare(Trees::Tables))
     };
-    told().map_err(|source| HistoryError::Diff { version: to.version(), source })
+    changesets().map_err(|source| HistoryError::Diff { version: to.version(), source })
 }
 
-/// What differs in the settings, where the newer snapshot's schema and its changes are known.
+/// Returns the changes of header fields and counters. `schema` belongs to `to`, and `changes` is
+/// the changeset of `sqlite_schema`.
 fn settings(from: &Snapshot, to: &Snapshot, schema: &Schema, changes: &[u8]) -> Result<Vec<TableRow>, HistoryError> {
     let counters = schema.table(SEQUENCE_TABLE);
-    let has_stayed = match counters {
+    let is_unchanged = match counters {
         Some(table) => !changed_rows(changes).contains(&table.schema_rowid),
         None => !Reader::new(changes).any(|item| matches!(item, Ok(Item::Change(change)) if change.new.is_none())),
     };
-    let before = if has_stayed { Settings::of(from, counters)? } else { Settings::read(from)? };
+    let before = if is_unchanged { Settings::of(from, counters)? } else { Settings::read(from)? };
     Ok(before.differences(&Settings::of(to, counters)?))
 }
 
-/// Of the schema of a snapshot, the tables in a changeset, and those that SQLite keeps for itself.
+/// Reads the part of a snapshot's schema that has the changeset's tables and SQLite's own.
 fn tables_of(snapshot: &Snapshot, changeset: &[u8]) -> Result<Schema, HistoryError> {
     let mut names = Vec::new();
     for item in Reader::new(changeset) {

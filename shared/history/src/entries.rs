@@ -1,7 +1,7 @@
-//! The entries of a branch's line with their changesets, also those that the log leaves to be derived.
+//! Iterates over a branch's log entries, and derives the changesets that the log does not store.
 //!
-//! SQLite commits what it can't read itself, such as a schema of nonsense. Such an entry has the changes of the tables
-//! that can be read, and names the others; `gaps` has the rest.
+//! SQLite can commit a state that it cannot read itself, such as an invalid schema. Such an entry
+//! has the changes of the readable tables, and names the others. See `gaps`.
 
 use std::sync::Arc;
 
@@ -14,28 +14,42 @@ use crate::HistoryError;
 use crate::compare::compare;
 use crate::gaps::{GapReader, Gaps};
 
-/// Is told a version, a table as it is there, and about how much of it changed.
-pub type Wanted<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
+/// Decides whether to derive a table's rows, given the version, the table at that version, and the
+/// estimated size of its changes.
+pub type TableFilter<'f> = &'f mut dyn FnMut(Version, &Table, Extent) -> bool;
 
-/// Bytes of a table's changed rows that are looked at where a stream begins behind them.
-const START: u64 = 16 << 20;
+/// Tables with more changed bytes are skipped when a stream checks the entry before its start.
+const MAX_CHECKED_BYTES: u64 = 16 << 20;
 
-/// `Store::entries`, where every transaction has its changesets, or says why not.
+/// Returns the entries of a branch after a version. Every transaction has its changesets, or names
+/// the tables that are unreadable.
+///
+/// # Errors
+/// `Store` if the branch does not exist or its log cannot be read.
 pub fn entries(store: &Arc<Store>, branch: BranchId, after: Version) -> Result<Entries, HistoryError> {
     let stored = store.entries(branch, after)?;
-    Ok(Entries { store: store.clone(), branch, stored, after, started: false, leaps: false, gaps: Gaps::default() })
+    Ok(Entries {
+        store: store.clone(),
+        branch,
+        stored,
+        after,
+        started: false,
+        skips_pruned: false,
+        gaps: Gaps::default(),
+    })
 }
 
+/// The iterator that [`entries`] returns.
 pub struct Entries {
     store: Arc<Store>,
     branch: BranchId,
     stored: maniac_store::Entries,
-    /// The newest version that was told.
+    /// The version of the last entry returned.
     after: Version,
-    /// Whether something could not be read where this began is known.
+    /// True once `gaps` reflects the tables that were unreadable at the start.
     started: bool,
-    /// Where entries are gone, the difference to the head comes instead.
-    leaps: bool,
+    /// True if pruned entries are replaced by the difference to the head.
+    skips_pruned: bool,
     gaps: Gaps,
 }
 
@@ -48,37 +62,41 @@ impl Iterator for Entries {
 }
 
 impl Entries {
-    /// The next entry, without the rows of tables that are not wanted, if its changesets have to be derived.
-    pub fn next_wanted(&mut self, wanted: Wanted<'_>) -> Option<Result<Entry, HistoryError>> {
-        let told = match self.stored.next()? {
-            Err(StoreError::Forgotten { .. }) if self.leaps && self.store.snapshot(self.branch, self.after).is_ok() => {
-                self.leap().and_then(|entry| self.tell(entry, wanted))
+    /// Returns the next entry. If its changesets must be derived, `wanted` selects the tables.
+    pub fn next_wanted(&mut self, wanted: TableFilter<'_>) -> Option<Result<Entry, HistoryError>> {
+        let result = match self.stored.next()? {
+            Err(StoreError::HistoryPruned { .. })
+                if self.skips_pruned && self.store.snapshot(self.branch, self.after).is_ok() =>
+            {
+                self.skip_to_head().and_then(|entry| self.derive_changes(entry, wanted))
             }
-            entry => {
-                entry.map_err(HistoryError::from).and_then(|entry| self.start().and_then(|()| self.tell(entry, wanted)))
-            }
+            entry => entry
+                .map_err(HistoryError::from)
+                .and_then(|entry| self.start().and_then(|()| self.derive_changes(entry, wanted))),
         };
-        if let Ok(entry) = &told {
+        if let Ok(entry) = &result {
             self.after = entry.version;
         }
-        Some(told)
+        Some(result)
     }
 
-    /// Has one entry, with the difference to the head, instead of those that are not kept any more, if the version in front of
-    /// them is: somebody has given it a tag.
-    pub fn leaping(self) -> Entries {
-        Entries { leaps: true, ..self }
+    /// Replaces pruned entries by one entry with the difference to the head. This requires that the
+    /// version before them is still readable, for example because it has a tag.
+    pub fn skipping_pruned(self) -> Entries {
+        Entries { skips_pruned: true, ..self }
     }
 
-    /// Does not look what the entry in front of them left open, which may take as long as to tell it.
-    pub(crate) fn behind_whole(self) -> Entries {
+    /// Skips the check for tables that the previous entry left unreadable, which can cost as much
+    /// as deriving that entry's changesets.
+    pub(crate) fn assume_readable(self) -> Entries {
         Entries { started: true, ..self }
     }
 
-    fn leap(&mut self) -> Result<Entry, HistoryError> {
-        let head = self.store.branch_by_id(self.branch)?.head;
+    fn skip_to_head(&mut self) -> Result<Entry, HistoryError> {
+        let head = self.store.refs().branch_by_id(self.branch)?.head;
         let (before, after) = (self.store.snapshot(self.branch, self.after)?, self.store.snapshot(self.branch, head)?);
-        self.stored = self.stored.again(head)?;
+        tracing::info!(from = self.after.0, to = head.0, "history was pruned; catching up by comparing snapshots");
+        self.stored = self.stored.restart_after(head)?;
         self.started = true;
         Ok(Entry {
             version: head,
@@ -98,47 +116,52 @@ impl Entries {
         })
     }
 
-    /// The transactions among them.
+    /// Restricts the iterator to transactions.
     pub fn transactions(self) -> Entries {
         Entries { stored: self.stored.transactions(), ..self }
     }
 
-    /// Those of them up to a version.
+    /// Restricts the iterator to versions up to and including `version`.
     pub fn up_to(self, version: Version) -> Entries {
         Entries { stored: self.stored.up_to(version), ..self }
     }
 
-    /// Goes on, after the end, with what was committed since.
-    pub fn more(&mut self) -> Result<(), HistoryError> {
-        self.stored = self.stored.again(self.after)?;
+    /// Extends the iterator to the entries that have been committed since it was created.
+    ///
+    /// # Errors
+    /// `Store` if the branch no longer exists or its log cannot be read.
+    pub fn refresh(&mut self) -> Result<(), HistoryError> {
+        self.stored = self.stored.restart_after(self.after)?;
         Ok(())
     }
 
-    /// What the entry that was told last left open, in a stream that was read up to there: leaves that it damaged are not
-    /// looked at again by one that changes others.
+    /// Finds the tables that the entry before the start left unreadable. Later entries would not
+    /// reveal a corrupt leaf unless they changed it.
     fn start(&mut self) -> Result<(), HistoryError> {
         if self.started {
             return Ok(());
         }
         if let Some(last) = self.after.0.checked_sub(1) {
-            match self.tell_again(Version(last)) {
+            match self.check_previous(Version(last)) {
                 // The stream begins with the oldest version that is kept.
-                Err(HistoryError::Store(StoreError::Forgotten { .. })) => (),
-                told => told?,
+                Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => (),
+                result => result?,
             }
         }
         self.started = true;
         Ok(())
     }
 
-    fn tell_again(&mut self, before: Version) -> Result<(), HistoryError> {
+    fn check_previous(&mut self, before: Version) -> Result<(), HistoryError> {
         let last = self.store.entries(self.branch, before)?.up_to(self.after).next().transpose()?;
-        last.map_or(Ok(()), |last| self.tell(last, &mut |_, _, extent| extent.bytes <= START).map(drop))
+        last.map_or(Ok(()), |last| {
+            self.derive_changes(last, &mut |_, _, extent| extent.bytes <= MAX_CHECKED_BYTES).map(drop)
+        })
     }
 
-    /// Compares the snapshots before and after, where the entry says that its changesets follow from them, and where
-    /// something could not be read before.
-    fn tell(&mut self, mut entry: Entry, wanted: Wanted<'_>) -> Result<Entry, HistoryError> {
+    /// Fills in an entry's changesets by comparing snapshots, if the log does not store them or if
+    /// a table was unreadable before the entry.
+    fn derive_changes(&mut self, mut entry: Entry, wanted: TableFilter<'_>) -> Result<Entry, HistoryError> {
         if entry.kind != EntryKind::Transaction || !entry.derived && self.gaps.is_empty() {
             return Ok(entry);
         }
@@ -153,11 +176,11 @@ impl Entries {
                     entry.left_out = compared.left_out;
                     return Ok(entry);
                 }
-                Err(error) if error.is_about_content() => {}
+                Err(error) if error.is_invalid_content() => {}
                 Err(source) => return Err(HistoryError::Diff { version: entry.version, source }),
             }
         }
-        GapReader { store: &self.store, branch: self.branch, gaps: &mut self.gaps }.tell(&mut entry)?;
+        GapReader { store: &self.store, branch: self.branch, gaps: &mut self.gaps }.derive_changes(&mut entry)?;
         Ok(entry)
     }
 }

@@ -1,4 +1,4 @@
-//! Why a store's history can't be told.
+//! The crate's error type.
 
 use maniac_base::{Kind, Version};
 use maniac_changeset::ChangesetError;
@@ -6,28 +6,37 @@ use maniac_diff::DiffError;
 use maniac_sqlite_format::FormatError;
 use maniac_store::StoreError;
 
-/// Why a part of the history could not be told.
+/// An error in reading, comparing or merging versions of a store.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum HistoryError {
+    /// The store could not supply a version or an entry.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// A changeset is malformed.
     #[error("version {version}: {source}")]
     Changeset { version: Version, source: ChangesetError },
+    /// A schema or a b-tree is unreadable.
     #[error("the schema at version {version} cannot be read: {source}")]
     Schema { version: Version, source: FormatError },
+    /// Two snapshots could not be compared.
     #[error("the changes of version {version} cannot be derived: {source}")]
     Diff { version: Version, source: DiffError },
+    /// A range of versions ends before it starts.
     #[error("the range {from} to {to} runs backwards: give the older version first")]
     Backwards { from: Version, to: Version },
+    /// An argument names no branch, tag, version or time.
     #[error(
-        "\"{asked}\" is no branch, no tag, no version and no ISO-8601 time; maniac_branches and maniac_tags list those that there are"
+        "\"{asked}\" is not a branch, tag, version or ISO-8601 time; maniac_branches and maniac_tags list the valid names"
     )]
     BadPoint { asked: String },
+    /// A rename that was passed to a merge matches no change.
     #[error(
         "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \
          table.column, as the ancestor has it, and the new name alone"
     )]
     BadRename { from: String, to: String },
+    /// A merge needs the caller to confirm or deny that a column was renamed.
     #[error(
         "nothing changed, because the rows suggest but do not prove that a branch renamed {table}.{from} to {to}. \
          If it did, give '{{\"{table}.{from}\": \"{to}\"}}' and the table's other renames as the third argument of \
@@ -37,6 +46,7 @@ pub enum HistoryError {
 }
 
 impl HistoryError {
+    /// Returns the category of the error, from which the hosts derive their error codes.
     pub fn kind(&self) -> Kind {
         match self {
             HistoryError::Store(error) => error.kind(),

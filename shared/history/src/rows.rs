@@ -13,31 +13,33 @@ use crate::JsonObject;
 /// One changed row. `key`, `old` and `new` are JSON objects by column name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableRow {
+    /// The name of the table.
     pub table: String,
+    /// The kind of change.
     pub op: Op,
     /// The primary key's columns, or `_rowid_`.
     pub key: String,
-    /// The row of a DELETE; what the changed columns of an UPDATE held.
+    /// The deleted row, or the old values of the updated columns.
     pub old: Option<String>,
-    /// The row of an INSERT; what the changed columns of an UPDATE hold now.
+    /// The inserted row, or the new values of the updated columns.
     pub new: Option<String>,
-    /// The virtual table that keeps its index in this one, as FTS5 and R-Tree do.
+    /// If the table is a shadow table (of FTS5 or R-Tree, say), the name of its virtual table.
     pub shadow_of: Option<String>,
 }
 
-/// Reads a changeset as it is asked for, one row at a time.
+/// Decodes a changeset lazily, one row at a time.
 pub struct TableRows {
     changeset: Vec<u8>,
     /// The schema that the changeset was written under.
     schema: Arc<Schema>,
-    /// The one table that is asked for.
+    /// If set, the rows of other tables are skipped.
     only: Option<String>,
     at: usize,
-    table: Option<AtTable>,
+    table: Option<CurrentTable>,
 }
 
-/// Where the reader is.
-struct AtTable {
+/// The table whose changes are being read.
+struct CurrentTable {
     header: usize,
     name: String,
     columns: Vec<String>,
@@ -46,6 +48,7 @@ struct AtTable {
 }
 
 impl TableRows {
+    /// Creates an iterator over a changeset of `schema`, for all tables or `only` for one.
     pub fn new(changeset: Vec<u8>, schema: Arc<Schema>, only: Option<String>) -> TableRows {
         TableRows { changeset, schema, only, at: 0, table: None }
     }
@@ -59,7 +62,7 @@ impl TableRows {
             match item {
                 Item::Table(header) => {
                     let name = Target::of(&header).table;
-                    self.table = Some(AtTable {
+                    self.table = Some(CurrentTable {
                         header: start,
                         name: name.to_owned(),
                         columns: columns(&self.schema, &header),
@@ -93,7 +96,7 @@ impl Iterator for TableRows {
     }
 }
 
-/// The names of a changeset's columns.
+/// Returns the column names for a table of a changeset. An unknown column is called `column N`.
 pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
     let target = Target::of(header);
     let mut names: Vec<String> = if header.name == "sqlite_schema" {
@@ -116,7 +119,7 @@ fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
     }
 }
 
-/// One change in words; whether its table is the shadow of another the schema would have to say.
+/// Converts a change to JSON. `shadow_of` is left unset, since it requires the schema.
 pub fn row(table: &str, columns: &[String], header: &TableHeader<'_>, change: &Change<'_>) -> TableRow {
     debug_assert!(!table.starts_with(NULL_KEY_PREFIX), "the table, not the header's name for it");
     let object = |record: Record<'_>, wanted: &dyn Fn(usize) -> bool| {

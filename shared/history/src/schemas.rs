@@ -1,5 +1,4 @@
-//! The schemas of snapshots, and those of a branch that were needed last: most commits leave the schema as it is, and the
-//! others change little of it.
+//! Reads and caches the schemas of snapshots. Most commits leave the schema unchanged.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use maniac_store::Snapshot;
 
 use crate::HistoryError;
 
-/// The part of a snapshot's schema that bears on some tables; see `Schema::read_part`.
+/// Reads the part of a snapshot's schema that concerns the named tables.
 pub fn part_of<'n>(snapshot: &Snapshot, names: impl IntoIterator<Item = &'n str>) -> Result<Schema, HistoryError> {
     let read = Database::open(snapshot).and_then(|database| match database {
         Some(database) => Schema::read_part(&database, &[], names),
@@ -19,16 +18,22 @@ pub fn part_of<'n>(snapshot: &Snapshot, names: impl IntoIterator<Item = &'n str>
     read.map_err(schema_failed(snapshot.version()))
 }
 
-/// The schema of a snapshot.
+/// Reads the schema of a snapshot.
+///
+/// # Errors
+/// `Schema` if any part of it is unreadable.
 pub fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
     Schema::read(snapshot).map(Arc::new).map_err(schema_failed(snapshot.version()))
 }
 
-/// The part of a snapshot's schema that can be understood.
+/// Reads the schema of a snapshot, omitting the objects that cannot be parsed.
+///
+/// # Errors
+/// `Schema` if `sqlite_schema` itself is unreadable.
 pub fn sound_schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
     let failed = schema_failed(snapshot.version());
     let schema = match Database::open(snapshot).map_err(&failed)? {
-        Some(db) => Schema::read_sound(&db).map_err(&failed)?.0,
+        Some(db) => Schema::read_valid(&db).map_err(&failed)?.0,
         None => Schema::default(),
     };
     Ok(Arc::new(schema))
@@ -40,24 +45,24 @@ pub fn schema_failed(version: Version) -> impl Fn(FormatError) -> HistoryError {
 
 /// Schemas of a branch, each with the first and the last version that is known to have it.
 #[derive(Default)]
-pub struct Schemas(VecDeque<(Version, Version, Arc<Schema>)>);
+pub struct SchemaCache(VecDeque<(Version, Version, Arc<Schema>)>);
 
-/// Those of the versions before and after a batch, and one that is read meanwhile.
-const KEPT: usize = 3;
+/// The cache holds the schemas before and after a batch, and one for a concurrent reader.
+const CAPACITY: usize = 3;
 
-impl Schemas {
+impl SchemaCache {
     pub fn at(&self, version: Version) -> Option<Arc<Schema>> {
         let known = self.0.iter().find(|(first, last, _)| (*first..=*last).contains(&version));
         known.map(|(.., schema)| schema.clone())
     }
 
     pub fn add(&mut self, version: Version, schema: &Arc<Schema>) {
-        self.0.truncate(KEPT - 1);
+        self.0.truncate(CAPACITY - 1);
         self.0.push_front((version, version, schema.clone()));
     }
 
-    /// A version that was built on another one has its schema.
-    pub fn stays(&mut self, base: Version, version: Version) {
+    /// Records that `version` has the same schema as `base`.
+    pub fn extend(&mut self, base: Version, version: Version) {
         if let Some((_, last, _)) = self.0.iter_mut().find(|(first, last, _)| (*first..=*last).contains(&base)) {
             *last = version.max(*last);
         }
@@ -70,12 +75,12 @@ mod tests {
 
     #[test]
     fn a_schema_is_known_from_its_first_version_to_the_last_that_kept_it() {
-        let mut schemas = Schemas::default();
+        let mut schemas = SchemaCache::default();
         let [old, new] = [(); 2].map(|()| Arc::new(Schema::default()));
         schemas.add(Version(4), &old);
-        schemas.stays(Version(4), Version(6));
-        // Version 9 was built on one that nothing is known of.
-        schemas.stays(Version(7), Version(9));
+        schemas.extend(Version(4), Version(6));
+        // The schema of version 7, the base of version 9, is not cached.
+        schemas.extend(Version(7), Version(9));
         schemas.add(Version(8), &new);
         for (version, expected) in [(3, None), (4, Some(&old)), (5, Some(&old)), (6, Some(&old)), (7, None), (9, None)]
         {
@@ -87,8 +92,8 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_forgotten() {
-        let mut schemas = Schemas::default();
+    fn the_oldest_schema_is_evicted() {
+        let mut schemas = SchemaCache::default();
         (1..=4).for_each(|version| schemas.add(Version(version), &Arc::default()));
         assert_eq!([1, 2, 3, 4].map(|version| schemas.at(Version(version)).is_some()), [false, true, true, true]);
     }

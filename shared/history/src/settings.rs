@@ -1,5 +1,4 @@
-//! What an application keeps in a database beside its rows: how far its AUTOINCREMENT keys have come, and its own numbers
-//! in the header.
+//! Reads application state that changesets omit: AUTOINCREMENT counters and header fields.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,18 +12,18 @@ use maniac_store::Snapshot;
 use crate::schemas::part_of;
 use crate::{HistoryError, JsonObject, TableRow};
 
-/// The table that stands for the header where rows are told.
+/// The pseudo-table under which changes of header fields are reported.
 pub const HEADER_TABLE: &str = "sqlite_header";
 pub const SEQUENCE_TABLE: &str = "sqlite_sequence";
 
-/// Numbers of the header that SQLite leaves to applications: the name of the pragma, and where it lies on page 1.
+/// The header fields that belong to the application: pragma name and offset in page 1.
 const NUMBERS: [(&str, usize); 2] = [("user_version", 60), ("application_id", 68)];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// By the name of the pragma that sets it.
+    /// The header fields, by pragma name.
     pub header: BTreeMap<&'static str, i32>,
-    /// The largest key that each table has given, by its name as it is written.
+    /// The AUTOINCREMENT counters, by table name as spelled in `sqlite_sequence`.
     pub sequences: BTreeMap<String, i64>,
 }
 
@@ -33,7 +32,7 @@ impl Settings {
         Settings::of(snapshot, part_of(snapshot, [])?.table(SEQUENCE_TABLE))
     }
 
-    /// The same where it is known what table has the counters, if there is one.
+    /// Like `read`, for a caller that has already looked up `sqlite_sequence`.
     pub fn of(snapshot: &Snapshot, counters: Option<&Arc<Table>>) -> Result<Settings, HistoryError> {
         let version = snapshot.version();
         let mut settings = Settings::default();
@@ -50,7 +49,8 @@ impl Settings {
         for item in Reader::new(&rows) {
             let item = item.map_err(|source| HistoryError::Changeset { version, source })?;
             let Item::Change(change) = item else { continue };
-            // Behind the rowid the table's name and its counter; whatever else a user may have written there says nothing.
+            // The rowid is followed by a table name and a counter. Rows with other types are
+            // ignored.
             let values: Vec<Value<'_>> = change.keyed().values().flatten().skip(1).collect();
             if let [Value::Text(name), Value::Integer(counter)] = &values[..] {
                 let known = settings.sequences.entry(String::from_utf8_lossy(name).into_owned()).or_insert(*counter);
@@ -60,7 +60,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// What leads from these to others, as rows.
+    /// Returns the changes from `self` to `to` as rows.
     pub fn differences(&self, to: &Settings) -> Vec<TableRow> {
         let mut rows = Vec::new();
         for (name, old) in &self.header {
@@ -92,7 +92,7 @@ impl Settings {
     }
 }
 
-/// The change of a number of the header, as a row.
+/// Returns the change of a header field as a row.
 pub fn number(name: &str, old: i32, new: i32) -> TableRow {
     row(HEADER_TABLE, Op::Update, name, Some(number_value(old)), Some(number_value(new)))
 }

@@ -1,10 +1,10 @@
-//! Where two snapshots can differ at all, as the log tells: the transactions that either has and the other hasn't name the
-//! tables that they changed.
+//! Narrows a comparison of two snapshots to the tables that the transactions since their fork point
+//! have changed.
 //!
 //! ```text
 //!   main   1 ── 2 ── 3 ── 4 ── 5      from: version 5 of main
 //!                     \
-//!   sale               6 ── 7         to: version 7 of sale       parted at 3; what 4, 5, 6 and 7 name
+//!   sale               6 ── 7         to: version 7 of sale       entries 4 to 7 are read
 //! ```
 
 use std::collections::{BTreeSet, HashSet};
@@ -15,13 +15,13 @@ use maniac_diff::changed_rows;
 use maniac_sqlite_format::Database;
 use maniac_store::Snapshot;
 
-/// What an entry costs besides its bytes, in bytes of the log that are read in the same time.
+/// The fixed cost of reading an entry. The unit of cost is the time to read one byte of log.
 const ENTRY: u64 = 4 << 10;
-/// What it costs to look at one more table or index, and at one more page, where all of them are compared.
+/// The cost of a full comparison per schema object, and per page.
 const TABLE: u64 = 16 << 10;
 const PAGE: u64 = 64;
 
-/// What can differ.
+/// The schema objects and tables in which two snapshots can differ.
 #[derive(Debug, Default)]
 pub struct Span {
     /// Rows of `sqlite_schema`.
@@ -31,10 +31,10 @@ pub struct Span {
 }
 
 impl Span {
-    /// Nothing where the log doesn't tell, be it that it no longer has a transaction or that the rows of one are not in it,
-    /// and where to read it costs more than to compare all tables.
+    /// Returns `None` if a transaction is pruned or has no stored changeset, or if reading the log
+    /// would cost more than comparing all tables.
     pub fn between(from: &Snapshot, to: &Snapshot) -> Option<Span> {
-        let parted = from.parted(to);
+        let parted = from.fork_point(to);
         let objects = Database::open(from).ok()??.last_rowid(PageNo(1)).ok()??;
         let mut left = TABLE * objects.unsigned_abs() + PAGE * u64::from(from.page_count());
         let mut span = Span::default();
@@ -42,7 +42,7 @@ impl Span {
         Some(span)
     }
 
-    /// Adds what led to a snapshot since a version of its line.
+    /// Adds the changes between `since` and the snapshot, and deducts their cost from `left`.
     fn add(&mut self, snapshot: &Snapshot, since: Version, left: &mut u64) -> Option<()> {
         let mut at = since;
         if snapshot.version() <= since {
@@ -63,7 +63,7 @@ impl Span {
                 }
             }
         }
-        // What was written and is not visible yet is not among the entries.
+        // The snapshot may include commits that are not visible yet, which `entries` omits.
         (at == snapshot.version()).then_some(())
     }
 }

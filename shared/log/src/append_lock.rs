@@ -1,11 +1,10 @@
-//! The right to append, over all processes: a word of `HEAD` that names who has it. Taking it costs no system call.
+//! The append lock: a futex in `HEAD` that needs no system call unless it is contended.
 //!
-//! ```text
-//!   HEAD   0: free      2 n: number n has it      2 n + 1: and somebody waits
-//!   LOCK   whoever has the log open holds the byte of its number, so that others can tell when it has died
-//! ```
+//! The word is 0 if the lock is free, `2n` if open log number `n` holds it, and `2n + 1` if there
+//! are also waiters. Each open log locks the byte for its number in `LOCK`, so that waiters can
+//! detect a dead holder.
 //!
-//! The futex is that of Drepper's "Futexes Are Tricky", mutex 2. See docs/design/058-the-append-lock.md.
+//! This is mutex 2 of Drepper's "Futexes Are Tricky". See docs/design/058-the-append-lock.md.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -18,18 +17,18 @@ use crate::head::Head;
 use crate::lock::{LockFile, LockName};
 
 const FREE: u32 = 0;
-const AWAITED: u32 = 1;
-/// How often somebody who waits looks whether the holder is alive.
-const LOOK: Duration = Duration::from_millis(10);
+const CONTENDED: u32 = 1;
+/// The interval at which a waiter checks that the holder is alive.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// One open log. Its threads take turns before they come here.
+/// One open log's access to the lock. `Appender` serialises the threads that use it.
 pub struct AppendLock {
     pub locks: LockFile,
     number: u32,
 }
 
 #[must_use]
-pub struct Held<'a> {
+pub struct AppendGuard<'a> {
     word: &'a AtomicU32,
     disk: &'a dyn Disk,
 }
@@ -44,27 +43,28 @@ impl AppendLock {
         }
     }
 
-    /// Waits for it. What a holder that died has left undone is for the caller to find.
-    pub fn take<'a>(&self, head: &'a Head, disk: &'a dyn Disk) -> Result<Held<'a>, LogError> {
+    /// Waits for the lock. The caller must repair anything that a dead holder left unfinished.
+    pub fn take<'a>(&self, head: &'a Head, disk: &'a dyn Disk) -> Result<AppendGuard<'a>, LogError> {
         let (word, mut expected, mut own) = (head.append_lock(), FREE, self.number << 1);
         while let Err(found) = word.compare_exchange(expected, own, SeqCst, SeqCst) {
             // Others may be waiting too.
-            own |= AWAITED;
+            own |= CONTENDED;
             expected = FREE;
             if found == FREE || !self.locks.is_held_elsewhere(LockName::Alive(found >> 1))? {
                 expected = found;
-            } else if word.compare_exchange(found, found | AWAITED, SeqCst, SeqCst).is_ok() {
-                disk.wait(word, found | AWAITED, LOOK);
+            } else if word.compare_exchange(found, found | CONTENDED, SeqCst, SeqCst).is_ok() {
+                disk.wait(word, found | CONTENDED, LIVENESS_INTERVAL);
             }
         }
-        Ok(Held { word, disk })
+        Ok(AppendGuard { word, disk })
     }
 }
 
-impl Held<'_> {
-    /// Not done by `drop`: a process that the simulation kills unwinds, and must keep the lock as a real one does.
+impl AppendGuard<'_> {
+    /// Releases the lock. This is not done in `drop`, because a process that the simulation kills
+    /// unwinds, and must keep the lock as a real one would.
     pub fn release(self) {
-        if self.word.swap(FREE, SeqCst) & AWAITED != 0 {
+        if self.word.swap(FREE, SeqCst) & CONTENDED != 0 {
             self.disk.wake(self.word, 1);
         }
     }

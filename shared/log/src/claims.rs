@@ -73,6 +73,6 @@ impl Claims {
     }
 
     fn is_held(&self, bytes: Range<u64>) -> Result<bool, LogError> {
-        self.locks.is_held_elsewhere(bytes).map_err(LogError::io(&self.directory, "look at a lock"))
+        self.locks.is_held_elsewhere(bytes).map_err(LogError::io(&self.directory, "query a lock"))
     }
 }

@@ -1,6 +1,6 @@
-//! Entries on their way between logs: proposed to a cluster, or sent from one node to another.
+//! Entries in transit: proposed to a cluster, or replicated between nodes.
 //!
-//! A copy has the layout of an entry that is not encrypted. The log that it goes to gives it its version and term.
+//! A copy has the layout of an unencrypted entry. The receiving log assigns its version and term.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -17,7 +17,8 @@ use crate::error::LogError;
 /// A commit time that is up to this much before the previous one is raised to it.
 pub const CLOCK_TOLERANCE_MS: i64 = 60_000;
 
-/// One pointer, since Raft moves it through many queues.
+/// An unencrypted entry in memory. It is a single pointer, because Raft moves it through many
+/// queues.
 #[derive(Clone)]
 pub struct EntryCopy(Arc<Parsed>);
 
@@ -29,41 +30,47 @@ struct Parsed {
 }
 
 impl EntryCopy {
-    /// The copy that bytes from elsewhere are, every one of them checked.
+    /// Parses and fully verifies received bytes.
+    ///
+    /// # Errors
+    /// Fails unless they are exactly one valid, unencrypted entry of a known kind.
     pub fn new(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
         let copy = EntryCopy::known(bytes)?;
         EntryRef::open(&copy.0.bytes, None)?.check_all()?;
         Ok(copy)
     }
 
-    /// The copy that these bytes are, of which only the head is checked.
+    /// Parses trusted bytes, verifying only the head.
     fn known(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
         let entry = EntryRef::open(&bytes, None)?;
         let header = entry.header;
         if header.length != bytes.len() as u64 || header.kind.is_none() || !header.forms || header.more {
-            return Err(Defect::Damaged("an entry that can't stand by itself"));
+            return Err(Defect::Corrupt("the bytes are not exactly one self-contained entry"));
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
         let pages = frames.iter().map(|frame| (frame.page, frame.stored)).collect();
         Ok(EntryCopy(Arc::new(Parsed { header, frames, pages, bytes })))
     }
 
-    /// A copy of an entry of a log, which stands at an offset in a segment's file.
+    /// Copies an entry of a log, decrypting it if necessary. `path` and `offset` are for errors.
+    ///
+    /// # Errors
+    /// `Corrupt` if the entry is invalid or of an unknown kind.
     pub fn of(entry: &EntryRef<'_>, (path, offset): (&Path, u64)) -> Result<EntryCopy, LogError> {
-        let damaged = |defect: Defect| defect.at(path, offset);
-        entry.check_body().map_err(damaged)?;
-        if !entry.header.sealed && entry.header.forms {
-            return EntryCopy::known(entry.bytes().into()).map_err(damaged);
+        let corrupt = |defect: Defect| defect.at(path, offset);
+        entry.check_body().map_err(corrupt)?;
+        if !entry.header.encrypted && entry.header.forms {
+            return EntryCopy::known(entry.bytes().into()).map_err(corrupt);
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
-        let pages: Vec<(PageNo, Stored)> = frames.iter().map(|frame| (frame.page, frame.stored.opened())).collect();
+        let pages: Vec<(PageNo, Stored)> = frames.iter().map(|frame| (frame.page, frame.stored.decrypted())).collect();
         let stored = |page: PageNo| {
             let n = pages.partition_point(|(no, _)| *no < page);
-            entry.frame(&frames[n]).map_err(damaged)
+            entry.frame(&frames[n]).map_err(corrupt)
         };
-        let (schema, changeset) = (entry.schema().map_err(damaged)?, entry.changeset().map_err(damaged)?);
+        let (schema, changeset) = (entry.schema().map_err(corrupt)?, entry.changeset().map_err(corrupt)?);
         let draft = Draft {
-            kind: entry.header.kind.ok_or_else(|| damaged(Defect::Damaged("its kind is unknown")))?,
+            kind: entry.header.kind.ok_or_else(|| corrupt(Defect::Corrupt("its kind is unknown")))?,
             term: entry.header.term,
             branch: entry.header.branch,
             base: entry.header.base,
@@ -74,17 +81,23 @@ impl EntryCopy {
             schema: &schema,
             changeset: &changeset,
             derived: entry.header.derived,
-            note: entry.note().map_err(damaged)?,
+            note: entry.note().map_err(corrupt)?,
         };
         draft.copy(entry.header.time_ms)
     }
 
-    /// The same for another term.
+    /// Returns a copy with another term.
+    ///
+    /// # Errors
+    /// Does not fail in practice, because the pages are in memory.
     pub fn in_term(&self, term: Term) -> Result<EntryCopy, LogError> {
         Draft { term, ..self.draft() }.copy(self.0.header.time_ms)
     }
 
-    /// The same at another time.
+    /// Returns a copy with another commit time.
+    ///
+    /// # Errors
+    /// Does not fail in practice, because the pages are in memory.
     pub fn at_time(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
         self.draft().copy(time_ms)
     }
@@ -95,15 +108,17 @@ impl EntryCopy {
         if (1..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&time_ms) { time_ms } else { time_ms.max(last_ms) }
     }
 
-    /// As it goes from node to node.
+    /// Returns the encoding that nodes exchange.
     pub fn bytes(&self) -> &Arc<[u8]> {
         &self.0.bytes
     }
 
+    /// Returns the decoded header.
     pub fn header(&self) -> &Header {
         &self.0.header
     }
 
+    /// Returns the entry's note, whose meaning depends on its kind.
     pub fn note(&self) -> &[u8] {
         self.parts()[2]
     }
@@ -112,7 +127,7 @@ impl EntryCopy {
         self.0.header.stored_parts(&self.0.bytes)
     }
 
-    /// What becomes an entry of a log again.
+    /// Returns a draft for appending this entry to a log.
     pub(crate) fn draft(&self) -> Draft<'_> {
         let [schema, changeset, note] = self.parts();
         let header = &self.0.header;
@@ -157,7 +172,10 @@ impl PartialEq for EntryCopy {
 }
 
 impl Draft<'_> {
-    /// The entry as it goes to a cluster. See `EntryCopy::time_after` for its time.
+    /// Encodes the draft for proposing it to a cluster. See also [`EntryCopy::time_after`].
+    ///
+    /// # Errors
+    /// Passes on errors of [`Draft::stored`].
     pub fn copy(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
         let header = self.header(Version(0), time_ms, Version(0), false, false);
         let bytes = RefCell::new(Vec::with_capacity(header.length as usize));
@@ -166,6 +184,6 @@ impl Draft<'_> {
             Ok(())
         };
         self.write_body(header, None, header.head(self.frames(false), None), 0, &write)?;
-        Ok(EntryCopy::known(bytes.into_inner().into()).expect("what was written just now"))
+        Ok(EntryCopy::known(bytes.into_inner().into()).expect("the entry was just encoded"))
     }
 }

@@ -1,35 +1,43 @@
-//! What will become an entry, and how its bytes get into a segment.
+//! Entries that have not been appended yet, and their encoding.
 
 use std::borrow::Cow;
 
 use maniac_base::{BranchId, PageNo, Term, Version};
-use maniac_seal::{Nonce, TAG, fresh_nonce};
+use maniac_crypto::{Nonce, TAG};
 
+use crate::cipher::{EntryCipher, Piece};
 use crate::entry::{BodyWriter, EntryKind, Header, Stored, frame_bytes};
 use crate::error::LogError;
-use crate::log::Log;
 use crate::new_segment::NewSegment;
-use crate::seal::{EntrySeal, Piece};
-use crate::segment;
 
+/// A callback that returns the image or difference to store for a page.
 pub type StoredBytes<'a> = Box<dyn Fn(PageNo) -> Result<Cow<'a, [u8]>, LogError> + 'a>;
 
-/// What will become an entry. Version and time are given by the log.
+/// The contents of a new entry. Its version and time are assigned when it is appended.
 pub struct Draft<'a> {
+    /// The kind of entry.
     pub kind: EntryKind,
-    /// Of whoever proposed it in a cluster; 0 without one.
+    /// The proposer's Raft term, or 0 outside a cluster.
     pub term: Term,
+    /// The branch that the entry applies to.
     pub branch: BranchId,
+    /// The head of the branch that the transaction was based on.
     pub base: Version,
+    /// The page size in bytes.
     pub page_size: u32,
+    /// The number of pages in the database after the transaction.
     pub page_count: u32,
     /// Pages in ascending order, and how each is stored.
     pub pages: &'a [(PageNo, Stored)],
-    /// Those bytes.
+    /// Supplies the bytes for each of `pages`.
     pub stored: StoredBytes<'a>,
+    /// The changeset of `sqlite_schema`.
     pub schema: &'a [u8],
+    /// The changeset of the rows.
     pub changeset: &'a [u8],
+    /// See [`Header::derived`].
     pub derived: bool,
+    /// Metadata whose meaning depends on `kind`.
     pub note: Cow<'a, [u8]>,
 }
 
@@ -37,13 +45,21 @@ pub struct Draft<'a> {
 type WriteAt<'a> = dyn Fn(&[u8], u64) -> Result<(), LogError> + 'a;
 
 impl Draft<'_> {
-    /// `durable` is known to be on disk; `more` members of the same group follow; `sealed` in an encrypted store.
-    pub(crate) fn header(&self, version: Version, time_ms: i64, durable: Version, more: bool, sealed: bool) -> Header {
-        let length = |part: &[u8]| part.len() + if sealed && !part.is_empty() { TAG } else { 0 };
+    /// Builds the header. `durable` is the newest durable version, and `more` is true if another
+    /// entry of the same atomic group follows.
+    pub(crate) fn header(
+        &self,
+        version: Version,
+        time_ms: i64,
+        durable: Version,
+        more: bool,
+        encrypted: bool,
+    ) -> Header {
+        let length = |part: &[u8]| part.len() + if encrypted && !part.is_empty() { TAG } else { 0 };
         Header {
             kind: Some(self.kind),
             forms: true,
-            sealed,
+            encrypted,
             length: 0,
             version,
             term: self.term,
@@ -53,7 +69,7 @@ impl Draft<'_> {
             page_size: self.page_size,
             page_count: self.page_count,
             frames: self.pages.len() as u32,
-            frame_bytes: self.frames(sealed).map(|(_, stored)| frame_bytes(stored)).sum(),
+            frame_bytes: self.frames(encrypted).map(|(_, stored)| frame_bytes(stored)).sum(),
             changeset_len: length(self.changeset) as u64,
             schema_len: length(self.schema) as u32,
             note_len: length(&self.note) as u32,
@@ -64,17 +80,16 @@ impl Draft<'_> {
         .with_length()
     }
 
-    /// The pages as they are stored.
-    pub(crate) fn frames(&self, sealed: bool) -> impl Iterator<Item = (PageNo, Stored)> + '_ {
-        self.pages.iter().map(move |(page, stored)| (*page, if sealed { stored.sealed() } else { *stored }))
+    /// Returns the frame list.
+    pub(crate) fn frames(&self, encrypted: bool) -> impl Iterator<Item = (PageNo, Stored)> + '_ {
+        self.pages.iter().map(move |(page, stored)| (*page, if encrypted { stored.encrypted() } else { *stored }))
     }
 
-    /// Writes the body through `write`, which takes bytes and their offset, and gives where it ends. `seal` is there if the
-    /// entry is sealed.
+    /// Writes `head` and the body from offset `start`, and returns the end offset.
     pub(crate) fn write_body(
         &self,
         header: Header,
-        seal: Option<EntrySeal<'_>>,
+        cipher: Option<EntryCipher<'_>>,
         head: Vec<u8>,
         start: u64,
         write: &WriteAt<'_>,
@@ -82,52 +97,23 @@ impl Draft<'_> {
         let (mut end, mut offset) = (start, header.frames_start());
         let mut sink = |bytes: &[u8]| write(bytes, end).map(|()| end += bytes.len() as u64);
         let mut writer = BodyWriter::new(head, &mut sink);
-        for (page, stored) in self.frames(header.sealed) {
+        for (page, stored) in self.frames(header.encrypted) {
             let bytes = (self.stored)(page)?;
-            writer.page(|buffer| match seal {
-                Some(seal) => seal.append(buffer, Piece::Page(page), offset, &bytes),
+            writer.page(|buffer| match cipher {
+                Some(cipher) => cipher.append(buffer, Piece::Page(page), offset, &bytes),
                 None => buffer.extend_from_slice(&bytes),
             })?;
             offset += frame_bytes(stored);
         }
-        writer.finish(&header, [self.schema, self.changeset, &self.note], seal)?;
+        writer.finish(&header, [self.schema, self.changeset, &self.note], cipher)?;
         Ok(end)
     }
 }
 
-/// A large entry whose body is on disk already, in a segment of its own that only wants its head and its name.
-/// It is large itself, with the keys of that segment, and passed on in a box: most entries have none.
+/// A large entry whose body is already synced to a temporary segment of its own. Appending it only
+/// writes the head and renames the file. It is boxed, because it is large and rare.
 pub struct Prepared {
     pub(crate) segment: NewSegment,
-    /// What its pieces are sealed with.
+    /// The nonce that the body was encrypted with.
     pub(crate) nonce: Option<Nonce>,
-}
-
-impl Log {
-    /// Does the long part of appending `draft` without keeping anybody from the log.
-    pub fn prepare(&self, draft: &Draft<'_>) -> Result<Option<Box<Prepared>>, LogError> {
-        if self.head.end().position == segment::HEADER {
-            // The first transaction of a store goes into the segment that the store was made with.
-            return Ok(None);
-        }
-        let segment = NewSegment::begin(&self.disk, &self.path, self.data_keys())?;
-        let header = draft.header(Version(0), 0, Version(0), false, segment.seal().is_some());
-        let start = segment::HEADER + header.frames_start();
-        let nonce = self.nonce_for(&header)?;
-        let seal = segment.seal().zip(nonce).map(|(seal, nonce)| EntrySeal { seal, nonce });
-        draft.write_body(header, seal, Vec::new(), start, &|bytes, offset| segment.write(bytes, offset))?;
-        segment.sync()?;
-        Ok(Some(Box::new(Prepared { segment, nonce })))
-    }
-
-    /// A nonce for an entry, if it is to be sealed.
-    pub(crate) fn nonce_for(&self, header: &Header) -> Result<Option<Nonce>, LogError> {
-        if !header.sealed {
-            return Ok(None);
-        }
-        let random = self.disk.random().map_err(LogError::io(&self.path, "find a random number for"))?;
-        // With the number and the time, this is one block of the hash.
-        let content = [header.version.0, header.time_ms as u64, header.length].map(u64::to_le_bytes);
-        Ok(Some(fresh_nonce(random, self.disk.monotonic_ns(), content.as_flattened())))
-    }
 }

@@ -1,77 +1,191 @@
-//! What can go wrong with a log, said so that the reader knows what, where, and what to do next.
+//! The error type of this crate.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use maniac_base::{Kind, Unreadable, Version};
-use maniac_seal::KeyId;
+use maniac_crypto::KeyId;
 
+/// A failure to open, read or write a log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
+    /// The directory has no log.
     #[error("{path} is not a Maniac store: {reason}")]
-    NotAStore { path: PathBuf, reason: String },
+    NotAStore {
+        /// The affected file or store.
+        path: PathBuf,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// A file has a newer format than this build supports.
     #[error(
         "{path} needs a newer Maniac: it was written in format {found}, and this one reads up to format {supported}"
     )]
-    NewerFormat { path: PathBuf, found: u32, supported: u32 },
+    NewerFormat {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The format of the file.
+        found: u32,
+        /// The newest format that this build reads.
+        supported: u32,
+    },
+    /// A segment requires features that this build lacks.
     #[error("{path} needs a newer Maniac: it uses features {features:#x} of the format, which this one does not know")]
-    NewerFeatures { path: PathBuf, features: u64 },
+    NewerFeatures {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The unknown feature flags.
+        features: u64,
+    },
+    /// An entry is unknown to this build, and cannot be skipped.
     #[error("{path} needs a newer Maniac: at byte {offset} is {what} {kind}, which this one does not know")]
-    NewerEntry { path: PathBuf, offset: u64, what: &'static str, kind: u8 },
+    NewerEntry {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The byte offset in the file.
+        offset: u64,
+        /// Describes the unknown field.
+        what: &'static str,
+        /// The field's value.
+        kind: u8,
+    },
+    /// A build with an incompatible `HEAD` has the store open.
     #[error(
         "{path} is in use by another version of Maniac; close it there, or use the same version of both extensions"
     )]
-    OtherBuild { path: PathBuf },
+    OtherBuild {
+        /// The affected file or store.
+        path: PathBuf,
+    },
+    /// `LOCK` or `HEAD` was replaced while the store was open.
     #[error(
         "{path} was deleted, replaced or overwritten while the store was open. No commit is lost. Close the store in \
          every process, then open it again"
     )]
-    SharedFileReplaced { path: PathBuf },
-    /// An fsync has failed, and this version or one that it was built on is not in the log any more.
+    SharedFileReplaced {
+        /// The affected file or store.
+        path: PathBuf,
+    },
+    /// The version was discarded after a failed fsync.
     #[error(
         "{path}: the disk failed to write version {version}, or one that it builds on. The transaction is not \
              committed: roll back and run it again"
     )]
-    Lost { path: PathBuf, version: Version },
-    /// Another node leads the cluster now, and has other entries.
+    Lost {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The affected version.
+        version: Version,
+    },
+    /// A new leader has overwritten the uncommitted version.
     #[error(
-        "{path}: version {version}, which this transaction builds on, was not committed before another node led the cluster: \
+        "{path}: version {version}, which this transaction builds on, was not committed before the leader changed: \
              roll back and run the transaction again"
     )]
-    Replaced { path: PathBuf, version: Version },
-    /// Nobody needed it any more, and what follows a later checkpoint is there.
+    Replaced {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The affected version.
+        version: Version,
+    },
+    /// The version has been removed from the start of the log.
     #[error("version {version} of {path} is not kept any more")]
-    Purged { path: PathBuf, version: Version },
+    Purged {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The affected version.
+        version: Version,
+    },
+    /// The store is encrypted, and no key was given.
     #[error(
         "{path} is encrypted with key {wanted}: give it with keyfile=PATH, maniac_key() or the environment variable \
              MANIAC_KEYFILE or MANIAC_KEY"
     )]
-    KeyMissing { path: PathBuf, wanted: KeyId },
+    KeyMissing {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The id of the store's master key.
+        wanted: KeyId,
+    },
+    /// The given key is not the store's master key.
     #[error("{path} is encrypted with key {wanted}, and {from} gave key {given}: give the other one")]
-    WrongKey { path: PathBuf, from: String, given: KeyId, wanted: KeyId },
+    WrongKey {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The origin of the given key.
+        from: String,
+        /// The id of the given key.
+        given: KeyId,
+        /// The id of the store's master key.
+        wanted: KeyId,
+    },
+    /// A key was given for an unencrypted store.
     #[error(
         "{path} is not encrypted, but {from} gave a key: open it with an empty keyfile=, and to encrypt what it holds, \
              maniac_export it and maniac_import that into a new store with a key"
     )]
-    NotEncrypted { path: PathBuf, from: String },
-    #[error("{path} is not encrypted, so that it has no key to change; maniac_import into a new store with a key")]
-    NoKeyToChange { path: PathBuf },
-    /// Somebody else has changed the key, and this process could not be told the new one.
+    NotEncrypted {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The origin of the given key.
+        from: String,
+    },
+    /// A key rotation was requested for an unencrypted store.
+    #[error("{path} is not encrypted, so it has no key to change; maniac_import into a new store with a key")]
+    NoKeyToChange {
+        /// The affected file or store.
+        path: PathBuf,
+    },
+    /// Another process rotated the key, and this process did not receive the new one.
     #[error("{path} cannot be read: {reason}")]
-    NoDataKey { path: PathBuf, reason: String },
+    NoDataKey {
+        /// The affected file or store.
+        path: PathBuf,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// This process cannot write to the store.
     #[error("{path} is open for reading only")]
-    ReadOnly { path: PathBuf },
+    ReadOnly {
+        /// The affected file or store.
+        path: PathBuf,
+    },
+    /// The log belongs to a cluster, so only Raft may append to it.
     #[error("{path} is a node of a cluster: only SQLite with Maniac's extension can write to it")]
-    Replica { path: PathBuf },
+    Replica {
+        /// The affected file or store.
+        path: PathBuf,
+    },
+    /// The log was opened by the parent of this forked process.
     #[error("{path} was opened before this process forked; open it again in the child")]
-    Forked { path: PathBuf },
-    #[error("{path} is damaged at byte {offset}: {reason}")]
-    Corrupt { path: PathBuf, offset: u64, reason: String },
+    Forked {
+        /// The affected file or store.
+        path: PathBuf,
+    },
+    /// Stored data is invalid.
+    #[error("{path} is corrupt at byte {offset}: {reason}")]
+    Corrupt {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The byte offset in the file.
+        offset: u64,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// A file operation failed.
     #[error("{path}: cannot {action}: {source}")]
-    Io { path: PathBuf, action: &'static str, source: io::Error },
+    Io {
+        /// The affected file or store.
+        path: PathBuf,
+        /// The operation, as a verb phrase.
+        action: &'static str,
+        /// The operating system's error.
+        source: io::Error,
+    },
 }
 
 impl LogError {
+    /// Classifies the error.
     pub fn kind(&self) -> Kind {
         match self {
             LogError::NotAStore { .. } | LogError::Purged { .. } => Kind::NotFound,
@@ -93,24 +207,25 @@ impl LogError {
         }
     }
 
-    /// Whether a file that was asked for is not there.
     pub(crate) fn is_missing_file(&self) -> bool {
         matches!(self, LogError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Returns a closure for `map_err` that adds the path and the failed action to an I/O error.
     pub fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> LogError {
         move |source| LogError::Io { path: path.to_owned(), action, source }
     }
 
-    /// Of a file whose bytes can't be understood.
+    /// Returns a closure for `map_err` that adds the path to a decoding error.
     pub fn unreadable(path: &Path) -> impl Fn(Unreadable) -> LogError {
         let path = path.to_owned();
         move |unreadable| match unreadable {
             Unreadable::Newer { found, supported } => LogError::NewerFormat { path: path.clone(), found, supported },
-            Unreadable::Damaged(reason) => LogError::corrupt(&path, 0, reason),
+            Unreadable::Corrupt(reason) => LogError::corrupt(&path, 0, reason),
         }
     }
 
+    /// Returns a `Corrupt` error at a byte offset of a file.
     pub fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> LogError {
         LogError::Corrupt { path: path.to_owned(), offset, reason: reason.into() }
     }

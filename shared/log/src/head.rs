@@ -1,8 +1,7 @@
-//! `HEAD`: the few words by which processes on one store tell each other how far the log goes.
+//! `HEAD`: the shared memory in which the processes of a store track the end of the log.
 //!
-//! It is a hint. Nothing durable depends on it: a new boot, a copied directory or a missing file make the opener rebuild
-//! it from the log. While it is valid its promise is `visible <= written` and `durable <= written`, and that a version is
-//! durable before it is visible if it, or one in front of it, was written to be; checked where the words move.
+//! The file is only a cache. It is rebuilt from the log after a reboot, in a copied directory, and
+//! if it is missing.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
@@ -17,21 +16,22 @@ use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
-/// 2 had entries of format 1 behind it. With 3 and 4, appenders took a lock in `LOCK`. With 5 and 6, nothing told them of a
-/// change of key. With 7 and 9, processes did not claim the file.
+/// The protocol version. 2 belonged to log format 1; 3 and 4 kept the append lock in `LOCK`; 5 and
+/// 6 had no flag for key rotation; 7 and 9 had no claims.
 const FORMAT: u64 = 10;
-/// The same words, where the log is a cluster's. Builds that know of no clusters must not write to it.
+/// The same layout for a cluster's log. Its number keeps builds without cluster support out.
 const REPLICA_FORMAT: u64 = 11;
-/// Bytes of a `HEAD` of format 1, whose words come first in format 2.
+/// The length of format 1, whose words are a prefix of all later formats.
 const FORMAT_1_BYTES: usize = 112;
 /// Bits of the word `appending`.
 const APPENDING: u32 = 1;
 const REKEYING: u32 = 2;
 const UNCONFIRMED: u32 = 4;
 
-/// Where the log ends: everything in front of it is whole.
+/// The position after the last complete entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogEnd {
+    /// The version of that entry.
     pub version: Version,
     /// First version of the segment that the next entry goes into, unless it is full.
     pub segment: Version,
@@ -39,22 +39,22 @@ pub struct LogEnd {
     pub position: u64,
 }
 
-/// What a `HEAD` says that is not valid any more.
+/// The contents of a `HEAD` that is no longer valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeftBehind {
+pub struct StaleHead {
     /// The newest version that was on disk.
     pub durable: Version,
-    /// The newest version that readers saw. The file may have been written back a while before the end.
+    /// The newest version that readers saw. It may lag, because `HEAD` is rarely synced.
     pub visible: Version,
-    /// The file was made elsewhere: the store is a copy, and the log may be older than its `HEAD`.
+    /// True if the store is a copy, whose log may be older than its `HEAD`.
     pub copied: bool,
-    /// Where the log ended.
+    /// The recorded end of the log.
     pub end: LogEnd,
     /// See `Head::is_unconfirmed`.
     pub unconfirmed: bool,
 }
 
-/// How much of a cluster's log is known to be committed.
+/// The prefix of a cluster's log that is known to be committed.
 #[derive(Clone, Copy, Debug)]
 pub struct Committed {
     pub version: Version,
@@ -62,16 +62,22 @@ pub struct Committed {
     pub unconfirmed: bool,
 }
 
-/// How often written entries had been lost when something was looked at.
+/// The number of truncations at some point in time. A truncated version's number is reused, so this
+/// count is needed to identify a version that is not yet visible.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Losses(u64);
+pub struct TruncationCount(u64);
 
+/// The mapped `HEAD` file.
+///
+/// `visible <= written` and `durable <= written` always hold. A version becomes visible only once
+/// all `Durability::Full` entries up to it are durable. Only the holder of the append lock changes
+/// the end of the log.
 pub struct Head {
     disk: Arc<dyn Disk>,
     words: Box<dyn Words>,
-    /// What a writer has put in place since this process began with a head of its own.
+    /// Supersedes private `words` once a writer has created a valid file.
     shared: OnceLock<Box<dyn Words>>,
-    /// The words are this process's alone.
+    /// True if `words` is private memory of this process.
     private: bool,
     writable: bool,
 }
@@ -81,22 +87,22 @@ impl Head {
         Head { disk: disk.clone(), words, shared: OnceLock::new(), private: false, writable }
     }
 
-    /// The valid `HEAD` of this store, if there is one. A file that another process has `in_use` is
-    /// of this boot, whether or not either process can read the boot id.
-    pub fn open(
+    /// Opens `HEAD`, or returns `None` if it is missing or invalid. A file that another process has
+    /// `in_use` belongs to this boot, even if the boot id cannot be read.
+    pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
         store: StoreId,
         writable: bool,
         in_use: bool,
     ) -> Result<Option<Head>, LogError> {
-        let path = Head::path(dir);
+        let path = head_path(dir);
         let file = match disk.open(&path, if writable { Open::Write } else { Open::Read }) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(LogError::io(&path, "open")(error)),
         };
-        let stat = file.stat().map_err(LogError::io(&path, "look at"))?;
+        let stat = file.stat().map_err(LogError::io(&path, "stat"))?;
         if stat.length != HEAD_BYTES as u64 {
             return Ok(None);
         }
@@ -112,86 +118,43 @@ impl Head {
         Ok(valid.then(|| Head::new(disk, map, writable)))
     }
 
-    /// The words of whatever `HEAD` is there, and its inode.
-    fn read(disk: &dyn Disk, dir: &Path) -> Option<(Vec<u64>, u64)> {
-        let file = disk.open(&Head::path(dir), Open::Read).ok()?;
-        let stat = file.stat().ok()?;
-        let mut bytes = vec![0; stat.length.min(HEAD_BYTES as u64) as usize];
-        file.read_exact_at(&mut bytes, 0).ok()?;
-        let words = bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("eight bytes")));
-        Some((words.collect(), stat.identity.1))
-    }
-
-    /// Whether there is a `HEAD` that was made in this place since the machine started.
-    pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
-        Head::read(disk, dir)
-            .is_some_and(|(words, inode)| words.len() >= 7 && is_this_boot(disk, &words[4..6]) && words[6] == inode)
-    }
-
-    /// Whether a build with another form of `HEAD` has made the one in this place.
-    pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
-        Head::read(disk, dir).is_some_and(|(words, inode)| {
-            words.len() >= 7
-                && words[0] == MAGIC
-                && ![FORMAT, REPLICA_FORMAT].contains(&words[1])
-                && words[2..4] == store.halves()
-                && words[6] == inode
-        })
-    }
-
-    /// What a `HEAD` of an earlier boot or another place says of this store; nothing without one.
-    pub fn left_behind(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<LeftBehind> {
-        let (words, inode) = Head::read(disk, dir).filter(|(words, _)| words.len() * 8 >= FORMAT_1_BYTES)?;
-        (words[0] == MAGIC && words[2..4] == store.halves()).then(|| LeftBehind {
-            durable: Version(words[11]),
-            visible: Version(words[7]),
-            copied: words[6] != inode,
-            end: LogEnd { version: Version(words[8]), segment: Version(words[9]), position: words[10] },
-            unconfirmed: words[12] as u32 & UNCONFIRMED != 0,
-        })
-    }
-
-    /// Replaces `HEAD` by one that ends where the log does. The caller holds the lock for that. `committed` is there for a
-    /// cluster's log: as much of it is known to count.
-    pub fn create(
+    /// Replaces `HEAD` by one that ends at `end`. The caller excludes concurrent recovery. A
+    /// cluster's log passes `committed`.
+    pub(crate) fn create(
         disk: &Arc<dyn Disk>,
         dir: &Path,
         store: StoreId,
         end: LogEnd,
         committed: Option<Committed>,
     ) -> Result<Head, LogError> {
-        let path = Head::path(dir);
+        let path = head_path(dir);
         let temporary = dir.join("HEAD.new");
         let file = disk
             .open(&temporary, Open::Replace)
             .and_then(|file| file.write_all_at(&[0; HEAD_BYTES], 0).map(|()| file))
             .map_err(LogError::io(&temporary, "create"))?;
-        let inode = file.stat().map_err(LogError::io(&temporary, "look at"))?.identity.1;
+        let inode = file.stat().map_err(LogError::io(&temporary, "stat"))?.identity.1;
         let map = file.words(true).map_err(LogError::io(&temporary, "map"))?;
         fill(map.get(), disk.boot(), store, inode, end, committed);
-        disk.rename(&temporary, &path).map_err(LogError::io(&path, "put in place"))?;
+        disk.rename(&temporary, &path).map_err(LogError::io(&path, "rename into place"))?;
         Ok(Head::new(disk, map, true))
     }
 
-    /// Brings the file to the disk. It needs that where it goes along with a copy, or takes back what it has said.
-    pub fn sync(&self, dir: &Path) -> Result<(), LogError> {
-        let path = Head::path(dir);
+    /// Syncs the file. This is needed only in backups, and after lowering the durable version.
+    pub(crate) fn sync(&self, dir: &Path) -> Result<(), LogError> {
+        let path = head_path(dir);
         self.disk.open(&path, Open::Write).and_then(|file| file.sync_all()).map_err(LogError::io(&path, "fsync"))
     }
 
-    /// A head of this process alone, for a store that it cannot write to.
-    pub fn private(disk: &Arc<dyn Disk>, store: StoreId, end: LogEnd, committed: Option<Committed>) -> Head {
+    /// Creates a head in private memory, for a read-only store without a valid file.
+    pub(crate) fn private(disk: &Arc<dyn Disk>, store: StoreId, end: LogEnd, committed: Option<Committed>) -> Head {
         let words = HeadWords::default();
         fill(&words, disk.boot(), store, 0, end, committed);
         Head { private: true, ..Head::new(disk, Box::new(words), false) }
     }
 
-    fn path(dir: &Path) -> PathBuf {
-        dir.join("HEAD")
-    }
-
-    /// Goes over from a head of this process alone to the shared one, once there is one.
-    pub(crate) fn look_for_writer(&self, dir: &Path, store: StoreId, claims: &Claims) -> Result<(), LogError> {
+    /// Switches from private memory to the shared file, if a writer has created one.
+    pub(crate) fn attach_shared(&self, dir: &Path, store: StoreId, claims: &Claims) -> Result<(), LogError> {
         if self.private
             && self.shared.get().is_none()
             && let Some(found) = Head::open(&self.disk, dir, store, false, claims.is_in_use(SharedFile::Head)?)?
@@ -218,19 +181,22 @@ impl Head {
         self.words()
     }
 
+    /// Returns the newest version that readers may see.
     pub fn visible(&self) -> Version {
         Version(self.words().visible.load(Acquire))
     }
 
+    /// Returns the newest version that is completely written. It may still be truncated.
     pub fn written(&self) -> Version {
         Version(self.words().written.load(Acquire))
     }
 
+    /// Returns the newest version that is known to be synced.
     pub fn durable(&self) -> Version {
         Version(self.words().durable.load(Acquire))
     }
 
-    /// Where the next entry goes. Only the holder of the append lock may ask.
+    /// Returns the end of the log. The fields are mutually consistent only under the append lock.
     pub fn end(&self) -> LogEnd {
         let words = self.words();
         LogEnd {
@@ -240,16 +206,17 @@ impl Head {
         }
     }
 
-    /// Whether the last holder of the append lock died while it changed the log.
+    /// Returns true if an append is unfinished. Under the append lock, this means that it was
+    /// interrupted.
     pub fn append_was_cut_short(&self) -> bool {
         self.words().appending.load(Acquire) & APPENDING != 0
     }
 
-    pub fn begin_append(&self) {
+    pub(crate) fn begin_append(&self) {
         self.writable_words().appending.fetch_or(APPENDING, SeqCst);
     }
 
-    /// Whether `KEY` may have a newer data key than the segment that entries go to.
+    /// Returns true if `KEY` may have a newer data key than the active segment.
     pub(crate) fn is_rekeying(&self) -> bool {
         self.words().appending.load(Acquire) & REKEYING != 0
     }
@@ -277,8 +244,8 @@ impl Head {
         }
     }
 
-    /// The entry's bytes are in the file up to `end`.
-    pub fn end_append(&self, end: LogEnd) {
+    /// Records that the log is written up to `end`, and that no append is in progress.
+    pub(crate) fn end_append(&self, end: LogEnd) {
         let words = self.writable_words();
         words.segment.store(end.segment.0, Relaxed);
         words.position.store(end.position, Relaxed);
@@ -286,33 +253,35 @@ impl Head {
         words.appending.fetch_and(!APPENDING, SeqCst);
     }
 
-    /// Everything up to `version` is on disk.
-    pub fn set_durable(&self, version: Version) {
+    /// Records that all entries up to `version` are synced.
+    pub(crate) fn set_durable(&self, version: Version) {
         assert!(version <= self.written(), "durable {version} beyond written {}", self.written());
         self.writable_words().durable.fetch_max(version.0, AcqRel);
     }
 
-    pub fn losses(&self) -> Losses {
-        Losses(self.words().losses.load(SeqCst))
+    /// Returns the current truncation count.
+    pub fn truncations(&self) -> TruncationCount {
+        TruncationCount(self.words().truncations.load(SeqCst))
     }
 
-    /// Whether a version that was written when `losses` were counted has been cut off since. When so much has been lost
-    /// that it can't be told any more, it has.
-    pub fn is_lost(&self, version: Version, losses: Losses) -> bool {
-        let now = self.losses();
+    /// Returns true if `version`, observed at the count `truncations`, has since been truncated.
+    /// Also returns true if there have been too many truncations to know.
+    pub fn is_lost(&self, version: Version, truncations: TruncationCount) -> bool {
+        let now = self.truncations();
         let cut = |n: u64| self.words().cuts[n as usize % CUTS].load(SeqCst) < version.0;
-        now != losses && (now.0 - losses.0 > CUTS as u64 || (losses.0..now.0).any(cut))
+        now != truncations && (now.0 - truncations.0 > CUTS as u64 || (truncations.0..now.0).any(cut))
     }
 
-    /// Ends the log at `end`: where a version that it keeps ends, or behind one that it has not got. Of what is not visible it
-    /// keeps nothing then. The caller holds the append lock, and has called `begin_append`.
-    pub fn cut(&self, end: LogEnd) {
+    /// Moves the end of the log to `end`, and records a truncation. Unless the end moves back, all
+    /// versions that are not visible count as lost. The caller holds the append lock, and has
+    /// called `begin_append`.
+    pub(crate) fn cut(&self, end: LogEnd) {
         assert!(end.version >= self.visible(), "cut at {} what is visible, {}", end.version, self.visible());
         let words = self.writable_words();
-        let losses = words.losses.load(SeqCst);
+        let truncations = words.truncations.load(SeqCst);
         let kept = if end.version < self.written() { end.version } else { self.visible() };
-        words.cuts[losses as usize % CUTS].store(kept.0, SeqCst);
-        words.losses.store(losses + 1, SeqCst);
+        words.cuts[truncations as usize % CUTS].store(kept.0, SeqCst);
+        words.truncations.store(truncations + 1, SeqCst);
         words.full.fetch_min(end.version.0, SeqCst);
         words.durable.fetch_min(end.version.0, SeqCst);
         words.segment.store(end.segment.0, Relaxed);
@@ -320,39 +289,42 @@ impl Head {
         words.written.store(end.version.0, Release);
     }
 
-    /// Newest version that was written with `Durability::Full`.
-    pub fn full(&self) -> Version {
+    /// Returns the newest version that was written with `Durability::Full`.
+    pub(crate) fn full(&self) -> Version {
         Version(self.words().full.load(SeqCst))
     }
 
-    pub fn set_full(&self, version: Version) {
+    pub(crate) fn set_full(&self, version: Version) {
         self.writable_words().full.store(version.0, SeqCst);
     }
 
-    /// In a cluster's log, which has no use for `full`: the newest version that was acknowledged on this machine before it
-    /// was committed.
-    pub fn held(&self) -> Version {
+    /// Returns the newest version that this machine acknowledged before the cluster committed it.
+    /// It is kept in the word `full`, which a cluster's log does not otherwise use.
+    pub fn acknowledged(&self) -> Version {
         self.full()
     }
 
-    pub fn set_held(&self, version: Version) {
+    /// Raises [`Head::acknowledged`] to `version`.
+    pub fn set_acknowledged(&self, version: Version) {
         self.writable_words().full.fetch_max(version.0, SeqCst);
     }
 
+    /// Returns the slots of the write queue.
     pub fn slots(&self) -> &[Slot; SLOTS] {
         &self.words().slots.0
     }
 
+    /// Returns slot `n` of the write queue.
     pub fn slot(&self, n: usize) -> &Slot {
         &self.words().slots.0[n]
     }
 
-    /// Whether the log is a cluster's.
+    /// Returns true if the log belongs to a cluster.
     pub fn is_replica(&self) -> bool {
         self.words().format.load(Acquire) == REPLICA_FORMAT
     }
 
-    pub fn set_replica(&self) {
+    pub(crate) fn set_replica(&self) {
         self.writable_words().format.store(REPLICA_FORMAT, SeqCst);
     }
 
@@ -360,15 +332,17 @@ impl Head {
         &self.writable_words().append_lock
     }
 
-    /// How many wait for their turn, on whatever branch.
+    /// Returns the number of queued writers, over all branches.
     pub fn queued(&self) -> u32 {
         self.words().queued.load(SeqCst)
     }
 
+    /// Adds `change` to the number of queued writers.
     pub fn count_queued(&self, change: i32) {
         self.writable_words().queued.fetch_add(change as u32, SeqCst);
     }
 
+    /// Returns a new ticket. Tickets increase across all processes.
     pub fn next_ticket(&self) -> u64 {
         self.writable_words().tickets.fetch_add(1, SeqCst) + 1
     }
@@ -378,34 +352,36 @@ impl Head {
         self.disk.wait(&slot.state, state, timeout);
     }
 
+    /// Wakes the writer that sleeps in `slot`.
     pub fn wake(&self, slot: &Slot) {
         self.disk.wake(&slot.state, 1);
     }
 
-    /// An fsync begins that is for everything up to `version`.
-    pub fn begin_sync(&self, version: Version) {
+    /// Records the start of an fsync that covers all entries up to `version`.
+    pub(crate) fn begin_sync(&self, version: Version) {
         let words = self.writable_words();
         words.syncing.store(version.0, SeqCst);
         words.syncs.fetch_add(1, SeqCst);
     }
 
-    /// Sleeps until another process's fsync has ended that is for `version`, or until it is this one's turn to begin one.
-    pub fn wait_for_sync(&self, version: Version, timeout: Duration, done: impl Fn() -> bool) {
+    /// Sleeps until another process has synced `version`, or wakes this one to start the next
+    /// fsync.
+    pub(crate) fn wait_for_sync(&self, version: Version, timeout: Duration, done: impl Fn() -> bool) {
         let words = self.writable_words();
         words.sync_waiters.fetch_add(1, SeqCst);
         let syncs = words.syncs.load(SeqCst) as usize;
         let in_time = words.syncing.load(SeqCst) >= version.0;
         let word = &words.synced[if in_time { syncs % 2 } else { (syncs + 1) % 2 }];
         let value = word.load(SeqCst);
-        // Another that has begun meanwhile has made the two words change places.
+        // If another fsync has begun meanwhile, the two futexes have swapped roles.
         if words.syncs.load(SeqCst) as usize == syncs && !done() {
             self.disk.wait(word, value, timeout);
         }
         words.sync_waiters.fetch_sub(1, SeqCst);
     }
 
-    /// An fsync has ended: wakes those whom it was for, and of the others one, who begins the next.
-    pub fn tell_synced(&self) {
+    /// Wakes all waiters that the finished fsync covers, and one other to start the next fsync.
+    pub(crate) fn notify_synced(&self) {
         let words = self.writable_words();
         let syncs = words.syncs.load(SeqCst) as usize;
         for (word, count) in [(&words.synced[syncs % 2], i32::MAX as u32), (&words.synced[(syncs + 1) % 2], 1)] {
@@ -416,45 +392,46 @@ impl Head {
         }
     }
 
-    /// Whether an fsync has failed, and what follows the durable version must be written again before one counts.
-    pub fn sync_has_failed(&self) -> bool {
+    /// Returns true if an fsync has failed. No later one is trusted until the entries are
+    /// rewritten.
+    pub(crate) fn sync_has_failed(&self) -> bool {
         self.words().unsynced.load(SeqCst) != 0
     }
 
-    pub fn set_sync_failed(&self, failed: bool) {
+    pub(crate) fn set_sync_failed(&self, failed: bool) {
         self.writable_words().unsynced.store(failed.into(), SeqCst);
     }
 
-    /// Lets readers see everything up to `version`, and wakes those who wait for it.
-    pub fn publish(&self, version: Version) {
+    /// Makes all entries up to `version` visible, and wakes the waiters.
+    pub(crate) fn publish(&self, version: Version) {
         assert!(version <= self.written(), "visible {version} beyond written {}", self.written());
         self.writable_words().visible.fetch_max(version.0, SeqCst);
-        self.ring();
+        self.notify();
     }
 
-    /// Makes every waiter, in every process, look again.
-    pub fn ring(&self) {
+    /// Wakes all threads in [`Head::wait`], in every process.
+    pub fn notify(&self) {
         if !self.writable {
             return;
         }
         let words = self.writable_words();
-        words.bell.fetch_add(1, SeqCst);
+        words.wakeups.fetch_add(1, SeqCst);
         if words.waiters.load(SeqCst) > 0 {
-            self.disk.wake(&words.bell, i32::MAX as u32);
+            self.disk.wake(&words.wakeups, i32::MAX as u32);
         }
     }
 
-    /// Sleeps until the bell rings, `done` holds, or `timeout` has passed. May return early.
+    /// Sleeps until notified or until `timeout`, unless `done` is already true. May return early.
     pub fn wait(&self, timeout: Duration, done: impl Fn() -> bool) {
         let words = self.words();
         if self.writable {
             words.waiters.fetch_add(1, SeqCst);
         }
-        let bell = words.bell.load(SeqCst);
+        let wakeups = words.wakeups.load(SeqCst);
         if !done() {
-            // Nobody counts the waiter of a read-only mapping, so it looks again on its own.
+            // A read-only process cannot register as a waiter, so it polls.
             let timeout = if self.writable { timeout } else { timeout.min(Duration::from_millis(20)) };
-            self.disk.wait(&words.bell, bell, timeout);
+            self.disk.wait(&words.wakeups, wakeups, timeout);
         }
         if self.writable {
             words.waiters.fetch_sub(1, SeqCst);
@@ -485,4 +462,47 @@ fn fill(words: &HeadWords, boot: [u64; 2], store: StoreId, inode: u64, end: LogE
         words.appending.store(UNCONFIRMED, Relaxed);
     }
     words.magic.store(MAGIC, Release);
+}
+
+fn head_path(dir: &Path) -> PathBuf {
+    dir.join("HEAD")
+}
+
+/// Reads the words of `HEAD` without validating them, and its inode.
+fn read_words(disk: &dyn Disk, dir: &Path) -> Option<(Vec<u64>, u64)> {
+    let file = disk.open(&head_path(dir), Open::Read).ok()?;
+    let stat = file.stat().ok()?;
+    let mut bytes = vec![0; stat.length.min(HEAD_BYTES as u64) as usize];
+    file.read_exact_at(&mut bytes, 0).ok()?;
+    let words = bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("eight bytes")));
+    Some((words.collect(), stat.identity.1))
+}
+
+/// Returns true if `HEAD` was created since the last boot, and is not a copy.
+pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
+    read_words(disk, dir)
+        .is_some_and(|(words, inode)| words.len() >= 7 && is_this_boot(disk, &words[4..6]) && words[6] == inode)
+}
+
+/// Returns true if a build with another protocol version created this store's `HEAD`.
+pub fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
+    read_words(disk, dir).is_some_and(|(words, inode)| {
+        words.len() >= 7
+            && words[0] == MAGIC
+            && ![FORMAT, REPLICA_FORMAT].contains(&words[1])
+            && words[2..4] == store.halves()
+            && words[6] == inode
+    })
+}
+
+/// Reads this store's `HEAD`, even if it is copied or from an earlier boot.
+pub fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
+    let (words, inode) = read_words(disk, dir).filter(|(words, _)| words.len() * 8 >= FORMAT_1_BYTES)?;
+    (words[0] == MAGIC && words[2..4] == store.halves()).then(|| StaleHead {
+        durable: Version(words[11]),
+        visible: Version(words[7]),
+        copied: words[6] != inode,
+        end: LogEnd { version: Version(words[8]), segment: Version(words[9]), position: words[10] },
+        unconfirmed: words[12] as u32 & UNCONFIRMED != 0,
+    })
 }

@@ -1,28 +1,33 @@
-//! Looking for damage: every byte of the log's files is read, whether or not the log can be opened.
+//! Checks every byte of a log for corruption, even if the log cannot be opened.
 //!
-//! Writers go on meanwhile. So what looks broken at the log's end is looked at again before it counts: it may have been
-//! written a moment later. A torn tail is none of the damage: recovery cuts it off.
+//! Writers may run concurrently, so an invalid entry is read again before it is reported. A torn
+//! tail is not corruption: recovery truncates it.
 
 use std::path::Path;
 
 use maniac_base::{StoreId, Version};
+use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
-use maniac_seal::DataKeys;
 
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
-use crate::head::Head;
+use crate::head::read_stale_head;
 use crate::segment::{self, HEADER, Segment};
 
-/// Which store's log it is, if any of it can be read, and the version that it ends with.
+/// The summary of an inspection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Inspected {
+    /// The store's id, or `None` if no segment could be opened.
     pub store: Option<StoreId>,
+    /// The last version in the log.
     pub end: Version,
 }
 
-/// Tells what is wrong with the segments of the log of the store at `path`, and goes on behind it. The caller sees to it that
-/// no segments go meanwhile.
+/// Passes each problem in the segments of the store at `path` to `found`. The caller must prevent
+/// concurrent purging.
+///
+/// # Errors
+/// `Io` if the directory cannot be listed, or an open segment cannot be read.
 pub fn inspect(
     disk: &dyn Disk,
     path: &Path,
@@ -50,16 +55,16 @@ pub fn inspect(
             Err(error) => {
                 found(match error {
                     LogError::NotAStore { .. } => {
-                        LogError::corrupt(&segment::segment_path(path, first), 0, "it does not start as a segment does")
+                        LogError::corrupt(&segment::segment_path(path, first), 0, "it has no segment header")
                     }
                     error => error,
                 });
-                // What it has is not missing twice.
+                // Do not report this segment's versions again as a gap.
                 inspected.end = segments.get(n).map_or(first, |next| Version(next.0 - 1));
             }
         }
         if n == segments.len() {
-            // Others have been begun since.
+            // Include the segments that were created meanwhile.
             segments.extend(segment::list(disk, path)?.into_iter().filter(|later| *later > first));
         }
     }
@@ -74,50 +79,50 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Gives the version that the segment ends with.
+    /// Checks the segment, and returns its last version.
     fn read(&self, found: &mut dyn FnMut(LogError)) -> Result<Version, LogError> {
         let (segment, mut last, mut offset) = (self.segment, Version(self.segment.first.0 - 1), HEADER);
-        let damaged = |offset, reason: String| LogError::corrupt(segment.path(), offset, reason);
+        let corrupt = |offset, reason: String| LogError::corrupt(segment.path(), offset, reason);
         loop {
             let reason = match segment.check(offset)? {
-                Checked::Whole(header) if header.version == last.next() => {
-                    self.check_seal(offset, &header, found);
+                Checked::Valid(header) if header.version == last.next() => {
+                    self.authenticate(offset, &header, found);
                     (last, offset) = (header.version, offset + header.length);
                     continue;
                 }
-                Checked::Whole(header) => format!("version {} follows version {last}", header.version),
+                Checked::Valid(header) => format!("version {} follows version {last}", header.version),
                 Checked::Newer(defect) => {
                     found(defect.at(segment.path(), offset));
                     return Ok(last);
                 }
                 _ if !self.is_last && offset >= segment.file_length()? => return Ok(last),
-                _ => "an entry is damaged".to_owned(),
+                _ => "an entry is corrupt".to_owned(),
             };
-            let is_behind = |header: &Header| header.version > last.next();
-            let was_durable = |header: &Header| is_behind(header) && header.durable_before() > last;
-            let wanted: &dyn Fn(&Header) -> bool = if self.is_last { &was_durable } else { &is_behind };
+            let is_later = |header: &Header| header.version > last.next();
+            let was_durable = |header: &Header| is_later(header) && header.durable_before() > last;
+            let wanted: &dyn Fn(&Header) -> bool = if self.is_last { &was_durable } else { &is_later };
             let later = segment.next_entry(offset + 8, wanted)?;
-            let durable = Head::left_behind(self.disk, self.path, segment.store).unwrap_or_default();
-            // It may have been written since.
-            if matches!(segment.check(offset)?, Checked::Whole(header) if header.version == last.next()) {
+            let durable = read_stale_head(self.disk, self.path, segment.store).unwrap_or_default();
+            // A writer may have completed the entry meanwhile.
+            if matches!(segment.check(offset)?, Checked::Valid(header) if header.version == last.next()) {
                 continue;
             }
             match later {
                 Some((at, header)) => {
-                    found(damaged(offset, format!("{reason}: {} lost", versions(last.next(), header.version))));
+                    found(corrupt(offset, format!("{reason}: {} lost", versions(last.next(), header.version))));
                     (last, offset) = (Version(header.version.0 - 1), at);
                 }
                 None if !self.is_last => {
-                    found(damaged(offset, format!("{reason}, and nothing behind it in this segment can be read")));
+                    found(corrupt(offset, format!("{reason}, and nothing after it in this segment can be read")));
                     return Ok(last);
                 }
-                // It has become full since.
+                // A writer has started the next segment meanwhile.
                 None if segment::exists(self.disk, self.path, last.next()) => return Ok(last),
                 None => {
                     let is_copy = durable.copied && segment.is_missing_from(offset)?;
                     if durable.durable > last && !is_copy {
                         let lost = versions(last.next(), durable.durable.next());
-                        found(damaged(offset, format!("the log ends here: {lost} lost, and was on disk")));
+                        found(corrupt(offset, format!("the log ends here: {lost} lost, and was on disk")));
                     }
                     return Ok(last);
                 }
@@ -125,9 +130,9 @@ impl Reader<'_> {
         }
     }
 
-    /// Checks what nobody but the owner of the key can.
-    fn check_seal(&self, offset: u64, header: &Header, found: &mut dyn FnMut(LogError)) {
-        if !header.sealed && !self.segment.is_sealed() {
+    /// Verifies the authentication tags of an encrypted entry.
+    fn authenticate(&self, offset: u64, header: &Header, found: &mut dyn FnMut(LogError)) {
+        if !header.encrypted && !self.segment.is_encrypted() {
             return;
         }
         let entry = self.segment.entry(offset);
@@ -139,7 +144,7 @@ impl Reader<'_> {
     }
 }
 
-/// The versions from one to another, without the latter.
+/// Formats the range `from..to` as the subject of a message.
 fn versions(from: Version, to: Version) -> String {
     match to.0 - from.0 {
         1 => format!("version {from} is"),

@@ -1,57 +1,58 @@
-//! The file `KEY` of an encrypted store: who may open the log, and with which data keys.
+//! Reads and writes the file `KEY`, and propagates key rotations between processes.
 //!
-//! ```text
-//!   LOCK: 32 bytes for each process that has the store open, its public key; the place is locked while it is there
-//!   KEY:  data keys, wrapped with the master key; after a change of key also what the processes there unwrap them with
-//! ```
+//! `KEY` holds the data keys, wrapped with the master key. Each process that has the store open for
+//! writing locks a slot in `LOCK`, and stores a public key there. A rotation adds the new wrapping
+//! key to `KEY`, encrypted for each of these public keys.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::StoreId;
-use maniac_disk::{Disk, Open, read_whole, replace_whole};
-use maniac_seal::{
-    DataKey, DataKeys, Envelope, GivenKey, KeyChoice, MOST_OF_ENVELOPE, MasterKey, NONCE, NoKey, OpenEnvelope,
+use maniac_crypto::{
+    DataKey, DataKeys, Envelope, GivenKey, KeyChoice, MAX_ENVELOPE_BYTES, MasterKey, NONCE, NoKey, OpenEnvelope,
     PublicKey, Purpose, Recipient, fresh_nonce,
 };
+use maniac_disk::{Disk, Open, read_whole, replace_whole};
 use parking_lot::{Mutex, RwLock};
 
 use crate::error::LogError;
 use crate::lock::{LockFile, LockName};
 use crate::segment;
 
-/// Processes that can be told of a new key. One that comes later has to be opened again with it.
-const PLACES: u64 = 1024;
-const PLACE: u64 = size_of::<PublicKey>() as u64;
-/// How long an old data key stays when no file needs it: somebody may be copying the directory.
-const COPIED_MS: i64 = 60_000;
+/// The number of processes that can receive a new key. Others must be given the new master key.
+const MAX_SLOTS: u64 = 1024;
+const SLOT_BYTES: u64 = size_of::<PublicKey>() as u64;
+/// The time for which an unused data key is kept, in case the directory is being copied.
+const GRACE_PERIOD_MS: i64 = 60_000;
 
 fn path_of(store: &Path) -> PathBuf {
     store.join("KEY")
 }
 
-/// The file's bytes; nothing for a store that is not encrypted.
+/// Returns the contents of `KEY`, or `None` if the file does not exist.
 pub fn read(disk: &dyn Disk, store: &Path) -> Result<Option<Vec<u8>>, LogError> {
     let path = path_of(store);
-    // A longer one is refused by its length.
-    match read_whole(disk, &path, MOST_OF_ENVELOPE as u64 + 1) {
+    // Read one extra byte, so that an oversized file is rejected.
+    match read_whole(disk, &path, MAX_ENVELOPE_BYTES as u64 + 1) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         bytes => bytes.map(Some).map_err(LogError::io(&path, "read")),
     }
 }
 
-fn damaged(store: &Path) -> impl Fn(String) -> LogError {
+fn corrupt(store: &Path) -> impl Fn(String) -> LogError {
     let path = path_of(store);
     move |reason| LogError::corrupt(&path, 0, reason)
 }
 
-/// The data keys of a store, if it is encrypted and `given` is its key. Nothing in it is touched.
+/// Decrypts a store's data keys. Returns `None` if it is not encrypted. Modifies no file.
+///
+/// # Errors
+/// `KeyMissing`, `WrongKey` or `NotEncrypted` if `given` does not suit the store; `Corrupt` if
+/// `KEY` is invalid or lost.
 pub fn open(disk: &dyn Disk, store: &Path, given: Option<&GivenKey>) -> Result<Option<OpenEnvelope>, LogError> {
     match (read(disk, store)?, given) {
-        // A log that is encrypted has lost its key's file.
-        (None, _) if segment::is_sealed(disk, store)? => {
-            let reason = "the log is encrypted, and this file, without which nobody can read it, is missing: put it back \
-                          from a copy of the store";
+        (None, _) if segment::is_encrypted(disk, store)? => {
+            let reason = "the log is encrypted, but this file, which holds its data keys, is missing: restore it from a copy of the store";
             Err(LogError::corrupt(&path_of(store), 0, reason))
         }
         (None, Some(given)) => Err(LogError::NotEncrypted { path: store.to_owned(), from: given.from.clone() }),
@@ -60,7 +61,11 @@ pub fn open(disk: &dyn Disk, store: &Path, given: Option<&GivenKey>) -> Result<O
     }
 }
 
-/// The data keys in the bytes of such a file, if `given` is its key.
+/// Decrypts the contents of a `KEY` file. `store` is used in error messages.
+///
+/// # Errors
+/// `KeyMissing` or `WrongKey` if `given` is not its master key; `Corrupt` or `NewerFormat` if it
+/// cannot be decoded.
 pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Result<OpenEnvelope, LogError> {
     let envelope = Envelope::read(bytes).map_err(LogError::unreadable(&path_of(store)))?;
     let wanted = envelope.master();
@@ -69,11 +74,11 @@ pub fn open_key_file(store: &Path, bytes: &[u8], given: Option<&GivenKey>) -> Re
         let (path, from) = (store.to_owned(), given.from.clone());
         return Err(LogError::WrongKey { path, from, given: given.key.id(), wanted });
     }
-    envelope.open(&given.key).map_err(damaged(store))
+    envelope.open(&given.key).map_err(corrupt(store))
 }
 
 fn random(disk: &dyn Disk, store: &Path) -> Result<u128, LogError> {
-    disk.random().map_err(LogError::io(store, "find a random number for"))
+    disk.random().map_err(LogError::io(store, "generate random bytes"))
 }
 
 fn random_key(disk: &dyn Disk, store: &Path) -> Result<[u8; 32], LogError> {
@@ -83,20 +88,20 @@ fn random_key(disk: &dyn Disk, store: &Path) -> Result<[u8; 32], LogError> {
     Ok(key)
 }
 
-/// Makes a data key for a new store, and its file, on disk.
+/// Generates the first data key of a store, and writes `KEY` durably.
 pub fn create(disk: &dyn Disk, store: &Path, id: StoreId, master: &MasterKey) -> Result<DataKey, LogError> {
     let data = DataKey::new(id.0, 0, random_key(disk, store)?);
     write(disk, store, &OpenEnvelope::new(data.clone(), master, random(disk, store)?))?;
     Ok(data)
 }
 
-/// Puts the file in its place, on disk.
+/// Replaces `KEY` atomically and durably.
 fn write(disk: &dyn Disk, store: &Path, envelope: &OpenEnvelope) -> Result<(), LogError> {
     let nonce = fresh_nonce(random(disk, store)?, disk.monotonic_ns(), &disk.now_ms().to_le_bytes());
     put(disk, store, &envelope.write(nonce))
 }
 
-/// Puts a store's file beside a copy of its log, if it has one.
+/// Copies a store's `KEY`, if it has one, to the directory `copy`.
 pub fn copy(disk: &dyn Disk, store: &Path, copy: &Path) -> Result<(), LogError> {
     read(disk, store)?.map_or(Ok(()), |bytes| put(disk, copy, &bytes))
 }
@@ -108,70 +113,72 @@ pub fn put(disk: &dyn Disk, store: &Path, bytes: &[u8]) -> Result<(), LogError> 
     segment::sync_dir(disk, store)
 }
 
-/// The data keys of a store that is open. When a file names one that is new, `KEY` is read again.
+/// The data keys of an open store. `KEY` is reloaded when a file refers to an unknown key.
+///
+/// Lock order: `slot`, `LockName::Keys`, `open`.
 pub struct Keys {
     disk: Arc<dyn Disk>,
     store: PathBuf,
-    /// Where the master key came from.
+    /// The source of the master key.
     choice: KeyChoice,
     open: RwLock<Arc<OpenEnvelope>>,
-    /// Nothing where the directory can't be written.
-    place: Mutex<Option<Place>>,
+    /// `None` if the store is read-only.
+    slot: Mutex<Option<KeySlot>>,
 }
 
-/// Where others find who is to be told of a new key.
-struct Place {
+/// This process's registration in `LOCK` as a recipient of new keys.
+struct KeySlot {
     lock: LockFile,
-    /// Nothing if there was no place left.
+    /// `None` if all slots were taken.
     number: Option<u64>,
     recipient: Option<Recipient>,
 }
 
-impl Place {
-    /// The caller holds the lock for keys.
-    fn take(disk: &dyn Disk, store: &Path, lock: LockFile) -> Result<Place, LogError> {
+impl KeySlot {
+    /// Takes the first free slot. The caller holds `LockName::Keys`.
+    fn take(disk: &dyn Disk, store: &Path, lock: LockFile) -> Result<KeySlot, LogError> {
         let mut number = None;
-        for n in 0..PLACES {
-            if lock.try_lock(LockName::Place(n))? {
+        for n in 0..MAX_SLOTS {
+            if lock.try_lock(LockName::KeySlot(n))? {
                 number = Some(n);
                 break;
             }
         }
-        let mut place = Place { lock, number, recipient: None };
-        place.invite(disk, store)?;
-        Ok(place)
+        let mut slot = KeySlot { lock, number, recipient: None };
+        slot.publish_key(disk, store)?;
+        Ok(slot)
     }
 
-    /// Shows a new public key.
-    fn invite(&mut self, disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
+    /// Generates a key pair, and writes its public key to the slot.
+    fn publish_key(&mut self, disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
         let Some(number) = self.number else { return Ok(()) };
-        let failed = |reason: String| LogError::io(store, "find a random number for")(std::io::Error::other(reason));
+        let failed = |reason: String| LogError::io(store, "generate random bytes")(std::io::Error::other(reason));
         let recipient = Recipient::new().map_err(failed)?;
         let path = store.join("LOCK");
         let file = disk.open(&path, Open::Write).map_err(LogError::io(&path, "open"))?;
-        file.write_all_at(recipient.public_key(), number * PLACE).map_err(LogError::io(&path, "write"))?;
+        file.write_all_at(recipient.public_key(), number * SLOT_BYTES).map_err(LogError::io(&path, "write"))?;
         self.recipient = Some(recipient);
         Ok(())
     }
 
-    /// The public keys of all others who are there.
+    /// Returns the public keys in all other locked slots.
     fn others(&self, disk: &dyn Disk, store: &Path) -> Result<Vec<PublicKey>, LogError> {
         let path = store.join("LOCK");
         let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
-        let places = file.stat().map_err(LogError::io(&path, "look at"))?.length / PLACE;
+        let slots = file.stat().map_err(LogError::io(&path, "stat"))?.length / SLOT_BYTES;
         let mut found = Vec::new();
-        for n in 0..places.min(PLACES) {
-            if self.lock.is_held_elsewhere(LockName::Place(n))? {
+        for n in 0..slots.min(MAX_SLOTS) {
+            if self.lock.is_held_elsewhere(LockName::KeySlot(n))? {
                 let mut public = PublicKey::default();
-                file.read_exact_at(&mut public, n * PLACE).map_err(LogError::io(&path, "read"))?;
+                file.read_exact_at(&mut public, n * SLOT_BYTES).map_err(LogError::io(&path, "read"))?;
                 found.push(public);
             }
         }
         Ok(found)
     }
 
-    /// Does something while nobody else reads or changes the keys.
-    fn alone<T>(&mut self, run: impl FnOnce(&mut Place) -> Result<T, LogError>) -> Result<T, LogError> {
+    /// Runs a closure while holding `LockName::Keys`.
+    fn with_lock<T>(&mut self, run: impl FnOnce(&mut KeySlot) -> Result<T, LogError>) -> Result<T, LogError> {
         self.lock.lock(LockName::Keys)?;
         let done = run(self);
         self.lock.unlock(LockName::Keys);
@@ -180,77 +187,88 @@ impl Place {
 }
 
 impl Keys {
-    /// Where the master key came from.
+    /// Returns the source of the master key.
     pub fn choice(&self) -> &KeyChoice {
         &self.choice
     }
 
-    /// Takes the keys of a store that is being opened, and a place among those who are told of new ones if it can be
-    /// written. `given` has opened it just now.
+    /// Loads the keys of a store that is being opened. If it is writable, also takes a key slot.
+    ///
+    /// # Errors
+    /// `WrongKey` if `given` is not the master key; `Corrupt` or `Io` if `KEY` is unreadable.
     pub fn begin(disk: &Arc<dyn Disk>, store: &Path, given: &GivenKey, writable: bool) -> Result<Keys, LogError> {
         let read = || open(&**disk, store, Some(given));
-        let (found, place) = if writable {
+        let (found, slot) = if writable {
             let lock = LockFile::open(&**disk, store)?;
             lock.lock(LockName::Keys)?;
-            // Once the place is taken, nobody changes the key without a word.
-            let place = Place::take(&**disk, store, lock)?;
+            // Take the slot before reading `KEY`, so that no rotation is missed.
+            let slot = KeySlot::take(&**disk, store, lock)?;
             let found = read();
-            place.lock.unlock(LockName::Keys);
-            (found?, Some(place))
+            slot.lock.unlock(LockName::Keys);
+            (found?, Some(slot))
         } else {
             (read()?, None)
         };
-        let found = found.ok_or_else(|| damaged(store)("it has been removed".into()))?;
+        let found = found.ok_or_else(|| corrupt(store)("it has been removed".into()))?;
         Ok(Keys {
             disk: disk.clone(),
             store: store.to_owned(),
             choice: given.choice.clone(),
             open: RwLock::new(Arc::new(found)),
-            place: Mutex::new(place),
+            slot: Mutex::new(slot),
         })
     }
 
-    fn now(&self) -> Arc<OpenEnvelope> {
+    fn envelope(&self) -> Arc<OpenEnvelope> {
         self.open.read().clone()
     }
 
+    /// Returns the number of the newest data key.
     pub fn newest_number(&self) -> u32 {
         self.open.read().newest().number()
     }
 
-    /// Seals a message for whoever has the store's newest key. Its nonce comes first, and is the salt of its key too.
-    pub fn seal_message(&self, mut bytes: Vec<u8>) -> Result<Vec<u8>, LogError> {
+    /// Encrypts a message with the newest data key. The result starts with the nonce, which is also
+    /// the salt of the message's key.
+    ///
+    /// # Errors
+    /// `Io` if the random number generator fails.
+    pub fn encrypt_message(&self, mut bytes: Vec<u8>) -> Result<Vec<u8>, LogError> {
         let nonce = fresh_nonce(random(&*self.disk, &self.store)?, self.disk.monotonic_ns(), &[]);
-        let tag = self.newest().seal(Purpose::Message, &nonce).seal(nonce, &[], &mut bytes);
+        let tag = self.newest().cipher(Purpose::Message, &nonce).encrypt(nonce, &[], &mut bytes);
         Ok([&nonce[..], &bytes, &tag].concat())
     }
 
-    /// What is in such a message; nothing if it was altered, or sealed with another key.
-    pub fn open_message(&self, message: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, sealed) = message.split_first_chunk::<NONCE>()?;
-        self.newest().seal(Purpose::Message, nonce).opened(*nonce, &[], sealed).ok()
+    /// Decrypts a message. Returns `None` if it was altered, or encrypted with another key.
+    pub fn decrypt_message(&self, message: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, encrypted) = message.split_first_chunk::<NONCE>()?;
+        self.newest().cipher(Purpose::Message, nonce).decrypt(*nonce, &[], encrypted).ok()
     }
 
-    /// Looks whether another process has changed the keys.
-    pub fn look_again(&self) -> Result<(), LogError> {
-        let mut place = self.place.lock();
-        match &mut *place {
-            Some(place) => place.alone(|place| self.read_again(Some(place))),
-            None => self.read_again(None),
+    /// Reads `KEY` again, in case another process has changed it.
+    ///
+    /// # Errors
+    /// `NoDataKey` if the new key is unavailable to this process; `Corrupt` or `Io` if `KEY` is
+    /// unreadable.
+    pub fn reload(&self) -> Result<(), LogError> {
+        let mut slot = self.slot.lock();
+        match &mut *slot {
+            Some(slot) => slot.with_lock(|slot| self.reload_locked(Some(slot))),
+            None => self.reload_locked(None),
         }
     }
 
-    fn read_again(&self, place: Option<&mut Place>) -> Result<(), LogError> {
-        let bytes = read(&*self.disk, &self.store)?.ok_or_else(|| damaged(&self.store)("it is missing".into()))?;
+    fn reload_locked(&self, slot: Option<&mut KeySlot>) -> Result<(), LogError> {
+        let bytes = read(&*self.disk, &self.store)?.ok_or_else(|| corrupt(&self.store)("it is missing".into()))?;
         let envelope = Envelope::read(&bytes).map_err(LogError::unreadable(&path_of(&self.store)))?;
-        let before = self.now();
+        let before = self.envelope();
         let mut opened = envelope.open_like(&before);
         if opened.is_none()
-            && let Some(place) = place
-            && let Some(recipient) = place.recipient.take()
+            && let Some(slot) = slot
+            && let Some(recipient) = slot.recipient.take()
         {
             opened = envelope.open_as(recipient, &before);
-            place.invite(&*self.disk, &self.store)?;
+            slot.publish_key(&*self.disk, &self.store)?;
         }
         if opened.is_none() {
             let found = self.choice.find().ok().flatten().filter(|found| found.key.id() == envelope.master());
@@ -261,59 +279,61 @@ impl Keys {
             let reason = format!("its key was changed to {key} meanwhile; close it, and open it again with that key");
             LogError::NoDataKey { path: self.store.clone(), reason }
         };
-        *self.open.write() = Arc::new(opened.ok_or_else(changed)?.map_err(damaged(&self.store))?);
+        *self.open.write() = Arc::new(opened.ok_or_else(changed)?.map_err(corrupt(&self.store))?);
         Ok(())
     }
 
-    /// From here on, the store opens with another master key only, and new files are sealed with a new data key. All who
-    /// have it open are told.
+    /// Replaces the master key, adds a data key, and hands the keys over to all registered
+    /// processes.
     pub(crate) fn change(&self, master: &MasterKey) -> Result<(), LogError> {
-        let mut place = self.place.lock();
-        let place = place.as_mut().ok_or_else(|| LogError::ReadOnly { path: self.store.clone() })?;
-        place.alone(|place| {
-            self.read_again(Some(place))?;
-            let (disk, others) = (&*self.disk, place.others(&*self.disk, &self.store)?);
+        let mut slot = self.slot.lock();
+        let slot = slot.as_mut().ok_or_else(|| LogError::ReadOnly { path: self.store.clone() })?;
+        slot.with_lock(|slot| {
+            self.reload_locked(Some(slot))?;
+            let (disk, others) = (&*self.disk, slot.others(&*self.disk, &self.store)?);
             let (salt, key) = (random(disk, &self.store)?, random_key(disk, &self.store)?);
             let failed = |reason| LogError::io(&self.store, "change the key of")(std::io::Error::other(reason));
-            let new = self.now().rekeyed(master, salt, key, &others).map_err(failed)?;
+            let new = self.envelope().rekeyed(master, salt, key, &others).map_err(failed)?;
             write(disk, &self.store, &new)?;
             *self.open.write() = Arc::new(new);
             Ok(())
         })
     }
 
-    /// Whether there are data keys that are to go, and it is time to look after them.
-    pub fn is_change_due(&self) -> bool {
+    /// Returns true if old data keys remain, and they are not merely waiting out their grace
+    /// period.
+    pub fn is_rotation_due(&self) -> bool {
         let open = self.open.read();
-        let settled = open.settled_ms;
-        open.keys().len() > 1 && (settled == 0 || !(settled..settled + COPIED_MS).contains(&self.disk.now_ms()))
+        let unused_since = open.unused_since_ms;
+        open.keys().len() > 1
+            && (unused_since == 0 || !(unused_since..unused_since + GRACE_PERIOD_MS).contains(&self.disk.now_ms()))
     }
 
-    /// Whether there are data keys that are to go.
-    pub fn are_changing(&self) -> bool {
+    /// Returns true if old data keys remain.
+    pub fn is_rotating(&self) -> bool {
         self.open.read().keys().len() > 1
     }
 
-    /// Takes the old data keys away, a while after the last file that needed one has gone. The caller knows whether there is
-    /// one now, and that there will be none.
-    pub fn settle(&self, needed: bool) -> Result<(), LogError> {
-        let mut place = self.place.lock();
-        let place = place.as_mut().ok_or_else(|| LogError::ReadOnly { path: self.store.clone() })?;
-        place.alone(|place| {
-            self.read_again(Some(place))?;
-            let (mut new, now) = ((*self.now()).clone(), self.disk.now_ms());
-            let settled = new.settled_ms;
-            if new.keys().len() == 1 || needed && settled == 0 {
+    /// Removes the old data keys once they have been unused for the grace period. `needed` is true
+    /// if a file still uses one. The caller ensures that no new file will.
+    pub(crate) fn retire_old(&self, needed: bool) -> Result<(), LogError> {
+        let mut slot = self.slot.lock();
+        let slot = slot.as_mut().ok_or_else(|| LogError::ReadOnly { path: self.store.clone() })?;
+        slot.with_lock(|slot| {
+            self.reload_locked(Some(slot))?;
+            let (mut new, now) = ((*self.envelope()).clone(), self.disk.now_ms());
+            let unused_since = new.unused_since_ms;
+            if new.keys().len() == 1 || needed && unused_since == 0 {
                 return Ok(());
             } else if needed {
-                new.settled_ms = 0;
-            } else if settled == 0 || settled > now {
-                // The clock may have been put back.
-                new.settled_ms = now;
-            } else if now - settled < COPIED_MS {
+                new.unused_since_ms = 0;
+            } else if unused_since == 0 || unused_since > now {
+                // Start the grace period, or restart it if the clock was set back.
+                new.unused_since_ms = now;
+            } else if now - unused_since < GRACE_PERIOD_MS {
                 return Ok(());
             } else {
-                new = new.settled();
+                new = new.without_old_keys();
             }
             write(&*self.disk, &self.store, &new)?;
             *self.open.write() = Arc::new(new);
@@ -335,7 +355,7 @@ impl DataKeys for Keys {
         if let Some(key) = self.open.read().find(fits) {
             return Ok(Some(key.clone()));
         }
-        self.look_again().map_err(|error| match error {
+        self.reload().map_err(|error| match error {
             LogError::NoDataKey { reason, .. } => NoKey::Changed(reason),
             error => NoKey::Changed(error.to_string()),
         })?;

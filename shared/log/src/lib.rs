@@ -1,53 +1,56 @@
-//! The log: entries in segment files, and `HEAD`, which tells all processes how far they go.
+//! The write-ahead log: entries in segment files, shared by processes through the file `HEAD`.
 //!
-//! ```text
-//!   append ──> segment 1 | segment 2 | segment 3 ...      HEAD: visible <= written, durable <= written
-//!              └─────── entries 1 2 3 4 5 ... ─────┘
-//!   read <── cursor                    durable_to: one fsync for all who wait for one
-//! ```
+//! [`Log`] is the entry point. It consists of `LogFiles` (segment files), `Syncer` (group commit)
+//! and `Appender` (the append lock), which guards the `Tail` (writes and repairs). [`ReplicaLog`],
+//! [`LogRekeying`] and [`LogShipping`] build on these parts for Raft, key rotation and buckets.
 //!
-//! It knows entries, versions and what is on disk. It carries the numbers of branches and pages, and does not interpret them.
+//! The log stores branch ids and pages, but does not interpret them.
 
-mod append;
+#![warn(missing_docs)]
+
 mod append_lock;
+mod appender;
+mod cipher;
 mod claims;
 mod copy;
-mod cursor;
+mod create;
 mod draft;
 mod entry;
 mod error;
-mod excerpt;
-mod follow;
+mod files;
 mod head;
 mod inspect;
 mod key;
 mod lock;
 mod log;
 mod new_segment;
-mod open;
 mod recover;
+mod reencrypt;
 mod replica;
 mod replica_state;
-mod reseal;
-mod seal;
 mod search;
 mod segment;
+mod shipping;
 mod shorten;
 mod sync;
-mod truncate;
+mod tail;
 
-pub use append::{Durability, Proposal, Written};
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
-pub use cursor::{Cursor, Stretch};
+pub use create::{create_log, create_log_copy, log_exists, needs_recovery};
 pub use draft::{Draft, Prepared, StoredBytes};
 pub use entry::{BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote, TransactionNote};
 pub use error::LogError;
-pub use head::{Head, LogEnd, Losses};
+pub use head::{Head, LogEnd, TruncationCount};
 pub use inspect::{Inspected, inspect};
 pub use key::{Keys, open as open_key, open_key_file};
 pub use lock::{LockFile, LockName};
 pub use log::Log;
+pub use log::reader::{Cursor, LogReader};
 pub use maniac_base::StoreId;
+pub use reencrypt::LogRekeying;
+pub use replica::ReplicaLog;
 pub use replica_state::{Adopted, Ballot, LogPoint, MembershipAt, ReplicaState};
 pub use segment::{FORMAT, HEADER, Segment, TARGET_BYTES, segment_path};
+pub use shipping::LogShipping;
 pub use shorten::{last_entry, shorten};
+pub use tail::{AppendedRange, Durability, Proposal};

@@ -8,22 +8,22 @@ use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
 use crate::segment::log_dir;
 
-/// What a byte of the `LOCK` file stands for.
+/// The locks of a store, each of which is one byte of the `LOCK` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockName {
-    /// Making the log, or a new `HEAD`.
+    /// Held while creating the log or rebuilding `HEAD`.
     Recover,
-    /// Having the log open under this number. See `append_lock`.
+    /// Held by the open log with this number, to show that it is alive. See `append_lock`.
     Alive(u32),
-    /// Being in fsync for all processes.
+    /// Held by the process that is syncing the log.
     Sync,
-    /// Having the store open for writing. Shared.
+    /// Shared by all processes that have the store open for writing.
     Open,
-    /// Reading or changing the keys of an encrypted store, and who is told of new ones.
+    /// Held while reading or changing `KEY` or the key slots.
     Keys,
-    /// Being told of new keys, at this place. See `key`.
-    Place(u64),
-    /// What the store uses it for.
+    /// Held by the process whose public key is in this slot. See `key`.
+    KeySlot(u64),
+    /// A byte whose meaning a higher layer defines.
     Other(u64),
 }
 
@@ -35,7 +35,7 @@ impl LockName {
             LockName::Sync => 2,
             LockName::Open => 3,
             LockName::Keys => 5,
-            LockName::Place(n) => (1 << 41) + n,
+            LockName::KeySlot(n) => (1 << 41) + n,
             LockName::Other(byte) => byte,
         }
     }
@@ -48,7 +48,10 @@ pub struct LockFile {
 }
 
 impl LockFile {
-    /// Opens the file, or creates it. Fails if another process still uses a deleted one.
+    /// Opens the file, or creates it.
+    ///
+    /// # Errors
+    /// `SharedFileReplaced` if another process still uses a deleted one; otherwise `Io`.
     pub fn open(disk: &dyn Disk, store: &Path) -> Result<LockFile, LogError> {
         let path = store.join("LOCK");
         let locks = disk.locks(&path).map_err(LogError::io(&path, "open the lock file"))?;
@@ -62,29 +65,42 @@ impl LockFile {
     }
 
     pub(crate) fn inode(&self) -> Result<u64, LogError> {
-        self.locks.inode().map_err(LogError::io(&self.path, "look at"))
+        self.locks.inode().map_err(LogError::io(&self.path, "stat"))
     }
 
-    /// Takes the lock if nobody has it.
+    /// Takes an exclusive lock. Returns false if another handle holds it.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
     pub fn try_lock(&self, name: LockName) -> Result<bool, LogError> {
         self.locks.try_lock(name.byte()).map_err(LogError::io(&self.path, "take a lock"))
     }
 
-    /// Takes a lock that several may have at a time.
+    /// Takes a shared lock, unless another handle holds it exclusively.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
     pub fn share(&self, name: LockName) -> Result<(), LogError> {
         self.locks.share(name.byte()).map_err(LogError::io(&self.path, "share a lock"))
     }
 
-    /// Whether another handle holds the lock, in this process or in any other.
+    /// Returns true if another handle, in any process, holds the lock.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
     pub fn is_held_elsewhere(&self, name: LockName) -> Result<bool, LogError> {
-        self.locks.is_held_elsewhere(name.byte()..name.byte() + 1).map_err(LogError::io(&self.path, "look at a lock"))
+        self.locks.is_held_elsewhere(name.byte()..name.byte() + 1).map_err(LogError::io(&self.path, "query a lock"))
     }
 
-    /// Waits for the lock.
+    /// Waits for an exclusive lock.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
     pub fn lock(&self, name: LockName) -> Result<(), LogError> {
         self.locks.lock(name.byte()).map_err(LogError::io(&self.path, "wait for a lock"))
     }
 
+    /// Releases a lock.
     pub fn unlock(&self, name: LockName) {
         self.locks.unlock(name.byte());
     }

@@ -1,52 +1,36 @@
-//! Segments that are being made: they get their names when they are whole.
+//! Creates segments atomically, by renaming a temporary file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::{StoreId, Version};
-use maniac_disk::{Disk, File};
-use maniac_seal::{DataKey, DataKeys, Purpose, Seal, fresh_nonce};
+use maniac_crypto::{Cipher, DataKey, DataKeys, Purpose, fresh_nonce};
+use maniac_disk::{Disk, File, discard_temporary};
 
+use crate::cipher::EntryContext;
 use crate::error::LogError;
-use crate::seal::SealedPlace;
 use crate::segment::{Segment, header, log_dir, segment_path, sync_dir};
 
-/// Ends the name of a segment under construction.
-const UNNAMED: &str = ".new";
+const TEMPORARY_SUFFIX: &str = ".new";
 
-impl Segment {
-    /// Makes a new segment, on disk under its final name before this returns.
-    pub fn create(
-        disk: &Arc<dyn Disk>,
-        store: &Path,
-        id: StoreId,
-        first: Version,
-        created_ms: i64,
-        keys: Option<&dyn DataKeys>,
-    ) -> Result<Segment, LogError> {
-        NewSegment::begin(disk, store, keys)?.finish(id, first, created_ms)
-    }
-}
-
-/// A segment that has no name yet, and can be filled while others append to the log.
+/// A segment in a temporary file. It can be filled without holding the append lock.
 pub struct NewSegment {
     disk: Arc<dyn Disk>,
     store: PathBuf,
     path: PathBuf,
     file: Box<dyn File>,
-    /// Of an encrypted store: the newest data key, this segment's salt and seal.
-    sealed: Option<(DataKey, [u8; 8], Seal)>,
-    /// It has its name.
+    /// The data key, salt and cipher, if the store is encrypted.
+    encrypted: Option<(DataKey, [u8; 8], Cipher)>,
     finished: bool,
 }
 
 impl NewSegment {
     pub fn begin(disk: &Arc<dyn Disk>, store: &Path, keys: Option<&dyn DataKeys>) -> Result<NewSegment, LogError> {
         let dir = log_dir(store);
-        let sealed = keys.map(|keys| fresh_seal(&**disk, &dir, keys)).transpose()?;
-        let created = disk.create_temporary(&dir, "segment-", UNNAMED);
+        let encrypted = keys.map(|keys| new_cipher(&**disk, &dir, keys)).transpose()?;
+        let created = disk.create_temporary(&dir, "segment-", TEMPORARY_SUFFIX);
         let (path, file) = created.map_err(LogError::io(&dir, "create a file in"))?;
-        Ok(NewSegment { disk: disk.clone(), store: store.to_owned(), path, file, sealed, finished: false })
+        Ok(NewSegment { disk: disk.clone(), store: store.to_owned(), path, file, encrypted, finished: false })
     }
 
     pub fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
@@ -57,30 +41,31 @@ impl NewSegment {
         self.file.sync_data().map_err(LogError::io(&self.path, "fsync"))
     }
 
-    /// The number of its data key, if the store is encrypted.
+    /// Returns the number of the data key, if the store is encrypted.
     pub(crate) fn key(&self) -> Option<u32> {
-        self.sealed.as_ref().map(|(key, ..)| key.number())
+        self.encrypted.as_ref().map(|(key, ..)| key.number())
     }
 
-    pub(crate) fn seal(&self) -> Option<&Seal> {
-        self.sealed.as_ref().map(|(.., seal)| seal)
+    pub(crate) fn cipher(&self) -> Option<&Cipher> {
+        self.encrypted.as_ref().map(|(.., cipher)| cipher)
     }
 
-    /// Where an entry of an encrypted store will stand, when the segment is finished so.
-    pub(crate) fn place_at(&self, first: Version, created_ms: i64, offset: u64) -> Option<SealedPlace<'_>> {
-        self.seal().map(|seal| SealedPlace { seal, first, created_ms, offset })
+    /// Returns the encryption context of an entry. `finish` must get the same `first` and
+    /// `created_ms`.
+    pub(crate) fn context_at(&self, first: Version, created_ms: i64, offset: u64) -> Option<EntryContext<'_>> {
+        self.cipher().map(|cipher| EntryContext { cipher, first, created_ms, offset })
     }
 
-    /// Gives it a header and its name; it is on disk before this returns.
+    /// Writes the header, and makes the segment durable under its final name.
     pub fn finish(mut self, id: StoreId, first: Version, created_ms: i64) -> Result<Segment, LogError> {
-        let sealed = self.sealed.as_ref().map(|(key, salt, _)| (key.number(), *salt));
-        self.write(&header(id, first, created_ms, sealed), 0)?;
+        let encrypted = self.encrypted.as_ref().map(|(key, salt, _)| (key.number(), *salt));
+        self.write(&header(id, first, created_ms, encrypted), 0)?;
         let path = segment_path(&self.store, first);
         self.file.sync_all().map_err(LogError::io(&self.path, "fsync"))?;
-        self.disk.rename(&self.path, &path).map_err(LogError::io(&path, "put in place"))?;
+        self.disk.rename(&self.path, &path).map_err(LogError::io(&path, "rename into place"))?;
         self.finished = true;
         sync_dir(&*self.disk, &log_dir(&self.store))?;
-        let key = self.sealed.as_ref().map(|(key, ..)| key as &dyn DataKeys);
+        let key = self.encrypted.as_ref().map(|(key, ..)| key as &dyn DataKeys);
         Segment::open(&*self.disk, &self.store, first, true, key)
     }
 }
@@ -88,30 +73,30 @@ impl NewSegment {
 impl Drop for NewSegment {
     fn drop(&mut self) {
         if !self.finished {
-            // What stays is removed when the store is next opened alone.
-            let _ = self.disk.remove(&self.path);
+            // If this fails, the next recovery removes the file.
+            discard_temporary(&*self.disk, &self.path);
         }
     }
 }
 
-/// For a new segment in a directory: the newest data key, a salt, and the seal that they make.
-pub(crate) fn fresh_seal(
+/// Returns the newest data key, a random salt, and the cipher derived from them.
+pub(crate) fn new_cipher(
     disk: &dyn Disk,
     dir: &Path,
     keys: &dyn DataKeys,
-) -> Result<(DataKey, [u8; 8], Seal), LogError> {
-    let random = disk.random().map_err(LogError::io(dir, "find a random number for a file in"))?;
+) -> Result<(DataKey, [u8; 8], Cipher), LogError> {
+    let random = disk.random().map_err(LogError::io(dir, "generate random bytes"))?;
     let nonce = fresh_nonce(random, disk.monotonic_ns(), &[]);
     let (salt, key) = (*nonce.first_chunk::<8>().expect("twelve bytes"), keys.newest());
-    let seal = key.seal(Purpose::Segment, &salt);
-    Ok((key, salt, seal))
+    let cipher = key.cipher(Purpose::Segment, &salt);
+    Ok((key, salt, cipher))
 }
 
-/// Removes what writers that died left unfinished. Nobody else may have the store open.
-pub fn remove_unnamed(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
+/// Removes the temporary files of crashed writers. No other process may have the store open.
+pub fn remove_temporary(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     let dir = log_dir(store);
     for name in disk.list(&dir).map_err(LogError::io(&dir, "list"))? {
-        if name.to_str().is_some_and(|name| name.ends_with(UNNAMED)) {
+        if name.to_str().is_some_and(|name| name.ends_with(TEMPORARY_SUFFIX)) {
             let path = dir.join(name);
             disk.remove(&path).map_err(LogError::io(&path, "remove"))?;
         }

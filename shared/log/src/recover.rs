@@ -1,23 +1,23 @@
-//! Where the log ends.
+//! Crash recovery: finds the end of the log if there is no valid `HEAD`.
 //!
-//! With a valid `HEAD` that is known. Without one (first open, new boot, copied directory) the last segment is read byte
-//! for byte: what follows the last whole entry is a torn tail, which is cut off, unless `HEAD` or a later entry says that
-//! more was on disk. Then it is damage, and is named. Of a copy neither says anything, as long as the entry is missing
-//! there and not changed: it may have been written while the files were copied.
+//! The last segment is verified entry by entry. Anything after the last valid entry is a torn tail,
+//! and is truncated. However, if the old `HEAD` or a later entry shows that more was durable, the
+//! log is reported as corrupt. A copied store is exempt if the entry is missing rather than
+//! altered, because it may have been written during the copy.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::{StoreId, Version};
+use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
-use maniac_seal::DataKeys;
 
 use crate::claims::{Claims, SharedFile};
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
-use crate::head::{Committed, Head, LogEnd};
+use crate::head::{Committed, Head, LogEnd, is_of_another_build, read_stale_head};
 use crate::lock::{LockFile, LockName};
-use crate::new_segment::remove_unnamed;
+use crate::new_segment::remove_temporary;
 use crate::replica_state::ReplicaState;
 use crate::segment::{self, Segment};
 
@@ -42,14 +42,15 @@ pub fn open_head(
         if let Some(head) = existing_head(disk, path, id, true, claims, keys)? {
             return head.claim(claims).map(|()| head);
         }
-        // Two builds that tell each other different things would write over each other.
-        if Head::is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
+        // Builds with different protocols would overwrite each other's entries.
+        if is_of_another_build(&**disk, path, id) && lock.is_held_elsewhere(LockName::Open)? {
             return Err(LogError::OtherBuild { path: path.to_owned() });
         }
         if claims.is_in_use(SharedFile::Head)? {
             return Err(claims.replaced(SharedFile::Head));
         }
         let end = find_end(&**disk, path, id, true, keys)?;
+        tracing::info!(store = %path.display(), version = %end.version, "rebuilding HEAD from the log");
         let head = Head::create(disk, path, id, end, committed(&**disk, path, id, end)?)?;
         head.claim(claims).map(|()| head)
     })();
@@ -84,7 +85,7 @@ fn existing_head(
 pub(crate) fn has_entry_after(disk: &dyn Disk, path: &Path, segment: &Segment, end: LogEnd) -> Result<bool, LogError> {
     let mut start = [0; 8];
     match segment.read(end.position, &mut start) {
-        Ok(()) => Ok(start != [0; 8] && matches!(segment.check(end.position)?, Checked::Whole(_))),
+        Ok(()) => Ok(start != [0; 8] && matches!(segment.check(end.position)?, Checked::Valid(_))),
         Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::UnexpectedEof => {
             Ok(end.version.next() != end.segment && segment::exists(disk, path, end.version.next()))
         }
@@ -92,20 +93,20 @@ pub(crate) fn has_entry_after(disk: &dyn Disk, path: &Path, segment: &Segment, e
     }
 }
 
-/// How far a cluster's log is known to count; nothing for any other log, all of which does. Raft tells the rest.
+/// Returns the prefix of a cluster's log that is known to be committed, or `None` for other logs.
 fn committed(disk: &dyn Disk, path: &Path, id: StoreId, end: LogEnd) -> Result<Option<Committed>, LogError> {
     let Some(state) = ReplicaState::read(disk, path, id)? else { return Ok(None) };
     // The files of a copy may be from different moments, between which a leader replaced entries.
-    let left = Head::left_behind(disk, path, id).filter(|left| !left.copied || left.end == end);
+    let left = read_stale_head(disk, path, id).filter(|left| !left.copied || left.end == end);
     let unconfirmed = left.is_none_or(|left| left.copied || left.unconfirmed);
     let purged = state.purged.map_or(Version(0), |purged| purged.version);
-    // Only what is committed is ever removed from the beginning.
+    // Only committed entries are ever purged.
     let start = segment::list(disk, path)?.first().map_or(Version(0), |first| Version(first.0 - 1));
     Ok(Some(Committed { version: left.unwrap_or_default().visible.max(purged).max(start), unconfirmed }))
 }
 
-/// Reads the last segment: the ones before it are complete. With `repair`, cuts off a torn tail and makes sure that the
-/// rest is on disk.
+/// Scans the last segment; earlier ones are complete. With `repair`, truncates a torn tail and
+/// syncs the rest.
 fn find_end(
     disk: &dyn Disk,
     path: &Path,
@@ -119,7 +120,7 @@ fn find_end(
         return Err(LogError::corrupt(segment.path(), 0, "the segment belongs to another store"));
     }
     let mut end = LogEnd { version: Version(last.0 - 1), segment: last, position: segment::HEADER };
-    while let Some(group) = whole_group(&segment, end.position)? {
+    while let Some(group) = valid_group(&segment, end.position)? {
         for header in group {
             if header.version != end.version.next() {
                 let reason = format!("version {} follows version {}", header.version, end.version);
@@ -128,24 +129,25 @@ fn find_end(
             end = LogEnd { version: header.version, position: end.position + header.length, ..end };
         }
     }
-    let left = Head::left_behind(disk, path, id).unwrap_or_default();
+    let left = read_stale_head(disk, path, id).unwrap_or_default();
     if !(left.copied && is_missing(&segment, end.position)?) {
-        refuse_loss(&segment, end, left.durable)?;
+        check_no_data_loss(&segment, end, left.durable)?;
     }
     if repair {
         if !segment.is_zero_from(end.position)? {
+            tracing::warn!(segment = %segment.path().display(), offset = end.position, "truncating a torn tail");
             segment.truncate(end.position)?;
         }
         segment.sync()?;
-        remove_unnamed(disk, path)?;
-        // Whoever made the store may have died before its names were on disk.
-        sync_names(disk, path)?;
+        remove_temporary(disk, path)?;
+        // The process that created the store may have died before syncing the directories.
+        sync_directories(disk, path)?;
     }
     Ok(end)
 }
 
-/// Refuses a log that ends before something that was on disk.
-fn refuse_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), LogError> {
+/// Fails if the log ends before a version that is known to have been durable.
+fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), LogError> {
     if !segment.is_zero_from(end.position)?
         && let Some((later, version)) = segment.later_entry(end.position, end.version)?
     {
@@ -159,41 +161,41 @@ fn refuse_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), L
     Ok(())
 }
 
-/// Whether the first entry that is not whole, of the group at this offset, was not or not fully written when the file was
-/// copied. A copy has zeroes there, up to its end or to what was written by the time that it came there.
+/// Returns true if the first invalid entry from `offset` on was not yet fully written when the file
+/// was copied.
 fn is_missing(segment: &Segment, mut offset: u64) -> Result<bool, LogError> {
-    while let Checked::Whole(header) = segment.check(offset)? {
+    while let Checked::Valid(header) = segment.check(offset)? {
         offset += header.length;
     }
     segment.is_missing_from(offset)
 }
 
-/// The entries that were committed together at this offset, every byte checked; nothing if one of them is not whole. A
-/// group never spans segments.
-fn whole_group(segment: &Segment, mut offset: u64) -> Result<Option<Vec<Header>>, LogError> {
+/// Returns the headers of the atomic group at `offset`, or `None` if any of its entries is invalid.
+/// A group never spans segments.
+fn valid_group(segment: &Segment, mut offset: u64) -> Result<Option<Vec<Header>>, LogError> {
     let mut group = Vec::new();
     loop {
         match segment.check(offset)? {
-            Checked::Whole(header) => {
+            Checked::Valid(header) => {
                 offset += header.length;
                 group.push(header);
                 if !header.more {
                     return Ok(Some(group));
                 }
             }
-            // It is not this build's to cut off.
+            // An entry of a newer build must not be mistaken for a torn tail.
             Checked::Newer(defect) => return Err(defect.at(segment.path(), offset)),
-            Checked::Cut | Checked::Unwritten | Checked::Changed => return Ok(None),
+            Checked::Truncated | Checked::Unwritten | Checked::Corrupt => return Ok(None),
         }
     }
 }
 
-/// Brings the names of a store and of its segments to the disk.
-pub fn sync_names(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
+/// Syncs the log's directory, the store's directory, and its parent.
+pub fn sync_directories(disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
     segment::sync_dir(disk, &segment::log_dir(store))?;
     segment::sync_dir(disk, store)?;
     match store.parent().map(|parent| segment::sync_dir(disk, parent)) {
-        // A directory that may be passed through and not be read: its owner answers for it.
+        // A parent directory without read permission cannot be synced.
         Some(Err(LogError::Io { source, .. })) if source.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
         Some(synced) => synced,
         None => Ok(()),

@@ -1,96 +1,107 @@
-//! A log that is one of a cluster's copies.
+//! The log as Raft's storage.
 //!
-//! ```text
-//!   entries   1 2 3 4 5 6 7 8 | 9 10 11        8 is committed: readers end there
-//!             └ purged: 3       └ may be cut off, and others come in their place
-//! ```
-//!
-//! Raft decides what such a log holds, and which of it counts. So nobody else appends to it, and nobody makes visible what
-//! a killed process left behind: that is not known to be committed.
-
-use std::sync::Arc;
+//! Committed entries are visible to readers. Later entries may be truncated and replaced. Only Raft
+//! appends and publishes: entries that a killed process left are not known to be committed.
 
 use maniac_base::{Term, Version};
 
-use crate::append::{SMALL, Written};
+use crate::appender::Appender;
 use crate::copy::EntryCopy;
 use crate::draft::Draft;
 use crate::entry::Header;
 use crate::error::LogError;
-use crate::head::LogEnd;
-use crate::log::Log;
+use crate::files::LogFiles;
+use crate::head::{Head, LogEnd};
 use crate::replica_state::ReplicaState;
-use crate::segment::{self, HEADER, Segment};
+use crate::segment::HEADER;
+use crate::sync::Syncer;
+use crate::tail::{AppendedRange, SMALL, end_of, zero};
 
-impl Log {
-    /// Whether the log is a cluster's. One atomic load.
-    pub fn is_replica(&self) -> bool {
-        self.head.is_replica()
+/// The operations by which Raft changes a log. See `Log::replica`.
+pub struct ReplicaLog<'a> {
+    files: &'a LogFiles,
+    head: &'a Head,
+    syncer: &'a Syncer,
+    appender: &'a Appender,
+}
+
+impl<'a> ReplicaLog<'a> {
+    pub(crate) fn new(files: &'a LogFiles, head: &'a Head, syncer: &'a Syncer, appender: &'a Appender) -> Self {
+        ReplicaLog { files, head, syncer, appender }
     }
 
-    /// What the node keeps beside its entries; nothing if the log is no replica.
-    pub fn replica_state(&self) -> Result<Option<ReplicaState>, LogError> {
-        ReplicaState::read(&*self.disk, &self.path, self.id)
+    /// Reads the node's persistent state. Returns `None` if the log does not belong to a cluster.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
+    pub fn state(&self) -> Result<Option<ReplicaState>, LogError> {
+        self.files.replica_state()
     }
 
-    /// Keeps a state, on disk. The first one makes the log a replica: all that is in it is committed, and from now on only
-    /// `append_copies` adds to it, in whatever process.
-    pub fn save_replica_state(&self, state: &ReplicaState) -> Result<(), LogError> {
-        self.check_process()?;
-        if self.is_replica() {
-            return state.write(&*self.disk, &self.path, self.id);
+    /// Stores the node's state durably. The first call commits all existing entries and turns the
+    /// log into a replica, to which only `append_copies` can append, in any process.
+    ///
+    /// # Errors
+    /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
+    pub fn save_state(&self, state: &ReplicaState) -> Result<(), LogError> {
+        self.appender.check_process()?;
+        if self.head.is_replica() {
+            return state.write(&**self.files.disk(), self.files.path(), self.files.id());
         }
-        self.with_append_lock(|| {
-            self.mend()?;
-            self.publish_up_to(self.head.written(), self.head.losses())?;
-            state.write(&*self.disk, &self.path, self.id)?;
+        self.appender.with_lock(|tail| {
+            tail.repair()?;
+            self.syncer.publish_up_to(self.head.written(), self.head.truncations())?;
+            state.write(&**self.files.disk(), self.files.path(), self.files.id())?;
             self.head.set_replica();
             Ok(())
         })
     }
 
-    /// Appends entries as Raft has ordered them, behind version `last`. They are written when this returns; `durable_to`
-    /// brings them to the disk, and `publish_committed` shows them.
+    /// Appends entries after version `last`, whose commit time is `last_ms`. They are not yet
+    /// durable or visible: see `Log::durable_to` and `publish_committed`.
     ///
-    /// Of the same entries every node writes the same bytes, unless it encrypts them.
+    /// Every node writes the same bytes for the same entries, unless the store is encrypted.
+    ///
+    /// # Errors
+    /// `Io` if the log does not end at `last`, or if an fsync or a write has failed. Some entries
+    /// may have been appended.
     pub fn append_copies(
-        self: &Arc<Self>,
+        &self,
         last: Version,
         copies: &[(Term, EntryCopy)],
         last_ms: i64,
-    ) -> Result<Written, LogError> {
-        self.check_process()?;
-        self.with_append_lock(|| {
+    ) -> Result<AppendedRange, LogError> {
+        self.appender.with_lock(|tail| {
             if self.head.append_was_cut_short() {
-                self.repair_tail()?;
+                tail.discard_partial_append()?;
             }
             let start = self.head.end();
-            // After a failed fsync the log may have been cut: what Raft knows of it is not true any more.
+            // After a failed fsync, the log may be shorter than Raft believes.
             if self.head.sync_has_failed() || start.version != last {
-                return Err(self.cannot_sync());
+                return Err(self.syncer.cannot_sync());
             }
             let (mut version, mut time_ms) = (last, last_ms);
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for (term, copy) in copies {
                 let draft = Draft { term: *term, ..copy.draft() };
                 (version, time_ms) = (version.next(), copy.time_after(time_ms));
-                let header = draft.header(version, time_ms, Version(0), false, self.data_keys().is_some());
-                // Those that are written together stay in one segment.
+                let header = draft.header(version, time_ms, Version(0), false, self.files.data_keys().is_some());
+                // Limit the size of a batch, because it cannot span segments.
                 if bytes > 0 && bytes + header.length > SMALL {
-                    self.write_headed(self.head.end(), std::mem::take(&mut entries))?;
+                    tail.write_with_headers(self.head.end(), std::mem::take(&mut entries))?;
                     bytes = 0;
                 }
                 bytes += header.length;
-                // What else was on disk differs from node to node, and the entry does not.
+                // `unsynced` would differ between nodes, so it is stored as unknown.
                 entries.push((Header { unsynced: 0, ..header }, draft, None));
             }
-            self.write_headed(self.head.end(), entries)?;
+            tail.write_with_headers(self.head.end(), entries)?;
             let end = self.head.end();
-            Ok(Written { start, end, losses: self.head.losses(), published: false })
+            Ok(AppendedRange { start, end, truncations: self.head.truncations(), published: false })
         })
     }
 
-    /// Shows what is committed up to a version to readers.
+    /// Makes the committed entries up to `version` visible.
     pub fn publish_committed(&self, version: Version) {
         self.head.publish(version.min(self.head.written()));
         if version >= self.head.written() {
@@ -98,33 +109,80 @@ impl Log {
         }
     }
 
-    /// Makes the log one that goes on behind `version` and has nothing in front: what was there is elsewhere.
-    pub fn begin_behind(&self, version: Version) -> Result<(), LogError> {
-        self.check_process()?;
-        self.with_append_lock(|| {
-            let _alone = self.stop_syncs()?;
+    /// Discards all entries, and continues the log after `version`, which a checkpoint must cover.
+    ///
+    /// # Errors
+    /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails. `Io`
+    /// also if the log already extends past `version`.
+    pub fn reset_after(&self, version: Version) -> Result<(), LogError> {
+        self.appender.with_lock(|_| {
+            let _syncs_stopped = self.syncer.stop_syncs()?;
             let end = self.head.end();
             if version < end.version {
                 let reason = std::io::Error::other(format!("it ends with version {}", end.version));
-                return Err(LogError::io(&self.path, "begin the log anew behind an earlier version")(reason));
+                return Err(LogError::io(self.files.path(), "reset the log to an earlier version")(reason));
             }
-            let (before, first) = (segment::list(&*self.disk, &self.path)?, version.next());
+            let (before, first) = (self.files.list()?, version.next());
             self.head.begin_append();
-            // Whoever still reads there must find its end.
-            self.active_segment()?.truncate(end.position)?;
+            // Readers find the end of a closed segment by its file length.
+            self.syncer.active_segment()?.truncate(end.position)?;
             if !before.contains(&first) {
-                let now = self.disk.now_ms();
-                Segment::create(&self.disk, &self.path, self.id, first, now, self.data_keys())?;
+                let now = self.files.disk().now_ms();
+                self.files.create_segment(first, now)?;
             }
             self.head.cut(LogEnd { version, segment: first, position: HEADER });
             self.head.set_durable(version);
             self.head.publish(version);
-            // From the first on, so that what is left has no gap but the last one.
+            // Remove the oldest first, so that a crash leaves only the gap before the new segment.
             for segment in before.into_iter().filter(|segment| *segment < first) {
-                segment::remove(&*self.disk, &self.path, segment)?;
+                self.files.remove_segment(segment)?;
             }
-            segment::sync_dir(&*self.disk, &segment::log_dir(&self.path))?;
+            self.files.sync_directory()?;
             self.head.end_append(self.head.end());
+            Ok(())
+        })
+    }
+
+    /// Removes the entries after `version`, even durable ones. [`Head::is_lost`] reports this to
+    /// transactions that built on them. `HEAD` is lowered and synced first, so that recovery does
+    /// not mistake the truncation for corruption.
+    ///
+    /// # Errors
+    /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails. `Io`
+    /// also if one of the entries is visible.
+    pub fn truncate_after(&self, version: Version) -> Result<(), LogError> {
+        self.appender.with_lock(|tail| {
+            if self.head.append_was_cut_short() {
+                tail.discard_partial_append()?;
+            }
+            // A concurrent fsync must not mark these versions, or their replacements, as durable.
+            let _syncs_stopped = self.syncer.stop_syncs()?;
+            let end = self.head.end();
+            if version >= end.version {
+                return Ok(());
+            }
+            if version < self.head.visible() {
+                let seen = self.head.visible();
+                let reason = std::io::Error::other(format!("version {seen} is already visible to readers"));
+                return Err(LogError::io(self.files.path(), "truncate the log")(reason));
+            }
+            let segments = self.files.list()?;
+            let first = *segments.iter().rfind(|first| **first <= version.next()).unwrap_or(&end.segment);
+            let segment = self.files.open_segment(first, true)?;
+            let position = end_of(&segment, version)?;
+            self.head.begin_append();
+            self.head.cut(LogEnd { version, segment: first, position });
+            self.head.sync(self.files.path())?;
+            for later in segments.into_iter().rev().take_while(|later| *later > first) {
+                self.files.remove_segment(later)?;
+            }
+            self.files.sync_directory()?;
+            zero(&segment, position, segment.file_length()?)?;
+            self.syncer.sync_segment(&segment)?;
+            self.head.end_append(self.head.end());
+            // Wake the threads that wait for a truncated version.
+            self.head.notify();
+            tracing::info!(store = %self.files.path().display(), after = %version, "uncommitted entries truncated");
             Ok(())
         })
     }

@@ -1,4 +1,4 @@
-//! The file `RAFT`, which says that a log is one of a cluster's copies, and what the node keeps beside its entries.
+//! The file `RAFT`, which marks a log as part of a cluster and holds the node's persistent state.
 
 use std::path::{Path, PathBuf};
 
@@ -8,21 +8,20 @@ use maniac_disk::{Disk, read_whole, replace_whole};
 use crate::error::LogError;
 use crate::segment::sync_dir;
 
-/// The file is never longer.
-const MOST: u64 = 16 << 20;
+const MAX_BYTES: u64 = 16 << 20;
 const MAGIC: [u8; 4] = *b"MRFT";
 const FORMAT: u32 = 2;
 /// Flag: there is a vote.
 const VOTED: u8 = 1;
-/// Flag: a majority gave the same vote.
+/// Flag: a quorum granted the same vote.
 const ELECTED: u8 = 2;
 /// Flag: the log has been purged.
 const PURGED: u8 = 4;
 /// Flag: a membership has been applied.
 const APPLIED: u8 = 8;
-/// Flag: a checkpoint has come from another node, or was about to.
+/// Flag: the installation of another node's checkpoint has begun.
 const ADOPTED: u8 = 16;
-/// Flag: there was a membership with it.
+/// Flag: that checkpoint came with a membership.
 const ADOPTED_MEMBERSHIP: u8 = 32;
 /// Flag: the node is to join a cluster.
 const JOINS: u8 = 64;
@@ -44,46 +43,52 @@ mod at {
     pub const NODES: usize = 120;
 }
 
-/// Where an entry stands in a log that Raft orders.
+/// The id of an entry in a Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPoint {
+    /// The term of the entry.
     pub term: Term,
+    /// The version of the entry.
     pub version: Version,
 }
 
-/// The node that got this one's vote.
+/// The vote that this node has cast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ballot {
+    /// The term of the election.
     pub term: Term,
+    /// The id of the candidate.
     pub node: u64,
-    /// It has been elected, as far as this node knows.
+    /// True if the candidate is known to have won.
     pub elected: bool,
 }
 
-/// The nodes of a cluster, and the entry that says so.
+/// An encoded membership, with the id of the entry that established it.
 pub type MembershipAt = (LogPoint, Vec<u8>);
 
-/// What a node keeps beside its entries.
+/// The persistent Raft state of a node, apart from its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaState {
+    /// The latest vote.
     pub vote: Option<Ballot>,
-    /// What Raft needs no more, up to here. The entries go when the store's retention lets them.
+    /// The last entry that Raft has purged. The files remain until retention allows their removal.
     pub purged: Option<LogPoint>,
     /// The newest committed membership. Its entry is on disk.
     pub membership: Option<MembershipAt>,
-    /// The newest checkpoint that came from another node, or was about to.
+    /// The newest checkpoint from another node whose installation has begun.
     pub adopted: Option<Adopted>,
-    /// The node was started to join a cluster. Until that takes it in, there is no membership.
+    /// True if the node was started to join a cluster. It has no membership until it is admitted.
     pub joins: bool,
-    /// Tells the cluster from others of the same store, such as one that was started from a backup.
+    /// Distinguishes clusters of the same store, such as one that was started from a backup.
     pub cluster: u32,
 }
 
-/// A checkpoint of another node.
+/// A checkpoint received from another node, as a Raft snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Adopted {
-    /// Its last entry.
+    /// The last entry that it covers.
     pub last: LogPoint,
+    /// The membership as of that entry.
     pub membership: Option<MembershipAt>,
 }
 
@@ -96,26 +101,26 @@ impl ReplicaState {
         disk.stat(&path_of(store)).is_ok()
     }
 
-    /// The state of the store at a path; nothing if it is no replica.
+    /// Reads `RAFT`. Returns `None` if the file does not exist.
     pub(crate) fn read(disk: &dyn Disk, store: &Path, id: StoreId) -> Result<Option<ReplicaState>, LogError> {
         let path = path_of(store);
-        match read_whole(disk, &path, MOST) {
+        match read_whole(disk, &path, MAX_BYTES) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             bytes => ReplicaState::decode(&bytes.map_err(LogError::io(&path, "read"))?, id, &path).map(Some),
         }
     }
 
     fn decode(bytes: &[u8], id: StoreId, path: &Path) -> Result<ReplicaState, LogError> {
-        let damaged = |offset: usize, reason: &str| LogError::corrupt(path, offset as u64, reason);
+        let corrupt = |offset: usize, reason: &str| LogError::corrupt(path, offset as u64, reason);
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let point = |at: usize| LogPoint { term: Term(u64_at(at)), version: Version(u64_at(at + 8)) };
         if bytes.len() < at::NODES + 8 || bytes[..4] != MAGIC {
-            return Err(damaged(at::MAGIC, "it does not say how far a cluster's log goes"));
+            return Err(corrupt(at::MAGIC, "it is not a Raft state file"));
         }
         let end = bytes.len() - 8;
         if checksum(&bytes[..end]) != u64_at(end) {
-            return Err(damaged(end, "it does not match its checksum"));
+            return Err(corrupt(end, "it does not match its checksum"));
         }
         if u32_at(at::FORMAT) > FORMAT {
             let (path, found) = (path.to_owned(), u32_at(at::FORMAT));
@@ -123,10 +128,10 @@ impl ReplicaState {
         }
         let middle = at::NODES + u32_at(at::LENGTHS) as usize;
         if middle + u32_at(at::LENGTHS + 4) as usize != end {
-            return Err(damaged(at::LENGTHS, "its parts do not add up"));
+            return Err(corrupt(at::LENGTHS, "its length does not match its header"));
         }
         if bytes[at::STORE..][..16] != id.0.to_be_bytes() {
-            return Err(damaged(at::STORE, "the file belongs to another store"));
+            return Err(corrupt(at::STORE, "the file belongs to another store"));
         }
         let has = |flag: u8| bytes[at::FLAGS] & flag != 0;
         let vote = Ballot { term: Term(u64_at(at::VOTE)), node: u64_at(at::VOTE + 8), elected: has(ELECTED) };
@@ -182,7 +187,7 @@ impl ReplicaState {
         out
     }
 
-    /// Puts the file in its place, on disk.
+    /// Replaces `RAFT` atomically and durably.
     pub(crate) fn write(&self, disk: &dyn Disk, store: &Path, id: StoreId) -> Result<(), LogError> {
         let path = path_of(store);
         let bytes = self.encode(id);

@@ -1,4 +1,4 @@
-//! Looking through a segment whose entries may be broken, or end anywhere.
+//! Scans a segment that may contain corrupt or incomplete entries.
 
 use maniac_base::Version;
 
@@ -6,26 +6,25 @@ use crate::entry::{self, Checked, Header};
 use crate::error::LogError;
 use crate::segment::Segment;
 
-/// Bytes that are looked through at a time.
-const PIECE: u64 = 64 << 10;
+const BUFFER_BYTES: u64 = 64 << 10;
 
-/// Bytes that the system copies at once.
+/// The page size of the kernel's cache, which is the unit in which files are copied.
 const PAGE: u64 = 4096;
 
 impl Segment {
-    /// The first piece of the file, from `from` to `to` or its end, for which `find` has an answer. Pieces overlap by
-    /// eight bytes.
+    /// Passes the bytes in `from..to` to `find` in blocks that overlap by eight bytes, and returns
+    /// its first result.
     fn search<T>(
         &self,
         from: u64,
         to: u64,
         mut find: impl FnMut(u64, &[u8]) -> Result<Option<T>, LogError>,
     ) -> Result<Option<T>, LogError> {
-        let mut buffer = vec![0; PIECE as usize + 8];
+        let mut buffer = vec![0; BUFFER_BYTES as usize + 8];
         self.within_file(|length| {
             let end = length.min(to);
-            for at in (from..end).step_by(PIECE as usize) {
-                let piece = &mut buffer[..(end - at).min(PIECE + 8) as usize];
+            for at in (from..end).step_by(BUFFER_BYTES as usize) {
+                let piece = &mut buffer[..(end - at).min(BUFFER_BYTES + 8) as usize];
                 self.read(at, piece)?;
                 if let Some(found) = find(at, piece)? {
                     return Ok(Some(found));
@@ -35,19 +34,23 @@ impl Segment {
         })
     }
 
-    /// A whole entry, from `offset` on and wherever it starts, that says that more than `version` was on disk before it:
-    /// its offset and version.
-    pub fn later_entry(&self, offset: u64, version: Version) -> Result<Option<(u64, Version)>, LogError> {
+    /// Finds a valid entry from `offset` on which proves that a version after `version` was
+    /// durable. Returns its offset and version.
+    pub(crate) fn later_entry(&self, offset: u64, version: Version) -> Result<Option<(u64, Version)>, LogError> {
         let later = self.next_entry(offset, &|header| header.durable_before() > version)?;
         Ok(later.map(|(at, header)| (at, header.version)))
     }
 
-    /// The first whole entry, from `offset` on and wherever it starts, that is `wanted`, and its offset.
-    pub fn next_entry(&self, offset: u64, wanted: &dyn Fn(&Header) -> bool) -> Result<Option<(u64, Header)>, LogError> {
+    /// Returns the offset and header of the first valid, `wanted` entry at or after `offset`.
+    pub(crate) fn next_entry(
+        &self,
+        offset: u64,
+        wanted: &dyn Fn(&Header) -> bool,
+    ) -> Result<Option<(u64, Header)>, LogError> {
         let magic = entry::MAGIC.to_le_bytes();
         self.search(offset.next_multiple_of(8), u64::MAX, |at, piece| {
             for n in (0..piece.len().saturating_sub(3)).step_by(8).filter(|n| piece[*n..*n + 4] == magic) {
-                if let Checked::Whole(header) = self.check(at + n as u64)?
+                if let Checked::Valid(header) = self.check(at + n as u64)?
                     && wanted(&header)
                 {
                     return Ok(Some((at + n as u64, header)));
@@ -57,8 +60,7 @@ impl Segment {
         })
     }
 
-    /// Whether there is nothing but zeroes from `offset` on.
-    pub fn is_zero_from(&self, offset: u64) -> Result<bool, LogError> {
+    pub(crate) fn is_zero_from(&self, offset: u64) -> Result<bool, LogError> {
         self.is_zero(offset, u64::MAX)
     }
 
@@ -67,9 +69,9 @@ impl Segment {
         Ok(other.is_none())
     }
 
-    /// Whether what an entry at `offset` lacks is zero or behind the end of the file: it was read before it was written.
-    /// An entry that was changed has other bytes there.
-    pub fn is_missing_from(&self, offset: u64) -> Result<bool, LogError> {
+    /// Returns true if the entry at `offset` is incomplete rather than altered: its missing bytes
+    /// are zero, or past the end of the file.
+    pub(crate) fn is_missing_from(&self, offset: u64) -> Result<bool, LogError> {
         let page = (offset + 1).next_multiple_of(PAGE);
         if self.is_zero(offset, page)? {
             return Ok(true);
@@ -78,16 +80,16 @@ impl Segment {
             return Ok(false);
         }
         match self.check(offset)? {
-            Checked::Cut | Checked::Unwritten => Ok(true),
-            // Its header goes on in the next page.
-            Checked::Changed => Ok(page < offset + entry::HEADER as u64 && self.is_zero(page, page + PAGE)?),
-            Checked::Whole(_) | Checked::Newer(_) => Ok(false),
+            Checked::Truncated | Checked::Unwritten => Ok(true),
+            // The header may continue in a page that was not yet written.
+            Checked::Corrupt => Ok(page < offset + entry::HEADER as u64 && self.is_zero(page, page + PAGE)?),
+            Checked::Valid(_) | Checked::Newer(_) => Ok(false),
         }
     }
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#[allow(clippy::disallowed_methods, reason = "the test uses the real file system")]
 mod tests {
     use std::fs::File;
     use std::sync::Arc;
@@ -96,22 +98,22 @@ mod tests {
     use maniac_disk::os::Os;
 
     use super::*;
-    use crate::Log;
+    use crate::create_log;
 
-    /// Whoever ends a segment cuts off what is behind its last entry, also while somebody looks through it.
+    /// Closing a segment truncates its file, possibly during a search.
     #[test]
-    fn looks_through_a_file_that_becomes_shorter() {
+    fn search_tolerates_concurrent_truncation() {
         let (directory, disk) = (tempfile::tempdir().unwrap(), Arc::new(Os) as Arc<dyn Disk>);
         let store = directory.path().join("s.maniac");
         disk.create_directory(&store).unwrap();
-        Log::create(&disk, &store, None).unwrap();
+        create_log(&disk, &store, None).unwrap();
         let segment = Segment::open(&Os, &store, Version(1), false, None).unwrap();
         let file = File::options().write(true).open(segment.path()).unwrap();
-        file.set_len(4 * PIECE).unwrap();
+        file.set_len(4 * BUFFER_BYTES).unwrap();
         let mut pieces = 0;
         let found = segment.search(0, u64::MAX, |_, _| {
             pieces += 1;
-            file.set_len(PIECE).unwrap();
+            file.set_len(BUFFER_BYTES).unwrap();
             Ok(None::<()>)
         });
         assert_eq!((found.unwrap(), pieces), (None, 2));

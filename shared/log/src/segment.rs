@@ -1,7 +1,7 @@
-//! One file of the log: a header and then entries, side by side.
+//! Segment files, which consist of a header and consecutive entries.
 //!
-//! Whatever lies behind the last entry is zero: a file may be longer than its entries, because overwriting zeroes that
-//! are on disk already makes an fsync cheaper than growing the file does.
+//! Zeroes may follow the last entry: overwriting preallocated space makes fsync cheaper than
+//! extending the file does.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -10,27 +10,28 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use maniac_base::{StoreId, Version, checksum};
+use maniac_crypto::{Cipher, DataKeys, NoKey, Purpose};
 use maniac_disk::{Disk, File, Map, Open};
-use maniac_seal::{DataKeys, NoKey, Purpose, Seal};
 use parking_lot::Mutex;
 
+use crate::cipher::{EntryCipher, EntryContext};
 use crate::entry::{self, Checked, Defect, EntryRef, FrameRef, check_frame};
 use crate::error::LogError;
-use crate::head::Losses;
-use crate::seal::{EntrySeal, SealedPlace};
+use crate::head::TruncationCount;
 
-/// Bytes of a segment's header; the first entry starts here.
+/// The size of a segment's header in bytes. The first entry follows it.
 pub const HEADER: u64 = 64;
 /// A segment takes entries until it has reached this size. A larger entry has a segment to itself.
 pub const TARGET_BYTES: u64 = 64 << 20;
 /// The log format of this build.
 pub const FORMAT: u32 = 2;
-/// Feature: entries are sealed. The upper half of the features is then the number of the data key.
-const SEALED: u64 = 1;
+/// Feature: entries are encrypted. The upper 32 bits then hold the number of the data key.
+const ENCRYPTED: u64 = 1;
 const KEY_SHIFT: u32 = 32;
 /// The bytes `WALS`.
 const MAGIC: [u8; 4] = 0x5741_4C53_u32.to_be_bytes();
-/// Address space set aside for a segment that still grows; memory is used only where the file has bytes.
+/// Address space set aside for a segment that still grows; memory is used only where the file has
+/// bytes.
 const GROWING_MAP: u64 = 1 << 30;
 
 /// Offsets in the header.
@@ -40,23 +41,24 @@ mod at {
     pub const STORE: usize = 8;
     pub const FIRST: usize = 24;
     pub const CREATED_MS: usize = 32;
-    /// What a reader must know, beyond the format, to read the segment.
+    /// Flags for features that a reader must support.
     pub const FEATURES: usize = 40;
-    /// The salt of a sealed segment's key.
+    /// The salt of an encrypted segment's key.
     pub const SALT: usize = 48;
     pub const CHECKSUM: usize = 56;
 }
 
-/// Directory of the segments inside a store.
+/// Returns the directory of a store's segments.
 pub fn log_dir(store: &Path) -> PathBuf {
     store.join("log")
 }
 
+/// Returns the path of the segment that starts with version `first`.
 pub fn segment_path(store: &Path, first: Version) -> PathBuf {
     log_dir(store).join(format!("{:016x}.wals", first.0))
 }
 
-/// First versions of the segments that exist, in order.
+/// Returns the first version of each segment, in ascending order.
 pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogError> {
     let dir = log_dir(store);
     let names = disk.list(&dir).map_err(LogError::io(&dir, "list"))?;
@@ -69,7 +71,6 @@ pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, LogError> {
     Ok(found)
 }
 
-/// Whether there is a segment that starts with this version.
 pub fn exists(disk: &dyn Disk, store: &Path, first: Version) -> bool {
     disk.stat(&segment_path(store, first)).is_ok()
 }
@@ -79,36 +80,40 @@ pub fn remove(disk: &dyn Disk, store: &Path, first: Version) -> Result<(), LogEr
     disk.remove(&path).map_err(LogError::io(&path, "remove"))
 }
 
+/// An open segment file, mapped for reading.
 pub struct Segment {
+    /// The version of the first entry, which is also the file's name.
     pub first: Version,
+    /// The id of the store.
     pub store: StoreId,
     format: AtomicU32,
-    /// Milliseconds since 1970-01-01 UTC.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
     path: PathBuf,
     file: Box<dyn File>,
     map: Box<dyn Map>,
-    /// What its entries are sealed with, if the store is encrypted, and the number of the data key that this is from.
-    seal: Option<Seal>,
+    /// `None`, like `key`, if the store is not encrypted.
+    cipher: Option<Cipher>,
     key: Option<u32>,
-    /// Mapped when an entry turns out to reach beyond `map`. Such an entry is the last of its segment.
+    /// Mapped when an entry turns out to reach beyond `map`. Such an entry is the last of its
+    /// segment.
     whole: OnceLock<Box<dyn Map>>,
-    /// The file was at least this long when it was last looked at.
+    /// The cached length of the file.
     length: AtomicU64,
-    /// Its length when another one had come behind it, and what had been lost by then.
-    full: Mutex<Option<(Losses, u64)>>,
+    /// The cached final length of a closed segment, valid while the truncation count is unchanged.
+    full: Mutex<Option<(TruncationCount, u64)>>,
 }
 
 impl Segment {
-    /// Whether the file that is open is the one that is there under its name.
+    /// Returns true if the segment's path still refers to the open file.
     pub fn is_in_place(&self, disk: &dyn Disk) -> bool {
-        // What is open keeps its inode, so that no other file has it.
+        // The inode of an open file cannot be reused.
         let (open, there) = (self.file.stat(), disk.stat(&self.path));
         there.is_ok_and(|there| open.is_ok_and(|open| open.identity == there.identity))
     }
 
-    /// `keys` are there if the store is encrypted.
-    pub fn open(
+    /// Opens a segment and verifies its header. An encrypted store passes `keys`.
+    pub(crate) fn open(
         disk: &dyn Disk,
         store: &Path,
         first: Version,
@@ -118,7 +123,7 @@ impl Segment {
         let path = segment_path(store, first);
         let how = if writable { Open::Write } else { Open::Read };
         let file = disk.open(&path, how).map_err(LogError::io(&path, "open"))?;
-        let length = file.stat().map_err(LogError::io(&path, "look at"))?.length;
+        let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
         if length < HEADER {
             return Err(LogError::corrupt(&path, length, "the file ends inside its header"));
         }
@@ -139,8 +144,8 @@ impl Segment {
             return Err(LogError::NewerFormat { path: store.to_owned(), found: format, supported: FORMAT });
         }
         let features = if format > 1 { u64_at(at::FEATURES) } else { 0 };
-        let sealed = features & SEALED != 0;
-        let known = if sealed { SEALED | u64::from(u32::MAX) << KEY_SHIFT } else { 0 };
+        let encrypted = features & ENCRYPTED != 0;
+        let known = if encrypted { ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT } else { 0 };
         if features & !known != 0 {
             return Err(LogError::NewerFeatures { path: store.to_owned(), features: features & !known });
         }
@@ -148,8 +153,8 @@ impl Segment {
             let reason = format!("the file's name says version {first}, its header {}", u64_at(at::FIRST));
             return Err(LogError::corrupt(&path, at::FIRST as u64, reason));
         }
-        if sealed != keys.is_some() {
-            let (is, store_is) = if sealed { ("encrypted", "not") } else { ("not encrypted", "encrypted") };
+        if encrypted != keys.is_some() {
+            let (is, store_is) = if encrypted { ("encrypted", "not") } else { ("not encrypted", "encrypted") };
             let reason = format!("the segment is {is}, and its store is {store_is}: it does not belong here");
             return Err(LogError::corrupt(&path, at::FEATURES as u64, reason));
         }
@@ -158,7 +163,7 @@ impl Segment {
             NoKey::Unknown(_) => LogError::corrupt(&path, at::FEATURES as u64, no_key.to_string()),
             NoKey::Changed(reason) => LogError::NoDataKey { path: store.to_owned(), reason },
         })?;
-        let seal = key.as_ref().map(|key| key.seal(Purpose::Segment, &header[at::SALT..][..8]));
+        let cipher = key.as_ref().map(|key| key.cipher(Purpose::Segment, &header[at::SALT..][..8]));
         let id = StoreId(u128::from_be_bytes(header[at::STORE..][..16].try_into().expect("sixteen bytes")));
         let map = file.map(length.max(GROWING_MAP) as usize).map_err(LogError::io(&path, "map"))?;
         let created_ms = u64_at(at::CREATED_MS) as i64;
@@ -171,51 +176,53 @@ impl Segment {
             file,
             map,
             key: key.map(|key| key.number()),
-            seal,
+            cipher,
             whole: OnceLock::new(),
             length: length.into(),
             full: Mutex::default(),
         })
     }
 
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn is_sealed(&self) -> bool {
-        self.seal.is_some()
+    /// Returns true if the entries are encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.cipher.is_some()
     }
 
-    pub fn format(&self) -> u32 {
+    pub(crate) fn format(&self) -> u32 {
         self.format.load(Acquire)
     }
 
-    /// The number of its data key, if the store is encrypted.
-    pub fn key(&self) -> Option<u32> {
+    /// Returns the number of the data key, if the store is encrypted.
+    pub(crate) fn key(&self) -> Option<u32> {
         self.key
     }
 
-    /// The file's length, looked up now.
-    pub fn file_length(&self) -> Result<u64, LogError> {
-        let length = self.file.stat().map_err(LogError::io(&self.path, "look at"))?.length;
+    /// Returns the current length of the file, and caches it.
+    pub(crate) fn file_length(&self) -> Result<u64, LogError> {
+        let length = self.file.stat().map_err(LogError::io(&self.path, "stat"))?.length;
         self.length.store(length, Release);
         Ok(length)
     }
 
-    /// The length of a segment that has another one behind it, and so does not grow, unless what follows is lost.
-    pub fn full_length(&self, losses: Losses) -> Result<u64, LogError> {
+    /// Returns the length of a closed segment. It can change only after a truncation of the log.
+    pub(crate) fn full_length(&self, truncations: TruncationCount) -> Result<u64, LogError> {
         let mut full = self.full.lock();
         match *full {
-            Some((then, length)) if then == losses => Ok(length),
+            Some((then, length)) if then == truncations => Ok(length),
             _ => {
                 let length = self.file_length()?;
-                *full = Some((losses, length));
+                *full = Some((truncations, length));
                 Ok(length)
             }
         }
     }
 
-    /// `length` bytes from `offset`, which must lie in front of the end of the log.
+    /// Returns mapped bytes, which must lie before the end of the log.
     fn bytes(&self, offset: u64, length: u64) -> Result<&[u8], LogError> {
         let end = offset + length;
         if end > self.length.load(Acquire) && end > self.file_length()? {
@@ -234,18 +241,21 @@ impl Segment {
             }
         };
         if end > map.length() as u64 {
-            return Err(LogError::corrupt(&self.path, offset, "an entry lies behind the last one of its segment"));
+            return Err(LogError::corrupt(&self.path, offset, "an entry lies after the last one of its segment"));
         }
         Ok(map.slice(offset as usize, length as usize))
     }
 
-    /// The header's bytes. They are not mapped: an empty segment of an older format gets new ones.
+    /// Reads the header. The mapping is not used, because a format upgrade can rewrite the header.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
     pub fn header(&self) -> Result<Vec<u8>, LogError> {
         let mut header = vec![0; HEADER as usize];
         self.read(0, &mut header).map(|()| header)
     }
 
-    /// Takes what has been read of the file out of the process's resident memory.
+    /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
         self.map.release();
         if let Some(whole) = self.whole.get() {
@@ -253,31 +263,36 @@ impl Segment {
         }
     }
 
-    /// The entry at `offset`, with its head checked.
+    /// Returns the entry at `offset`, with only its head verified.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read. `NewerEntry` if this
+    /// build does not understand the entry.
     pub fn entry(&self, offset: u64) -> Result<EntryRef<'_>, LogError> {
         let corrupt = |defect: Defect| defect.at(&self.path, offset);
         let length = entry::length(self.bytes(offset, entry::HEADER as u64)?).map_err(corrupt)?;
         if offset + length > self.length.load(Acquire) && offset + length > self.file_length()? {
-            return Err(corrupt(Defect::Damaged("the log ends inside an entry")));
+            return Err(corrupt(Defect::Corrupt("the log ends inside an entry")));
         }
-        EntryRef::open(self.bytes(offset, length)?, self.place_at(offset)).map_err(corrupt)
+        EntryRef::open(self.bytes(offset, length)?, self.context_at(offset)).map_err(corrupt)
     }
 
-    /// Where an entry of an encrypted store stands.
-    pub(crate) fn place_at(&self, offset: u64) -> Option<SealedPlace<'_>> {
+    /// Returns the encryption context of the entry at `offset`, if the store is encrypted.
+    pub(crate) fn context_at(&self, offset: u64) -> Option<EntryContext<'_>> {
         let (first, created_ms) = (self.first, self.created_ms);
-        self.seal.as_ref().map(|seal| SealedPlace { seal, first, created_ms, offset })
+        self.cipher.as_ref().map(|cipher| EntryContext { cipher, first, created_ms, offset })
     }
 
-    /// Looks at every byte of what may be an entry at `offset`, behind the end of the log or not.
-    pub fn check(&self, offset: u64) -> Result<Checked, LogError> {
+    /// Verifies all checksums of a possible entry at `offset`, which may be past the end of the
+    /// log.
+    pub(crate) fn check(&self, offset: u64) -> Result<Checked, LogError> {
         self.within_file(|length| {
             entry::check(length.saturating_sub(offset), &mut |at, buffer| self.read(offset + at, buffer))
         })
     }
 
-    /// Reads a file whose length is given, and does it again if that has become less: whoever ends a segment cuts off what is
-    /// behind its last entry.
+    /// Calls `read` with the file's length. Retries if it fails and the file has shrunk, which
+    /// happens when a writer closes the segment.
     pub(crate) fn within_file<T>(&self, mut read: impl FnMut(u64) -> Result<T, LogError>) -> Result<T, LogError> {
         loop {
             let length = self.file_length()?;
@@ -292,70 +307,75 @@ impl Segment {
         self.file.read_exact_at(buffer, offset).map_err(LogError::io(&self.path, "read"))
     }
 
-    /// The stored bytes of a page of the entry at an offset, checked and opened.
+    /// Returns a frame of the entry at offset `entry`, verified and decrypted.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn stored(&self, entry: u64, frame: &FrameRef) -> Result<Cow<'_, [u8]>, LogError> {
         let offset = entry + frame.offset;
         let failed = |defect: Defect| defect.at(&self.path, offset);
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
         let stored = check_frame(bytes, frame.stored).map_err(failed)?;
-        let Some(seal) = &self.seal else { return Ok(Cow::Borrowed(stored)) };
+        let Some(cipher) = &self.cipher else { return Ok(Cow::Borrowed(stored)) };
         let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.try_into().expect("as many bytes");
-        entry::open_frame(&EntrySeal { seal, nonce }, frame, stored).map(Cow::Owned).map_err(failed)
+        entry::decrypt_frame(&EntryCipher { cipher, nonce }, frame, stored).map(Cow::Owned).map_err(failed)
     }
 
-    /// Puts a page that is stored as a whole into `page`, checked and opened.
+    /// Verifies and decrypts a frame that holds a full page into `page`.
+    ///
+    /// # Errors
+    /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn read_image(&self, entry: u64, frame: &FrameRef, page: &mut [u8]) -> Result<(), LogError> {
         let offset = entry + frame.offset;
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
         let failed = |defect: Defect| defect.at(&self.path, offset);
-        let Some(seal) = &self.seal else {
+        let Some(cipher) = &self.cipher else {
             page.copy_from_slice(check_frame(bytes, frame.stored).map_err(failed)?);
             return Ok(());
         };
         let nonce = self.bytes(entry + entry::NONCE_AT.0, entry::NONCE_AT.1)?.try_into().expect("as many bytes");
-        let sealed = &bytes[..frame.stored.bytes() as usize];
-        // Its tag is proof enough. Without it, the checksum tells damage from what somebody has done.
-        entry::open_image(&EntrySeal { seal, nonce }, frame, sealed, page)
+        let encrypted = &bytes[..frame.stored.bytes() as usize];
+        // The tag suffices. If it fails, the checksum distinguishes corruption from tampering.
+        entry::decrypt_image(&EntryCipher { cipher, nonce }, frame, encrypted, page)
             .map_err(|altered| failed(check_frame(bytes, frame.stored).err().unwrap_or(altered)))
     }
 
-    /// Whether the file is known to be so long.
-    pub fn reaches(&self, length: u64) -> bool {
+    /// Returns true if the cached file length is at least `length`.
+    pub(crate) fn reaches(&self, length: u64) -> bool {
         length <= self.length.load(Acquire)
     }
 
-    pub fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
+    pub(crate) fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
         self.file.write_all_at(bytes, offset).map_err(LogError::io(&self.path, "write"))
     }
 
-    /// Makes the segment one of this build's format.
-    pub fn write_header(&self, id: StoreId, first: Version, created_ms: i64) -> Result<(), LogError> {
+    /// Upgrades the header of an empty segment to the current format.
+    pub(crate) fn write_header(&self, id: StoreId, first: Version, created_ms: i64) -> Result<(), LogError> {
         self.write(&header(id, first, created_ms, None), 0)?;
         self.format.store(FORMAT, Release);
         Ok(())
     }
 
-    /// Writes the entry at `offset` to where it is, if it still is what it was, and gives its length.
-    pub fn write_again(&self, offset: u64) -> Result<u64, LogError> {
+    /// Verifies the entry at `offset`, rewrites it to mark its pages dirty, and returns its length.
+    pub(crate) fn rewrite(&self, offset: u64) -> Result<u64, LogError> {
         let entry = self.entry(offset)?;
         entry.check_all().map_err(|defect| defect.at(&self.path, offset))?;
         self.write(self.bytes(offset, entry.header.length)?, offset)?;
         Ok(entry.header.length)
     }
 
-    /// Cuts off everything from `offset` on.
-    pub fn truncate(&self, offset: u64) -> Result<(), LogError> {
+    pub(crate) fn truncate(&self, offset: u64) -> Result<(), LogError> {
         self.file.set_length(offset).map_err(LogError::io(&self.path, "truncate"))?;
         self.length.store(offset, Release);
         Ok(())
     }
 
-    pub fn sync(&self) -> Result<(), LogError> {
+    pub(crate) fn sync(&self) -> Result<(), LogError> {
         self.file.sync_data().map_err(LogError::io(&self.path, "fsync"))
     }
 }
 
-/// Opens the first segment of a log, if there is one. Another process may remove it meanwhile: then another is the first.
+/// Opens the oldest segment, if there is one. Retries if another process purges it concurrently.
 pub fn open_first<T>(
     disk: &dyn Disk,
     store: &Path,
@@ -371,23 +391,23 @@ pub fn open_first<T>(
     }
 }
 
-/// Whether the first segment of a log, if there is one, is that of an encrypted store.
-pub fn is_sealed(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
+/// Returns true if the log's oldest segment has a valid header and is encrypted.
+pub fn is_encrypted(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
     let open = |first| {
         let path = segment_path(store, first);
         disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))
     };
     let Some(file) = open_first(disk, store, open)? else { return Ok(false) };
     let mut header = [0; HEADER as usize];
-    // What is wrong with it is told when it is opened.
+    // An unreadable header is reported when the segment is opened.
     let read = file.read_exact_at(&mut header, 0).is_ok();
     let format = u32::from_le_bytes(header[at::FORMAT..][..4].try_into().expect("four bytes"));
     let whole =
         read && header[..4] == MAGIC && checksum(&header[..at::CHECKSUM]).to_le_bytes() == header[at::CHECKSUM..];
-    Ok(whole && format == FORMAT && u64::from(header[at::FEATURES]) & SEALED != 0)
+    Ok(whole && format == FORMAT && u64::from(header[at::FEATURES]) & ENCRYPTED != 0)
 }
 
-/// The number of a segment's data key.
+/// Reads the number of a segment's data key.
 pub fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u32, LogError> {
     let path = segment_path(store, first);
     let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
@@ -397,12 +417,12 @@ pub fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u32, LogE
     Ok(u32::from_le_bytes(number))
 }
 
-/// The header of a segment of this build's format. The number of its data key and its salt are there if it is sealed.
+/// Encodes a header. An encrypted segment passes the number of its data key, and its salt.
 pub(crate) fn header(
     id: StoreId,
     first: Version,
     created_ms: i64,
-    sealed: Option<(u32, [u8; 8])>,
+    encrypted: Option<(u32, [u8; 8])>,
 ) -> [u8; HEADER as usize] {
     let mut header = [0; HEADER as usize];
     header[at::MAGIC..][..4].copy_from_slice(&MAGIC);
@@ -410,8 +430,8 @@ pub(crate) fn header(
     header[at::STORE..][..16].copy_from_slice(&id.0.to_be_bytes());
     header[at::FIRST..][..8].copy_from_slice(&first.0.to_le_bytes());
     header[at::CREATED_MS..][..8].copy_from_slice(&created_ms.to_le_bytes());
-    if let Some((key, salt)) = sealed {
-        let features = SEALED | u64::from(key) << KEY_SHIFT;
+    if let Some((key, salt)) = encrypted {
+        let features = ENCRYPTED | u64::from(key) << KEY_SHIFT;
         header[at::FEATURES..][..8].copy_from_slice(&features.to_le_bytes());
         header[at::SALT..][..8].copy_from_slice(&salt);
     }

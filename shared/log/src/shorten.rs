@@ -1,5 +1,4 @@
-//! Ending a log earlier that nobody has open, such as a copy that is to show an older version, and
-//! finding where a piece of one ends.
+//! Examines and truncates segments of a log that is not open, as for a point-in-time restore.
 
 use std::path::Path;
 
@@ -10,8 +9,11 @@ use crate::entry::{self, Checked, Header};
 use crate::error::LogError;
 use crate::segment::{HEADER, segment_path};
 
-/// Cuts a segment, the last one of its log, behind the last whole group of entries that are all to be kept. Gives the
-/// newest version that is left, which is in front of the segment if it has none. Needs no key.
+/// Truncates the last segment of a log before the first atomic group with an entry that `keep`
+/// rejects. Returns the newest remaining version. No key is needed.
+///
+/// # Errors
+/// `Corrupt` if an entry is invalid; `Io` if a file operation fails.
 pub fn shorten(
     disk: &dyn Disk,
     store: &Path,
@@ -20,14 +22,14 @@ pub fn shorten(
 ) -> Result<Version, LogError> {
     let path = segment_path(store, segment);
     let file = disk.open(&path, Open::Write).map_err(LogError::io(&path, "open"))?;
-    let length = file.stat().map_err(LogError::io(&path, "look at"))?.length;
+    let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
     let (mut at, mut end) = (HEADER, HEADER);
     let mut last = Version(segment.0 - 1);
     while at < length {
         let mut read =
             |from: u64, buffer: &mut [u8]| file.read_exact_at(buffer, at + from).map_err(LogError::io(&path, "read"));
-        let Checked::Whole(header) = entry::check(length - at, &mut read)? else {
-            return Err(LogError::corrupt(&path, at, "there is no whole entry"));
+        let Checked::Valid(header) = entry::check(length - at, &mut read)? else {
+            return Err(LogError::corrupt(&path, at, "the entry is incomplete or corrupt"));
         };
         if !keep(&header) {
             break;
@@ -41,14 +43,14 @@ pub fn shorten(
     Ok(last)
 }
 
-/// The header of the last of some entries, if all of them are whole. Needs no key.
+/// Returns the header of the last of `entries`, or `None` if any is invalid. No key is needed.
 pub fn last_entry(mut entries: &[u8]) -> Option<Header> {
     loop {
         let mut read = |from: u64, buffer: &mut [u8]| {
             buffer.copy_from_slice(&entries[from as usize..][..buffer.len()]);
             Ok(())
         };
-        let Ok(Checked::Whole(header)) = entry::check(entries.len() as u64, &mut read) else { return None };
+        let Ok(Checked::Valid(header)) = entry::check(entries.len() as u64, &mut read) else { return None };
         entries = &entries[header.length as usize..];
         if entries.is_empty() {
             return Some(header);

@@ -1,100 +1,150 @@
-//! When written bytes are on disk: one fsync for all who wait for one, and one a second for those who don't wait.
+//! Group commit, and the background flush for commits that do not wait for an fsync.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_disk::Disk;
+use parking_lot::{Condvar, Mutex};
 
 use crate::error::LogError;
-use crate::head::Losses;
+use crate::files::LogFiles;
+use crate::head::{Head, TruncationCount};
 use crate::lock::{LockFile, LockName};
-use crate::log::{Log, Syncer};
 use crate::segment::{self, Segment};
 
-/// How far an unsynced commit may stay behind under `Durability::Normal`.
+/// The delay before a `Durability::Normal` commit is synced.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(900);
-/// How long to rely on another process to tell that its fsync has ended.
-const SYNC_PATIENCE: Duration = Duration::from_millis(5);
+/// The time after which a waiter checks on another process's fsync without being woken.
+const SYNC_TIMEOUT: Duration = Duration::from_millis(5);
 
-impl Log {
-    /// The segment that entries are appended to, opened for writing.
-    pub(crate) fn active_segment(&self) -> Result<Arc<Segment>, LogError> {
-        let (losses, first) = (self.head.losses(), self.head.end().segment);
-        let mut active = self.syncer.active.lock();
-        if let Some((_, segment)) = active.as_ref().filter(|(then, segment)| *then == losses && segment.first == first)
+/// Makes written entries durable, with one fsync for all threads and processes that wait.
+pub struct Syncer {
+    files: Arc<LogFiles>,
+    head: Arc<Head>,
+    /// The handle for `LockName::Sync`, opened on first use.
+    lock: OnceLock<LockFile>,
+    state: Mutex<SyncState>,
+    /// Signalled when `SyncState::running` becomes false.
+    done: Condvar,
+    /// The cached active segment. After a truncation, its name may belong to another file.
+    active: Mutex<Option<(TruncationCount, Arc<Segment>)>>,
+}
+
+#[derive(Default)]
+struct SyncState {
+    /// A thread of this process is syncing, or has stopped syncs.
+    running: bool,
+    /// A background flush is scheduled.
+    flusher: bool,
+}
+
+impl Syncer {
+    pub fn new(files: Arc<LogFiles>, head: Arc<Head>) -> Syncer {
+        Syncer {
+            files,
+            head,
+            lock: OnceLock::new(),
+            state: Mutex::default(),
+            done: Condvar::new(),
+            active: Mutex::default(),
+        }
+    }
+
+    /// Syncs all written entries. A failed fsync stays recorded in `HEAD` for the next writer.
+    pub fn flush(&self) {
+        if let Err(error) = self.durable_to(self.head.written(), self.head.truncations()) {
+            tracing::warn!(%error, "cannot flush the log");
+        }
+    }
+
+    /// Returns the segment that entries are appended to, opened for writing.
+    pub fn active_segment(&self) -> Result<Arc<Segment>, LogError> {
+        let (truncations, first) = (self.head.truncations(), self.head.end().segment);
+        let mut active = self.active.lock();
+        if let Some((_, segment)) =
+            active.as_ref().filter(|(then, segment)| *then == truncations && segment.first == first)
         {
             return Ok(segment.clone());
         }
-        let segment = Arc::new(Segment::open(&*self.disk, &self.path, first, true, self.data_keys())?);
-        *active = Some((losses, segment.clone()));
+        let segment = Arc::new(self.files.open_segment(first, true)?);
+        *active = Some((truncations, segment.clone()));
         Ok(segment)
     }
 
-    /// Returns when everything up to `version` is on disk. Those who call at the same time, in whatever process, share an
-    /// fsync. `losses`: what had been lost when the version was written; if it is lost since, that is an error.
-    pub fn durable_to(&self, version: Version, losses: Losses) -> Result<(), LogError> {
-        let syncer = &self.syncer;
-        let mut state = syncer.state.lock();
-        while !self.is_durable(version, losses)? {
+    /// Waits until `version` is synced, and runs the fsync if no other thread or process is doing
+    /// so.
+    pub fn durable_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+        let mut state = self.state.lock();
+        while !self.is_durable(version, truncations)? {
             if self.head.sync_has_failed() {
                 return Err(self.cannot_sync());
             }
             if state.running {
-                syncer.done.wait(&mut state);
+                self.done.wait(&mut state);
                 continue;
             }
             state.running = true;
             drop(state);
-            let leading = Leading(syncer);
-            self.sync_for_all(version, losses)?;
+            let leading = SyncLeader(self);
+            self.sync_for_all(version, truncations)?;
             drop(leading);
-            state = syncer.state.lock();
+            state = self.state.lock();
         }
         Ok(())
     }
 
-    pub(crate) fn cannot_sync(&self) -> LogError {
-        let reason = std::io::Error::other("an fsync of it has failed; the next transaction tries again");
-        LogError::io(&self.path, "make the log durable")(reason)
+    /// Makes the entries up to `version` durable and visible, unless the log belongs to a cluster.
+    pub fn publish_up_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+        if self.head.visible() < version && !self.head.is_replica() {
+            self.durable_to(version, truncations)?;
+            self.head.publish(version);
+        }
+        Ok(())
     }
 
-    /// Asked in this order, since the number of a version that is lost is given again.
-    fn is_durable(&self, version: Version, losses: Losses) -> Result<bool, LogError> {
+    pub fn cannot_sync(&self) -> LogError {
+        let reason = std::io::Error::other("an fsync of it has failed; the next transaction tries again");
+        LogError::io(self.files.path(), "make the log durable")(reason)
+    }
+
+    /// Reads the durable version before checking for truncation, because version numbers are
+    /// reused.
+    fn is_durable(&self, version: Version, truncations: TruncationCount) -> Result<bool, LogError> {
         let durable = self.head.durable() >= version;
-        if self.head.is_lost(version, losses) {
-            return Err(LogError::Lost { path: self.path.clone(), version });
+        if self.head.is_lost(version, truncations) {
+            return Err(LogError::Lost { path: self.files.path().to_owned(), version });
         }
         Ok(durable)
     }
 
-    /// One fsync, by this process or another.
-    fn sync_for_all(&self, version: Version, losses: Losses) -> Result<(), LogError> {
+    /// Runs one fsync, or waits briefly for the fsync of another process.
+    fn sync_for_all(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
         let lock = self.sync_lock()?;
         if !lock.try_lock(LockName::Sync)? {
-            // Should that process die, nobody tells.
-            let done = || self.is_durable(version, losses).unwrap_or(true) || self.head.sync_has_failed();
-            self.head.wait_for_sync(version, SYNC_PATIENCE, || {
+            // The timeout is needed because that process may die without waking its waiters.
+            let done = || self.is_durable(version, truncations).unwrap_or(true) || self.head.sync_has_failed();
+            self.head.wait_for_sync(version, SYNC_TIMEOUT, || {
                 done() || lock.is_held_elsewhere(LockName::Sync).is_ok_and(|held| !held)
             });
             return Ok(());
         }
-        let outcome = self.sync_written(version, losses);
+        let outcome = self.sync_written(version, truncations);
         lock.unlock(LockName::Sync);
-        self.head.tell_synced();
+        self.head.notify_synced();
         outcome
     }
 
-    fn sync_written(&self, version: Version, losses: Losses) -> Result<(), LogError> {
-        if self.is_durable(version, losses)? || self.head.sync_has_failed() {
+    fn sync_written(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {
+        if self.is_durable(version, truncations)? || self.head.sync_has_failed() {
             return Ok(());
         }
-        // Segments in front of the active one were synced when they were sealed.
+        // Earlier segments were synced when they were closed.
         let written = self.head.written();
         self.head.begin_sync(written);
         let segment = self.active_segment()?;
         self.sync_segment(&segment)?;
-        // Somebody else's failure may have dropped what this one was to write.
+        // A failed fsync in another process may have marked these pages clean.
         if !self.head.sync_has_failed() {
             self.head.set_durable(written);
         }
@@ -102,41 +152,45 @@ impl Log {
     }
 
     fn sync_lock(&self) -> Result<&LockFile, LogError> {
-        if let Some(lock) = self.syncer.lock.get() {
+        if let Some(lock) = self.lock.get() {
             return Ok(lock);
         }
-        let lock = LockFile::open(&*self.disk, &self.path)?;
-        Ok(self.syncer.lock.get_or_init(|| lock))
+        let lock = LockFile::open(&**self.files.disk(), self.files.path())?;
+        Ok(self.lock.get_or_init(|| lock))
     }
 
-    /// Waits until nobody is in fsync, and keeps everybody out of it.
-    pub(crate) fn stop_syncs(&self) -> Result<SyncsStopped<'_>, LogError> {
+    /// Waits for any running fsync, and blocks new ones in all processes until the guard is
+    /// dropped.
+    pub fn stop_syncs(&self) -> Result<SyncsStopped<'_>, LogError> {
         let lock = self.sync_lock()?;
-        let mut state = self.syncer.state.lock();
+        let mut state = self.state.lock();
         while state.running {
-            self.syncer.done.wait(&mut state);
+            self.done.wait(&mut state);
         }
         state.running = true;
         drop(state);
-        let leading = Leading(&self.syncer);
+        let leading = SyncLeader(self);
         lock.lock(LockName::Sync)?;
-        Ok(SyncsStopped { log: self, lock, _leading: leading })
+        Ok(SyncsStopped { head: &self.head, lock, _leading: leading })
     }
 
-    /// Puts a segment on disk. When that fails, Linux takes the bytes for written all the same, so that a second try would
-    /// report a success that it is not: `HEAD` tells all processes.
-    pub(crate) fn sync_segment(&self, segment: &Segment) -> Result<(), LogError> {
-        segment.sync().inspect_err(|_| self.head.set_sync_failed(true))
+    /// Syncs a segment, and records a failure in `HEAD`. Linux marks the pages clean even after a
+    /// failure, so a retry would falsely succeed.
+    pub fn sync_segment(&self, segment: &Segment) -> Result<(), LogError> {
+        segment.sync().inspect_err(|error| {
+            self.head.set_sync_failed(true);
+            tracing::error!(%error, "fsync of the log failed");
+        })
     }
 
-    /// Writes again what a failed fsync may have lost, and syncs it. Segments in front of the active one are on disk. The
-    /// caller holds the append lock.
-    pub(crate) fn write_again(&self) -> Result<(), LogError> {
+    /// Rewrites and syncs the active segment after a failed fsync. The caller holds the append
+    /// lock.
+    pub fn rewrite(&self) -> Result<(), LogError> {
         let segment = self.active_segment()?;
         let end = self.head.end();
         let mut offset = segment::HEADER;
         while offset < end.position {
-            offset += segment.write_again(offset)?;
+            offset += segment.rewrite(offset)?;
         }
         segment.sync()?;
         self.head.set_durable(end.version);
@@ -144,51 +198,50 @@ impl Log {
         Ok(())
     }
 
-    /// Sees to it that what is written now is on disk within a second.
-    pub(crate) fn sync_soon(self: &Arc<Self>) -> Result<(), LogError> {
-        let mut state = self.syncer.state.lock();
+    /// Schedules a background flush, unless one is already scheduled.
+    pub fn sync_soon(self: &Arc<Self>) -> Result<(), LogError> {
+        let mut state = self.state.lock();
         if !state.flusher {
-            let (log, syncer, disk) = (Arc::downgrade(self), self.syncer.clone(), self.disk.clone());
-            self.disk
-                .spawn("maniac-flush", Box::new(move || flush_later(&*disk, &log, &syncer)))
-                .map_err(LogError::io(&self.path, "start the flusher"))?;
+            let (syncer, disk) = (Arc::downgrade(self), self.files.disk().clone());
+            self.files
+                .disk()
+                .spawn("maniac-flush", Box::new(move || flush_later(&*disk, &syncer)))
+                .map_err(LogError::io(self.files.path(), "start the flusher"))?;
             state.flusher = true;
         }
         Ok(())
     }
 }
 
-/// While it lives, this thread is in fsync for all of its process.
-struct Leading<'a>(&'a Syncer);
+/// Holds the exclusive right to sync within this process.
+struct SyncLeader<'a>(&'a Syncer);
 
-impl Drop for Leading<'_> {
+impl Drop for SyncLeader<'_> {
     fn drop(&mut self) {
         self.0.state.lock().running = false;
         self.0.done.notify_all();
     }
 }
 
-/// While it lives, no fsync counts.
-pub(crate) struct SyncsStopped<'a> {
-    log: &'a Log,
+/// Blocks group commits in all processes.
+pub struct SyncsStopped<'a> {
+    head: &'a Head,
     lock: &'a LockFile,
-    _leading: Leading<'a>,
+    _leading: SyncLeader<'a>,
 }
 
 impl Drop for SyncsStopped<'_> {
     fn drop(&mut self) {
         self.lock.unlock(LockName::Sync);
-        self.log.head.tell_synced();
+        self.head.notify_synced();
     }
 }
 
-/// One flush, after which the thread ends: a log that rests costs nothing.
-fn flush_later(disk: &dyn Disk, log: &Weak<Log>, syncer: &Syncer) {
+/// Flushes once and exits, so that an idle log needs no thread.
+fn flush_later(disk: &dyn Disk, syncer: &Weak<Syncer>) {
     disk.sleep(FLUSH_INTERVAL);
-    // Commits from here on start a flusher of their own, since this one may have missed them.
+    let Some(syncer) = syncer.upgrade() else { return };
+    // Later commits must schedule another flush, because this one may miss them.
     syncer.state.lock().flusher = false;
-    if let Some(log) = log.upgrade() {
-        // The failure is kept, and met by the next commit that wants to be durable.
-        let _ = log.durable_to(log.head.written(), log.head.losses());
-    }
+    syncer.flush();
 }

@@ -1,6 +1,6 @@
-//! Entries are taken away at both ends of a log, and what is left opens.
+//! Truncates and purges a log.
 
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_log::{Draft, Durability, EntryKind, Form, Log, LogError, Proposal, Stored, Written};
+use maniac_log::{AppendedRange, Draft, Durability, EntryKind, Form, Log, LogError, Proposal, Stored};
 
 fn create(dir: &Path) -> PathBuf {
     let path = dir.join("s.maniac");
     let disk: Arc<dyn Disk> = Arc::new(Os);
     disk.create_directory(&path).unwrap();
-    Log::create(&disk, &path, None).unwrap();
+    maniac_log::create_log(&disk, &path, None).unwrap();
     path
 }
 
@@ -23,8 +23,9 @@ fn open(path: &Path) -> Arc<Log> {
     Arc::new(Log::open(Arc::new(Os), path.to_owned(), None).unwrap())
 }
 
-/// Appends an entry of so many pages of 64 KiB, all of one byte. It is on disk when it is published.
-fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> Written {
+/// Appends an entry of so many pages of 64 KiB, all of one byte. It is on disk when it is
+/// published.
+fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
     let image = vec![fill; 65536];
     let frames: Vec<_> = (1..=pages).map(|no| (PageNo(no), Stored::new(Form::Image, 65536))).collect();
     log.append::<LogError>(Durability::Full, || {
@@ -49,10 +50,10 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> Written {
 
 /// The version, term and first page's fill of each entry, and the number of pages.
 fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
-    let (stretch, mut cursor) = log.stretch().unwrap();
+    let (log_reader, mut cursor) = log.reader().unwrap();
     let (mut last, mut found) = (log.start().unwrap(), Vec::new());
     while last < log.head().written() {
-        let entry = stretch.read(last, &mut cursor).unwrap();
+        let entry = log_reader.read(last, &mut cursor).unwrap();
         entry.check_all().unwrap();
         let header = entry.header;
         found.push((header.version.0, header.term.0, entry.bytes()[header.frames_start() as usize]));
@@ -67,20 +68,22 @@ fn without_head(path: &Path) -> Arc<Log> {
 }
 
 #[test]
-fn what_follows_a_version_goes_and_is_no_damage() {
+fn truncation_is_not_reported_as_corruption() {
     for cut in 1..=5 {
         // With pages of 64 KiB, 600 of them and 500 don't fit into one segment.
         for (pages, with_head) in [([1; 6], true), ([1; 6], false), ([600, 1, 500, 1, 600, 1], false)] {
             let dir = tempfile::tempdir().unwrap();
             let path = create(dir.path());
             let log = open(&path);
-            let written: Vec<Written> = (0..6).map(|n| append(&log, 1, pages[n], n as u8)).collect();
+            let written: Vec<AppendedRange> = (0..6).map(|n| append(&log, 1, pages[n], n as u8)).collect();
             log.publish(Durability::Full, &written[0]).unwrap();
-            // All of it is on disk, and nobody has seen it.
-            log.durable_to(Version(6), log.losses()).unwrap();
-            let losses = log.losses();
-            log.truncate_after(Version(cut)).unwrap();
-            assert!(log.head().is_lost(Version(cut + 1), losses) && !log.head().is_lost(Version(cut), losses));
+            // All entries become durable, but not visible.
+            log.durable_to(Version(6), log.truncations()).unwrap();
+            let truncations = log.truncations();
+            log.replica().truncate_after(Version(cut)).unwrap();
+            assert!(
+                log.head().is_lost(Version(cut + 1), truncations) && !log.head().is_lost(Version(cut), truncations)
+            );
             assert_eq!(log.head().durable(), Version(cut));
             let kept: Vec<_> = (1..=cut).map(|n| (n, 1, n as u8 - 1)).collect();
             assert_eq!(entries(&log), kept);
@@ -97,7 +100,7 @@ fn what_follows_a_version_goes_and_is_no_damage() {
 }
 
 #[test]
-fn what_has_been_seen_is_not_cut_off() {
+fn visible_entries_cannot_be_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let path = create(dir.path());
     let log = open(&path);
@@ -105,14 +108,14 @@ fn what_has_been_seen_is_not_cut_off() {
         let written = append(&log, 0, 1, fill);
         log.publish(Durability::Full, &written).unwrap();
     }
-    let error = log.truncate_after(Version(2)).unwrap_err().to_string();
-    assert!(error.contains("version 3 has been seen"), "{error}");
-    log.truncate_after(Version(3)).unwrap();
+    let error = log.replica().truncate_after(Version(2)).unwrap_err().to_string();
+    assert!(error.contains("version 3 is already visible to readers"), "{error}");
+    log.replica().truncate_after(Version(3)).unwrap();
     assert_eq!(entries(&log).len(), 3);
 }
 
 #[test]
-fn what_is_in_front_of_a_version_goes_by_segments() {
+fn purge_removes_whole_segments() {
     let dir = tempfile::tempdir().unwrap();
     let path = create(dir.path());
     let log = open(&path);
@@ -121,14 +124,14 @@ fn what_is_in_front_of_a_version_goes_by_segments() {
         log.publish(Durability::Full, &written).unwrap();
     }
     // Each has a segment to itself.
-    let (stretch, cursor) = log.stretch().unwrap();
+    let (log_reader, cursor) = log.reader().unwrap();
     assert_eq!(log.purge(Version(1)).unwrap(), 0);
     assert_eq!(log.purge(Version(4)).unwrap(), 3);
-    // Whoever has them open keeps them.
-    assert_eq!(stretch.segment(0).entry(cursor.offset).unwrap().header.version, Version(1));
+    // An open reader can still read purged segments.
+    assert_eq!(log_reader.segment(0).entry(cursor.offset).unwrap().header.version, Version(1));
     assert_eq!(entries(&open(&path)), [(4, 0, 4), (5, 0, 5), (6, 0, 6)]);
     assert_eq!(log.purge(Version(100)).unwrap(), 2);
-    drop((stretch, log));
+    drop((log_reader, log));
     let log = without_head(&path);
     assert_eq!((log.start().unwrap(), entries(&log)), (Version(5), vec![(6, 0, 6)]));
     let written = append(&log, 0, 1, 7);
@@ -138,20 +141,20 @@ fn what_is_in_front_of_a_version_goes_by_segments() {
 }
 
 #[test]
-fn a_reader_learns_that_the_log_goes_on_elsewhere() {
+fn a_reader_detects_a_reset() {
     let dir = tempfile::tempdir().unwrap();
     let path = create(dir.path());
     let log = open(&path);
-    let (stretch, mut cursor) = log.stretch().unwrap();
+    let (log_reader, mut cursor) = log.reader().unwrap();
     let first = path.join("log/0000000000000001.wals");
     let empty = std::fs::read(&first).unwrap()[..64].to_vec();
-    log.begin_behind(Version(5)).unwrap();
+    log.replica().reset_after(Version(5)).unwrap();
     for is_left in [false, true] {
         if is_left {
-            // As it is for a moment, or where a process is killed in between.
+            // This state exists briefly during a reset, and remains if the process is killed.
             std::fs::write(&first, &empty).unwrap();
         }
-        let read = stretch.read(Version(0), &mut cursor).map(|entry| entry.header);
+        let read = log_reader.read(Version(0), &mut cursor).map(|entry| entry.header);
         assert!(matches!(read, Err(LogError::Purged { .. })), "{read:?}");
     }
 }

@@ -1,77 +1,82 @@
-//! What a process commits goes to the one that runs the node of its store: itself, or another on the same machine.
+//! Routes a process's commits to the process that runs the store's node, which may be itself.
 //!
 //! ```text
 //!   commit ── runs here? ──> Member ───────────────────────────────> leader
 //!                 └─ else ─> Peer ──Unix socket──> Member there ───> leader
 //! ```
 //!
-//! A process that has committed so stands by from then on: when the other one ends, it runs the node.
+//! A process that has committed through another one becomes a standby: it takes over the node when
+//! the other process exits.
 
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Term, Version};
-use maniac_log::{Durability, EntryCopy, Losses};
-use maniac_store::{Acknowledged, Base, Cluster, Lease, OnWritten, Store, StoreError};
+use maniac_log::{Durability, EntryCopy, TruncationCount};
+use maniac_store::{Acknowledged, BaseState, Cluster, Lease, OnWritten, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use crate::config::refused;
+use crate::config::cluster_error;
+use crate::leader::lease::LeaseGrant;
 use crate::member::{running, take_over};
-use crate::net::{Granted, MemberState, Peer, Stage, Undecided, time_for, unavailable};
+use crate::node_file::NodeFile;
 use crate::progress::{Progress, ProgressSender};
-use crate::settings::Settings;
-use crate::threads::{Threads, wait};
+use crate::runtime::{BackgroundRuntime, wait};
+use crate::transport::{CommitError, MemberState, Peer, Stage, transfer_time, unavailable};
 
-/// How often a process that stands by looks whether it can run the node, while nobody does.
-const LOOK: Duration = Duration::from_millis(100);
-/// Between two attempts.
-const PAUSE: Duration = Duration::from_millis(20);
-/// How long a writer waits for what other nodes have written.
-const SOON: Duration = Duration::from_secs(1);
+/// How often a standby tries to take over the node while it cannot connect to it.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The minimum time that a new lease holder waits for the previous holder's entries to arrive.
+const MIN_CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// Lets what is committed in this process go to the node's, if the store is a cluster's, or becomes one.
+/// Routes this process's commits through Raft whenever the store is a cluster node.
 pub fn attach(store: &Store) {
-    store.commit_through(|| Box::new(Client::default()));
+    store.cluster_or_init(|| Box::new(Client::default()));
 }
 
-/// The nodes of a store's cluster as its own node sees them, whichever process runs that; none if no process does.
+/// Returns the cluster's members as the store's node sees them, or an empty list if no process runs
+/// the node.
+///
+/// # Errors
+/// `Cluster` if the process that runs the node does not respond in time.
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     if let Some(member) = running(store) {
         return Ok(member.nodes());
     }
-    let Ok(Settings { socket, config, .. }) = Settings::current(store) else { return Ok(Vec::new()) };
-    let (threads, id) = (Threads::begin(1).map_err(refused)?, store.id());
+    let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else { return Ok(Vec::new()) };
+    let (runtime, id) = (BackgroundRuntime::start(1).map_err(cluster_error)?, store.id());
     let ask = async move {
         let Ok(peer) = Peer::on_socket(&socket, id, config.id).await else { return Ok(Vec::new()) };
         peer.nodes(config.timeout()).await
     };
-    wait(threads.handle(), ask)?
-        .map_err(|status| refused(format!("the process that runs the node: {}", status.message())))
+    wait(runtime.handle(), ask)?
+        .map_err(|status| cluster_error(format!("the process that runs the node: {}", status.message())))
 }
 
 #[derive(Default)]
 struct Client {
     standby: Mutex<Option<Standby>>,
-    /// Everything that was committed by then is shown here.
-    fresh: Mutex<Option<Instant>>,
+    /// Everything committed before this time is known to be visible locally.
+    fresh_as_of: Mutex<Option<Instant>>,
 }
 
-/// How long the cluster has to decide.
+/// Returns the commit timeout.
 fn timeout(store: &Store) -> Duration {
-    running(store).map_or_else(|| Settings::timeout(store), |member| member.timeout())
+    running(store).map_or_else(|| NodeFile::timeout(store), |member| member.timeout())
 }
 
-/// The process that runs the node, if it is another one, or why nobody does.
-type Found = Result<Peer, String>;
+/// A connection to the process that runs the node, or the reason why there is none.
+type NodeConnection = Result<Peer, String>;
 
 struct Standby {
-    threads: Threads,
-    found: watch::Receiver<Found>,
+    runtime: BackgroundRuntime,
+    connection: watch::Receiver<NodeConnection>,
 }
 
 impl Cluster for Client {
@@ -79,49 +84,54 @@ impl Cluster for Client {
         &self,
         store: &Arc<Store>,
         entry: &EntryCopy,
-        losses: Losses,
+        truncations: TruncationCount,
         mut durability: Durability,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError> {
-        let until = Instant::now() + timeout(store) + time_for(entry.bytes().len());
-        let left = || until.saturating_duration_since(Instant::now());
-        let (mut entry, mut is_open) = (entry.clone(), false);
+        let deadline = Instant::now() + timeout(store) + transfer_time(entry.bytes().len());
+        let left = || deadline.saturating_duration_since(Instant::now());
+        let (mut entry, mut is_in_doubt) = (entry.clone(), false);
         let version = loop {
             let committed = match running(store) {
                 Some(member) => member.commit(&entry, durability, left(), written),
-                None => self.commit_elsewhere(store, &entry, durability, left(), written),
+                None => self.commit_over_socket(store, &entry, durability, left(), written),
             };
             match committed {
                 Ok(Acknowledged::Committed(version)) => break version,
-                Ok(held) => return Ok(held),
-                Err(undecided) => {
-                    // Whoever got it first may have passed it on before it ended.
-                    (is_open, durability) = (is_open || undecided.is_open, Durability::Full);
-                    if undecided.is_final || left() < 2 * PAUSE {
-                        return Err(Undecided { is_open, ..undecided }.into());
+                Ok(early) => return Ok(early),
+                Err(failure) => {
+                    // Once an attempt is in doubt, the commit stays in doubt even if later attempts
+                    // are rejected.
+                    (is_in_doubt, durability) = (is_in_doubt || failure.is_in_doubt, Durability::Full);
+                    if failure.is_final || left() < 2 * RETRY_DELAY {
+                        tracing::warn!(is_in_doubt, reason = failure.reason, "commit failed");
+                        return Err(CommitError { is_in_doubt, ..failure }.into());
                     }
+                    tracing::debug!(is_in_doubt, reason = failure.reason, "retrying commit");
                 }
             }
             if entry.header().term > Term(0) {
-                match store.base_of(&entry, losses) {
-                    Base::Open => (),
-                    Base::Committed => entry = entry.in_term(Term(0))?,
-                    Base::Gone if !is_open => return Err(store.lost(entry.header().base).into()),
-                    // Another node may have both still, and lead. Then they are in front of what this shows.
-                    Base::Gone => match self.leader_head(store, left()) {
+                match store.cluster_node().base_state(&entry, truncations) {
+                    BaseState::InDoubt => (),
+                    BaseState::Committed => entry = entry.in_term(Term(0))?,
+                    BaseState::Lost if !is_in_doubt => return Err(store.lost(entry.header().base).into()),
+                    // Another node may still have the entry and its base, and become leader. If it
+                    // commits them, they are at or before its head.
+                    BaseState::Lost => match self.leader_head(store, left()) {
                         Ok(head) => break head,
-                        Err(error) if left() < PAUSE => {
-                            return Err(StoreError::Undecided { reason: error.to_string() });
+                        Err(error) if left() < RETRY_DELAY => {
+                            return Err(StoreError::InDoubt { reason: error.to_string() });
                         }
-                        Err(_) => (),
+                        Err(error) => tracing::debug!(%error, "cannot resolve an in-doubt commit; retrying"),
                     },
                 }
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         };
-        if !store.wait_until(Some(left().max(PAUSE)), || store.head() >= version)? {
-            let reason = format!("the cluster has decided by version {version}, which this node has not got yet");
-            return Err(StoreError::Undecided { reason });
+        if !store.wait_until(Some(left().max(RETRY_DELAY)), || store.head() >= version)? {
+            let reason =
+                format!("the outcome is decided as of version {version}, which this node has not received yet");
+            return Err(StoreError::InDoubt { reason });
         }
         Ok(Acknowledged::Committed(version))
     }
@@ -134,34 +144,36 @@ impl Cluster for Client {
         &self,
         store: &Arc<Store>,
         branch: BranchId,
-        patience: Duration,
+        busy_timeout: Duration,
         again: bool,
     ) -> Result<Option<Lease>, StoreError> {
-        let began = Instant::now();
+        let started = Instant::now();
         let granted = loop {
             let granted = match running(store) {
-                Some(member) => member.lease(branch, patience),
-                None => self.lease_elsewhere(store, branch, patience),
+                Some(member) => member.lease(branch, busy_timeout),
+                None => self.lease_over_socket(store, branch, busy_timeout),
             };
             let status = match granted {
                 Ok(granted) => break granted,
                 Err(status) => status,
             };
+            tracing::debug!(%branch, error = status.message(), "cannot acquire the write lease");
             if running(store).is_none() {
-                Settings::current(store)?;
+                NodeFile::current(store)?;
             }
-            // Without a turn, the writers of several nodes would all begin with the same version after an election.
-            let left = if again { patience } else { timeout(store) }.saturating_sub(began.elapsed());
-            match Undecided::from(status) {
-                Undecided { is_final: true, reason, .. } => return Err(Undecided::not_taken(reason).into()),
-                _ if !left.is_zero() => std::thread::sleep(left.min(PAUSE)),
-                Undecided { reason, .. } => return Err(StoreError::NoLeader { reason }),
+            // Wait for a leader. Without leases, writers on several nodes would all start from the
+            // same version after an election and conflict.
+            let left = if again { busy_timeout } else { timeout(store) }.saturating_sub(started.elapsed());
+            match CommitError::from(status) {
+                CommitError { is_final: true, reason, .. } => return Err(CommitError::rejected(reason).into()),
+                _ if !left.is_zero() => std::thread::sleep(left.min(RETRY_DELAY)),
+                CommitError { reason, .. } => return Err(StoreError::NoLeader { reason }),
             }
         };
-        let Some(Granted { lease, written }) = granted else { return Ok(None) };
-        // The last writer's entry is on its way here. The commit will tell if this is not enough.
-        let patience = patience.min(timeout(store)).max(SOON);
-        store.wait_until(Some(patience), || store.log().head().written() >= written)?;
+        let Some(LeaseGrant { lease, written }) = granted else { return Ok(None) };
+        // Wait for the previous holder's entry. If it arrives too late, the commit conflicts.
+        let busy_timeout = busy_timeout.min(timeout(store)).max(MIN_CATCH_UP_WAIT);
+        store.wait_until(Some(busy_timeout), || store.last_written() >= written)?;
         Ok(Some(lease))
     }
 
@@ -170,142 +182,162 @@ impl Cluster for Client {
     }
 
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError> {
-        if self.fresh.lock().is_some_and(|fresh| fresh.elapsed() < age) {
+        if self.fresh_as_of.lock().is_some_and(|fresh_as_of| fresh_as_of.elapsed() < age) {
             return Ok(());
         }
         let timeout = timeout(store);
-        let until = Instant::now() + timeout;
-        let left = || until.saturating_duration_since(Instant::now());
+        let deadline = Instant::now() + timeout;
+        let left = || deadline.saturating_duration_since(Instant::now());
         loop {
-            let asked = Instant::now();
-            let shown = self.leader_head(store, left()).and_then(|head| {
-                let is_shown = store.wait_until(Some(left()), || store.head() >= head)?;
-                if is_shown { Ok(()) } else { Err(refused(format!("this node has not got version {head} yet"))) }
+            let requested_at = Instant::now();
+            let caught_up = self.leader_head(store, left()).and_then(|head| {
+                let is_visible = store.wait_until(Some(left()), || store.head() >= head)?;
+                if is_visible {
+                    Ok(())
+                } else {
+                    Err(cluster_error(format!("this node has not received version {head} yet")))
+                }
             });
-            match shown {
+            match caught_up {
                 Ok(()) => {
-                    *self.fresh.lock() = Some(asked);
+                    *self.fresh_as_of.lock() = Some(requested_at);
                     return Ok(());
                 }
-                Err(error) if left() < PAUSE => {
-                    return Err(refused(format!(
-                        "this node can't tell within {} ms what is committed ({error}): PRAGMA maniac_read = 'local' reads \
-                         what it has",
+                Err(error) if left() < RETRY_DELAY => {
+                    return Err(cluster_error(format!(
+                        "this node cannot confirm the latest commit within {} ms ({error}): set \
+                         PRAGMA maniac_read = 'local' to allow stale reads",
                         timeout.as_millis()
                     )));
                 }
-                Err(_) => std::thread::sleep(PAUSE),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot confirm the latest commit; retrying");
+                    std::thread::sleep(RETRY_DELAY);
+                }
             }
         }
     }
 
     fn stand_by(&self, store: &Arc<Store>) -> Result<(), StoreError> {
         if running(store).is_none() {
-            Settings::current(store)?;
-            self.standby(store).map_err(refused)?;
+            NodeFile::current(store)?;
+            self.standby(store).map_err(cluster_error)?;
         }
         Ok(())
     }
 }
 
 impl Client {
-    /// Has another process see to it.
-    fn commit_elsewhere(
+    /// Commits through the process that runs the node.
+    fn commit_over_socket(
         &self,
         store: &Arc<Store>,
         entry: &EntryCopy,
         durability: Durability,
         within: Duration,
         written: OnWritten<'_>,
-    ) -> Result<Acknowledged, Undecided> {
-        let (threads, mut found) = self.standby(store).map_err(Undecided::not_taken)?;
+    ) -> Result<Acknowledged, CommitError> {
+        let (runtime, mut connection) = self.standby(store).map_err(CommitError::rejected)?;
         let entry = entry.clone();
-        let commit = |teller: ProgressSender| async move {
-            let until = Instant::now() + within;
-            let has_ended =
-                tokio::time::timeout(within, found.wait_for(Result::is_ok)).await.is_ok_and(|found| found.is_err());
+        let commit = |reporter: ProgressSender| async move {
+            let deadline = Instant::now() + within;
+            let has_ended = tokio::time::timeout(within, connection.wait_for(Result::is_ok))
+                .await
+                .is_ok_and(|connection| connection.is_err());
             if has_ended {
-                return Err(Undecided::not_taken("this process has just begun to run the node"));
+                return Err(CommitError::rejected("this process has just taken over the node"));
             }
-            let peer = found.borrow().clone().map_err(Undecided::not_taken)?;
-            let within = until.saturating_duration_since(Instant::now());
-            let tell =
-                |stage, version| if stage == Stage::Held { teller.held(version) } else { teller.written(version) };
-            peer.commit(&entry, durability, within, tell).await
+            let peer = connection.borrow().clone().map_err(CommitError::rejected)?;
+            let within = deadline.saturating_duration_since(Instant::now());
+            let notify = |stage, version| {
+                if stage == Stage::Acknowledged { reporter.acknowledged(version) } else { reporter.written(version) }
+            };
+            peer.commit(&entry, durability, within, notify).await
         };
-        let (teller, progress) = Progress::new();
-        let decided = commit(teller.clone());
-        drop(threads.spawn(async move { teller.decided(decided.await) }));
+        let (reporter, progress) = Progress::new();
+        let decided = commit(reporter.clone());
+        drop(runtime.spawn(async move { reporter.decided(decided.await) }));
         progress.follow(Duration::MAX, written)
     }
 
-    /// Has another process ask for it.
-    fn lease_elsewhere(
+    /// Requests a lease through the process that runs the node.
+    fn lease_over_socket(
         &self,
         store: &Arc<Store>,
         branch: BranchId,
-        patience: Duration,
-    ) -> Result<Option<Granted>, Status> {
-        let (threads, mut found) = self.standby(store).map_err(unavailable)?;
+        busy_timeout: Duration,
+    ) -> Result<Option<LeaseGrant>, Status> {
+        let (runtime, mut connection) = self.standby(store).map_err(unavailable)?;
         let ask = async move {
-            // The first time, that process has yet to be found.
-            drop(tokio::time::timeout(patience.clamp(LOOK, SOON), found.wait_for(Result::is_ok)).await);
-            let peer = found.borrow().clone().map_err(Status::unavailable)?;
-            peer.lease(branch, None, patience).await
+            // On the first call, the standby task has not connected yet.
+            drop(
+                tokio::time::timeout(
+                    busy_timeout.clamp(POLL_INTERVAL, MIN_CATCH_UP_WAIT),
+                    connection.wait_for(Result::is_ok),
+                )
+                .await,
+            );
+            let peer = connection.borrow().clone().map_err(Status::unavailable)?;
+            peer.lease(branch, None, busy_timeout).await
         };
-        wait(&threads, ask).map_err(unavailable)?
+        wait(&runtime, ask).map_err(unavailable)?
     }
 
-    /// How far the leader is, confirmed by a majority.
+    /// Returns the leader's committed version, confirmed by a quorum.
     fn leader_head(&self, store: &Arc<Store>, within: Duration) -> Result<Version, StoreError> {
         if let Some(member) = running(store) {
             return member.leader_head(within);
         }
-        let (threads, found) = self.standby(store).map_err(refused)?;
-        let peer = found.borrow().clone().map_err(refused)?;
-        let answer = wait(&threads, async move { peer.leader_head(true, within).await })?;
-        answer.map(|head| Version(head.version)).map_err(|status| refused(status.message()))
+        let (runtime, connection) = self.standby(store).map_err(cluster_error)?;
+        let peer = connection.borrow().clone().map_err(cluster_error)?;
+        let response = wait(&runtime, async move { peer.leader_head(true, within).await })?;
+        response.map(|head| Version(head.version)).map_err(|status| cluster_error(status.message()))
     }
 
-    fn standby(&self, store: &Arc<Store>) -> io::Result<(Handle, watch::Receiver<Found>)> {
+    fn standby(&self, store: &Arc<Store>) -> io::Result<(Handle, watch::Receiver<NodeConnection>)> {
         let mut standby = self.standby.lock();
-        // It ends when this process runs the node.
-        let is_there = |standby: &&Standby| standby.found.has_changed().is_ok();
-        if let Some(Standby { threads, found }) = standby.as_ref().filter(is_there) {
-            return Ok((threads.handle().clone(), found.clone()));
+        // The standby task ends, closing the channel, when this process takes over the node.
+        let is_running = |standby: &&Standby| standby.connection.has_changed().is_ok();
+        if let Some(Standby { runtime, connection }) = standby.as_ref().filter(is_running) {
+            return Ok((runtime.handle().clone(), connection.clone()));
         }
-        let (sender, found) = watch::channel(Err("no process runs this node".into()));
-        let threads = Threads::begin(1)?;
-        let handle = threads.handle().clone();
+        let (sender, connection) = watch::channel(Err("no process runs this node".into()));
+        let runtime = BackgroundRuntime::start(1)?;
+        let handle = runtime.handle().clone();
         drop(handle.spawn(stand_by(Arc::downgrade(store), sender)));
-        *standby = Some(Standby { threads, found: found.clone() });
-        Ok((handle, found))
+        *standby = Some(Standby { runtime, connection: connection.clone() });
+        Ok((handle, connection))
     }
 }
 
-/// Keeps in touch with the process that runs the node, until this one does, or the store is closed.
-async fn stand_by(store: Weak<Store>, found: watch::Sender<Found>) {
+/// Stays connected to the process that runs the node, until this process takes over or closes the
+/// store.
+async fn stand_by(store: Weak<Store>, connection: watch::Sender<NodeConnection>) {
     loop {
         let store = store.clone();
-        let look = move || {
+        let try_take_over = move || {
             let store = store.upgrade()?;
             let settings = if running(&store).is_some() { Ok(None) } else { take_over(&store) };
             settings.map(|settings| Some((settings?, store.id()))).transpose()
         };
-        let connected = match spawn_blocking(look).await {
-            Ok(Some(Ok((Settings { socket, config, .. }, id)))) => Peer::on_socket(&socket, id, config.id).await,
+        let connected = match spawn_blocking(try_take_over).await {
+            Ok(Some(Ok((NodeFile { socket, config, .. }, id)))) => Peer::on_socket(&socket, id, config.id).await,
             Ok(Some(Err(error))) => Err(Status::unavailable(error.to_string())),
             _ => return,
         };
-        let said = found.send(connected.clone().map_err(|status| status.message().to_owned()));
+        let sent = connection.send(connected.clone().map_err(|status| status.message().to_owned()));
         match connected {
-            _ if said.is_err() => return,
+            _ if sent.is_err() => return,
             Ok(peer) => {
-                peer.attend().await;
-                // Nobody may want to know any more; that shows at the next look.
-                let _ = found.send(Err("the process that ran this node has ended".into()));
+                peer.wait_for_exit().await;
+                tracing::info!("standby lost its connection to the node");
+                // If all receivers are gone, the next iteration returns.
+                let _ = connection.send(Err("the process that ran this node has ended".into()));
             }
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(status) => {
+                tracing::debug!(error = status.message(), "standby cannot reach or take over the node");
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
         }
     }
 }

@@ -1,53 +1,134 @@
-//! What a node is told when it starts: a JSON object.
+//! The configuration of a node, which the user gives as a JSON object.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use maniac_base::{Alias, duration};
+use maniac_disk::Disk;
 use maniac_store::StoreError;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{Map, Value};
 
-use crate::tls::{Tls, read_tls};
+use crate::transport::tls::{Tls, read_tls};
 
-/// How long a commit waits for a majority, unless the node was told.
+/// The default time that a commit waits for a quorum.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-const CATCH_UP_MB: u64 = 1000;
-/// Four heartbeats; no less is taken.
-const ELECTION_MS: u64 = 400;
-const LONGEST_ELECTION_MS: u64 = 60_000;
+const ALIASES: &[Alias] = &[
+    Alias::new("certificate", "tls_cert"),
+    Alias::new("key", "tls_key"),
+    Alias::new("authority", "tls_ca"),
+    Alias::with_unit("timeout_ms", "timeout", "ms"),
+    Alias::with_unit("election_ms", "election_timeout", "ms"),
+    Alias::with_unit("catch_up_mb", "catch_up_size", "MB"),
+];
 
+const CATCH_UP_BYTES: u64 = 1_000_000_000;
+/// The default and minimum election timeout: four heartbeats.
+const ELECTION_MS: u64 = 400;
+const MAX_ELECTION_MS: u64 = 60_000;
+
+/// The options of `maniac_cluster_create` and `maniac_cluster_start`; see docs/cluster.md.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 pub struct Config {
-    /// No other node of the cluster has it, nor ever had.
+    /// The node id. It must never be reused within the cluster.
     pub id: u64,
+    /// The address on which the node accepts connections.
     pub listen: SocketAddr,
-    /// Where the others reach this node; where it listens, without it.
+    /// The address that other nodes connect to. Defaults to `listen`.
     #[serde(skip_serializing_if = "Option::is_none")]
     advertise: Option<String>,
-    /// Any node of a cluster whose store this one is to become a copy of.
+    /// The address of any member of the cluster to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
-    /// This node's certificate, its key, and the authority that has signed those of all nodes: files in PEM.
+    /// PEM files: this node's certificate, its private key, and the cluster's CA certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
-    certificate: Option<PathBuf>,
+    tls_cert: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    authority: Option<PathBuf>,
-    /// How long a commit waits for a majority.
+    tls_ca: Option<PathBuf>,
+    /// How long a commit waits for a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
-    timeout_ms: Option<u64>,
-    /// It stands for election after three to four times as long without a leader's word.
+    timeout: Option<Millis>,
+    /// A follower starts an election after three to four times this long without a heartbeat.
     #[serde(skip_serializing_if = "Option::is_none")]
-    election_ms: Option<u64>,
-    /// Megabytes of log beyond the retention that the leader keeps for nodes that lag.
+    election_timeout: Option<Millis>,
+    /// The amount of log beyond the retention that the leader keeps for nodes that lag.
     #[serde(skip_serializing_if = "Option::is_none")]
-    catch_up_mb: Option<u64>,
+    catch_up_size: Option<Bytes>,
 }
 
-pub fn refused(reason: impl ToString) -> StoreError {
+// `remote = "Self"` makes the derived code inherent functions, so that aliases can be resolved
+// first, for both SQL arguments and stored settings.
+impl<'de> Deserialize<'de> for Config {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
+        let (given, mut options) = (Map::deserialize(deserializer)?, Map::new());
+        for (name, value) in &given {
+            let alias = Alias::find(ALIASES, name, |new| given.contains_key(new)).map_err(D::Error::custom)?;
+            let converted = alias.and_then(|alias| alias.convert(value.as_number()?));
+            let name = alias.map_or(name.as_str(), |alias| alias.new);
+            options.insert(name.to_owned(), converted.map_or_else(|| value.clone(), Value::String));
+        }
+        Config::deserialize(Value::Object(options)).map_err(D::Error::custom)
+    }
+}
+
+impl Serialize for Config {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Config::serialize(self, serializer)
+    }
+}
+
+/// A duration in milliseconds, written with a unit: `"5 seconds"`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+struct Millis(u64);
+
+impl TryFrom<String> for Millis {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Millis, String> {
+        Ok(Millis(duration::parse_option("a timeout", &text, Duration::ZERO)?.as_millis() as u64))
+    }
+}
+
+impl From<Millis> for String {
+    fn from(Millis(ms): Millis) -> String {
+        duration::format(Duration::from_millis(ms))
+    }
+}
+
+/// A size in bytes, written with a decimal unit: `"500 MB"`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+struct Bytes(u64);
+
+const SIZE_UNITS: [(&str, u64); 4] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1000), ("B", 1)];
+
+impl TryFrom<String> for Bytes {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Bytes, String> {
+        let upper = text.trim().to_ascii_uppercase();
+        let bytes = SIZE_UNITS
+            .iter()
+            .find_map(|(name, unit)| Some(unit.saturating_mul(upper.strip_suffix(name)?.trim().parse().ok()?)));
+        bytes.map(Bytes).ok_or_else(|| format!("a size must be a whole number of B, KB, MB or GB; got '{text}'"))
+    }
+}
+
+impl From<Bytes> for String {
+    fn from(Bytes(bytes): Bytes) -> String {
+        let (name, unit) = SIZE_UNITS.into_iter().find(|(_, unit)| bytes.is_multiple_of(*unit)).unwrap_or(("B", 1));
+        format!("{} {name}", bytes / unit)
+    }
+}
+
+pub fn cluster_error(reason: impl ToString) -> StoreError {
     StoreError::Cluster { reason: reason.to_string() }
 }
 
@@ -55,72 +136,94 @@ pub fn misconfigured(reason: impl ToString) -> StoreError {
     StoreError::BadNode { reason: reason.to_string() }
 }
 
-/// Whether nothing that is sent there leaves the machine.
+/// Returns true if `address` is a loopback address.
 pub fn is_local(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 impl Config {
+    /// Parses and validates a JSON configuration.
+    ///
+    /// # Errors
+    /// `BadNode` if an option is unknown or invalid, or a non-loopback address is used without TLS.
     pub fn parse(text: &str) -> Result<Config, StoreError> {
         let mut config: Config = serde_json::from_str(text)
             .map_err(|error| misconfigured(format!("a cluster can't start with {text}: {error}")))?;
-        // Another process may have to find them.
-        for file in [&mut config.certificate, &mut config.key, &mut config.authority].into_iter().flatten() {
+        // A standby process may have a different working directory.
+        for file in [&mut config.tls_cert, &mut config.tls_key, &mut config.tls_ca].into_iter().flatten() {
             *file = std::path::absolute(&*file).map_err(misconfigured)?;
         }
         if config.listen.ip().is_unspecified() && config.advertise.is_none() {
             return Err(misconfigured(format!(
-                "{} is no address that others can reach: set \"advertise\" too",
+                "{} is not an address that other nodes can reach: set \"advertise\" too",
                 config.listen
             )));
         }
-        if !(ELECTION_MS..=LONGEST_ELECTION_MS).contains(&config.election_ms()) {
-            let asked = config.election_ms();
+        if !(ELECTION_MS..=MAX_ELECTION_MS).contains(&config.election_ms()) {
+            let given = config.election_ms();
             return Err(misconfigured(format!(
-                "\"election_ms\" is from {ELECTION_MS} to {LONGEST_ELECTION_MS}, not {asked}"
+                "election_timeout must be from {ELECTION_MS} to {MAX_ELECTION_MS} ms; got {given} ms"
             )));
         }
-        if config.timeout_ms == Some(0) {
-            return Err(misconfigured("\"timeout_ms\" is at least 1, not 0"));
+        if config.timeout().is_zero() {
+            return Err(misconfigured("timeout must be at least 1 ms"));
         }
         let addresses = [Some(config.address()), Some(config.listen.to_string()), config.join.clone()];
-        let far = addresses.into_iter().flatten().find(|address| !is_local(address));
-        match far {
-            Some(address) if config.certificate.is_none() => Err(misconfigured(format!(
-                "{address} is not on this machine: nodes need a certificate, a key and an authority to talk to each other"
+        let remote = addresses.into_iter().flatten().find(|address| !is_local(address));
+        match remote {
+            Some(address) if config.tls_cert.is_none() => Err(misconfigured(format!(
+                "{address} is not on this machine: nodes need a certificate to connect; set tls_cert, tls_key and tls_ca"
             ))),
             _ => Ok(config),
         }
     }
 
-    pub fn to_json(&self) -> Result<String, StoreError> {
+    pub(crate) fn to_json(&self) -> Result<String, StoreError> {
         serde_json::to_string(self).map_err(misconfigured)
     }
 
-    /// Whether the same node runs with both. What a node has joined, it does not join again.
-    pub fn is_same_node(&self, other: &Config) -> bool {
+    /// Compares two configurations, ignoring `join`, which matters only on the first start.
+    pub(crate) fn is_same_node(&self, other: &Config) -> bool {
         Config { join: None, ..self.clone() } == Config { join: None, ..other.clone() }
     }
 
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
-    pub fn timeout(&self) -> Duration {
-        self.timeout_ms.map_or(TIMEOUT, Duration::from_millis)
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.map_or(TIMEOUT, |Millis(ms)| Duration::from_millis(ms))
     }
 
-    pub fn election_ms(&self) -> u64 {
-        self.election_ms.unwrap_or(ELECTION_MS)
+    pub(crate) fn election_ms(&self) -> u64 {
+        self.election_timeout.map_or(ELECTION_MS, |Millis(ms)| ms)
     }
 
-    pub fn catch_up_bytes(&self) -> u64 {
-        self.catch_up_mb.unwrap_or(CATCH_UP_MB).saturating_mul(1_000_000)
+    pub(crate) fn catch_up_bytes(&self) -> u64 {
+        self.catch_up_size.map_or(CATCH_UP_BYTES, |Bytes(bytes)| bytes)
     }
 
-    /// Nothing for a cluster on one machine that goes without.
-    pub fn tls(&self) -> Result<Option<Tls>, StoreError> {
-        read_tls(self.certificate.as_deref(), self.key.as_deref(), self.authority.as_deref())
+    /// Loads the TLS files, if any are configured.
+    pub(crate) fn tls(&self, disk: &dyn Disk) -> Result<Option<Tls>, StoreError> {
+        read_tls(disk, self.tls_cert.as_deref(), self.tls_key.as_deref(), self.tls_ca.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deprecated_names_give_the_same_configuration() {
+        let parse = |options: &str| Config::parse(&format!(r#"{{"id": 1, "listen": "127.0.0.1:1", {options}}}"#));
+        let old = r#""timeout_ms": 60000, "election_ms": 1500, "catch_up_mb": 2000, "key": "/k""#;
+        let new = r#""timeout": "1m", "election_timeout": "1.5s", "catch_up_size": "2 GB", "tls_key": "/k""#;
+        let config = parse(new).unwrap();
+        assert_eq!(parse(old).unwrap(), config);
+        assert_eq!(Config::parse(&config.to_json().unwrap()).unwrap(), config);
+        assert_eq!((config.timeout().as_secs(), config.catch_up_bytes()), (60, 2_000_000_000));
+        let error = parse(r#""timeout_ms": 1, "timeout": "1s""#).unwrap_err().to_string();
+        assert!(error.contains("both are given: remove timeout_ms"), "{error}");
     }
 }

@@ -1,35 +1,69 @@
-//! How a leader whose process has died gets the lead back without waiting for an election timeout.
+//! Elections: logs their outcome, and lets a restarted leader skip the election timeout.
 //!
-//! It must not go on in its term (see `safe_settings`), so it asks for the next one at once. That
-//! disturbs nobody: any later leader has that term already, or a greater one.
+//! A restarted leader must not resume its old term (see `base_config`), so it campaigns for the
+//! next term at once. This cannot depose a later leader, whose term is at least as high.
 
-use openraft::Raft;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{Raft, ServerState};
 
-use crate::machine::Machine;
 use crate::node::Node;
-use crate::types::Types;
+use crate::storage::state_machine::StateMachine;
+use crate::types::TypeConfig;
 
-/// Begins an election if the node has led when it last ran. To be called before it gets any message.
-pub async fn stand_again<R: AsyncRuntime>(
+/// Starts an election if the node was the leader when it last ran. Call this before the node
+/// receives any message.
+///
+/// # Errors
+/// Fails if Raft has stopped.
+pub async fn seek_reelection<R: AsyncRuntime>(
     node: &Node,
-    raft: &Raft<Types<R>, Machine<R>>,
-) -> Result<(), Fatal<Types<R>>> {
+    raft: &Raft<TypeConfig<R>, StateMachine<R>>,
+) -> Result<(), Fatal<TypeConfig<R>>> {
     match node.state().vote {
         Some(vote) if vote.elected && vote.node == *raft.node_id() => raft.trigger().elect(false).await,
         _ => Ok(()),
     }
 }
 
-/// Answers a candidate. A node that has lately heard from its leader votes for nobody, unless that is the one who asks.
+/// Handles a vote request. A node that has recently heard from its leader refuses all candidates
+/// except that leader.
+///
+/// # Errors
+/// Fails if Raft has stopped.
 pub async fn vote<R: AsyncRuntime>(
-    raft: &Raft<Types<R>, Machine<R>>,
-    mut request: VoteRequest<Types<R>>,
-) -> Result<VoteResponse<Types<R>>, RaftError<Types<R>>> {
+    raft: &Raft<TypeConfig<R>, StateMachine<R>>,
+    mut request: VoteRequest<TypeConfig<R>>,
+) -> Result<VoteResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {
     let leader = raft.metrics().borrow_watched().current_leader;
     request.leadership_transfer |= leader == Some(request.vote.leader_id.voted_for);
     raft.vote(request).await
+}
+
+/// Logs each change of role, term, leader and membership. Returns when Raft has stopped.
+pub async fn log_state_changes<R: AsyncRuntime>(raft: &Raft<TypeConfig<R>, StateMachine<R>>) {
+    // The full metrics would wake this task on every commit.
+    let mut metrics = raft.server_metrics();
+    let (mut last_election, mut last_members) = (None, None);
+    loop {
+        let current = metrics.borrow_watched().clone();
+        let (node, members) = (current.id, current.membership_config);
+        let election @ (role, term, leader) = (current.state, current.vote.leader_id.term, current.current_leader);
+        if last_election.replace(election) != Some(election) {
+            match leader {
+                Some(leader) => tracing::info!(node, ?role, term, leader, "leader elected"),
+                None if role == ServerState::Candidate => tracing::info!(node, term, "election started"),
+                None => tracing::info!(node, ?role, term, "no leader is known"),
+            }
+        }
+        if last_members.as_ref() != Some(&members) {
+            tracing::info!(node, members = %members.membership(), "membership changed");
+            last_members = Some(members);
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
 }

@@ -1,56 +1,50 @@
-//! A store as one node of a Raft cluster. The store's own log is Raft's log, and what Raft has committed is what readers
-//! see. See docs/design/050-raft.md.
+//! Replicates a store with Raft. The store's own log is the Raft log, and readers see exactly the
+//! committed entries. See docs/design/050-raft.md.
 //!
 //! ```text
-//!   a leader's writers ─────────────────> Intake ──> Log: entries     one write, before Raft has heard of it
-//!   openraft ──append, vote──> LogStore ──> Intake, Log: RAFT       one fsync for all who wait
-//!            ──committed────-> Machine  ──> HEAD: visible           nothing is copied: the pages are there already
+//!   writers on the leader ───────────────> LeaderAppender ──> log
+//!   openraft ──append──> LogStore ───────> LeaderAppender ──> log, group fsync
+//!            ──vote────> LogStore ───────> the file RAFT
+//!            ──apply───> StateMachine ───> HEAD: the entries become visible
 //! ```
 //!
-//! `start` runs a node with threads and a network of its own; tests put the same parts into a simulation.
-//!
-//! Everything that openraft's interface asks for is in this crate, and nothing of it shows outside.
+//! `storage` implements openraft's storage traits, `leader` is the write path, and `transport` is
+//! the gRPC layer. [`start`] assembles them on a private runtime. [`Node`], [`LogStore`] and the
+//! other parts are exported so that tests can assemble them in a simulation.
+
+#![warn(missing_docs)]
 
 mod client;
 mod config;
-mod copy;
 mod election;
-mod intake;
-#[cfg(test)]
-mod intake_tests;
+mod join;
+mod leader;
 mod location;
-mod log_store;
-mod machine;
 mod member;
-mod members;
-mod net;
+mod membership;
 mod node;
-mod point;
+mod node_file;
 mod progress;
-mod propose;
-mod purge;
-mod reader;
+mod read_replica;
 mod rollback_check;
-mod settings;
-mod socket;
-mod threads;
-mod tls;
+mod runtime;
+mod storage;
+mod transport;
 mod types;
-mod worker;
-mod written;
 
 pub use client::{attach, nodes};
 pub use config::Config;
-pub use copy::open_copy;
-pub use election::{stand_again, vote};
-pub use intake::Intake;
+pub use election::{seek_reelection, vote};
+pub use join::prepare_to_join;
+pub use leader::appender::LeaderAppender;
+pub use leader::proposals::Proposals;
 pub use location::Location;
-pub use log_store::LogStore;
-pub use machine::{Builder, Checkpointed, Machine};
-pub use member::{GoOn, Member, create, ready_to_join, running, start, stop};
-pub use members::Address;
-pub use net::{MemberState, read_messages};
-pub use node::{Node, safe_settings};
-pub use propose::Proposals;
-pub use types::{Payload, Types};
-pub use worker::{Job, Worker, WorkerThread};
+pub use member::{Member, ShouldContinue, create, running, start, stop};
+pub use membership::Address;
+pub use node::{Node, base_config};
+pub use read_replica::open_read_replica;
+pub use storage::log_store::LogStore;
+pub use storage::state_machine::{SnapshotBuilder, SnapshotData, StateMachine};
+pub use storage::worker::{Job, Worker, WorkerThread};
+pub use transport::{MemberState, fuzz_messages};
+pub use types::{Payload, TypeConfig};

@@ -1,86 +1,105 @@
-//! Where a cluster is, for those who read a copy of it.
+//! Parses the URL with which a read replica names a cluster.
 //!
 //! ```text
-//!   maniac://host:port,host:port/branch?certificate=file&key=file&authority=file&cache=directory
+//!   maniac://host:port,host:port/branch?tls_cert=file&tls_key=file&tls_ca=file&cache_dir=directory
 //! ```
 
-use std::env::var_os;
 use std::path::PathBuf;
 
+use maniac_base::Alias;
+use maniac_disk::Disk;
+use maniac_disk::os::cache_directory;
 use maniac_store::StoreError;
+use percent_encoding::percent_decode_str;
 
-use crate::config::{is_local, misconfigured, refused};
-use crate::tls::{Tls, read_tls};
+use crate::config::{cluster_error, is_local, misconfigured};
+use crate::transport::tls::{Tls, read_tls};
 
 const SCHEME: &str = "maniac://";
+const ALIASES: &[Alias] = &[
+    Alias::new("certificate", "tls_cert"),
+    Alias::new("key", "tls_key"),
+    Alias::new("authority", "tls_ca"),
+    Alias::new("cache", "cache_dir"),
+];
 
+/// A parsed `maniac://` URL. The branch and the option values may be percent-encoded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Location {
-    /// Some of the cluster's nodes.
+    /// The addresses of one or more nodes, as `host:port`.
     pub addresses: Vec<String>,
-    /// A branch, if it names one.
+    /// The branch, if the URL names one.
     pub branch: Option<String>,
-    certificate: Option<PathBuf>,
-    key: Option<PathBuf>,
-    authority: Option<PathBuf>,
-    /// Where copies are.
-    cache: Option<PathBuf>,
+    tls_cert: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+    tls_ca: Option<PathBuf>,
+    /// The directory for read replicas.
+    cache_dir: Option<PathBuf>,
 }
 
 impl Location {
-    /// Nothing if the text is the path of a store.
+    /// Parses a URL. Returns `None` if `text` does not start with `maniac://`.
+    ///
+    /// # Errors
+    /// `BadNode` if the URL is invalid, or has a non-loopback address without TLS.
     pub fn parse(text: &str) -> Result<Option<Location>, StoreError> {
         let Some(rest) = text.strip_prefix(SCHEME) else { return Ok(None) };
-        let wrong = |reason: String| {
+        let invalid = |reason: String| {
             misconfigured(format!(
-                "{text} is no cluster ({reason}): write maniac://host:port,host:port/branch?setting=value"
+                "{text} is not a valid cluster URL ({reason}): write maniac://host:port,host:port/branch?setting=value"
             ))
+        };
+        let decode = |part: &str| match percent_decode_str(part).decode_utf8() {
+            Ok(decoded) => Ok(decoded.into_owned()),
+            Err(_) => Err(invalid(format!("{part} does not decode to UTF-8"))),
         };
         let (rest, settings) = rest.split_once('?').unwrap_or((rest, ""));
         let (addresses, branch) = rest.split_once('/').unwrap_or((rest, ""));
         let mut location = Location {
             addresses: addresses.split(',').map(str::to_owned).collect(),
-            branch: Some(branch.to_owned()).filter(|branch| !branch.is_empty()),
+            branch: Some(decode(branch)?).filter(|branch| !branch.is_empty()),
             ..Location::default()
         };
         for setting in settings.split('&').filter(|setting| !setting.is_empty()) {
             let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
-            let place = match name {
-                "certificate" => &mut location.certificate,
-                "key" => &mut location.key,
-                "authority" => &mut location.authority,
-                "cache" => &mut location.cache,
-                _ => return Err(wrong(format!("there is no setting {name}"))),
+            let is_given = |new: &str| settings.split('&').any(|other| other.split('=').next() == Some(new));
+            let name = Alias::find(ALIASES, name, is_given).map_err(invalid)?.map_or(name, |alias| alias.new);
+            let option = match name {
+                "tls_cert" => &mut location.tls_cert,
+                "tls_key" => &mut location.tls_key,
+                "tls_ca" => &mut location.tls_ca,
+                "cache_dir" => &mut location.cache_dir,
+                _ => return Err(invalid(format!("there is no setting {name}"))),
             };
-            *place = Some(value.into());
+            *option = Some(decode(value)?.into());
         }
         let has_port =
             |address: &&String| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         if let Some(address) = location.addresses.iter().find(|address| !has_port(address)) {
-            return Err(wrong(format!("\"{address}\" has no port")));
+            return Err(invalid(format!("\"{address}\" has no port")));
         }
-        if location.certificate.is_none()
+        if location.tls_cert.is_none()
             && let Some(address) = location.addresses.iter().find(|address| !is_local(address))
         {
-            return Err(wrong(format!(
-                "{address} is not on this machine, so that a certificate, a key and an authority are needed"
+            return Err(invalid(format!(
+                "{address} is not on this machine, so tls_cert, tls_key and tls_ca are needed"
             )));
         }
         Ok(Some(location))
     }
 
-    pub(crate) fn tls(&self) -> Result<Option<Tls>, StoreError> {
-        read_tls(self.certificate.as_deref(), self.key.as_deref(), self.authority.as_deref())
+    pub(crate) fn tls(&self, disk: &dyn Disk) -> Result<Option<Tls>, StoreError> {
+        read_tls(disk, self.tls_cert.as_deref(), self.tls_key.as_deref(), self.tls_ca.as_deref())
     }
 
-    /// The directory for copies, which is made if it isn't there.
-    pub fn cache(&self) -> Result<PathBuf, StoreError> {
-        let of_user = || var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-        let ambient = || var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(of_user).map(|cache| cache.join("maniac"));
-        let directory = self.cache.clone().or_else(ambient);
-        let directory = directory.ok_or_else(|| refused("there is no place for a copy: add ?cache=directory"))?;
-        std::fs::create_dir_all(&directory)
-            .map_err(|error| refused(format!("cannot create {}: {error}", directory.display())))?;
+    /// Returns the directory for read replicas, creating it if necessary.
+    pub(crate) fn cache(&self, disk: &dyn Disk) -> Result<PathBuf, StoreError> {
+        let directory = self.cache_dir.clone().or_else(cache_directory);
+        let directory = directory.ok_or_else(|| {
+            cluster_error("no cache directory is configured for the read replica: add ?cache_dir=directory")
+        })?;
+        disk.create_directories(&directory)
+            .map_err(|error| cluster_error(format!("cannot create {}: {error}", directory.display())))?;
         Ok(directory)
     }
 }
@@ -90,21 +109,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_are_told_from_paths() {
+    fn urls_are_distinguished_from_paths() {
         assert_eq!(Location::parse("data/shop.maniac").unwrap(), None);
-        let location = Location::parse("maniac://127.0.0.1:1,[::1]:2/dev/x?cache=/tmp/c").unwrap().unwrap();
+        let location = Location::parse("maniac://127.0.0.1:1,[::1]:2/dev/x?cache_dir=/tmp/c").unwrap().unwrap();
         assert_eq!(location.addresses, ["127.0.0.1:1", "[::1]:2"]);
         assert_eq!(location.branch.as_deref(), Some("dev/x"));
-        assert_eq!(location.cache, Some("/tmp/c".into()));
+        assert_eq!(location.cache_dir, Some("/tmp/c".into()));
         assert_eq!(Location::parse("maniac://localhost:1").unwrap().unwrap().branch, None);
     }
 
     #[test]
-    fn what_cannot_be_is_named() {
+    fn the_branch_and_the_values_are_percent_decoded() {
+        let location = Location::parse("maniac://localhost:1/a%3Fb?tls_key=/x%20%26+100%").unwrap().unwrap();
+        assert_eq!(location.branch.as_deref(), Some("a?b"));
+        assert_eq!(location.tls_key, Some("/x &+100%".into()));
+    }
+
+    #[test]
+    fn errors_name_the_invalid_part() {
         for (text, reason) in [
             ("maniac://", "\"\" has no port"),
+            ("maniac://localhost:1/%ff", "%ff does not decode"),
             ("maniac://localhost/main", "\"localhost\" has no port"),
             ("maniac://db.example:5001/main", "db.example:5001 is not on this machine"),
+            ("maniac://localhost:1/main?cache=a&cache_dir=b", "both are given: remove cache"),
             ("maniac://localhost:1/main?tls=no", "no setting tls"),
         ] {
             let error = Location::parse(text).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! What a node's log and its state machine share: the store, and what is kept beside the entries.
+//! The state that a node's log store and state machine share.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,94 +10,105 @@ use maniac_store::Store;
 use openraft::Membership;
 use parking_lot::Mutex;
 
-use crate::intake::Intake;
-use crate::members::{self, Address};
-use crate::worker::{Worker, run};
+use crate::leader::appender::LeaderAppender;
+use crate::membership::{self, Address};
+use crate::storage::worker::{Worker, run};
 
+/// A store together with its persistent Raft state: the vote, the membership and the purge point.
+///
+/// `state` caches the file `RAFT` and changes only after that file is durable. Lock order:
+/// `checkpoint`, then `state`.
 pub struct Node {
     pub(crate) store: Arc<Store>,
     pub(crate) worker: Arc<dyn Worker>,
-    pub intake: Intake,
+    /// Serializes appends to the log.
+    pub appender: LeaderAppender,
     state: Mutex<ReplicaState>,
-    /// Held while a checkpoint is made, or comes from another node.
+    /// Held while a snapshot is built or installed.
     pub(crate) checkpoint: Mutex<()>,
-    /// The newest entry that refers to an older version than its branch's head.
-    pub(crate) looked_back: Mutex<Version>,
+    /// The last entry that created a branch or a tag at a version other than a branch head.
+    pub(crate) last_history_reference: Mutex<Version>,
 }
 
 impl Node {
-    /// Opens a store as a node of a cluster. One that was none becomes one; what it holds is not touched, and from now on
-    /// counts as a snapshot that Raft's log goes on behind.
+    /// Opens a store as a cluster node. A standalone store is converted: its content is unchanged
+    /// and serves as the snapshot that precedes Raft's log.
+    ///
+    /// # Errors
+    /// Fails if the log or the file `RAFT` cannot be read, written or synced.
     pub fn open(store: Arc<Store>, worker: Arc<dyn Worker>) -> io::Result<Arc<Node>> {
         let log = store.log();
-        // What a killed process or a failed disk left is cleared up before Raft is told what there is.
-        log.while_nobody_appends(|| Ok::<_, LogError>(())).map_err(io::Error::other)?;
-        // Raft takes what is there for safe, which a killed process may not have waited for.
-        log.durable_to(log.head().written(), log.losses()).map_err(io::Error::other)?;
-        let state = match log.replica_state().map_err(io::Error::other)? {
+        // Taking the append lock repairs a torn tail, which Raft must not see.
+        log.with_appends_blocked(|| Ok::<_, LogError>(())).map_err(io::Error::other)?;
+        // Raft assumes that existing entries are durable, but a crashed process may not have
+        // synced.
+        log.durable_to(log.head().written(), log.truncations()).map_err(io::Error::other)?;
+        let state = match log.replica().state().map_err(io::Error::other)? {
             Some(state) => state,
             None => {
                 let version = store.refresh().map_err(io::Error::other)?;
                 let purged = (version > Version(0)).then_some(LogPoint { term: Term(0), version });
                 let state = ReplicaState { purged, ..ReplicaState::default() };
-                log.save_replica_state(&state).map_err(io::Error::other)?;
+                log.replica().save_state(&state).map_err(io::Error::other)?;
                 state
             }
         };
         if let Some(purged) = state.purged.filter(|purged| purged.version > log.head().written()) {
-            log.begin_behind(purged.version).map_err(io::Error::other)?;
+            log.replica().reset_after(purged.version).map_err(io::Error::other)?;
         }
         let node = Node {
             store: store.clone(),
-            intake: Intake::new(store.clone(), state.vote.map_or(Term(0), |vote| vote.term)),
+            appender: LeaderAppender::new(store.clone(), state.vote.map_or(Term(0), |vote| vote.term)),
             worker,
             state: Mutex::new(state),
             checkpoint: Mutex::default(),
-            looked_back: Mutex::default(),
+            last_history_reference: Mutex::default(),
         };
         if node.adopted().map_err(io::Error::other)?.is_some() {
-            node.change_now(take_adopted_membership)?;
+            node.update_state_blocking(apply_snapshot_membership)?;
         }
-        // It is kept when it is committed, which `HEAD` need not say any more.
+        // A saved membership is committed, even if `HEAD` has lost that fact in a crash.
         if let Some((point, _)) = node.state().membership {
-            log.publish_committed(point.version);
+            log.replica().publish_committed(point.version);
         }
         log.head().confirm();
         Ok(Arc::new(node))
     }
 
-    /// Whether it has neither founded a cluster nor heard from one.
-    pub fn is_new(&self) -> bool {
+    /// Returns true if the node has neither a vote nor a membership.
+    pub(crate) fn is_new(&self) -> bool {
         matches!(self.state(), ReplicaState { membership: None, vote: None, .. })
     }
 
-    /// Remembers that this node is to be taken in by a cluster, so that it founds none of its own meanwhile.
-    pub fn join(&self, cluster: u32) -> io::Result<()> {
-        self.change_now(|state| (state.joins, state.cluster) = (true, cluster))
+    /// Records that this node is waiting to be added to a cluster, so that it does not create one.
+    pub(crate) fn join(&self, cluster: u32) -> io::Result<()> {
+        self.update_state_blocking(|state| (state.joins, state.cluster) = (true, cluster))
     }
 
-    /// Makes this node the only one of a new cluster, if it is in none. Others are added to it.
+    /// Makes this node the only member of a new cluster, unless it already belongs to one. This
+    /// covers stores with existing entries; an empty store also needs `Raft::initialize`.
     ///
-    /// openraft's own way, `Raft::initialize`, asks for a log without entries.
-    pub fn found(&self, id: u64, address: Address) -> io::Result<()> {
+    /// # Errors
+    /// Fails if the node is waiting to join another cluster, or its state cannot be saved.
+    pub fn bootstrap(&self, id: u64, address: Address) -> io::Result<()> {
         let state = self.state();
         if state.joins && state.membership.is_none() {
             return Err(io::Error::other(
-                "the cluster that this store was to join has not taken it in: start it with \"join\" again, and add it there",
+                "this node has not been added to its cluster yet: start it with \"join\" again, and call maniac_cluster_add on the leader",
             ));
         }
         if self.is_new() {
-            let cluster = self.log().disk().random()? as u32;
-            self.change_now(|state| state.cluster = cluster)?;
+            let cluster = self.store.disk().random()? as u32;
+            self.update_state_blocking(|state| state.cluster = cluster)?;
         }
         let (Some(point), None) = (state.purged, &state.membership) else { return Ok(()) };
         let members = Membership::new(vec![[id].into()], BTreeMap::from([(id, address)])).map_err(io::Error::other)?;
-        self.change_now(|state| state.membership = Some((point, members::encode(&members))))
+        self.update_state_blocking(|state| state.membership = Some((point, membership::encode(&members))))
     }
 
-    /// Whether a node that began with a snapshot of so many entries might lack what a later one refers to.
+    /// Returns true if a later entry may refer to history that a snapshot at this version lacks.
     pub(crate) fn is_outdated(&self, snapshot: u64) -> bool {
-        Version(snapshot) < *self.looked_back.lock()
+        Version(snapshot) < *self.last_history_reference.lock()
     }
 
     pub(crate) fn log(&self) -> &Arc<Log> {
@@ -108,48 +119,48 @@ impl Node {
         self.state.lock().clone()
     }
 
-    /// The newest entry that Raft can't have from here any more.
+    /// Returns the last entry that is no longer available to Raft.
     pub(crate) fn purged(&self) -> Result<Option<LogPoint>, LogError> {
         Ok([self.state().purged, self.adopted()?].into_iter().flatten().max_by_key(|point| point.version))
     }
 
-    /// The last entry of a checkpoint of another node, if that has come and nothing was removed since.
+    /// Returns the last entry of the installed snapshot, if the log starts exactly there.
     fn adopted(&self) -> Result<Option<LogPoint>, LogError> {
-        // To know where the log starts, its directory is read.
+        // Check the state first, because `Log::start` lists the directory.
         let Some(adopted) = self.state.lock().adopted.as_ref().map(|adopted| adopted.last) else { return Ok(None) };
         Ok((adopted.version == self.log().start()?).then_some(adopted))
     }
 
-    /// Changes what is kept; it is on disk when this returns.
-    pub(crate) fn change_now(&self, change: impl FnOnce(&mut ReplicaState)) -> io::Result<()> {
+    /// Updates the persistent state. The change is durable when this returns.
+    pub(crate) fn update_state_blocking(&self, change: impl FnOnce(&mut ReplicaState)) -> io::Result<()> {
         let mut state = self.state.lock();
         let mut changed = state.clone();
         change(&mut changed);
-        self.log().save_replica_state(&changed).map_err(io::Error::other)?;
+        self.log().replica().save_state(&changed).map_err(io::Error::other)?;
         *state = changed;
         Ok(())
     }
 
-    /// The same, behind all that is to be written before.
-    pub(crate) async fn change(
+    /// Updates the persistent state on the disk worker, after all jobs queued earlier.
+    pub(crate) async fn update_state(
         self: &Arc<Self>,
         change: impl FnOnce(&mut ReplicaState) + Send + 'static,
     ) -> io::Result<()> {
         let node = self.clone();
-        run(&*self.worker, move || node.change_now(change)).await
+        run(&*self.worker, move || node.update_state_blocking(change)).await
     }
 }
 
-/// Settings of openraft's that nodes have in the simulation too.
-pub fn safe_settings() -> openraft::Config {
-    // Others get entries before they are on the leader's disk. Where the machine stops, that one may come back without them,
-    // and must not go on in the same term.
+/// Returns the openraft settings that real nodes and the simulation share.
+pub fn base_config() -> openraft::Config {
+    // Followers receive entries before the leader has synced them. After a power failure the leader
+    // may lack those entries, so it must not resume its term.
     let safe = openraft::Config { enable_leader_restore: Some(false), ..openraft::Config::default() };
     openraft::Config { enable_pre_vote: Some(true), broadcast_submitted_on_append: Some(true), ..safe }
 }
 
-/// A checkpoint has come: the membership that came with it counts, unless there is a newer one.
-pub(crate) fn take_adopted_membership(state: &mut ReplicaState) {
+/// Adopts the membership of an installed snapshot, unless the node has a newer one.
+pub(crate) fn apply_snapshot_membership(state: &mut ReplicaState) {
     let adopted = state.adopted.as_ref().and_then(|adopted| adopted.membership.clone());
     let version = |membership: &Option<MembershipAt>| membership.as_ref().map(|(point, _)| point.version);
     if version(&adopted) > version(&state.membership) {

@@ -1,4 +1,4 @@
-//! What a thread hears of an entry that it has proposed, while others see to it.
+//! A channel that reports the progress of a proposed entry to the committing thread.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -6,57 +6,56 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_store::{Acknowledged, OnWritten};
 
-use crate::net::{NO_MAJORITY, Undecided};
+use crate::transport::{CommitError, NO_QUORUM};
 
-enum News {
+enum Event {
     Written(Version),
-    Held(Version),
-    Decided(Result<Version, Undecided>),
+    Acknowledged(Version),
+    Decided(Result<Version, CommitError>),
 }
 
-/// The side of those who see to it.
 #[derive(Clone)]
-pub struct ProgressSender(Sender<News>);
+pub struct ProgressSender(Sender<Event>);
 
-// A thread that does not listen any more needs no news.
+// A send fails only if the committing thread has already returned.
 impl ProgressSender {
-    /// The node's log has the entry as a version.
+    /// Reports that the entry is in the local log as `version`.
     pub fn written(&self, version: Version) {
-        let _ = self.0.send(News::Written(version));
+        let _ = self.0.send(Event::Written(version));
     }
 
-    /// As that version, it is as durable as was asked for.
-    pub fn held(&self, version: Version) {
-        let _ = self.0.send(News::Held(version));
+    /// Reports that `version` has reached the requested durability.
+    pub fn acknowledged(&self, version: Version) {
+        let _ = self.0.send(Event::Acknowledged(version));
     }
 
-    pub fn decided(&self, outcome: Result<Version, Undecided>) {
-        let _ = self.0.send(News::Decided(outcome));
+    pub fn decided(&self, outcome: Result<Version, CommitError>) {
+        let _ = self.0.send(Event::Decided(outcome));
     }
 }
 
-pub struct Progress(Receiver<News>);
+pub struct Progress(Receiver<Event>);
 
 impl Progress {
     pub fn new() -> (ProgressSender, Progress) {
-        let (sender, news) = channel();
-        (ProgressSender(sender), Progress(news))
+        let (sender, events) = channel();
+        (ProgressSender(sender), Progress(events))
     }
 
-    /// Waits until the entry is decided, or is held and going to count. `written` hears of all
-    /// versions that it has had until then.
-    pub fn follow(self, within: Duration, written: OnWritten<'_>) -> Result<Acknowledged, Undecided> {
-        let (began, mut counts, mut held) = (Instant::now(), None, None);
+    /// Waits for the final outcome or an early acknowledgement. `written` is called for each
+    /// version that the entry gets, and must return true for that version to be acknowledged early.
+    pub fn follow(self, within: Duration, written: OnWritten<'_>) -> Result<Acknowledged, CommitError> {
+        let (started, mut effective, mut acknowledged) = (Instant::now(), None, None);
         loop {
-            match self.0.recv_timeout(within.saturating_sub(began.elapsed())) {
-                Ok(News::Written(version)) => counts = written(version).then_some(version),
-                Ok(News::Held(version)) => held = Some(version),
-                Ok(News::Decided(outcome)) => return outcome.map(Acknowledged::Committed),
-                Err(RecvTimeoutError::Timeout) => return Err(Undecided::open(NO_MAJORITY)),
-                Err(RecvTimeoutError::Disconnected) => return Err(Undecided::open("the node has stopped")),
+            match self.0.recv_timeout(within.saturating_sub(started.elapsed())) {
+                Ok(Event::Written(version)) => effective = written(version).then_some(version),
+                Ok(Event::Acknowledged(version)) => acknowledged = Some(version),
+                Ok(Event::Decided(outcome)) => return outcome.map(Acknowledged::Committed),
+                Err(RecvTimeoutError::Timeout) => return Err(CommitError::in_doubt(NO_QUORUM)),
+                Err(RecvTimeoutError::Disconnected) => return Err(CommitError::in_doubt("the node has stopped")),
             }
-            if let Some(version) = held.filter(|_| held == counts) {
-                return Ok(Acknowledged::Held(version));
+            if let Some(version) = acknowledged.filter(|_| acknowledged == effective) {
+                return Ok(Acknowledged::Pending(version));
             }
         }
     }

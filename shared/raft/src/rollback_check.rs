@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use maniac_log::ReplicaState;
 use maniac_store::{Store, StoreError};
 
-use crate::config::{Config, misconfigured, refused};
-use crate::members;
-use crate::net::Peers;
-use crate::threads::{Threads, wait};
+use crate::config::{Config, cluster_error, misconfigured};
+use crate::membership;
+use crate::runtime::{BackgroundRuntime, wait};
+use crate::transport::Peers;
 
 /// A member that is silent for this long is not waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,25 +20,29 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// `BadNode` if a leader has had entries acknowledged by this node that its log lacks.
 pub fn check_not_rolled_back(store: &Store, config: &Config) -> Result<(), StoreError> {
     let Some(ReplicaState { membership: Some((_, members)), vote: Some(vote), cluster, .. }) =
-        store.log().replica_state()?
+        store.log().replica().state()?
     else {
         return Ok(());
     };
-    let (id, written) = (config.id, store.log().head().written());
-    let peers = Peers { store: store.id(), cluster, sender: id, tls: config.tls()?.map(|tls| tls.client) };
-    let Some(members) = members::decode(&members) else { return Ok(()) };
+    let (id, written) = (config.id, store.last_written());
+    let peers =
+        Peers { store: store.id(), cluster, sender: id, tls: config.tls(&**store.disk())?.map(|tls| tls.client) };
+    let Some(members) = membership::decode(&members) else { return Ok(()) };
     let others: Vec<_> = members
         .nodes()
         .filter(|(other, _)| **other != id)
         .map(|(other, address)| (*other, address.0.clone()))
         .collect();
-    let questions = others.into_iter().map(move |(other, address)| {
+    let requests = others.into_iter().map(move |(other, address)| {
         let peers = peers.clone();
         async move { peers.at(other, &address)?.nodes(TIMEOUT).await }
     });
-    let answers = wait(Threads::begin(1).map_err(refused)?.handle(), join_all(questions))?;
+    let responses = wait(BackgroundRuntime::start(1).map_err(cluster_error)?.handle(), join_all(requests))?;
+    for status in responses.iter().filter_map(|response| response.as_ref().err()) {
+        tracing::debug!(error = status.message(), "rollback check skips an unreachable member");
+    }
     // A later leader may have replaced what this node acknowledged in an earlier term.
-    let own = answers.into_iter().flatten().flatten().filter(|node| node.id == id && node.term >= vote.term.0);
+    let own = responses.into_iter().flatten().flatten().filter(|node| node.id == id && node.term >= vote.term.0);
     match own.filter_map(|node| node.version).find(|version| *version > written.0) {
         None => Ok(()),
         Some(version) => Err(misconfigured(format!(

@@ -1,4 +1,4 @@
-//! The types that Raft works with.
+//! openraft's type configuration.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -14,9 +14,11 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::vote::RaftLeaderId;
 use openraft::{Entry, OptionalSend, RaftTypeConfig};
 
-use crate::members::{self, Address, Members};
+use crate::membership::{self, Address, Members};
 
-/// What an entry holds. Raft's own are entries of the store's log too.
+/// The payload of a Raft entry, which is always an entry of the store's log.
+///
+/// openraft logs payloads, so `Debug` and `Display` must not print page or row bytes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Payload(pub EntryCopy);
 
@@ -32,8 +34,8 @@ impl RaftPayload for Payload {
     type Node = Address;
 
     fn blank() -> Payload {
-        // openraft makes every payload of a blank one.
-        static BLANK: LazyLock<EntryCopy> = LazyLock::new(|| members::entry(EntryKind::Blank, &[]));
+        // openraft starts every payload from a blank one, so build it only once.
+        static BLANK: LazyLock<EntryCopy> = LazyLock::new(|| membership::entry(EntryKind::Blank, &[]));
         Payload(BLANK.clone())
     }
 
@@ -42,21 +44,21 @@ impl RaftPayload for Payload {
     }
 
     fn with_membership(self, members: Members) -> Payload {
-        Payload(members::entry(EntryKind::Membership, &members::encode(&members)))
+        Payload(membership::entry(EntryKind::Membership, &membership::encode(&members)))
     }
 
     fn get_membership(&self) -> Option<Members> {
         let is_one = self.0.header().kind == Some(EntryKind::Membership);
-        is_one.then(|| members::decode(self.0.note()).expect("an entry that says which nodes there are"))
+        is_one.then(|| membership::decode(self.0.note()).expect("membership entries are validated on receipt"))
     }
 }
 
-/// What openraft is told of entries, nodes and terms. `R` runs its tasks: a runtime of threads, or a simulation.
+/// The types that openraft uses. `R` is the async runtime: Tokio, or a simulation.
 ///
-/// A term has one leader, so that an entry is known by its term and version.
-pub struct Types<R>(PhantomData<fn() -> R>);
+/// Each term has at most one leader, so a term and a version identify an entry.
+pub struct TypeConfig<R>(PhantomData<fn() -> R>);
 
-impl<R: AsyncRuntime> RaftTypeConfig for Types<R> {
+impl<R: AsyncRuntime> RaftTypeConfig for TypeConfig<R> {
     type D = EntryCopy;
     type R = Version;
     type NodeId = u64;
@@ -78,43 +80,43 @@ impl<R: AsyncRuntime> RaftTypeConfig for Types<R> {
     type ErrorSource = BoxedErrorSource;
 }
 
-// Derived, these would ask the same of the runtime.
+// Deriving these traits would require them of `R`.
 
-impl<R> fmt::Debug for Types<R> {
+impl<R> fmt::Debug for TypeConfig<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Types")
+        f.write_str("TypeConfig")
     }
 }
 
-impl<R> Clone for Types<R> {
+impl<R> Clone for TypeConfig<R> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<R> Copy for Types<R> {}
+impl<R> Copy for TypeConfig<R> {}
 
-impl<R> Default for Types<R> {
+impl<R> Default for TypeConfig<R> {
     fn default() -> Self {
-        Types(PhantomData)
+        TypeConfig(PhantomData)
     }
 }
 
-impl<R> PartialEq for Types<R> {
+impl<R> PartialEq for TypeConfig<R> {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl<R> Eq for Types<R> {}
+impl<R> Eq for TypeConfig<R> {}
 
-impl<R> PartialOrd for Types<R> {
+impl<R> PartialOrd for TypeConfig<R> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<R> Ord for Types<R> {
+impl<R> Ord for TypeConfig<R> {
     fn cmp(&self, _: &Self) -> Ordering {
         Ordering::Equal
     }

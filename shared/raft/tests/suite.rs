@@ -1,10 +1,10 @@
-//! openraft's own tests of what a log and a state machine must do.
+//! Runs openraft's storage test suite on the log store and the state machine.
 
 use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
-use maniac_raft::{Builder, Checkpointed, LogStore, Machine, Node, Types, WorkerThread};
+use maniac_raft::{LogStore, Node, SnapshotBuilder, SnapshotData, StateMachine, TypeConfig, WorkerThread};
 use maniac_store::{OpenOptions, Store};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
@@ -14,16 +14,17 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf,
 use openraft::{OptionalSend, StorageError};
 use openraft_rt_tokio::TokioRuntime;
 
-type Config = Types<TokioRuntime>;
+type Config = TypeConfig<TokioRuntime>;
 
-/// The suite applies entries that are in no log. This machine shows what is in its own, so that is where they go first.
-struct Fed {
+/// The suite applies entries that it never appended. The state machine only publishes entries of
+/// its own log, so this wrapper appends them first.
+struct AppendingMachine {
     log: LogStore<TokioRuntime>,
-    machine: Machine<TokioRuntime>,
+    machine: StateMachine<TokioRuntime>,
 }
 
-impl Fed {
-    /// Appends an entry, and blank ones in front of it where the suite leaves some out.
+impl AppendingMachine {
+    /// Appends an entry, and fills any gap before it with blank entries.
     async fn feed(&mut self, entry: EntryOf<Config>) -> io::Result<()> {
         let last = self.log.get_log_state().await?.last_log_id;
         let id = entry.log_id();
@@ -36,9 +37,9 @@ impl Fed {
     }
 }
 
-impl RaftStateMachine<Config> for Fed {
-    type SnapshotData = Checkpointed;
-    type SnapshotBuilder = Builder<TokioRuntime>;
+impl RaftStateMachine<Config> for AppendingMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder<TokioRuntime>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Config>>, StoredMembershipOf<Config>)> {
         self.machine.applied_state().await
@@ -61,11 +62,11 @@ impl RaftStateMachine<Config> for Fed {
         self.machine.get_snapshot_builder().await
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Config>, data: Checkpointed) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Config>, data: SnapshotData) -> io::Result<()> {
         self.machine.install_snapshot(meta, data).await
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Config, Checkpointed>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Config, SnapshotData>>> {
         self.machine.get_current_snapshot().await
     }
 }
@@ -77,11 +78,14 @@ fn node(path: &std::path::Path) -> Arc<Node> {
     Node::open(store, Arc::new(WorkerThread::new().unwrap())).unwrap()
 }
 
-impl StoreBuilder<Config, LogStore<TokioRuntime>, Fed, tempfile::TempDir> for InDirectories {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore<TokioRuntime>, Fed), StorageError<Config>> {
+impl StoreBuilder<Config, LogStore<TokioRuntime>, AppendingMachine, tempfile::TempDir> for InDirectories {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore<TokioRuntime>, AppendingMachine), StorageError<Config>> {
         let dir = tempfile::tempdir().unwrap();
         let (one, other) = (node(&dir.path().join("log")), node(&dir.path().join("machine")));
-        let machine = Fed { log: LogStore::new(other.clone()).unwrap(), machine: Machine::new(other) };
+        let machine =
+            AppendingMachine { log: LogStore::new(other.clone()).unwrap(), machine: StateMachine::new(other) };
         Ok((dir, LogStore::new(one).unwrap(), machine))
     }
 }

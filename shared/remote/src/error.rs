@@ -1,4 +1,4 @@
-//! What can go wrong between a store and its bucket. No message has anything secret in it.
+//! The crate's error type. Its messages never contain credentials.
 
 use std::path::Path;
 
@@ -6,73 +6,89 @@ use maniac_base::{Kind, Version};
 use maniac_log::LogError;
 use maniac_store::StoreError;
 
+/// An error in uploading to a bucket or reading from it.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum RemoteError {
+    /// The local store or its disk failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The URL is invalid, or its server lacks a required feature.
     #[error("\"{url}\" cannot hold a store: {reason}")]
     BadUrl { url: String, reason: String },
+    /// An option or an argument is invalid.
     #[error("options of {url}: {reason}")]
     BadOptions { url: String, reason: String },
-    /// The storage refused, or did not answer.
+    /// The server rejected a request, or did not answer.
     #[error("{url}: {action} failed: {reason}")]
     Storage { url: String, action: String, reason: String, kind: Kind },
+    /// The bucket has no root under the prefix.
     #[error("{url} has no store: check the bucket and the prefix")]
     Empty { url: String },
+    /// The prefix belongs to a different store.
     #[error("{url} has another store already: choose another prefix")]
     AnotherStore { url: String },
+    /// The bucket has commits that the store lacks or cannot compare.
     #[error(
-        "{url} has versions up to {there}, and this store went another way after a version before that, or keeps too \
-         little of its past to tell: another copy of it has written there. Choose another prefix, or restore that copy with maniac_restore"
+        "{url} has versions up to {remote_version}, and this store has diverged from them or lacks the \
+         history to check. Choose another prefix, or restore from this one with maniac_restore"
     )]
-    Diverged { url: String, there: Version },
-    /// Somebody else writes there now.
+    Diverged { url: String, remote_version: Version },
+    /// Another copy of the store has become the bucket's writer.
     #[error(
-        "another copy of this store has taken over {url} (at version {there}), and nothing more is uploaded from here; \
-         maniac_remote('{url}') takes it back if that copy has nothing that this one lacks"
+        "another copy of this store has taken over {url} (at version {remote_version}), so uploads from this copy have stopped; \
+         maniac_remote('{url}') takes it back if this copy has all of the bucket's commits"
     )]
-    Fenced { url: String, there: Version },
-    /// Another process of this store has written there.
+    Fenced { url: String, remote_version: Version },
+    /// The root or the store changed during an upload. A retry may succeed.
     #[error("another process uploads to {url} at the same time")]
-    Outrun { url: String },
-    #[error("{url}/{object} is damaged: {reason}")]
-    Damaged { url: String, object: String, reason: String },
-    #[error("{cause}. Version {whole} is the newest that is whole there: restore that one")]
-    Incomplete { cause: Box<RemoteError>, whole: Version },
+    ConcurrentUpload { url: String },
+    /// An object is missing or corrupt.
+    #[error("{url}/{object} is corrupt: {reason}")]
+    Corrupt { url: String, object: String, reason: String },
+    /// Objects are lost, but an older version can still be restored.
+    #[error("{cause}. Version {newest_intact} is the newest restorable version: restore that one")]
+    Incomplete { cause: Box<RemoteError>, newest_intact: Version },
+    /// The bucket needs a newer build.
     #[error("{url} was written by a newer Maniac (format {found}): this one reads formats up to {supported}")]
     NewerFormat { url: String, found: u32, supported: u32 },
-    #[error("{url} has nothing at {asked}: it reaches from version {oldest} to version {newest}")]
-    NotThere { url: String, asked: String, oldest: Version, newest: Version },
-    /// What `SHIPPED` says.
+    /// The bucket does not cover the requested version or time.
+    #[error("{url} has nothing at {asked}: its history spans from version {oldest} to version {newest}")]
+    OutOfRange { url: String, asked: String, oldest: Version, newest: Version },
+    /// Uploads cannot proceed. The reason may have been recorded by another process.
     #[error("{reason}")]
     Refused { reason: String },
-    #[error("{url} has versions up to {there}, but not version {wanted}: {reason}")]
-    NotUploaded { url: String, there: Version, wanted: Version, reason: String },
+    /// A version did not reach the bucket in time. It may still be uploaded later.
+    #[error("{url} has versions up to {remote_version}, but not version {wanted}: {reason}")]
+    NotUploaded { url: String, remote_version: Version, wanted: Version, reason: String },
+    /// The caller cancelled the operation.
     #[error("{what} was interrupted")]
     Interrupted { what: &'static str },
-    #[error("{path} is not copied anywhere: SELECT maniac_remote('s3://bucket/prefix') says where to")]
+    /// The store has no bucket.
+    #[error("{path} has no bucket: set one with SELECT maniac_remote('s3://bucket/prefix')")]
     NoRemote { path: String },
 }
 
 impl RemoteError {
-    /// Whether it says that an object is missing or damaged.
+    /// Returns true if the error reports the named object as missing or corrupt.
     pub(crate) fn is_loss_of(&self, name: &str) -> bool {
         match self {
-            RemoteError::Damaged { object, .. } => object == name,
+            RemoteError::Corrupt { object, .. } => object == name,
             RemoteError::Storage { action, kind: Kind::NotFound | Kind::Corrupt, .. } => action.ends_with(name),
             _ => false,
         }
     }
 
+    /// Returns the category of the error, from which the hosts derive their error codes.
     pub fn kind(&self) -> Kind {
         match self {
             RemoteError::Store(error) => error.kind(),
             RemoteError::Storage { kind, .. } => *kind,
-            RemoteError::Empty { .. } | RemoteError::NotThere { .. } => Kind::NotFound,
-            RemoteError::Damaged { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
+            RemoteError::Empty { .. } | RemoteError::OutOfRange { .. } => Kind::NotFound,
+            RemoteError::Corrupt { .. } | RemoteError::Incomplete { .. } => Kind::Corrupt,
             RemoteError::NewerFormat { .. } => Kind::NewerFormat,
             RemoteError::Interrupted { .. } => Kind::Interrupted,
-            RemoteError::Outrun { .. } | RemoteError::NotUploaded { .. } => Kind::Busy,
+            RemoteError::ConcurrentUpload { .. } | RemoteError::NotUploaded { .. } => Kind::Busy,
             RemoteError::BadUrl { .. }
             | RemoteError::BadOptions { .. }
             | RemoteError::AnotherStore { .. }
@@ -90,26 +106,26 @@ impl From<LogError> for RemoteError {
     }
 }
 
-/// What the operating system said about a file.
+/// Returns a function that adds the path and the action to an I/O error.
 pub fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> RemoteError + use<> {
     let path = path.to_owned();
     move |source| StoreError::from(LogError::Io { path, action, source }).into()
 }
 
-/// What went wrong with a request, in words without anything secret.
+/// Returns the text of a failed request, without passwords, signatures and tokens.
 pub fn reason(error: &object_store::Error) -> String {
     without_secrets(&error.to_string())
 }
 
 fn without_secrets(text: &str) -> String {
-    // Servers repeat tokens and signed headers in the other elements of their answers.
+    // Only `Code` and `Message` are kept: other elements echo tokens and signed headers.
     let (words, answer) = text.split_at(text.find("<?xml").or(text.find("<Error")).unwrap_or(text.len()));
     let element = |name: &str| Some(answer.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let said = [element("Code"), element("Message")].into_iter().flatten().collect::<Vec<_>>().join(": ");
     let word = |word: &str| match word.split_once("://") {
         Some((scheme, rest)) => {
-            let behind_password = rest.rsplit('@').next().unwrap_or_default();
-            format!("{scheme}://{}", behind_password.split('?').next().unwrap_or_default())
+            let after_password = rest.rsplit('@').next().unwrap_or_default();
+            format!("{scheme}://{}", after_password.split('?').next().unwrap_or_default())
         }
         None => word.split('?').next().unwrap_or_default().to_owned(),
     };
@@ -121,11 +137,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_no_password_signature_or_token() {
+    fn redacts_passwords_signatures_and_tokens() {
         let text = "Error performing PUT http://me:hunter2@host/b/root?sig=hunter2 in 2ms - 400 Bad Request: \
                     <?xml version=\"1.0\"?>\n<Error><Code>ExpiredToken</Code><Message>It has expired.</Message>\
                     <Token-0>hunter2</Token-0></Error>";
-        let told = "Error performing PUT http://host/b/root in 2ms - 400 Bad Request: ExpiredToken: It has expired.";
-        assert_eq!(without_secrets(text), told);
+        let expected =
+            "Error performing PUT http://host/b/root in 2ms - 400 Bad Request: ExpiredToken: It has expired.";
+        assert_eq!(without_secrets(text), expected);
     }
 }

@@ -1,43 +1,32 @@
-//! Copies of a store in object storage: how they get there, and back.
+//! Continuous backup of a store to object storage, restores from there, and read replicas.
 //!
 //! ```text
-//!   log, checkpoints ──upload──> Bucket: root ──> index ──> pieces of the log, manifests, packs ──restore──> a directory
+//!   store ──upload──> bucket ──restore──> new store or read replica (pages cached on demand)
+//!                       └ root ──> index ──> log pieces, manifests, packs
 //! ```
 //!
-//! What is in a bucket is what is in the store's files, byte for byte, so that an encrypted store is encrypted there, too. Only
-//! the root is ever changed.
+//! The objects are byte-for-byte copies of the store's files, so an encrypted store stays
+//! encrypted. Only the root is ever modified. Store files are accessed through
+//! [`maniac_disk::Disk`], which lets tests simulate crashes.
 
-mod background;
-mod bring;
-mod bucket;
-mod checkpoint;
-mod credentials;
+#![warn(missing_docs)]
+
+mod cache;
+mod client;
 mod error;
-mod fetch;
-mod fields;
-mod garbage;
-mod index;
-mod known;
-mod local_file;
-mod partial;
-mod place;
-mod probe;
-mod rebase;
-mod replica;
+mod files;
+mod format;
+mod lock;
 mod restore;
-mod root;
-mod runtime;
-mod salvage;
-mod transport;
-mod turn;
+#[cfg(test)]
+mod simulation_tests;
 mod upload;
-mod verify;
 
-pub use background::{adopt, collect_garbage, connect, disconnect, finish, tend, verify, wait};
+pub use cache::{Progress, fetch_rest, open_options, set_interrupt_check};
+pub use client::location::asks_for_integrity_check;
 pub use error::RemoteError;
-pub use garbage::BucketGarbage;
-pub use partial::{Progress, bring_here, fetch_rest};
-pub use place::asks_for_integrity_check;
-pub use replica::{is_url, replica, replica_failure};
-pub use restore::restore;
-pub use verify::Verification;
+pub use restore::replica::{is_url, replica, replica_failure};
+pub use restore::staging::restore;
+pub use upload::background::{adopt, collect_garbage, connect, disconnect, finish, resume, verify, wait};
+pub use upload::garbage::BucketGarbage;
+pub use upload::verify::Verification;

@@ -1,8 +1,7 @@
-//! Rows of one page side by side, to be gone through column by column.
+//! Column-wise access to the rows of one page.
 //!
 //! ```text
-//! page ── cells ── RowBlock: a rowid and the places of the fields for each row
-//!                      └── BlockRows (with the page's bytes) ── a column: rowids, fields, or the same for every row
+//! page ── cells ── RowBlock (rowids, field offsets) ── BlockRows ── BlockColumn
 //! ```
 
 use std::ops::Range;
@@ -12,49 +11,54 @@ use maniac_base::Value;
 use crate::rows::borrow;
 use crate::{Encoding, FieldReader, FieldSource, RowLayout, Serial};
 
-/// The type of a field that a record ends before. In a record it would be a text longer than any.
+/// Marks a field that is missing from a short record. No valid record has this serial type.
 const ABSENT: Serial = Serial(u64::MAX);
 
 #[derive(Clone, Copy, Debug)]
 struct Field {
     serial: Serial,
-    /// Where it lies in the bytes that the block is of.
+    /// The field's byte range in the block's buffer.
     start: u32,
     end: u32,
 }
 
-/// Where the rows of a page and their fields lie. Kept and filled again for each page, so that reading a table allocates
-/// nothing.
+/// The rowids and field offsets of the rows in one buffer, usually a page. A scan reuses one block
+/// to avoid allocation.
 #[derive(Debug, Default)]
 pub struct RowBlock {
     /// How many leading fields of each record are kept.
     width: usize,
     rowids: Vec<i64>,
-    /// `width` for each row.
+    /// `width` fields per row, in row-major order.
     fields: Vec<Field>,
 }
 
 impl RowBlock {
-    /// A block of no rows, which keeps the first `width` fields of each.
+    /// Creates an empty block that keeps the first `width` fields of each row.
     pub fn new(width: usize) -> RowBlock {
         RowBlock { width, ..RowBlock::default() }
     }
 
+    /// Removes all rows and keeps the allocation.
     pub fn clear(&mut self) {
         self.rowids.clear();
         self.fields.clear();
     }
 
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rowids.len()
     }
 
+    /// Returns true if the block has no rows.
     pub fn is_empty(&self) -> bool {
         self.rowids.is_empty()
     }
 
-    /// Adds the row whose record is the part `record` of `bytes`; all rows of a block are of the same bytes. Where the
-    /// record is malformed, the row is not added.
+    /// Adds the row whose record is `bytes[record]`. All rows of a block must use the same `bytes`.
+    ///
+    /// # Errors
+    /// Returns the reason if the record is malformed. The row is not added.
     #[inline(always)]
     pub fn push(&mut self, rowid: i64, bytes: &[u8], record: Range<usize>) -> Result<(), &'static str> {
         if self.width > 0 {
@@ -79,13 +83,14 @@ impl RowBlock {
         Ok(())
     }
 
-    /// The rows, read with `layout` from the bytes that they were pushed with.
+    /// Returns a view of the rows. `bytes` must be the buffer that was passed to
+    /// [`RowBlock::push`].
     pub fn rows<'b>(&'b self, layout: &'b RowLayout, bytes: &'b [u8]) -> BlockRows<'b> {
         BlockRows { block: self, layout, bytes }
     }
 }
 
-/// The rows of a block, as long as its page is at hand.
+/// The rows of a block, together with their buffer and layout.
 #[derive(Clone, Copy, Debug)]
 pub struct BlockRows<'b> {
     block: &'b RowBlock,
@@ -96,9 +101,11 @@ pub struct BlockRows<'b> {
 /// One column of a block.
 #[derive(Clone, Copy, Debug)]
 pub enum BlockColumn<'b> {
+    /// The rowid of each row.
     Rowids(&'b [i64]),
+    /// A field of each row's record.
     Fields(BlockFields<'b>),
-    /// The same for every row.
+    /// A value that is the same for every row.
     Constant(&'b Value<'static>),
 }
 
@@ -108,22 +115,25 @@ pub struct BlockFields<'b> {
     fields: &'b [Field],
     width: usize,
     bytes: &'b [u8],
+    /// The encoding of text fields.
     pub encoding: Encoding,
-    /// Whether integers stand for reals.
+    /// The column has REAL affinity, so stored integers are read as reals.
     pub real: bool,
     default: &'b Value<'static>,
 }
 
 impl<'b> BlockRows<'b> {
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.block.len()
     }
 
+    /// Returns true if there are no rows.
     pub fn is_empty(&self) -> bool {
         self.block.is_empty()
     }
 
-    /// The `i`-th column of the layout.
+    /// Returns column `i` of the layout.
     #[inline]
     pub fn column(&self, i: usize) -> BlockColumn<'b> {
         match &self.layout.sources[i] {
@@ -140,13 +150,14 @@ impl<'b> BlockRows<'b> {
         }
     }
 
-    /// The value of a row in the `i`-th column.
+    /// Returns a row's value in column `i`.
     pub fn value(&self, row: usize, i: usize) -> Value<'b> {
         self.column(i).value(row)
     }
 }
 
 impl<'b> BlockColumn<'b> {
+    /// Returns a row's value.
     #[inline]
     pub fn value(&self, row: usize) -> Value<'b> {
         match self {
@@ -158,20 +169,21 @@ impl<'b> BlockColumn<'b> {
 }
 
 impl<'b> BlockFields<'b> {
-    /// The type and bytes of the field in a row; nothing where the row was written before the column was added.
+    /// Returns a field's serial type and bytes, or `None` if the row predates the column.
     #[inline(always)]
     pub fn get(&self, row: usize) -> Option<(Serial, &'b [u8])> {
         let field = &self.fields[row * self.width];
         (field.serial != ABSENT).then(|| (field.serial, &self.bytes[field.start as usize..field.end as usize]))
     }
 
-    /// The integer in a row, if the field is one.
+    /// Returns a row's value if it is stored as an integer.
     #[inline(always)]
     pub fn integer(&self, row: usize) -> Option<i64> {
         let field = &self.fields[row * self.width];
         match field.serial.0 {
             1..=6 if field.end >= 8 => {
-                // The eight bytes up to its end, and what is before it shifted out: any length at once.
+                // Load the eight bytes that end with the field, then shift out the excess. This
+                // handles every width without a loop.
                 let end = field.end as usize;
                 let other_bits = 64 - 8 * (field.end - field.start);
                 let bytes = self.bytes.get(end - 8..end)?.try_into().ok()?;
@@ -181,6 +193,7 @@ impl<'b> BlockFields<'b> {
         }
     }
 
+    /// Returns a row's value, or the default if the row predates the column.
     pub fn value(&self, row: usize) -> Value<'b> {
         match self.get(row) {
             Some((serial, bytes)) => serial.value(bytes, self.encoding, self.real),
@@ -193,7 +206,8 @@ impl<'b> BlockFields<'b> {
 mod tests {
     use super::*;
 
-    /// In front of the other bytes of a page, and where there are less than eight before its end.
+    /// Covers fields that end within the first eight bytes of the buffer, and fields that end
+    /// later.
     #[test]
     fn integers_of_any_length() {
         let layout = RowLayout {
@@ -217,7 +231,7 @@ mod tests {
                 let mut block = RowBlock::new(1);
                 block.push(1, &page, before..page.len()).unwrap();
                 let BlockColumn::Fields(fields) = block.rows(&layout, &page).column(0) else { panic!("a field") };
-                assert_eq!(fields.integer(0), Serial(serial.into()).integer(bytes), "{serial} behind {before}");
+                assert_eq!(fields.integer(0), Serial(serial.into()).integer(bytes), "{serial} at offset {before}");
             }
         }
     }

@@ -1,19 +1,21 @@
-//! A cell: one row of a table, or one entry of an index.
+//! B-tree cells.
 
 use maniac_base::PageNo;
 
+/// One row of a table, or one entry of an index.
 #[derive(Clone, Copy, Debug)]
 pub struct Cell<'p> {
+    /// The page that contains the cell.
     pub page: PageNo,
-    /// Where the cell starts in its page, for messages.
+    /// The cell's byte offset in the page, for error messages.
     pub offset: usize,
-    /// 0 in index b-trees.
+    /// The rowid, or 0 in an index b-tree.
     pub rowid: i64,
-    /// Bytes of the whole payload.
+    /// The size of the whole payload in bytes.
     pub len: usize,
-    /// The payload's first bytes, all of them unless `overflow` is set.
+    /// The part of the payload stored on this page: all of it, unless `overflow` is set.
     pub local: &'p [u8],
-    /// Where in the page they start.
+    /// The byte offset of `local` in the page.
     pub local_at: usize,
     /// The first page of the overflow chain.
     pub overflow: Option<PageNo>,

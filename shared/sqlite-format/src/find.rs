@@ -1,5 +1,4 @@
-//! Finds one row of a table by its key, whatever that is: a page per level of a tree, or of two where the key has an index of its
-//! own.
+//! Looks up a row by primary key, using the key's index if it has one.
 
 use std::cmp::Ordering;
 
@@ -10,9 +9,13 @@ use crate::text::utf8_to_utf16;
 use crate::{Affinity, Database, Encoding, FormatError, KeyOrder, RecordFields, Schema, Table, TreePage, full_payload};
 
 impl<'s> Database<'s> {
-    /// The page that holds the row with the key, and the row's cell in it; nothing if there is no such row. The key has a value for
-    /// each of the table's `key_columns`, or the rowid where it has none, and compares as SQLite compares them. Not for a
-    /// key with a collation of the application's own.
+    /// Returns the page and cell index of the row with the given key, if it exists.
+    ///
+    /// `key` has one value for each of [`Table::key_columns`], or the rowid if no key is declared.
+    /// Values compare as in SQLite. Application-defined collations are not supported.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed. Also fails if the key's index is missing.
     pub fn seek_row(
         &self,
         schema: &Schema,
@@ -28,7 +31,7 @@ impl<'s> Database<'s> {
         let header = self.header();
         let columns = table.key_columns();
         let stored = |column: usize| {
-            let given = columns.iter().position(|known| *known == column).and_then(|place| key.get(place));
+            let given = columns.iter().position(|known| *known == column).and_then(|position| key.get(position));
             // A comparison does not round an integer to a REAL.
             let affinity = Some(table.columns[column].affinity).filter(|own| *own != Affinity::Real);
             match affinity.unwrap_or(Affinity::Numeric).apply(given.cloned().unwrap_or_default()) {
@@ -45,9 +48,9 @@ impl<'s> Database<'s> {
         }
         let no_index = || FormatError::Schema { table: table.name.clone(), reason: "its key has no index".into() };
         let index = schema.key_index(table).ok_or_else(no_index)?;
-        let Some((page, place)) = self.seek_entry(index, &order, &key)? else { return Ok(None) };
+        let Some((page, position)) = self.seek_entry(index, &order, &key)? else { return Ok(None) };
         // An entry ends with the rowid.
-        let cell = page.cell(place)?;
+        let cell = page.cell(position)?;
         let payload = full_payload(self, &cell)?;
         let mut fields = RecordFields::default();
         let malformed = |what| FormatError::malformed(cell.page, cell.offset, what);
@@ -57,7 +60,7 @@ impl<'s> Database<'s> {
         self.seek(table.root, rowid.ok_or_else(|| malformed("an entry of an index has no rowid"))?)
     }
 
-    /// The page of the index b-tree below `root` that has the entry which begins with the key, and its cell.
+    /// Returns the page and cell index of the index entry that starts with `key`.
     fn seek_entry(
         &self,
         root: PageNo,
@@ -65,8 +68,8 @@ impl<'s> Database<'s> {
         key: &[Value<'_>],
     ) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
         let mut fields = RecordFields::default();
-        let mut compare = |page: &TreePage<'_>, place| -> Result<Ordering, FormatError> {
-            let cell = page.cell(place)?;
+        let mut compare = |page: &TreePage<'_>, position| -> Result<Ordering, FormatError> {
+            let cell = page.cell(position)?;
             let payload = full_payload(self, &cell)?;
             let parsed = fields.parse_first(&payload, key.len());
             parsed.map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
@@ -77,15 +80,15 @@ impl<'s> Database<'s> {
             if page.kind().is_table() {
                 return Err(FormatError::malformed(page.no(), 0, "not a page of an index's b-tree"));
             }
-            let place = partition(page.cell_count(), |i| Ok(compare(&page, i)? == Ordering::Greater))?;
-            if place < page.cell_count() && compare(&page, place)? == Ordering::Equal {
-                return Ok(Some((page, place)));
+            let position = partition(page.cell_count(), |i| Ok(compare(&page, i)? == Ordering::Greater))?;
+            if position < page.cell_count() && compare(&page, position)? == Ordering::Equal {
+                return Ok(Some((page, position)));
             }
             if page.kind().is_leaf() {
                 return Ok(None);
             }
-            page = self.tree_page(page.child(place)?, page.no(), 0)?;
+            page = self.tree_page(page.child(position)?, page.no(), 0)?;
         }
-        Err(FormatError::malformed(root, 0, "the b-tree refers back to itself"))
+        Err(FormatError::malformed(root, 0, "the b-tree contains a cycle"))
     }
 }

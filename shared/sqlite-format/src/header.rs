@@ -26,34 +26,45 @@ const OFFSET_SCHEMA_FORMAT: usize = 44;
 const OFFSET_LARGEST_ROOT: usize = 52;
 const OFFSET_ENCODING: usize = 56;
 
-/// SQLite needs this much of a page for its own use.
+/// The smallest usable page size that SQLite allows, in bytes.
 const MIN_USABLE: usize = 480;
 
+/// The text encoding of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Encoding {
+    /// UTF-8.
     #[default]
     Utf8,
+    /// UTF-16, little-endian.
     Utf16Le,
+    /// UTF-16, big-endian.
     Utf16Be,
 }
 
-/// What the header says about the shape of the pages.
+/// The header fields that are needed to interpret pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
+    /// The page size in bytes.
     pub page_size: usize,
     /// `page_size` less the reserved bytes.
     pub usable: usize,
+    /// The encoding of all text.
     pub encoding: Encoding,
+    /// The database uses full or incremental auto-vacuum, and so has pointer maps.
     pub auto_vacuum: bool,
     /// Page number of the first freelist trunk, 0 without one.
     pub freelist_trunk: u32,
+    /// The total number of freelist pages.
     pub freelist_count: u32,
-    /// Whether indexes are in the order that DESC asks for.
+    /// Indexes honour DESC, as they do from schema format 4 on.
     pub descends: bool,
 }
 
 impl Header {
-    /// Reads the header from the bytes of page 1.
+    /// Parses the header from the bytes of page 1.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if the header is invalid.
     pub fn read(page: &[u8]) -> Result<Header, FormatError> {
         let malformed = |offset, what| FormatError::malformed(PageNo(1), offset, what);
         if page.len() < HEADER_LEN {
@@ -76,7 +87,7 @@ impl Header {
         let word =
             |offset: usize| u32::from_be_bytes([page[offset], page[offset + 1], page[offset + 2], page[offset + 3]]);
         let encoding = match word(OFFSET_ENCODING) {
-            // 0 is what a database without any table holds.
+            // A database without tables has 0 here.
             0 | 1 => Encoding::Utf8,
             2 => Encoding::Utf16Le,
             3 => Encoding::Utf16Be,

@@ -1,14 +1,16 @@
 //! Reads a SQLite database from its pages, without SQLite.
 //!
 //! ```text
-//! PageSource ── Database (header, geometry) ── TreeWalk (pages in key order) ── Cell ── payload (+ overflow chain)
-//!                    │                                                                   │
-//!                    └── Schema (tables, columns, keys) ── RowLayout ───────────────── values
+//! PageSource ── Database ── TreeWalk (key order) ── Cell ── payload (+ overflow chain)
+//!                  │                                           │
+//!                  └── Schema (tables, keys) ── RowLayout ── values
 //! ```
 //!
-//! Nothing here trusts a byte: a malformed page is an error that names the page and the offset in it, never a panic, an
-//! endless loop or an allocation that the database's own size doesn't justify. The formats are those of SQLite's
-//! fileformat2.html.
+//! All input is untrusted. A malformed page causes an error that names the page and the offset,
+//! never a panic, an endless loop or an allocation out of proportion to the database. The formats
+//! are specified in SQLite's fileformat2.html.
+
+#![warn(missing_docs)]
 
 mod block;
 mod cell;
@@ -39,9 +41,9 @@ pub use ptrmap::PtrmapKind;
 pub use record::{FieldReader, RecordFields, Serial};
 pub use rows::{FieldSource, Row, RowLayout, Rows};
 pub use schema::{
-    Affinity, Changed, Collation, Column, ColumnText, Generated, KeyForm, KeyPart, ModuleArgument, ModuleCall, Schema,
-    SchemaChanges, SchemaRow, Selection, Table, TableKind, TableText, UnsoundRow, has_keyword, merged_statement,
-    same_statement,
+    Affinity, Changed, Collation, Column, ColumnText, Generated, InvalidSchemaRow, KeyForm, KeyPart, ModuleArgument,
+    ModuleCall, Schema, SchemaChanges, SchemaRow, Selection, Table, TableKind, TableText, has_keyword,
+    merged_statement, quote_identifier, same_statement,
 };
 pub use text::utf16_to_utf8;
 pub use walk::{TreeWalk, tree_pages};

@@ -1,8 +1,7 @@
-//! The order of rows in a WITHOUT ROWID table and in the index of a declared key, by which two snapshots are walked side by side
-//! and rows are found.
+//! The sort order of WITHOUT ROWID tables and primary key indexes.
 //!
-//! To those who walk, the order only decides how soon equal rows meet. Rows that don't meet, because a table uses a collation of
-//! the application's own, are paired by their key later: slower, with the same result.
+//! Application-defined collations are treated as BINARY. A diff of two snapshots is still correct
+//! then, only slower, because rows that its merge misses are paired by key afterwards.
 
 use std::cmp::Ordering;
 
@@ -10,7 +9,7 @@ use maniac_base::Value;
 
 use crate::{Collation, Encoding, RecordFields, Table, utf16_to_utf8};
 
-/// How the declared key of a table compares: its fields come first in the record.
+/// Compares records whose leading fields are a table's declared key.
 #[derive(Clone, Debug)]
 pub struct KeyOrder {
     parts: Vec<(Collation, bool)>,
@@ -18,7 +17,7 @@ pub struct KeyOrder {
 }
 
 impl KeyOrder {
-    /// `descends`: the file's indexes follow DESC, which those of old SQLite don't.
+    /// Returns the order of a table's key. DESC is ignored unless `descends` is true.
     pub fn new(table: &Table, encoding: Encoding, descends: bool) -> KeyOrder {
         let parts = table.key.iter().map(|part| (part.collation.clone(), part.descending && descends));
         KeyOrder { parts: parts.collect(), encoding }
@@ -29,7 +28,7 @@ impl KeyOrder {
         self.compare_by(|i| (field(a, i), field(b, i)))
     }
 
-    /// Compares a key, with texts as the file stores them, with a record.
+    /// Compares a key with a record. Text in the key must be in the database's encoding.
     pub fn compare_key(&self, key: &[Value<'_>], record: (&[u8], &RecordFields)) -> Ordering {
         self.compare_by(|i| (key.get(i).cloned().unwrap_or_default(), field(record, i)))
     }
@@ -46,7 +45,8 @@ impl KeyOrder {
     }
 }
 
-/// A field of a record. UTF-8 leaves the text as it is stored, which is what BINARY compares.
+/// Returns a field with its text in the stored encoding, which is what BINARY compares. Passing
+/// UTF-8 suppresses the conversion.
 fn field<'p>((payload, fields): (&'p [u8], &RecordFields), i: usize) -> Value<'p> {
     fields.get(i, payload).map_or(Value::Null, |(serial, bytes)| serial.value(bytes, Encoding::Utf8, false))
 }
@@ -72,7 +72,7 @@ fn compare_values(a: &Value<'_>, b: &Value<'_>, collation: &Collation, encoding:
     }
 }
 
-/// Exact, where a conversion to either type would round.
+/// Compares an integer with a real exactly; converting either to the other's type could round.
 fn compare_mixed(integer: i64, real: f64) -> Ordering {
     if real < -9_223_372_036_854_775_808.0 {
         return Ordering::Greater;

@@ -7,7 +7,7 @@
 //! | 8 | 4 | right-most child, interior pages only |
 //! | 8 or 12 | 2 a cell | offsets of the cells, in key order |
 //!
-//! On page 1 the offsets of this table count from byte 100; the offsets of cells always count from byte 0.
+//! On page 1 this header starts at byte 100. Cell offsets always count from the start of the page.
 
 use std::borrow::Cow;
 
@@ -16,25 +16,32 @@ use maniac_base::{PageNo, read_varint};
 use crate::header::HEADER_LEN;
 use crate::{Cell, FormatError};
 
+/// The type of a b-tree page. WITHOUT ROWID tables are stored as index b-trees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageKind {
+    /// Contains index entries and child pointers.
     InteriorIndex,
+    /// Contains rowids and child pointers.
     InteriorTable,
+    /// Contains index entries.
     LeafIndex,
+    /// Contains table rows.
     LeafTable,
 }
 
 impl PageKind {
+    /// Returns true if the page has no children.
     pub fn is_leaf(self) -> bool {
         matches!(self, PageKind::LeafIndex | PageKind::LeafTable)
     }
 
+    /// Returns true if the page belongs to a table b-tree.
     pub fn is_table(self) -> bool {
         matches!(self, PageKind::InteriorTable | PageKind::LeafTable)
     }
 }
 
-/// The bytes of a b-tree page whose header and cell offsets have been checked.
+/// A b-tree page with a validated header. Cells are validated when they are accessed.
 #[derive(Clone, Debug)]
 pub struct TreePage<'s> {
     no: PageNo,
@@ -47,6 +54,10 @@ pub struct TreePage<'s> {
 }
 
 impl<'s> TreePage<'s> {
+    /// Parses the page header. `usable` is the page size without the reserved bytes.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if the page type or the cell count is invalid.
     pub fn parse(no: PageNo, bytes: Cow<'s, [u8]>, usable: usize) -> Result<TreePage<'s>, FormatError> {
         let start = if no.0 == 1 { HEADER_LEN } else { 0 };
         let kind = match bytes[start] {
@@ -64,60 +75,77 @@ impl<'s> TreePage<'s> {
         Ok(TreePage { no, bytes, kind, cells, pointers, usable })
     }
 
+    /// Returns the page number.
     pub fn no(&self) -> PageNo {
         self.no
     }
 
+    /// Returns the page type.
     pub fn kind(&self) -> PageKind {
         self.kind
     }
 
+    /// Returns the number of cells.
     pub fn cell_count(&self) -> usize {
         self.cells
     }
 
-    /// Child pages: one more than cells on an interior page, none on a leaf.
+    /// Returns the number of child pages, which is 0 for a leaf.
     pub fn child_count(&self) -> usize {
         if self.kind.is_leaf() { 0 } else { self.cells + 1 }
     }
 
-    /// The `i`-th child from the left.
+    /// Returns child `i`, counted from the left.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     pub fn child(&self, i: usize) -> Result<PageNo, FormatError> {
         let offset = if i == self.cells { self.pointers - 4 } else { self.cell_offset(i)? };
         let bytes = &self.bytes[offset..offset + 4];
         Ok(PageNo(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])))
     }
 
-    /// The rowid of the `i`-th cell of an interior page of a table: the largest below its child.
+    /// Returns the key of cell `i` of an interior table page: the upper bound of its child's
+    /// rowids.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     pub fn interior_rowid(&self, i: usize) -> Result<i64, FormatError> {
         let offset = self.cell_offset(i)?;
         let (rowid, _) = read_varint(&self.bytes[offset + 4..self.usable])
-            .ok_or_else(|| FormatError::malformed(self.no, offset, "a cell is cut short"))?;
+            .ok_or_else(|| FormatError::malformed(self.no, offset, "a cell is truncated"))?;
         Ok(rowid as i64)
     }
 
-    /// All children from the left.
+    /// Iterates over the children from left to right.
     pub fn children(&self) -> impl Iterator<Item = Result<PageNo, FormatError>> + '_ {
         (0..self.child_count()).map(|i| self.child(i))
     }
 
-    /// Where the cells say they start: two big-endian bytes each, not checked.
+    /// Returns the unvalidated cell pointer array, with two big-endian bytes per cell.
     pub fn cell_offsets(&self) -> &[[u8; 2]] {
         self.bytes[self.pointers..self.pointers + 2 * self.cells].as_chunks().0
     }
 
-    /// Where in the page the `i`-th cell starts.
+    /// Returns the byte offset of cell `i`.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     pub fn cell_offset(&self, i: usize) -> Result<usize, FormatError> {
         let at = self.pointers + 2 * i;
         let offset = usize::from(u16::from_be_bytes([self.bytes[at], self.bytes[at + 1]]));
-        // Four bytes hold the child of an interior cell, and are the smallest cell that SQLite writes.
+        // Four bytes hold the child of an interior cell, and are the smallest cell that SQLite
+        // writes.
         if offset < self.pointers + 2 * self.cells || offset + 4 > self.usable {
             return Err(FormatError::malformed(self.no, at, "a cell lies outside its page"));
         }
         Ok(offset)
     }
 
-    /// The `i`-th cell of a page that holds payloads: any but the interior pages of a table.
+    /// Parses cell `i`. The page must not be an interior table page, whose cells have no payload.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if the cell is invalid or lies outside the page.
     #[inline(always)]
     pub fn cell(&self, i: usize) -> Result<Cell<'_>, FormatError> {
         debug_assert!(i < self.cells && self.kind != PageKind::InteriorTable);
@@ -125,11 +153,11 @@ impl<'s> TreePage<'s> {
         let malformed = |what| FormatError::malformed(self.no, offset, what);
         let mut at = if self.kind == PageKind::InteriorIndex { offset + 4 } else { offset };
         let page = &self.bytes[..self.usable];
-        let (len, n) = read_varint(&page[at..]).ok_or_else(|| malformed("a cell is cut short"))?;
+        let (len, n) = read_varint(&page[at..]).ok_or_else(|| malformed("a cell is truncated"))?;
         at += n;
         let mut rowid = 0;
         if self.kind == PageKind::LeafTable {
-            let (value, n) = read_varint(&page[at..]).ok_or_else(|| malformed("a cell is cut short"))?;
+            let (value, n) = read_varint(&page[at..]).ok_or_else(|| malformed("a cell is truncated"))?;
             rowid = value as i64;
             at += n;
         }
@@ -152,13 +180,13 @@ impl<'s> TreePage<'s> {
         Ok(Cell { page: self.no, offset, rowid, len, local: &page[at..at + local], local_at: at, overflow })
     }
 
-    /// The page as it is stored.
+    /// Returns the raw page.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// How much of a payload of `len` bytes lies in its cell; the rest is in the overflow chain (section 1.6).
+/// Returns how many bytes of a payload are stored in its cell (fileformat2.html, section 1.6).
 fn local_len(len: usize, usable: usize, table: bool) -> usize {
     let max = if table { usable - 35 } else { (usable - 12) * 64 / 255 - 23 };
     if len <= max {

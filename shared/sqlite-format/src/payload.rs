@@ -1,5 +1,5 @@
-//! Payloads that don't fit their cell: each overflow page starts with the number of the next one, 0 on the last, and
-//! the payload fills the rest.
+//! Reads payloads that spill to overflow pages. Each overflow page starts with the number of the
+//! next one, or 0 for the last.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,10 @@ use maniac_base::PageNo;
 
 use crate::{Cell, Database, FormatError};
 
-/// The whole payload of a cell, borrowed where it lies in the cell.
+/// Returns a cell's whole payload. It is borrowed unless the cell has overflow pages.
+///
+/// # Errors
+/// Fails if a page cannot be read or is malformed.
 pub fn full_payload<'p>(db: &Database<'_>, cell: &Cell<'p>) -> Result<Cow<'p, [u8]>, FormatError> {
     if cell.overflow.is_none() {
         return Ok(Cow::Borrowed(cell.local));
@@ -29,7 +32,10 @@ pub(crate) fn append_payload(db: &Database<'_>, cell: &Cell<'_>, out: &mut Vec<u
     })
 }
 
-/// The pages of a cell's overflow chain, in order.
+/// Returns the pages of a cell's overflow chain, in order.
+///
+/// # Errors
+/// Fails if a page cannot be read or is malformed.
 pub fn chain(db: &Database<'_>, cell: &Cell<'_>) -> Result<Vec<PageNo>, FormatError> {
     let mut pages = Vec::new();
     for_each_page(db, cell, |no, _| {
@@ -39,8 +45,8 @@ pub fn chain(db: &Database<'_>, cell: &Cell<'_>) -> Result<Vec<PageNo>, FormatEr
     Ok(pages)
 }
 
-/// Calls `visit` with each page of the chain and the part of it that holds payload. The payload's length says how many
-/// pages there must be, and a chain longer than the database is refused before it is followed: no cycle goes on.
+/// Calls `visit` with the number and content of each overflow page. The payload length bounds the
+/// loop and is checked against the database size, so a cyclic chain terminates.
 fn for_each_page(
     db: &Database<'_>,
     cell: &Cell<'_>,

@@ -1,8 +1,7 @@
-//! Pointer maps: in an auto-vacuum database, pages that say of every other page what it is and who refers to it.
+//! Pointer maps, which record the type and parent of each page in an auto-vacuum database.
 //!
-//! Page 2 is the first of them. Each holds one 5-byte entry (kind, parent page) for each of the pages that follow it, and
-//! the next pointer map comes right after those. The lock page counts as nothing: where a pointer map would fall on it,
-//! it comes one page later.
+//! Page 2 is the first pointer map. Each map has a 5-byte entry for every page up to the next map.
+//! A map that would fall on the lock-byte page is stored one page later.
 
 use maniac_base::PageNo;
 
@@ -10,14 +9,18 @@ use crate::{Database, FormatError};
 
 const ENTRY_LEN: usize = 5;
 
+/// The type of a page according to the pointer map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PtrmapKind {
+    /// The root of a b-tree.
     Root,
+    /// A freelist page.
     Free,
     /// First page of an overflow chain; the parent is the b-tree page with the cell.
     OverflowHead,
     /// Later page of an overflow chain; the parent is the page before.
     OverflowNext,
+    /// A b-tree page other than the root.
     Tree,
 }
 
@@ -28,11 +31,15 @@ impl Database<'_> {
         if PageNo(map) == self.lock_page() { PageNo(map + 1) } else { PageNo(map) }
     }
 
+    /// Returns true if the page is a pointer map.
     pub fn is_ptrmap(&self, no: PageNo) -> bool {
         self.header().auto_vacuum && no.0 >= 2 && self.ptrmap_of(no) == no
     }
 
-    /// What the pointer map says of a page, and the page that refers to it.
+    /// Returns the type and parent of a page in an auto-vacuum database.
+    ///
+    /// # Errors
+    /// Fails if the pointer map cannot be read or has no valid entry for the page.
     pub fn ptrmap_entry(&self, no: PageNo) -> Result<(PtrmapKind, PageNo), FormatError> {
         debug_assert!(self.header().auto_vacuum && !self.is_ptrmap(no));
         if no.0 < 3 || no == self.lock_page() {
@@ -93,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_come_at_their_places() {
+    fn maps_recur_at_fixed_intervals() {
         let source = Large { page_size: 1024, pages: 1000 };
         let db = Database::open(&source).unwrap().unwrap();
         // 1024 / 5 = 204 entries, and the map itself.
@@ -101,7 +108,8 @@ mod tests {
         assert_eq!(maps, [2, 207, 412, 617, 822]);
     }
 
-    /// Where a map would fall on the lock page, it comes one page later and its entries start after itself.
+    /// Where a map would fall on the lock page, it comes one page later and its entries start after
+    /// itself.
     #[test]
     fn the_lock_page_is_stepped_over() {
         for page_size in [512, 1024, 2048, 4096, 8192, 16384, 32768, 65536] {

@@ -1,4 +1,5 @@
-//! The record format: a header of serial types, then the fields' bytes (fileformat2.html, section 2.1).
+//! The record format: a header of serial types, then the fields' bytes (fileformat2.html, section
+//! 2.1).
 
 use std::borrow::Cow;
 
@@ -30,22 +31,24 @@ impl Serial {
         }
     }
 
+    /// Returns true if the field is NULL.
     pub fn is_null(self) -> bool {
         self.0 == 0
     }
 
+    /// Returns true if the field is text.
     pub fn is_text(self) -> bool {
         self.0 >= 13 && self.0 % 2 == 1
     }
 
-    /// The integer of the types that are one.
+    /// Decodes the field if it is an integer.
     #[inline]
     pub fn integer(self, bytes: &[u8]) -> Option<i64> {
         match self.0 {
             8 => Some(0),
             9 => Some(1),
             1..=6 => {
-                // Sign from the first byte, the rest shifted in.
+                // The first byte is sign-extended.
                 let mut value = i64::from(*bytes.first()? as i8);
                 for &byte in &bytes[1..] {
                     value = value << 8 | i64::from(byte);
@@ -56,7 +59,8 @@ impl Serial {
         }
     }
 
-    /// The real of the type that is one. A NaN can only come from a damaged or crafted file; SQLite reads it as NULL.
+    /// Decodes the field if it is a real. NaN, which occurs only in corrupt files, yields `None`
+    /// because SQLite reads it as NULL.
     #[inline]
     pub fn real(self, bytes: &[u8]) -> Option<f64> {
         match (self.0, bytes.try_into()) {
@@ -65,8 +69,8 @@ impl Serial {
         }
     }
 
-    /// The value of a field, with text in UTF-8. A column of REAL affinity may store an integer, which reads as the
-    /// real that it stands for (`real`).
+    /// Decodes the field and converts text to UTF-8. Set `real` for a column of REAL affinity,
+    /// whose whole numbers may be stored as integers.
     #[inline(always)]
     pub fn value(self, bytes: &[u8], encoding: Encoding, real: bool) -> Value<'_> {
         match self.0 {
@@ -95,6 +99,10 @@ pub struct FieldReader<'p> {
 }
 
 impl<'p> FieldReader<'p> {
+    /// Creates a reader at the first field.
+    ///
+    /// # Errors
+    /// Returns the reason if the record is malformed.
     #[inline]
     pub fn new(payload: &'p [u8]) -> Result<FieldReader<'p>, &'static str> {
         let (header_len, at) = read_varint(payload).ok_or("a record is empty")?;
@@ -108,14 +116,14 @@ impl<'p> FieldReader<'p> {
         Ok(FieldReader { payload, header_len, at, start: header_len })
     }
 
-    /// The type of the next field and where it lies in the payload; nothing behind the last.
+    /// Returns the next field's serial type and byte range, or `None` after the last field.
     #[inline(always)]
     pub(crate) fn next_range(&mut self) -> Result<Option<(Serial, usize, usize)>, &'static str> {
         if self.at >= self.header_len {
             return Ok(None);
         }
         let (serial, n) =
-            read_varint(&self.payload[self.at..self.header_len]).ok_or("a record's header is cut short")?;
+            read_varint(&self.payload[self.at..self.header_len]).ok_or("a record's header is truncated")?;
         self.at += n;
         let serial = Serial(serial);
         let len = serial.len().ok_or("a record has a reserved serial type")?;
@@ -125,7 +133,10 @@ impl<'p> FieldReader<'p> {
         Ok(Some((serial, start, self.start)))
     }
 
-    /// The type and bytes of the next field; nothing behind the last.
+    /// Returns the next field's serial type and bytes, or `None` after the last field.
+    ///
+    /// # Errors
+    /// Returns the reason if the record is malformed.
     #[inline(always)]
     pub fn next_field(&mut self) -> Result<Option<(Serial, &'p [u8])>, &'static str> {
         let payload = self.payload;
@@ -133,19 +144,25 @@ impl<'p> FieldReader<'p> {
     }
 }
 
-/// Where the fields of one record lie. Kept and filled again for each row, so that reading a table allocates nothing.
+/// The field offsets of one record. A scan reuses one instance to avoid allocation.
 #[derive(Clone, Debug, Default)]
 pub struct RecordFields {
     fields: Vec<(Serial, u32, u32)>,
 }
 
 impl RecordFields {
-    /// Finds the fields of a record; all of them lie inside `payload` when this succeeds.
+    /// Locates all fields of a record and checks that they lie inside `payload`.
+    ///
+    /// # Errors
+    /// Returns the reason if the record is malformed.
     pub fn parse(&mut self, payload: &[u8]) -> Result<(), &'static str> {
         self.parse_first(payload, usize::MAX)
     }
 
-    /// Finds the first `count` fields of a record, or all where it has fewer.
+    /// Locates at most the first `count` fields of a record.
+    ///
+    /// # Errors
+    /// Returns the reason if the record is malformed.
     #[inline]
     pub fn parse_first(&mut self, payload: &[u8], count: usize) -> Result<(), &'static str> {
         self.fields.clear();
@@ -157,16 +174,17 @@ impl RecordFields {
         Ok(())
     }
 
-    /// Fields in the record; fewer than the table's columns where some were added later.
+    /// Returns the number of parsed fields. A record lacks columns added after it was written.
     pub fn len(&self) -> usize {
         self.fields.len()
     }
 
+    /// Returns true if no field was parsed.
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty()
     }
 
-    /// The type and bytes of a field of the `payload` that was parsed last.
+    /// Returns the serial type and bytes of field `i`. `payload` must be the record parsed last.
     #[inline]
     pub fn get<'p>(&self, i: usize, payload: &'p [u8]) -> Option<(Serial, &'p [u8])> {
         let &(serial, start, end) = self.fields.get(i)?;

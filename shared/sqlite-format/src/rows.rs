@@ -1,4 +1,4 @@
-//! The rows of a table, in key order, as values.
+//! Scans the rows of a table in b-tree order.
 
 use std::borrow::Cow;
 
@@ -12,27 +12,36 @@ use crate::{Affinity, Cell, Database, Encoding, FormatError, RecordFields, Selec
 pub enum FieldSource {
     /// The row's key in its b-tree.
     Rowid,
-    /// A field of the record; `default` is for rows that were written before the column was added.
-    Field { index: usize, real: bool, default: Value<'static> },
-    /// The same for every row.
+    /// A field of the record.
+    Field {
+        /// The field's position in the record.
+        index: usize,
+        /// The column has REAL affinity, so stored integers are read as reals.
+        real: bool,
+        /// The value for rows that were written before the column was added.
+        default: Value<'static>,
+    },
+    /// A value that is the same for every row.
     Constant(Value<'static>),
 }
 
-/// How to read a table's records.
+/// Maps a table's columns to the fields of its records.
 #[derive(Clone, Debug)]
 pub struct RowLayout {
+    /// The encoding of stored text.
     pub encoding: Encoding,
-    /// One for each column that is read.
+    /// The source of each selected column.
     pub sources: Vec<FieldSource>,
 }
 
 impl RowLayout {
+    /// Returns the layout of a table's selected columns.
     pub fn new(table: &Table, encoding: Encoding, selection: Selection) -> RowLayout {
         let sources = table.selected_columns(selection).map(|(i, _)| RowLayout::source(table, i));
         RowLayout { encoding, sources: sources.collect() }
     }
 
-    /// Where the value of a table's column comes from. A virtual column has none in the file.
+    /// Returns the source of a column. A virtual generated column is not stored and reads as NULL.
     pub fn source(table: &Table, column: usize) -> FieldSource {
         if table.rowid_alias == Some(column) {
             return FieldSource::Rowid;
@@ -47,12 +56,12 @@ impl RowLayout {
         }
     }
 
-    /// The row whose record was parsed into `fields`.
+    /// Returns the row whose record was parsed into `fields`.
     pub fn row<'r>(&'r self, rowid: i64, payload: &'r [u8], fields: &'r RecordFields) -> Row<'r> {
         Row { rowid, layout: self, fields, payload }
     }
 
-    /// The value of the `i`-th column of a row whose record was parsed into `fields`.
+    /// Returns column `i` of the row whose record was parsed into `fields`.
     #[inline(always)]
     pub fn value<'p>(&'p self, i: usize, rowid: i64, payload: &'p [u8], fields: &RecordFields) -> Value<'p> {
         match &self.sources[i] {
@@ -84,8 +93,9 @@ pub struct Rows<'s> {
     spilled: Vec<u8>,
 }
 
-/// One row, as long as its page is at hand.
+/// A row that borrows its record.
 pub struct Row<'r> {
+    /// The rowid, or 0 in a WITHOUT ROWID table.
     pub rowid: i64,
     layout: &'r RowLayout,
     fields: &'r RecordFields,
@@ -93,32 +103,41 @@ pub struct Row<'r> {
 }
 
 impl<'r> Row<'r> {
-    /// Columns of the selection.
+    /// Returns the number of selected columns.
     pub fn len(&self) -> usize {
         self.layout.sources.len()
     }
 
+    /// Returns true if no column is selected.
     pub fn is_empty(&self) -> bool {
         self.layout.sources.is_empty()
     }
 
+    /// Returns the value of selected column `i`.
     #[inline(always)]
     pub fn value(&self, i: usize) -> Value<'r> {
         self.layout.value(i, self.rowid, self.payload, self.fields)
     }
 
+    /// Iterates over the values of the selected columns.
     pub fn values(&self) -> impl Iterator<Item = Value<'r>> + '_ {
         (0..self.len()).map(|i| self.value(i))
     }
 }
 
 impl<'s> Rows<'s> {
-    /// All rows of a table. A virtual table has none of its own.
+    /// Starts a scan of a table. A virtual table yields no rows.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     pub fn new(db: &Database<'s>, table: &Table, selection: Selection) -> Result<Rows<'s>, FormatError> {
         Rows::below(db, table, table.root, selection)
     }
 
-    /// The rows below one page of a table's b-tree, as [`Database::subtrees`] gives them.
+    /// Starts a scan of one of the subtrees that [`Database::subtrees`] returns.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     pub fn below(
         db: &Database<'s>,
         table: &Table,
@@ -130,6 +149,10 @@ impl<'s> Rows<'s> {
         Ok(Rows { db: *db, walk, layout, fields: RecordFields::default(), spilled: Vec::new() })
     }
 
+    /// Returns the next row, or `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     #[allow(clippy::should_implement_trait, reason = "the row borrows from the iterator")]
     pub fn next(&mut self) -> Result<Option<Row<'_>>, FormatError> {
         let Some(walk) = &mut self.walk else { return Ok(None) };

@@ -1,36 +1,41 @@
-//! Finds one row of a table by its rowid: a page per level of the tree.
+//! Looks up a row by rowid, reading one page per b-tree level.
 
 use maniac_base::PageNo;
 
 use crate::{Database, FormatError, PageKind, TreePage};
 
-/// More levels than any tree of 2^32 pages can have.
+/// SQLite's limit on the depth of a b-tree.
 pub(crate) const MAX_DEPTH: usize = 20;
 
 impl<'s> Database<'s> {
-    /// The leaf of the table b-tree below `root` that holds the row, and the row's cell in it; nothing if there is no
-    /// such row.
+    /// Returns the leaf and cell index of a row in the table b-tree at `root`, if the row exists.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     pub fn seek(&self, root: PageNo, rowid: i64) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
         let mut page = self.tree_page(root, PageNo(1), 0)?;
         for _ in 0..MAX_DEPTH {
             match page.kind() {
                 PageKind::LeafTable => {
-                    let place = partition(page.cell_count(), |i| Ok(page.cell(i)?.rowid < rowid))?;
-                    let found = place < page.cell_count() && page.cell(place)?.rowid == rowid;
-                    return Ok(found.then_some((page, place)));
+                    let index = partition(page.cell_count(), |i| Ok(page.cell(i)?.rowid < rowid))?;
+                    let found = index < page.cell_count() && page.cell(index)?.rowid == rowid;
+                    return Ok(found.then_some((page, index)));
                 }
                 PageKind::InteriorTable => {
                     // An interior cell's key is the largest rowid of its child.
-                    let place = partition(page.cell_count(), |i| Ok(page.interior_rowid(i)? < rowid))?;
-                    page = self.tree_page(page.child(place)?, page.no(), 0)?;
+                    let index = partition(page.cell_count(), |i| Ok(page.interior_rowid(i)? < rowid))?;
+                    page = self.tree_page(page.child(index)?, page.no(), 0)?;
                 }
                 _ => return Err(FormatError::malformed(page.no(), 0, "not a page of a table's b-tree")),
             }
         }
-        Err(FormatError::malformed(root, 0, "the b-tree refers back to itself"))
+        Err(FormatError::malformed(root, 0, "the b-tree contains a cycle"))
     }
 
-    /// The largest rowid in the table b-tree below `root`; nothing if it has no rows.
+    /// Returns the largest rowid in the table b-tree at `root`, or `None` if it is empty.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     pub fn last_rowid(&self, root: PageNo) -> Result<Option<i64>, FormatError> {
         let mut page = self.tree_page(root, PageNo(1), 0)?;
         for _ in 0..MAX_DEPTH {
@@ -43,11 +48,11 @@ impl<'s> Database<'s> {
                 _ => return Err(FormatError::malformed(page.no(), 0, "not a page of a table's b-tree")),
             }
         }
-        Err(FormatError::malformed(root, 0, "the b-tree refers back to itself"))
+        Err(FormatError::malformed(root, 0, "the b-tree contains a cycle"))
     }
 }
 
-/// The first of `count` places for which `before` is false, if it is true for all places in front of it.
+/// Finds the first index below `count` for which `before` is false, like `slice::partition_point`.
 pub(crate) fn partition(
     count: usize,
     mut before: impl FnMut(usize) -> Result<bool, FormatError>,

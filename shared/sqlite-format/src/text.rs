@@ -1,9 +1,9 @@
-//! Text of the one encoding in the other, as SQLite converts it.
+//! Converts text between UTF-8 and UTF-16 exactly as SQLite does.
 
 use crate::Encoding;
 
-/// `bytes` in UTF-8, the way SQLite converts it: an odd last byte is dropped, and a surrogate is joined with whatever
-/// unit follows, so that any input has an output.
+/// Converts UTF-16 to UTF-8. As in SQLite, invalid input is accepted: an odd last byte is dropped,
+/// and a surrogate is combined with whatever code unit follows.
 pub fn utf16_to_utf8(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
     let mut units = bytes.chunks_exact(2).map(|pair| match encoding {
         Encoding::Utf16Be => u16::from_be_bytes([pair[0], pair[1]]),
@@ -22,7 +22,7 @@ pub fn utf16_to_utf8(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
     out
 }
 
-/// `bytes` in UTF-16, the way SQLite converts them: what is no UTF-8 becomes U+FFFD, or whatever its bits come to.
+/// Converts UTF-8 to UTF-16. As in SQLite, an invalid sequence becomes U+FFFD or is decoded as is.
 pub(crate) fn utf8_to_utf16(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() * 2);
     let mut push = |unit: u32| match encoding {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn there_and_back() {
+    fn conversion_round_trips() {
         let text = "aé€𐍈\u{10ffff}\u{0}z";
         for encoding in [Encoding::Utf16Le, Encoding::Utf16Be] {
             assert_eq!(utf16_to_utf8(&utf8_to_utf16(text.as_bytes(), encoding), encoding), text.as_bytes());
@@ -91,9 +91,9 @@ mod tests {
         assert_eq!(utf8_to_utf16("€".as_bytes(), Encoding::Utf16Be), [0x20, 0xac]);
     }
 
-    /// As `sqlite3` 3.40.1 gives them.
+    /// The expected values come from `sqlite3` 3.40.1.
     #[test]
-    fn what_is_no_utf8_has_an_output_too() {
+    fn invalid_utf8_converts_as_in_sqlite() {
         for (bytes, expected) in [
             (&b"\xff\x61\x80"[..], &[0xfffd, 0x61, 0x80][..]),
             (b"\xed\xb0\x80\xc0\x80\xef\xbf\xbf", &[0xfffd, 0xfffd, 0xfffd]),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_input_still_has_an_output() {
+    fn invalid_utf16_converts_as_in_sqlite() {
         assert_eq!(utf16_to_utf8(&[0x61, 0, 0x62], Encoding::Utf16Le), b"a");
         assert_eq!(utf16_to_utf8(&[0, 0xd8], Encoding::Utf16Le), [0xed, 0xa0, 0x80]);
     }

@@ -4,21 +4,23 @@ use maniac_base::PageNo;
 
 use crate::{Cell, Database, FormatError, TreePage};
 
-/// More levels than any tree of 2^32 pages can have: SQLite's own limit.
+/// SQLite's limit on the depth of a b-tree.
 const MAX_DEPTH: usize = 20;
 
-/// The cells of a b-tree in key order: the rows of a table, or the entries of an index. In an index b-tree the cells of
-/// interior pages lie between the children's.
+/// An in-order iterator over the rows of a table b-tree or the entries of an index b-tree.
 pub struct TreeWalk<'s> {
     db: Database<'s>,
     /// From the root down: each page and the next step to take on it.
     stack: Vec<(TreePage<'s>, usize)>,
-    /// Pages read so far. A tree has no page twice, so more than the database has means a cycle.
+    /// The number of pages read. If it exceeds the database's page count, the tree has a cycle.
     visited: u32,
 }
 
 impl<'s> TreeWalk<'s> {
-    /// A walk over the tree, or the part of a tree, below `root`.
+    /// Starts a walk over the tree or subtree at `root`.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     pub fn new(db: &Database<'s>, root: PageNo) -> Result<TreeWalk<'s>, FormatError> {
         let mut walk = TreeWalk { db: *db, stack: Vec::new(), visited: 0 };
         walk.descend(root, PageNo(1), 0)?;
@@ -28,7 +30,7 @@ impl<'s> TreeWalk<'s> {
     fn descend(&mut self, no: PageNo, from: PageNo, offset: usize) -> Result<(), FormatError> {
         self.visited += 1;
         if self.stack.len() >= MAX_DEPTH || self.visited > self.db.page_count() {
-            return Err(FormatError::malformed(no, 0, "the b-tree refers back to itself"));
+            return Err(FormatError::malformed(no, 0, "the b-tree contains a cycle"));
         }
         let page = self.db.tree_page(no, from, offset)?;
         if let Some((parent, _)) = self.stack.last()
@@ -40,7 +42,10 @@ impl<'s> TreeWalk<'s> {
         Ok(())
     }
 
-    /// The next cell.
+    /// Returns the next cell, or `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     #[allow(clippy::should_implement_trait, reason = "the cell borrows from the walk")]
     pub fn next(&mut self) -> Result<Option<Cell<'_>>, FormatError> {
         let cell = loop {
@@ -54,7 +59,7 @@ impl<'s> TreeWalk<'s> {
                 self.stack.pop();
                 continue;
             }
-            // Interior pages take the children only, or children and cells in turn.
+            // An interior index page alternates children and cells; a table page has only children.
             let child = if page.kind().is_table() { Some(at) } else { at.is_multiple_of(2).then_some(at / 2) };
             match child {
                 Some(child) if child < page.child_count() => {
@@ -74,8 +79,11 @@ impl<'s> TreeWalk<'s> {
     }
 }
 
-/// Calls `visit` with each page of a tree and the page that refers to it (the root with itself), reading interior pages
-/// only: every leaf of a b-tree lies at the same depth, so the leaves are known from the level above them.
+/// Calls `visit` with each page of a b-tree and its parent; the root is its own parent. All leaves
+/// have the same depth, so only the interior pages and one leaf are read.
+///
+/// # Errors
+/// Fails if a page cannot be read or is malformed. Errors from `visit` are passed on.
 pub fn tree_pages(
     db: &Database<'_>,
     root: PageNo,
@@ -90,7 +98,7 @@ pub fn tree_pages(
         for parent in level {
             let page = db.tree_page(parent, parent, 0)?;
             if page.kind().is_leaf() {
-                return Err(FormatError::malformed(parent, 0, "a leaf lies higher than the others"));
+                return Err(FormatError::malformed(parent, 0, "a b-tree has leaves at several depths"));
             }
             for child in page.children() {
                 let child = child?;
@@ -99,7 +107,7 @@ pub fn tree_pages(
                 }
                 seen += 1;
                 if seen > u64::from(db.page_count()) {
-                    return Err(FormatError::malformed(parent, 0, "the b-tree refers back to itself"));
+                    return Err(FormatError::malformed(parent, 0, "the b-tree contains a cycle"));
                 }
                 visit(child, parent)?;
                 if depth < height {
@@ -112,7 +120,7 @@ pub fn tree_pages(
     Ok(())
 }
 
-/// Levels above the leaves.
+/// Returns the number of interior levels.
 fn height(db: &Database<'_>, root: PageNo) -> Result<usize, FormatError> {
     let mut page = db.tree_page(root, PageNo(1), 0)?;
     for height in 0..MAX_DEPTH {
@@ -125,8 +133,12 @@ fn height(db: &Database<'_>, root: PageNo) -> Result<usize, FormatError> {
 }
 
 impl Database<'_> {
-    /// Splits a tree in key order into the roots of at least `parts` subtrees where it has that many pages, to be read
-    /// side by side. Only table b-trees split: the interior pages of an index hold entries of their own.
+    /// Splits a b-tree for a parallel scan, and returns the subtree roots in key order. There are
+    /// at least `parts` if the tree is large enough. An index b-tree is not split, because its
+    /// interior pages contain entries.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
     pub fn subtrees(&self, root: PageNo, parts: usize) -> Result<Vec<PageNo>, FormatError> {
         let mut level = vec![root];
         for _ in 0..MAX_DEPTH {
@@ -140,7 +152,7 @@ impl Database<'_> {
                     below.push(child?);
                 }
                 if below.len() > self.page_count() as usize {
-                    return Err(FormatError::malformed(no, 0, "the b-tree refers back to itself"));
+                    return Err(FormatError::malformed(no, 0, "the b-tree contains a cycle"));
                 }
             }
             level = below;

@@ -1,4 +1,4 @@
-//! Whatever the bytes: an error or a result, and no reading beyond them.
+//! Checks that arbitrary input causes a result or an error, never a panic.
 
 use std::borrow::Cow;
 
@@ -61,7 +61,7 @@ proptest! {
         }
     }
 
-    /// A block reads of a record what is read of it alone, wherever it lies in its page.
+    /// `RowBlock` and `RecordFields` agree on a record at any offset in a page.
     #[test]
     fn blocks(page in prop::collection::vec(any::<u8>(), 0..300), start in 0..40usize, width in 0..6usize, encoding in prop::sample::select(vec![Encoding::Utf8, Encoding::Utf16Le]), real: bool) {
         let field = |index| FieldSource::Field { index, real, default: Value::text("default") };

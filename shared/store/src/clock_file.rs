@@ -1,4 +1,4 @@
-//! The file `CLOCK`: what a store knows about time beyond the times of its commits.
+//! The file `CLOCK`, which records clock readings that the commit times do not show.
 
 use maniac_base::Version;
 use maniac_disk::{read_whole, replace_whole};
@@ -11,7 +11,8 @@ const NAME: &str = "CLOCK";
 pub(crate) struct ClockFile {
     /// The clock at the last gc of an idle store.
     pub reading_ms: i64,
-    /// The first version of the last commits whose clock was behind, so that their times are too early.
+    /// The first version of the last commits whose clock was behind, so that their times are too
+    /// early.
     pub backdated: Version,
     /// A time by which they had happened, or `i64::MAX` until the clock is right again.
     pub backdated_until_ms: i64,
@@ -33,6 +34,8 @@ impl ClockFile {
         let bytes =
             [self.reading_ms.to_le_bytes(), self.backdated.0.to_le_bytes(), self.backdated_until_ms.to_le_bytes()]
                 .concat();
-        drop(replace_whole(&**log.disk(), &log.path().join(NAME), |file| file.write_all_at(&bytes, 0)));
+        if let Err(error) = replace_whole(&**log.disk(), &log.path().join(NAME), |file| file.write_all_at(&bytes, 0)) {
+            tracing::warn!(store = %log.path().display(), %error, "cannot write the CLOCK file");
+        }
     }
 }

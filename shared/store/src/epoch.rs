@@ -1,12 +1,11 @@
-//! A stretch of the log behind a checkpoint, or behind its beginning: what is in memory of a store.
+//! An epoch: the in-memory index of the log between two checkpoints.
 //!
 //! ```text
 //!   log        1 2 3 4 5 6 7 8 9 10 11 12 13        checkpoints at 4 and 9
 //!   epochs     └─────┘ └───────┘ └──────── now      each has an index of its own
 //! ```
 //!
-//! A store is opened with its newest checkpoint and what follows it. Older epochs are read when somebody asks for a
-//! version in them.
+//! A store opens with the epoch after its newest checkpoint. Earlier epochs are read on demand.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use std::sync::Arc;
 use lru::LruCache;
 use maniac_base::{Kind, Version};
 use maniac_chunk::Packs;
-use maniac_log::{Cursor, Log, Stretch};
+use maniac_log::{Cursor, Log, LogReader};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
 
@@ -24,57 +23,59 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::tail_cache::TailCache;
 
+/// A checkpoint, or the start of the log, together with the entries after it.
+///
+/// `cursor` always points just after the last entry of `index`, and is locked before `index` and
+/// `tail`. `assembled` is locked after `index`.
 pub(crate) struct Epoch {
-    /// What the log says behind the checkpoint.
     pub index: RwLock<Index>,
-    /// The stretch of the log, whose segments stay open.
-    pub stretch: Stretch,
-    /// Where the index will read on.
+    /// Keeps the epoch's segments open, even after their files are removed.
+    pub log_reader: LogReader,
     pub cursor: Mutex<Cursor>,
-    /// What has been read behind that. Its lock is taken after the cursor's.
+    /// The entries after `cursor` that writers have read.
     pub tail: Mutex<TailCache>,
-    /// Where the checkpoint's pages are, if the epoch begins with one.
+    /// The packs of the checkpoint, if the epoch starts with one.
     pub packs: Option<Packs>,
-    /// Pages put together from differences, by where the newest of these lies, and sealed ones that were just written.
+    /// Caches pages that were assembled from differences, and the plaintext of recently written
+    /// encrypted pages. The key is the location of the page's newest frame.
     pub assembled: Mutex<LruCache<Location, Arc<[u8]>, FxBuildHasher>>,
 }
 
-/// Pages that `assembled` holds.
-const ASSEMBLED: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+const CACHED_PAGES: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 impl Epoch {
-    /// The epoch that begins with a checkpoint, or else with the log; nothing of it is read so far.
+    /// Starts an epoch at a checkpoint or at the start of the log, without reading any entry.
     fn begin(log: &Arc<Log>, manifest: Option<&Manifest>) -> Result<Epoch, StoreError> {
         let Some(manifest) = manifest else {
             let index = Index::new(log.start()?, log.created_ms());
-            return Ok(Epoch::of(index, log.stretch()?, None));
+            return Ok(Epoch::of(index, log.reader()?, None));
         };
         let packs = open_packs(log, manifest)?;
-        let stretch = log.stretch_at(manifest.segment, manifest.offset)?;
-        Ok(Epoch::of(Index::behind(manifest), stretch, Some(packs)))
+        let log_reader = log.reader_at(manifest.segment, manifest.offset)?;
+        Ok(Epoch::of(Index::from_checkpoint(manifest), log_reader, Some(packs)))
     }
 
-    fn of(index: Index, (stretch, cursor): (Stretch, Cursor), packs: Option<Packs>) -> Epoch {
+    fn of(index: Index, (log_reader, cursor): (LogReader, Cursor), packs: Option<Packs>) -> Epoch {
         Epoch {
             index: RwLock::new(index),
-            stretch,
+            log_reader,
             cursor: Mutex::new(cursor),
             tail: Mutex::default(),
             packs,
-            assembled: Mutex::new(LruCache::with_hasher(ASSEMBLED, FxBuildHasher)),
+            assembled: Mutex::new(LruCache::with_hasher(CACHED_PAGES, FxBuildHasher)),
         }
     }
 
-    /// The newest epoch of a log: behind the newest checkpoint that can be read.
+    /// Starts an epoch at the newest readable checkpoint, or else at the start of the log.
     pub fn newest(log: &Arc<Log>) -> Result<Epoch, StoreError> {
         let checkpoints = || catalog::list(&**log.disk(), log.path());
-        while_files_go(log, || {
+        retry_during_pruning(log, || {
             loop {
                 let before = checkpoints()?;
                 if let Some((epoch, _)) = newest_checkpoint(log, log.visible(), &|_| true)? {
                     return Ok(epoch);
                 }
-                // A checkpoint of a version that was not visible yet may have taken the place of all others.
+                // A checkpoint of a version that was not visible yet may have replaced all others.
                 let whole = Epoch::begin(log, None)?;
                 if checkpoints()? == before {
                     return Ok(whole);
@@ -83,34 +84,32 @@ impl Epoch {
         })
     }
 
-    /// The epoch that begins with a checkpoint that was just made.
-    pub fn behind(log: &Arc<Log>, manifest: &Manifest) -> Result<Epoch, StoreError> {
+    pub fn from_checkpoint(log: &Arc<Log>, manifest: &Manifest) -> Result<Epoch, StoreError> {
         Epoch::begin(log, Some(manifest))
     }
 
-    /// The epoch that begins with the log.
-    pub fn of_whole_log(log: &Arc<Log>) -> Result<Epoch, StoreError> {
+    pub fn from_log_start(log: &Arc<Log>) -> Result<Epoch, StoreError> {
         Epoch::begin(log, None)
     }
 
-    /// Reads on up to `target`.
+    /// Indexes the entries up to `target`, inclusive.
     pub fn read_to(&self, target: Version) -> Result<(), StoreError> {
         let mut cursor = self.cursor.lock();
         let mut index = self.index.write();
         while index.last() < target {
-            let entry = self.stretch.read(index.last(), &mut cursor)?;
+            let entry = self.log_reader.read(index.last(), &mut cursor)?;
             let Cursor { segment, offset } = *cursor;
             index
                 .apply(&entry, segment, offset)
-                .map_err(|reason| StoreError::corrupt(self.stretch.segment(segment).path(), offset, reason))?;
+                .map_err(|reason| StoreError::corrupt(self.log_reader.segment(segment).path(), offset, reason))?;
             cursor.offset += entry.header.length;
         }
-        self.tail.lock().forget_up_to(target);
+        self.tail.lock().evict_up_to(target);
         Ok(())
     }
 }
 
-/// The packs of a checkpoint. They stay open as long as somebody has them, also where their files are removed.
+/// Opens all packs of a checkpoint, so that they stay readable after their files are removed.
 pub(crate) fn open_packs(log: &Log, manifest: &Manifest) -> Result<Packs, StoreError> {
     let packs = manifest.packs(log);
     packs.numbers().try_for_each(|number| packs.pack(number).map(drop))?;
@@ -121,17 +120,18 @@ pub(crate) fn pack_directory(log: &Log) -> std::path::PathBuf {
     log.path().join("chunks")
 }
 
-/// The epoch behind the newest checkpoint up to a version that `fits`, and the version of the one that follows it. One that
-/// can't be read is passed over if there is another way: a copy that was made meanwhile may lack some of it.
+/// Returns the epoch of the newest checkpoint up to `max` that `fits`, and the version of the next
+/// checkpoint. Unreadable checkpoints are skipped if an older one or the full log can replace them:
+/// a copy of a live directory may lack some of their files.
 pub(crate) fn newest_checkpoint(
     log: &Arc<Log>,
-    most: Version,
+    max: Version,
     fits: &dyn Fn(&Manifest) -> bool,
 ) -> Result<Option<(Epoch, Option<Version>)>, StoreError> {
     let checkpoints = catalog::list(&**log.disk(), log.path())?;
-    // Each has all branches, so that none is read in vain.
-    let (before, behind) = checkpoints.split_at(checkpoints.partition_point(|version| *version <= most));
-    let (mut next, mut unreadable) = (behind.first().copied(), None);
+    // Filter by version first, because a manifest lists all branches and can be large.
+    let (before, after) = checkpoints.split_at(checkpoints.partition_point(|version| *version <= max));
+    let (mut next, mut unreadable) = (after.first().copied(), None);
     for version in before.iter().rev().copied() {
         let manifest = Manifest::read(log, version);
         let epoch = match &manifest {
@@ -144,7 +144,10 @@ pub(crate) fn newest_checkpoint(
         match epoch {
             Ok(epoch) => return Ok(Some((epoch, next))),
             Err(error) if error.kind() == Kind::NewerFormat => return Err(error),
-            Err(error) => unreadable = unreadable.or(Some(error)),
+            Err(error) => {
+                tracing::warn!(%version, %error, "skipping an unreadable checkpoint");
+                unreadable = unreadable.or(Some(error));
+            }
         }
     }
     match unreadable {
@@ -153,14 +156,14 @@ pub(crate) fn newest_checkpoint(
     }
 }
 
-/// Reads files that others may be removing, and again if they were.
-pub(crate) fn while_files_go<T>(log: &Log, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+/// Runs `read`, and retries if it fails while the set of checkpoints or segments changes.
+pub(crate) fn retry_during_pruning<T>(log: &Log, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
     let there = || Ok::<_, StoreError>((catalog::list(&**log.disk(), log.path())?, log.list()?));
     loop {
         let before = there()?;
         match read() {
             Err(error) if there()? == before => return Err(error),
-            Err(_) => (),
+            Err(error) => tracing::debug!(%error, "files changed during a read; retrying"),
             done => return done,
         }
     }

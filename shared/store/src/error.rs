@@ -1,4 +1,4 @@
-//! What can go wrong, said so that the reader knows what, where, and what to do next.
+//! The errors of the store.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,63 +7,84 @@ use maniac_base::{Kind, Unreadable, Version};
 use maniac_chunk::ChunkError;
 use maniac_log::LogError;
 
+/// An error of the store. [`StoreError::kind`] classifies it for callers.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the message of each variant explains its fields")]
 pub enum StoreError {
-    /// Something about the files.
+    /// An operation on the log or on a checkpoint's files failed.
     #[error(transparent)]
     Log(#[from] LogError),
+    /// Nothing exists at the path.
     #[error("{path}: no such store; check the path, or open it with mode=rwc to create it")]
     NotFound { path: PathBuf },
+    /// The key cannot be loaded or is malformed.
     #[error("{path} cannot be opened: {reason}")]
     BadKey { path: PathBuf, reason: String },
-    /// A host adds how it reads such a file.
+    /// The path looks like an ordinary SQLite file. Hosts may add their own advice.
     #[error(
         "{path} is not a Maniac store: it seems to be an ordinary SQLite file; to turn it into one, open a new store in \
          SQLite and SELECT maniac_import('{path}')"
     )]
     PlainFile { path: PathBuf },
+    /// No branch has this name or id.
     #[error("no branch \"{name}\" in {path}; its branches are: {known}")]
     NoSuchBranch { path: PathBuf, name: String, known: String },
+    /// The branch existed, but has been dropped.
     #[error("branch \"{name}\" of {path} has been dropped")]
     BranchDropped { path: PathBuf, name: String },
+    /// Another branch has this name.
     #[error("branch \"{name}\" exists already; drop it or choose another name")]
     BranchExists { name: String },
+    /// The name is not valid for a branch.
     #[error("\"{name}\" cannot name a branch: {reason}")]
     BadBranchName { name: String, reason: &'static str },
+    /// The branch is `main`, or has child branches or tags.
     #[error("branch \"{name}\" cannot be dropped: {reason}")]
     CannotDrop { name: String, reason: String },
+    /// The version is after the head, or the time is in the future.
     #[error("{asked} is in the future of branch \"{branch}\": its head is version {head}")]
     Future { asked: String, branch: String, head: Version },
+    /// The version or time is before the first entry of the log.
     #[error("branch \"{branch}\" has nothing at {asked}: its history starts at {first}")]
     BeforeHistory { asked: String, branch: String, first: String },
+    /// The time cannot be resolved, because nearby commits have wrong times.
     #[error("the version at {asked} is not known, because the clock was wrong near version {near}: give a version")]
     WrongClock { asked: String, near: Version },
+    /// The text is not a version, a time or a valid tag name.
     #[error("\"{asked}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, and cannot be a tag")]
-    BadMoment { asked: String },
+    BadVersionRef { asked: String },
+    /// No tag has this name.
     #[error(
         "\"{name}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, nor a tag of {path}: {known}"
     )]
     NoSuchTag { path: PathBuf, name: String, known: String },
-    #[error("tag \"{name}\" exists already; take it away with maniac_untag('{name}'), or choose another name")]
+    /// Another tag has this name.
+    #[error("tag \"{name}\" exists already; remove it with maniac_untag('{name}'), or choose another name")]
     TagExists { name: String },
+    /// The name is not valid for a tag.
     #[error("\"{name}\" cannot be a tag: {reason}")]
     BadTagName { name: String, reason: &'static str },
-    #[error("tag \"{name}\" is of branch \"{of}\", and branch \"{branch}\" does not have that version: open \"{of}\"")]
+    /// The tagged version is not in the lineage of the branch.
+    #[error(
+        "tag \"{name}\" belongs to branch \"{of}\", and branch \"{branch}\" does not have that version: open \"{of}\""
+    )]
     TagOfAnother { name: String, of: String, branch: String },
+    /// The text is not a valid retention.
     #[error("\"{asked}\" is neither a number of versions nor a time such as '30 days' or '12 hours'")]
     BadRetention { asked: String },
+    /// The text is not a valid compression setting.
     #[error("{reason}")]
     BadCompression { reason: String },
-    /// Nothing was to keep it.
+    /// The version has been pruned under the retention setting.
     #[error(
-        "{asked} of {path} is not kept any more: the oldest that is kept is version {oldest} ({since}). maniac_retain('30 \
-         days') keeps more from now on, and maniac_tag(name) keeps a version for good"
+        "{asked} of {path} is no longer retained: the oldest retained version is {oldest} ({since}). maniac_retain('30 \
+         days') keeps more from now on, and maniac_tag(name) keeps a version permanently"
     )]
-    Forgotten { path: PathBuf, asked: String, oldest: Version, since: String },
+    HistoryPruned { path: PathBuf, asked: String, oldest: Version, since: String },
     /// Another connection writes to this branch; try again when it is done.
     #[error("another connection is writing to branch \"{branch}\"")]
     Busy { branch: String },
-    /// A cluster gives no turn to write for now; try again when it has a leader.
+    /// The cluster cannot grant a write lease; retry when it has a leader.
     #[error(
         "nothing was committed, since no leader with a majority answers ({reason}): try again later, or wait with \
          PRAGMA busy_timeout"
@@ -72,40 +93,46 @@ pub enum StoreError {
     /// The transaction was built on a version that is no longer the head; roll back and start over.
     #[error("branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again")]
     Stale { branch: String, base: Version, head: Version },
+    /// The page size, in bytes, differs from that of the store.
     #[error("pages of this store have {store} bytes, not {asked}: import into a new store to change that")]
     PageSize { store: u32, asked: u32 },
-    #[error("{path} cannot take a copy of the store: {reason}")]
+    /// The path cannot be the destination of a backup.
+    #[error("{path} cannot be the destination of a backup: {reason}")]
     BadTarget { path: PathBuf, reason: String },
+    /// The backup failed its verification.
     #[error("the backup of {path} failed its verification and was removed: {reason}. Check the store with maniac_fsck")]
     BadBackup { path: PathBuf, reason: String },
-    /// The rest has been put right.
+    /// Corruption remains after a rebuild has repaired all that it can.
     #[error(
-        "{path} has {places} damaged places that nothing is left to recover from, the first in {first}. SELECT * FROM \
-         maniac_fsck lists them; go back to a backup, or go on without them"
+        "{path} has {issues} corrupt locations that cannot be repaired, the first in {first}. SELECT * FROM \
+         maniac_fsck lists them; restore a backup, or continue without that data"
     )]
-    Unrecoverable { path: PathBuf, places: usize, first: String },
+    Unrecoverable { path: PathBuf, issues: usize, first: String },
     /// Nobody in this process can bring the rest here.
     #[error(
         "{path} has some of its pages in a bucket, which this program can't read: open it in SQLite, and run SELECT \
          maniac_fetch()"
     )]
-    Elsewhere { path: PathBuf },
+    PartlyDownloaded { path: PathBuf },
+    /// A cluster operation failed.
     #[error("{reason}")]
     Cluster { reason: String },
-    /// Settings of a node that can't be.
+    /// The configuration or the state of the node does not allow the operation.
     #[error("{reason}")]
     BadNode { reason: String },
+    /// The node cannot confirm that it shows all acknowledged commits.
     #[error(
         "{path} is a node of a cluster, and cannot confirm that version {version} is the newest commit. Start the \
          node and a majority of the cluster. If the cluster is lost, or this is a copy, use maniac_cluster_recover(path)"
     )]
     Unconfirmed { path: PathBuf, version: Version },
-    /// The only error after which a transaction may count all the same.
+    /// The outcome of a cluster commit is unknown: the transaction may still take effect.
     #[error(
-        "the cluster has not answered in time ({reason}): the transaction may be committed, now or later. Look whether it \
+        "the cluster has not answered in time ({reason}): the transaction may be committed, now or later. Check whether it \
          is before you run it again"
     )]
-    Undecided { reason: String },
+    InDoubt { reason: String },
+    /// The caller cancelled the operation.
     #[error("{what} was interrupted")]
     Interrupted { what: &'static str },
 }
@@ -123,6 +150,7 @@ impl From<ChunkError> for StoreError {
 }
 
 impl StoreError {
+    /// Returns the class of the error, from which hosts derive their error codes.
     pub fn kind(&self) -> Kind {
         match self {
             StoreError::Log(error) => error.kind(),
@@ -134,8 +162,8 @@ impl StoreError {
             | StoreError::BeforeHistory { .. }
             | StoreError::WrongClock { .. }
             | StoreError::NoSuchTag { .. }
-            | StoreError::Forgotten { .. }
-            | StoreError::Elsewhere { .. } => Kind::NotFound,
+            | StoreError::HistoryPruned { .. }
+            | StoreError::PartlyDownloaded { .. } => Kind::NotFound,
             StoreError::BranchExists { .. } | StoreError::TagExists { .. } => Kind::Exists,
             StoreError::BadBranchName { .. }
             | StoreError::BadTagName { .. }
@@ -143,7 +171,7 @@ impl StoreError {
             | StoreError::BadRetention { .. }
             | StoreError::BadCompression { .. }
             | StoreError::CannotDrop { .. }
-            | StoreError::BadMoment { .. }
+            | StoreError::BadVersionRef { .. }
             | StoreError::BadKey { .. }
             | StoreError::PageSize { .. }
             | StoreError::BadTarget { .. }
@@ -155,16 +183,16 @@ impl StoreError {
             StoreError::Unrecoverable { .. } => Kind::Corrupt,
             StoreError::Interrupted { .. } => Kind::Interrupted,
             StoreError::Cluster { .. } => Kind::Unavailable,
-            StoreError::Undecided { .. } => Kind::Undecided,
+            StoreError::InDoubt { .. } => Kind::Undecided,
         }
     }
 
-    /// What could be read; nothing of what is damaged or missing. What a newer Maniac wrote is an error: nobody may go on
-    /// without it.
+    /// Turns a failed read into `None`. A newer format remains an error, because ignoring such a
+    /// file could lose data.
     pub(crate) fn readable<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
         match read {
             Err(error) if error.kind() == Kind::NewerFormat => Err(error),
-            read => Ok(read.ok()),
+            read => Ok(read.inspect_err(|error| tracing::debug!(%error, "skipping an unreadable file")).ok()),
         }
     }
 
@@ -183,7 +211,6 @@ impl StoreError {
     }
 }
 
-/// The branch shows nothing at the moment that is asked for.
 pub(crate) fn before_history(branch: &str, asked: String, first: String) -> StoreError {
     StoreError::BeforeHistory { asked, branch: branch.to_owned(), first }
 }

@@ -1,11 +1,12 @@
-//! Looking for damage in everything that a store's directory holds, while others use it.
+//! Checks all files of a store for corruption while the store is in use.
 //!
 //! ```text
-//!   every entry of the log ── every manifest ── its packs ── every node, chunk and page of its databases
-//!        └──────────── what the log says of a database at a checkpoint is what the checkpoint has ─────┘
+//!   log entries ──> manifests ──> packs ──> nodes, chunks and pages
+//!        └──── each checkpoint must equal the replayed log ────┘
 //! ```
 //!
-//! No checkpoint is made meanwhile, so that nothing goes. Damage in one place does not keep the rest from being looked at.
+//! Checkpoints are blocked during the check, so that no file is pruned. The check continues after
+//! it finds an issue.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,33 +14,35 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, PageSource, Version};
 use maniac_chunk::Root;
+use maniac_crypto::{DataKeys, KeyChoice};
 use maniac_disk::Disk;
-use maniac_log::{Inspected, Keys, LockFile, LogError, StoreId, inspect, open_key, segment_path};
-use maniac_seal::{DataKeys, KeyChoice};
+use maniac_log::{Inspected, Keys, LockFile, Log, LogError, StoreId, inspect, open_key, segment_path};
 use rustc_hash::FxHashSet;
 
-use crate::copies::elsewhere::disk_at;
 use crate::epoch::Epoch;
+use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::CHECKPOINT;
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::open::OpenOptions;
+use crate::replication::partial::disk_at;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
-/// Something that is wrong with a store's files.
+/// A corrupt, missing or unreadable part of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flaw {
-    /// The file, in the store's directory.
+pub struct FsckIssue {
+    /// The file, relative to the store's directory.
     pub file: PathBuf,
-    /// Where in the file, if it is one place.
+    /// The byte offset in the file, if known.
     pub offset: Option<u64>,
+    /// A description of the issue.
     pub reason: String,
 }
 
-impl Flaw {
-    fn new(store: &Path, error: StoreError, then: &str) -> Flaw {
+impl FsckIssue {
+    fn new(store: &Path, error: StoreError, then: &str) -> FsckIssue {
         let (path, offset, reason) = match error {
             StoreError::Log(LogError::Corrupt { path, offset, reason }) => (path, Some(offset), reason),
             StoreError::Log(LogError::Io { path, action, source }) => {
@@ -52,19 +55,22 @@ impl Flaw {
             other => (store.to_owned(), None, other.to_string()),
         };
         let file = path.strip_prefix(store).map(Path::to_owned).unwrap_or(path);
-        Flaw { file, offset, reason: reason + then }
+        FsckIssue { file, offset, reason: reason + then }
     }
 }
 
-/// Looks through the store at `path`, also if it is too damaged to be opened.
-pub fn fsck(path: &Path, key: &KeyChoice) -> Result<Vec<Flaw>, StoreError> {
-    let refused = match Store::open_with(path, OpenOptions::default(), key) {
-        Ok(store) => return store.fsck(),
+/// Checks the store at `path`, even if it is too corrupt to open.
+///
+/// # Errors
+/// Fails if there is no store, the key is missing or wrong, or the files cannot be listed.
+pub fn fsck(path: &Path, options: OpenOptions, key: &KeyChoice) -> Result<Vec<FsckIssue>, StoreError> {
+    let refused = match Store::open_with(path, options, key) {
+        Ok(store) => return Fsck::new(&store).check(),
         // It has no key, or the wrong one, or there is no store.
         Err(error) if error.kind() == Kind::Input || !Store::is_at(path) => return Err(error),
         Err(error) => error,
     };
-    let disk = disk_at(path)?;
+    let disk = disk_at(path, options.partial_disk)?;
     let path = disk.resolve(path).map_err(StoreError::io(path, "resolve"))?;
     let given = key.find().map_err(|reason| StoreError::BadKey { path: path.clone(), reason })?;
     let keys = match &given {
@@ -73,64 +79,78 @@ pub fn fsck(path: &Path, key: &KeyChoice) -> Result<Vec<Flaw>, StoreError> {
     };
     let keys = match keys {
         // Without its key, nothing else can be read.
-        Err(error) => return Ok(vec![Flaw::new(&path, error.into(), "")]),
+        Err(error) => return Ok(vec![FsckIssue::new(&path, error.into(), "")]),
         Ok(keys) => keys,
     };
-    let flaws = Examination { disk: &disk, path: &path, keys, flaws: Vec::new() }.run()?.flaws;
-    // Whatever keeps it from being opened is one of them.
-    Ok(if flaws.is_empty() { vec![Flaw::new(&path, refused, "")] } else { flaws })
+    let issues = FileCheck { disk: &disk, path: &path, keys, issues: Vec::new() }.run()?.issues;
+    // If the check found nothing, report the error that prevented opening.
+    Ok(if issues.is_empty() { vec![FsckIssue::new(&path, refused, "")] } else { issues })
 }
 
-impl Store {
-    /// Looks through everything that the store's directory holds. Readers and writers go on meanwhile.
-    pub fn fsck(self: &Arc<Self>) -> Result<Vec<Flaw>, StoreError> {
-        self.check_process()?;
-        let seen = self.refresh()?;
-        let lock = self.is_writable().then(|| LockFile::open(&**self.log.disk(), self.path())).transpose()?;
+/// Checks the files of an open store for corruption.
+pub struct Fsck<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> Fsck<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        Fsck { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Checks all files and returns the issues found. Readers and writers are not blocked.
+    ///
+    /// # Errors
+    /// `Log` if the check cannot be completed, for example because the files cannot be listed.
+    pub fn check(&self) -> Result<Vec<FsckIssue>, StoreError> {
+        self.store.check_process()?;
+        let seen = self.epochs.refresh()?;
+        let lock = self.store.is_writable().then(|| LockFile::open(&**self.log.disk(), self.log.path())).transpose()?;
         lock.as_ref().map_or(Ok(()), |lock| lock.lock(CHECKPOINT))?;
-        let examined = self.examine(seen);
+        let report = self.check_locked(seen);
         if let Some(lock) = lock {
             lock.unlock(CHECKPOINT);
         }
-        examined
+        report
     }
 
-    /// The caller holds the lock for making checkpoints, if it can.
-    pub(crate) fn examine(self: &Arc<Self>, seen: Version) -> Result<Vec<Flaw>, StoreError> {
-        let (disk, path, keys) = (self.log.disk(), self.path(), self.log.shared_keys());
+    /// Checks all files, and that the log reaches `seen`. The caller must hold the checkpoint lock
+    /// if the store is writable.
+    pub(crate) fn check_locked(&self, seen: Version) -> Result<Vec<FsckIssue>, StoreError> {
+        let (disk, path, keys) = (self.log.disk(), self.log.path(), self.log.shared_keys());
         let there = || Ok::<_, StoreError>((catalog::list(&**disk, path)?, self.log.start()?));
-        let mut earlier: Vec<Flaw> = Vec::new();
+        let mut earlier: Vec<FsckIssue> = Vec::new();
         loop {
             let before = there()?;
-            let mut examined = Examination { disk, path, keys: keys.clone(), flaws: Vec::new() }.run()?;
-            if examined.flaws.is_empty() && examined.end < seen {
-                let reason =
-                    format!("readers have seen version {seen}, and the log ends with version {}", examined.end);
-                examined.flaws.push(Flaw { file: "HEAD".into(), offset: None, reason });
+            let mut report = FileCheck { disk, path, keys: keys.clone(), issues: Vec::new() }.run()?;
+            if report.issues.is_empty() && report.end < seen {
+                let reason = format!("readers have seen version {seen}, and the log ends with version {}", report.end);
+                report.issues.push(FsckIssue { file: "HEAD".into(), offset: None, reason });
             }
-            if examined.flaws.is_empty() {
-                self.compare_checkpoints(&mut examined.flaws)?;
+            if report.issues.is_empty() {
+                self.compare_checkpoints(&mut report.issues)?;
             }
-            // Damage stays where it is. What a writer takes back at the log's end only looks like it, once.
-            let was_there = |flaw: &Flaw| earlier.iter().any(|other| other.file == flaw.file);
-            let lasts = examined.flaws.iter().any(was_there);
-            // Whoever can't take the lock may have looked for what has gone meanwhile.
-            if examined.flaws.is_empty() || lasts && (self.is_writable() || there()? == before) {
-                return Ok(examined.flaws);
+            // A concurrent truncation can look like corruption, so require it in two passes.
+            let was_there = |issue: &FsckIssue| earlier.iter().any(|other| other.file == issue.file);
+            let lasts = report.issues.iter().any(was_there);
+            // Without the lock, files may have been pruned during the pass.
+            if report.issues.is_empty() || lasts && (self.store.is_writable() || there()? == before) {
+                return Ok(report.issues);
             }
-            earlier = examined.flaws;
+            earlier = report.issues;
         }
     }
 
-    /// Compares each checkpoint with what the log says since the one before.
-    fn compare_checkpoints(self: &Arc<Self>, flaws: &mut Vec<Flaw>) -> Result<(), StoreError> {
+    /// Compares each checkpoint with the result of replaying the log from the previous one.
+    fn compare_checkpoints(&self, issues: &mut Vec<FsckIssue>) -> Result<(), StoreError> {
         let whole = self.log.start()? == Version(0);
         let mut before: Option<Manifest> = None;
-        for version in catalog::list(&**self.log.disk(), self.path())? {
-            let manifest = self.manifest(version)?;
+        for version in catalog::list(&**self.log.disk(), self.log.path())? {
+            let manifest = Manifest::read(self.log, version)?;
             let epoch = match &before {
-                Some(before) => Some(Epoch::behind(&self.log, before)?),
-                None if whole => Some(Epoch::of_whole_log(&self.log)?),
+                Some(before) => Some(Epoch::from_checkpoint(self.log, before)?),
+                None if whole => Some(Epoch::from_log_start(self.log)?),
                 None => None,
             };
             if let Some(epoch) = epoch {
@@ -138,19 +158,19 @@ impl Store {
                 epoch.read_to(version)?;
                 let heads = (0..).map(BranchId).zip(&manifest.branches).filter(|(_, branch)| !branch.dropped);
                 let heads = heads.map(|(id, branch)| (id, version, branch.head, &branch.root));
-                // Of what is kept of older versions, those that this stretch of the log has.
+                // Compare only the pinned versions that are in this epoch.
                 let pins = manifest.pins.iter().filter(|pin| pin.at > epoch.index.read().start());
                 let pins = pins.map(|pin| (pin.branch, pin.at, pin.version, &pin.root));
-                for (id, at, shown, root) in heads.chain(pins) {
-                    let snapshot = match self.snapshot_in(&epoch, id, at) {
-                        // Since then the branch was dropped, and what it was made from has gone.
-                        Err(StoreError::Forgotten { .. }) => continue,
+                for (id, at, visible, root) in heads.chain(pins) {
+                    let snapshot = match Snapshot::from_epoch(self.store, &epoch, id, at) {
+                        // The branch has since been dropped, and its fork point pruned.
+                        Err(StoreError::HistoryPruned { .. }) => continue,
                         snapshot => snapshot?,
                     };
-                    if let Some(reason) = self.compare(&snapshot, &manifest, shown, root)? {
+                    if let Some(reason) = self.compare(&snapshot, &manifest, visible, root)? {
                         let name = &manifest.branches[id.0 as usize].name;
-                        let reason = format!("branch \"{name}\" at version {at} is not what the log says: {reason}");
-                        flaws.push(Flaw { file: catalog::file_of(version), offset: None, reason });
+                        let reason = format!("branch \"{name}\" at version {at} does not match the log: {reason}");
+                        issues.push(FsckIssue { file: catalog::file_of(version), offset: None, reason });
                     }
                 }
             }
@@ -159,28 +179,28 @@ impl Store {
         Ok(())
     }
 
-    /// What a checkpoint has of a database otherwise than a snapshot, which is read from the log in front of it.
+    /// Describes the first difference between a checkpointed database and a snapshot from the log.
     fn compare(
         &self,
         snapshot: &Snapshot,
         manifest: &Manifest,
-        shown: Version,
+        visible: Version,
         root: &Root,
     ) -> Result<Option<String>, StoreError> {
-        if (snapshot.version(), snapshot.page_count()) != (shown, root.pages) {
+        if (snapshot.version(), snapshot.page_count()) != (visible, root.pages) {
             let (pages, expected) = (root.pages, snapshot.version());
             let more = snapshot.page_count();
-            return Ok(Some(format!("version {shown} with {pages} pages, and not version {expected} with {more}")));
+            return Ok(Some(format!("version {visible} with {pages} pages, and not version {expected} with {more}")));
         }
-        let packs = manifest.packs(&self.log);
-        let (mut pages, old) = snapshot.at_rest();
+        let packs = manifest.packs(self.log);
+        let (mut pages, old) = snapshot.checkpoint_base();
         let (old_packs, old) = old.unwrap_or((&packs, Root::EMPTY));
         pages.extend(snapshot.touched());
         pages.extend(old.differing(root, &packs.and(old_packs))?);
         pages.sort_unstable();
         pages.dedup();
         for page in pages.into_iter().filter(|page| page.0 <= root.pages) {
-            let logged = snapshot.page(page).map_err(|error| snapshot.broken(&error))?;
+            let logged = snapshot.page(page).map_err(|error| snapshot.read_error(&error))?;
             let same = match packs.page(root, page)? {
                 Some(stored) => stored == logged,
                 None => logged.iter().all(|byte| *byte == 0),
@@ -193,37 +213,37 @@ impl Store {
     }
 }
 
-struct Examination<'a> {
+struct FileCheck<'a> {
     disk: &'a Arc<dyn Disk>,
     path: &'a Path,
-    /// If the store is encrypted.
+    /// `None` if the store is not encrypted.
     keys: Option<Arc<dyn DataKeys>>,
-    flaws: Vec<Flaw>,
+    issues: Vec<FsckIssue>,
 }
 
-struct Examined {
-    flaws: Vec<Flaw>,
+struct FileReport {
+    issues: Vec<FsckIssue>,
     /// The version that the log ends with.
     end: Version,
 }
 
-impl Examination<'_> {
-    fn run(mut self) -> Result<Examined, StoreError> {
-        let (path, flaws) = (self.path, &mut self.flaws);
-        let found = &mut |error: LogError| flaws.push(Flaw::new(path, error.into(), ""));
+impl FileCheck<'_> {
+    fn run(mut self) -> Result<FileReport, StoreError> {
+        let (path, issues) = (self.path, &mut self.issues);
+        let found = &mut |error: LogError| issues.push(FsckIssue::new(path, error.into(), ""));
         let Inspected { store, end } = inspect(&**self.disk, path, self.keys.as_deref(), found)?;
         if let Some(store) = store {
-            self.examine_checkpoints(store)?;
+            self.check_checkpoints(store)?;
         }
-        Ok(Examined { flaws: self.flaws, end })
+        Ok(FileReport { issues: self.issues, end })
     }
 
-    fn examine_checkpoints(&mut self, store: StoreId) -> Result<(), StoreError> {
+    fn check_checkpoints(&mut self, store: StoreId) -> Result<(), StoreError> {
         let (disk, path) = (&**self.disk, self.path);
         let (mut seen, mut packs_seen) = (FxHashSet::default(), BTreeSet::new());
         for version in catalog::list_copies(disk, path)? {
             if let Err(error) = Manifest::read_copy(disk, path, store, version, self.keys.as_deref()) {
-                self.flaws.push(Flaw::new(path, error, " (a copy of the catalog's; maniac_rebuild() makes it anew)"));
+                self.issues.push(FsckIssue::new(path, error, " (a copy of a manifest; maniac_rebuild() recreates it)"));
             }
         }
         for version in catalog::list(disk, path)? {
@@ -231,35 +251,35 @@ impl Examination<'_> {
                 Ok(manifest) => manifest,
                 Err(error) => match Manifest::read_copy(disk, path, store, version, self.keys.as_deref()) {
                     Ok(manifest) => {
-                        self.flaws.push(Flaw::new(
+                        self.issues.push(FsckIssue::new(
                             path,
                             error,
-                            " (there is a sound copy; maniac_rebuild() puts it back)",
+                            " (an intact copy exists; maniac_rebuild() restores it)",
                         ));
                         manifest
                     }
                     Err(_) => {
-                        self.flaws.push(Flaw::new(path, error, ""));
+                        self.issues.push(FsckIssue::new(path, error, ""));
                         continue;
                     }
                 },
             };
             let segment = segment_path(path, manifest.segment);
             if disk.stat(&segment).is_err() {
-                let reason = format!("it is missing, and checkpoint {version} goes on there");
-                self.flaws.push(Flaw::new(path, StoreError::corrupt(&segment, 0, reason), ""));
+                let reason = format!("it is missing, and the log continues in it after checkpoint {version}");
+                self.issues.push(FsckIssue::new(path, StoreError::corrupt(&segment, 0, reason), ""));
             }
-            self.examine_databases(store, &manifest, &mut packs_seen, &mut seen);
+            self.check_databases(store, &manifest, &mut packs_seen, &mut seen);
         }
         Ok(())
     }
 
-    fn examine_databases(
+    fn check_databases(
         &mut self,
         store: StoreId,
         manifest: &Manifest,
         packs_seen: &mut BTreeSet<u32>,
-        seen: &mut FxHashSet<maniac_chunk::Place>,
+        seen: &mut FxHashSet<maniac_chunk::PackAddress>,
     ) {
         let (path, version) = (self.path, manifest.version);
         let packs = manifest.packs_in(self.disk, path, store, self.keys.clone());
@@ -269,11 +289,11 @@ impl Examination<'_> {
             if packs_seen.insert(number)
                 && let Err(error) = packs.check_names(number)
             {
-                self.flaws.push(Flaw::new(path, error.into(), ""));
+                self.issues.push(FsckIssue::new(path, error.into(), ""));
             }
         }
         if !whole {
-            // Each of its pages would be told by itself.
+            // Do not report each page of an unreadable pack separately.
             return;
         }
         let mut check = |root: &Root, of: String| {
@@ -282,7 +302,7 @@ impl Examination<'_> {
                     true => format!("page {}", pages.start()),
                     false => format!("pages {} to {}", pages.start(), pages.end()),
                 };
-                self.flaws.push(Flaw::new(path, error.into(), &format!(": {pages} of {of}")));
+                self.issues.push(FsckIssue::new(path, error.into(), &format!(": {pages} of {of}")));
             });
         };
         for branch in &manifest.branches {

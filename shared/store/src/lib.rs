@@ -1,4 +1,4 @@
-//! The store: a directory with an append-only log that *is* the database, and what is derived from it in memory.
+//! A versioned page store: an append-only log, its checkpoints, and indexes derived from them.
 //!
 //! ```text
 //!   Transaction ──append──> log/*.wals ──refresh──> Index ──lookup──> Snapshot
@@ -6,62 +6,87 @@
 //!                           HEAD: how far the log goes, seen by every process
 //! ```
 //!
-//! It knows pages, branches and versions. It knows nothing of SQLite, DuckDB or what lies in a page.
+//! The crate handles pages, branches and versions, and does not interpret the content of a page.
+//! Start at [`Store`]. Each row below depends only on itself and on the rows under it:
+//!
+//! ```text
+//!   Backup, Rebuilder, Fsck, ReplicationTarget
+//!   Refs, Settings, GarbageCollector, KeyRotation
+//!   Appender, WriteLock, Transaction
+//!   Checkpointer, Rebaser, ClusterNode, ReplicationSource
+//!   Store, Snapshot
+//!   Pruner, UploadState, TailReader, CommitClock, PendingCommits, the schedulers
+//!   EpochSet, Epoch, Index, Manifest
+//! ```
 
-mod admit;
-mod branches;
+#![warn(missing_docs)]
+
+mod api;
+mod backup;
 mod checkpoint;
 mod clock_file;
-mod cluster;
+mod cluster_node;
 mod commit;
-mod copies;
+mod conflict;
+mod entries;
 mod epoch;
-mod epochs;
+mod epoch_set;
 mod error;
 mod fsck;
-mod held;
 mod index;
+mod key_rotation;
+mod limits;
 mod lock;
 mod manifests;
-mod moment;
 mod open;
 mod rebuild;
-mod rekey;
-mod retain;
+mod refs;
+mod replication;
 mod retention;
+mod scheduler;
+mod settings;
 mod snapshot;
 mod status;
 mod store;
-mod stream;
 mod tail_cache;
-mod timeline;
+mod time_search;
+mod version_ref;
+mod wait;
 
-pub use branches::Branch;
-pub use checkpoint::gc::Garbage;
-pub use checkpoint::prune::Needless;
-pub use checkpoint::write::Checkpoint;
-pub use cluster::Base;
-pub use commit::entries::{Commit, Payload};
-pub use commit::id::{CommitId, Held};
+pub use backup::Backup;
+pub use checkpoint::checkpointer::{Checkpoint, Checkpointer};
+pub use checkpoint::gc::{Garbage, GarbageCollector};
+pub use checkpoint::pruner::Pruner;
+pub use checkpoint::rebase::Rebaser;
+pub use cluster_node::{BaseState, ClusterNode, Stages};
+pub use commit::appender::Appender;
+pub use commit::encode::{Commit, Payload};
+pub use commit::id::{CommitId, PendingCommit};
 pub use commit::spill::SpillFile;
-pub use commit::tail::Stages;
-pub use commit::transaction::{ROUND, Transaction, WriteLock};
-pub use commit::write_queue::Turn;
-pub use copies::elsewhere::{ORIGIN, bring_with};
-pub use copies::install::{Image, Incoming};
-pub use copies::remote::{Remote, RemoteSetting, Shipped};
-pub use copies::shipping::{CHECKPOINT_EVERY, CheckpointFiles, LogPiece, LogPlace};
+pub use commit::transaction::Transaction;
+pub use commit::write_lock::{WRITERS_PER_ROUND, WriteLock};
+pub use commit::write_queue::QueueTicket;
+pub use entries::{Entries, Entry, Unreadable};
 pub use error::StoreError;
-pub use fsck::{Flaw, fsck};
+pub use fsck::{Fsck, FsckIssue, fsck};
+pub use key_rotation::KeyRotation;
+pub use limits::Limits;
 pub use lock::{Task, TaskLock};
 pub use maniac_chunk::{Compression, Method};
-pub use maniac_log::{Durability, EntryKind, FORMAT, Header, LogError, Losses, StoreId};
-pub use maniac_seal::{GivenKey, KeyChoice, MasterKey, set_process_key};
-pub use moment::{Moment, time_text};
+pub use maniac_crypto::{GivenKey, KeyChoice, MasterKey, set_process_key};
+pub use maniac_log::{Durability, EntryKind, FORMAT, Header, LogError, StoreId, TruncationCount};
 pub use open::OpenOptions;
+pub use rebuild::Rebuilder;
+pub use refs::{Branch, Refs};
+pub use replication::install::{CheckpointImage, IncomingCheckpoint};
+pub use replication::partial::{ORIGIN, PartialDiskOpener};
+pub use replication::source::{CHECKPOINT_UPLOAD_BYTES, CheckpointFiles, LogPiece, LogPosition, ReplicationSource};
+pub use replication::target::ReplicationTarget;
+pub use replication::upload_state::{Remote, RemoteSetting, UploadProgress, UploadState};
 pub use retention::{Retention, Tag};
+pub use settings::Settings;
 pub use snapshot::Snapshot;
 pub use status::Status;
-pub use store::{Acknowledged, Cluster, Lease, Limits, OnWritten, Store};
-pub use stream::{Entries, Entry, Unreadable};
-pub use timeline::TimeSearch;
+pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
+pub use time_search::TimeSearch;
+pub use version_ref::{VersionRef, time_text};

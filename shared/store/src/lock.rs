@@ -1,50 +1,60 @@
-//! What the bytes of the `LOCK` file stand for that the log doesn't use.
+//! The store's byte-range locks in the `LOCK` file, in addition to those of the log.
 
 use std::path::Path;
 
 use maniac_base::BranchId;
 use maniac_disk::Disk;
-use maniac_log::{LockFile, LockName, LogError};
+use maniac_log::{LockFile, LockName, Log, LogError};
 
-/// Writing a transaction on a branch.
+use crate::error::StoreError;
+
+/// Returns the name of a branch's write lock.
 pub(crate) fn writer(branch: BranchId) -> LockName {
     LockName::Other(4096 + u64::from(branch.0))
 }
 
-/// Having appended to a branch and let go of it, and not yet made that visible. Shared.
+/// Returns the name of the lock that writers share after releasing the write lock early, until
+/// their commits are visible.
 pub(crate) fn pending(branch: BranchId) -> LockName {
     LockName::Other((1 << 40) + u64::from(branch.0))
 }
 
-/// Making a checkpoint.
+/// Held while checkpoints are written, pruned, re-encrypted, copied or checked.
 pub(crate) const CHECKPOINT: LockName = LockName::Other(4);
 
-/// What one process at a time does for all that have a store open.
+/// A task that only one process at a time performs for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Copying the store to a bucket.
+    /// Uploading the store to a bucket.
     Upload = 6,
-    /// Running the node of a cluster, which the other nodes talk to, or bringing what is new into a copy of its store.
+    /// Running a cluster node, or updating a cluster's read replica.
     Node = 7,
-    /// Fetching what is in a bucket only.
+    /// Downloading the missing files of a partly restored store.
     Fetch = 8,
-    /// Taking in what is new in a bucket that the store is a copy of.
+    /// Updating a replica from its bucket.
     Follow = 9,
 }
 
-/// Whoever does a task has it.
+/// The exclusive right to perform a [`Task`]. Dropping it releases the lock.
 pub struct TaskLock {
     file: LockFile,
     task: Task,
 }
 
 impl TaskLock {
-    /// Nothing if somebody else has it.
+    /// Takes the lock without waiting. Returns `None` if it is already held.
+    ///
+    /// # Errors
+    /// Fails if the lock file cannot be opened or locked.
     pub fn take(disk: &dyn Disk, store: &Path, task: Task) -> Result<Option<TaskLock>, LogError> {
         let file = LockFile::open(disk, store)?;
         Ok(file.try_lock(LockName::Other(task as u64))?.then_some(TaskLock { file, task }))
     }
 
+    /// Returns true if any process holds the lock.
+    ///
+    /// # Errors
+    /// Fails if the lock file cannot be opened or queried.
     pub fn is_taken(disk: &dyn Disk, store: &Path, task: Task) -> Result<bool, LogError> {
         LockFile::open(disk, store)?.is_held_elsewhere(LockName::Other(task as u64))
     }
@@ -56,6 +66,25 @@ impl Drop for TaskLock {
     }
 }
 
+/// Waits for the checkpoint lock and calls `run` while holding it.
+pub(crate) fn with_checkpoint_lock<T>(log: &Log, run: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    log.check_process()?;
+    if !log.is_writable() {
+        return Err(LogError::ReadOnly { path: log.path().to_owned() }.into());
+    }
+    let lock = LockFile::open(&**log.disk(), log.path())?;
+    lock.lock(CHECKPOINT)?;
+    let done = run();
+    lock.unlock(CHECKPOINT);
+    done
+}
+
+/// Reloads the data keys, so that no file is encrypted with a retired one. Call this under the
+/// checkpoint lock, before writing packs or manifests.
+pub(crate) fn reload_keys(log: &Log) -> Result<(), StoreError> {
+    Ok(log.keys().map_or(Ok(()), |keys| keys.reload())?)
+}
+
 #[cfg(test)]
 mod tests {
     use maniac_disk::os::Os;
@@ -63,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_task_is_done_once_beside_the_others() {
+    fn task_locks_are_exclusive_and_independent() {
         let dir = tempfile::tempdir().unwrap();
         let take = |task| TaskLock::take(&Os, dir.path(), task).unwrap();
         let tasks = [Task::Upload, Task::Node, Task::Fetch, Task::Follow];

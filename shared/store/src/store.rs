@@ -1,304 +1,361 @@
-//! An open store: one per directory and process, shared by all its connections.
+//! The state of an open store, which all connections of a process share, and the `Cluster` trait.
 
 use std::any::Any;
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use lru::LruCache;
 use maniac_base::{BranchId, StoreId, Version};
-use maniac_log::{Durability, EntryCopy, Log, LogError, Losses};
-use parking_lot::{Mutex, RwLock};
-use rustc_hash::FxBuildHasher;
+use maniac_disk::Disk;
+use maniac_log::{Durability, EntryCopy, Log, LogError, TruncationCount};
 
-use crate::epoch::Epoch;
+use crate::commit::clock::CommitClock;
+use crate::commit::pending::PendingCommits;
+use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
-use crate::manifests::catalog;
-use crate::manifests::manifest::Manifest;
+use crate::limits::Limits;
+use crate::replication::partial::PartialDiskOpener;
+use crate::retention::Retention;
+use crate::scheduler::{CheckpointScheduler, ReencryptionScheduler};
+use crate::wait::wait_until;
 
-/// When checkpoints are made, and what they do with the log. Tests have smaller ones.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// A checkpoint is due when the log has so many entries behind the last one, or so many bytes: an opener reads them
-    /// all.
-    pub entries: u64,
-    pub bytes: u64,
-    /// It is also due when those entries span an eighth of the retention, and at least so many milliseconds.
-    pub age_ms: u64,
-    /// A segment that has so many bytes ends at a checkpoint, so that it can go when nothing needs it.
-    pub segment: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment: 1 << 20 }
-    }
-}
-
-pub struct Store {
-    pub(crate) log: Arc<Log>,
-    /// Where the newest versions are.
-    pub(crate) now: RwLock<Arc<Epoch>>,
-    /// Earlier epochs that were read last, by the version that they begin behind.
-    pub(crate) past: Mutex<LruCache<Version, Arc<Epoch>, FxBuildHasher>>,
-    /// The version at which a newer checkpoint was last looked for.
-    pub(crate) looked: AtomicU64,
-    /// The last clock reading that was found to be behind, which saves searching at each commit.
-    pub(crate) slow_clock_ms: std::sync::atomic::AtomicI64,
-    pub(crate) limits: Limits,
-    pub(crate) tending: Tending,
-    /// A thread of this process seals files anew, or has failed to.
-    pub(crate) resealing: AtomicBool,
-    pub(crate) cluster: OnceLock<Box<dyn Cluster>>,
-    /// The held version that this process has last waited for in vain, and what had been lost then.
-    pub(crate) overdue: Mutex<Option<(Version, Losses)>>,
-}
-
-/// Checkpoints that come by themselves; see `tend`.
-#[derive(Default)]
-pub(crate) struct Tending {
-    /// A thread of this process is at it.
-    pub running: AtomicBool,
-    /// When the next one may begin, by the monotonic clock in nanoseconds.
-    pub next: AtomicU64,
-    /// If the last one has failed: when, by the same clock, and why.
-    pub failure: Mutex<Option<(u64, String)>>,
-}
-
-/// A node's turn to write on a branch, until it is dropped.
+/// A node's right to write to a branch. Dropping it releases the lease.
 pub type Lease = Box<dyn Send>;
 
-/// Hears of a version that a proposed entry has in this node's log, and says whether it is going to count as that.
+/// A callback that receives the version of a proposed entry in the local log, and returns true if
+/// the entry will take effect under that version.
 pub type OnWritten<'a> = &'a mut dyn FnMut(Version) -> bool;
 
-/// When a cluster lets a writer go on.
+/// The state of an entry when [`Cluster::commit`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledged {
-    /// The entry is committed, and this store shows it. If it was proposed more than once, the version is that of any of them.
+    /// The entry is committed and visible. If it was proposed more than once, the version may be
+    /// that of any attempt.
     Committed(Version),
-    /// It is going to count and is as durable as was asked for, but may not be committed yet.
-    Held(Version),
+    /// The entry has no conflict and has the requested durability, but may not be committed yet.
+    Pending(Version),
 }
 
-/// What brings entries into the log of a cluster.
+/// The store's interface to a consensus protocol.
 pub trait Cluster: Any + Send + Sync {
-    /// Returns when the entry is committed. It may return before: with `Durability::Normal` when a majority has written it, and
-    /// with `Durability::Off` when the leader has.
+    /// Proposes an entry and waits until it is committed. With `Durability::Normal` it may return
+    /// once a quorum has written the entry, and with `Durability::Off` once the leader has.
     ///
-    /// An entry that has a term is for the leader of that term, since its base is not committed yet. Should there be another
-    /// leader, it waits for what becomes of the base. `losses`: what had been lost when that was there.
+    /// An entry with a term has an uncommitted base, and only that term's leader may accept it.
+    /// After a leader change, the call waits for the outcome of the base. `truncations` is the
+    /// count when the base was read.
     ///
-    /// `written` is called when the entry has a version in this node's log, which may be given to another one later.
+    /// `written` is called when the entry is in the local log, where it can still be replaced.
+    ///
+    /// # Errors
+    /// After `InDoubt`, the entry may still be committed.
     fn commit(
         &self,
         store: &Arc<Store>,
         entry: &EntryCopy,
-        losses: Losses,
+        truncations: TruncationCount,
         durability: Durability,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError>;
 
-    /// How long to wait for a majority.
+    /// Returns how long a commit waits for a quorum.
     fn timeout(&self, store: &Store) -> Duration;
 
-    /// Keeps the writers of other nodes from a branch, and waits a moment until this node's log has what they wrote. Nothing
-    /// if one of them has not done within `patience`.
+    /// Excludes other nodes' writers from a branch, and waits briefly for their entries to arrive.
+    /// Returns `None` if another node still holds the lease after `timeout`.
     ///
-    /// Safety does not depend on it: a transaction that builds on less than the head is refused.
+    /// Leases only reduce conflicts. Safety comes from refusing transactions with a stale base.
     ///
-    /// Without a leader it fails with `NoLeader`: after as long as a commit would wait, or after
-    /// `patience` if the caller asks `again` after a refusal.
+    /// # Errors
+    /// `NoLeader` after the commit timeout, or after `timeout` if the caller is asking `again`.
     fn lease(
         &self,
         store: &Arc<Store>,
         branch: BranchId,
-        patience: Duration,
+        timeout: Duration,
         again: bool,
     ) -> Result<Option<Lease>, StoreError>;
 
-    /// Whether this process runs the node that leads, as far as it knows.
+    /// Returns true if this process runs a node that believes it is the leader.
     fn leads(&self, store: &Store) -> bool;
 
-    /// Returns when this store shows everything that was committed up to `age` ago, on whatever node.
+    /// Waits until everything that any node committed at least `age` ago is visible here.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not confirm that in time.
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError>;
 
-    /// Fails if this store is a copy that has been cut off from the cluster for a while. Waits for nothing.
+    /// Checks, without waiting, that a read replica is in contact with its cluster.
+    ///
+    /// # Errors
+    /// Fails if the replica has been disconnected for too long.
     fn check_contact(&self, _: &Store) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Has this process run the store's node when the one that does so ends.
+    /// Makes this process take over the node when the process that runs it exits.
+    ///
+    /// # Errors
+    /// Fails if this process cannot run the node.
     fn stand_by(&self, store: &Arc<Store>) -> Result<(), StoreError>;
 }
 
+/// A versioned, branching page store in one directory, which any number of processes can share.
+///
+/// A `Store` owns the log and the in-memory indexes derived from it. It takes snapshots and commits
+/// transactions. Every other task has its own type, such as [`Refs`](crate::Refs) or
+/// [`Checkpointer`](crate::Checkpointer); these borrow the store and cost nothing to create.
+///
+/// # Invariants
+///
+/// - Versions form one sequence across all branches, and `head() <= last_written()`.
+/// - A transaction takes effect only if its base is still the head of its branch.
+/// - Entries after `head()` can be truncated, after a disk failure or by a new cluster leader.
+/// - A snapshot of a visible version stays readable after its files have been pruned.
+///
+/// # Lock order
+///
+/// A branch's write lock and the checkpoint lock are taken before the log's append lock. These file
+/// locks are taken before the in-memory locks of the indexes.
+///
+/// # Examples
+///
+/// ```
+/// use maniac_base::{BranchId, PageNo, PageSource};
+/// use maniac_store::{Commit, Durability, OpenOptions, Payload, Store, Transaction};
+///
+/// let directory = tempfile::tempdir()?;
+/// let options = OpenOptions { create: true, ..OpenOptions::default() };
+/// let store = Store::open(&directory.path().join("shop.maniac"), options)?;
+///
+/// // Commit one page on the main branch.
+/// let mut lock = store.write_lock(BranchId::MAIN)?;
+/// lock.acquire()?;
+/// let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN)?);
+/// transaction.write(PageNo(1), &[7; 512])?;
+/// let (changed, payload) = (&transaction.changed()?, &Payload::default());
+/// let commit = Commit { transaction: &transaction, lock: &lock, changed, payload };
+/// store.commit(&[commit], Durability::Full, &mut |_, _| ())?;
+/// lock.release();
+///
+/// // A new branch shares that page.
+/// let dev = store.refs().create_branch("dev", "main", None)?;
+/// assert_eq!(store.snapshot(dev.id, store.head())?.page(PageNo(1))?[0], 7);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Store {
+    log: Arc<Log>,
+    epochs: Arc<EpochSet>,
+    limits: Limits,
+    partial_disk: Option<PartialDiskOpener>,
+    clock: CommitClock,
+    pending_commits: PendingCommits,
+    checkpoint_scheduler: Arc<CheckpointScheduler>,
+    reencryption_scheduler: ReencryptionScheduler<Store>,
+    cluster: OnceLock<Box<dyn Cluster>>,
+}
+
 impl Store {
+    pub(crate) fn new(
+        log: Arc<Log>,
+        limits: Limits,
+        partial_disk: Option<PartialDiskOpener>,
+        reencryption_scheduler: ReencryptionScheduler<Store>,
+    ) -> Result<Store, StoreError> {
+        let epochs = Arc::new(EpochSet::open(log.clone(), limits.entries)?);
+        Ok(Store {
+            clock: CommitClock::new(epochs.clone()),
+            pending_commits: PendingCommits::new(log.clone()),
+            log,
+            epochs,
+            limits,
+            partial_disk,
+            checkpoint_scheduler: Arc::default(),
+            reencryption_scheduler,
+            cluster: OnceLock::new(),
+        })
+    }
+
+    pub(crate) fn partial_disk(&self) -> Option<PartialDiskOpener> {
+        self.partial_disk
+    }
+
+    /// Returns the resolved path of the store's directory.
     pub fn path(&self) -> &Path {
         self.log.path()
     }
 
-    /// The log below the store, for whoever copies it to other nodes.
+    /// Returns the underlying log, for replication code that reads or writes raw entries.
     pub fn log(&self) -> &Arc<Log> {
         &self.log
     }
 
-    /// Whether the store that is open is still the one at its path: it may have been deleted, moved or replaced, and then its
-    /// files live on for those who have them open, and nobody else.
+    /// Returns false if the directory has been deleted, moved or replaced since it was opened.
     pub fn is_in_place(&self) -> bool {
         self.log.is_in_place()
     }
 
+    /// Returns the id that the store shares with its replicas.
     pub fn id(&self) -> StoreId {
         self.log.id()
     }
 
+    /// Returns false if the store was opened read-only.
     pub fn is_writable(&self) -> bool {
         self.log.is_writable()
     }
 
-    /// When its log began, and now: milliseconds since 1970-01-01 UTC.
+    /// Returns the creation time of the log, in milliseconds since the Unix epoch.
     pub fn created_ms(&self) -> i64 {
         self.log.created_ms()
     }
 
+    /// Returns the time of the store's clock, in milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> i64 {
         self.log.disk().now_ms()
     }
 
-    /// The newest version that readers may see, in any process. One atomic load.
+    /// Returns the newest version that is visible to readers. It costs one atomic load.
     pub fn head(&self) -> Version {
         self.log.visible()
     }
 
-    /// The epoch that the newest versions are in.
-    pub(crate) fn now(&self) -> Arc<Epoch> {
-        self.now.read().clone()
-    }
-
-    /// All checkpoints, from old to new.
-    pub(crate) fn checkpoints(&self) -> Result<Vec<Manifest>, StoreError> {
-        catalog::list(&**self.log.disk(), self.path())?.into_iter().map(|version| self.manifest(version)).collect()
-    }
-
-    /// The checkpoint of a version.
-    pub(crate) fn manifest(&self, version: Version) -> Result<Manifest, StoreError> {
-        Manifest::read(&self.log, version)
-    }
-
-    /// The newest visible version of a branch.
+    /// Returns the newest visible version of a branch.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
     pub fn branch_head(&self, branch: BranchId) -> Result<Version, StoreError> {
-        self.refresh()?;
-        let epoch = self.now();
+        self.epochs.refresh()?;
+        let epoch = self.epochs.current();
         let index = epoch.index.read();
-        let state = self.known_branch(&index, branch)?;
+        let state = self.epochs.known_branch(&index, branch)?;
         Ok(state.head())
     }
 
-    /// When the newest entry was made; milliseconds since 1970-01-01 UTC.
+    /// Returns the time of the newest indexed entry, in milliseconds since the Unix epoch.
     pub fn last_time_ms(&self) -> i64 {
-        self.now.read().index.read().last_time_ms()
+        self.epochs.last_time_ms()
     }
 
-    /// How often written entries have been lost so far: the disk failed, or another node has taken the lead.
-    pub fn losses(&self) -> Losses {
-        self.log.losses()
+    /// Returns how often written entries were truncated, after a disk failure or a leader change.
+    pub fn truncations(&self) -> TruncationCount {
+        self.log.truncations()
     }
 
-    /// Whether a version that was written when `losses` were counted is gone.
-    pub fn is_lost(&self, version: Version, losses: Losses) -> bool {
-        self.log.head().is_lost(version, losses)
+    /// Returns true if a version that was written at the count `truncations` has been truncated.
+    pub fn is_lost(&self, version: Version, truncations: TruncationCount) -> bool {
+        self.log.head().is_lost(version, truncations)
     }
 
-    /// What it means that a version is gone that somebody has built on.
+    /// Returns the error for a transaction whose base `version` was truncated.
     pub fn lost(&self, version: Version) -> LogError {
         let path = self.path().to_owned();
         if self.log.is_replica() { LogError::Replaced { path, version } } else { LogError::Lost { path, version } }
     }
 
-    /// Bytes in a page; 0 before the first transaction.
+    /// Returns the page size in bytes, or 0 before the first transaction.
     pub fn page_size(&self) -> u32 {
-        self.now.read().index.read().page_size()
+        self.epochs.borrow_current().index.read().page_size()
     }
 
+    /// Returns true if the store is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.log.keys().is_some()
     }
 
-    /// Refuses to go on in a child of the process that opened the store.
+    /// Checks that the caller is the process that opened the store.
+    ///
+    /// # Errors
+    /// `Log` in a forked child of the process that opened the store.
     pub fn check_process(&self) -> Result<(), StoreError> {
         Ok(self.log.check_process()?)
     }
 
-    /// Takes in what other processes appended, up to the head, which is returned.
-    pub fn refresh(&self) -> Result<Version, StoreError> {
-        let target = self.head();
-        loop {
-            let now = self.now.read();
-            if now.index.read().last() >= target {
-                return Ok(target);
-            }
-            let epoch = now.clone();
-            drop(now);
-            match epoch.read_to(target) {
-                // It was long ago that this process looked.
-                Err(error @ StoreError::Log(LogError::Purged { .. })) => {
-                    self.begin_behind_newest()?;
-                    if self.now().index.read().last() < self.log.start()? {
-                        // There was nothing to make a checkpoint of.
-                        self.begin_anew_with_newest()?;
-                    }
-                    // Another thread may have begun anew first, and not have read as far.
-                    if Arc::ptr_eq(&epoch, &self.now()) && epoch.index.read().last() < target {
-                        return Err(error);
-                    }
-                }
-                read => read?,
-            }
-            // Somebody may have gone on behind a checkpoint meanwhile: it is that index that has to have the head.
-            self.look_for_checkpoint(&epoch)?;
-        }
-    }
-
-    /// An index that has become long, or has come to another segment, is left for that behind a newer checkpoint, which
-    /// another process may have made. Until then it keeps all its segments open, and their room on the disk.
-    fn look_for_checkpoint(&self, epoch: &Epoch) -> Result<(), StoreError> {
-        let (start, (entries, _)) = {
-            let index = epoch.index.read();
-            (index.start(), index.length())
-        };
-        let look = self.limits.entries;
-        let next = (start.0 + entries / look * look).max(self.log.head().end().segment.0.saturating_sub(1));
-        if next > start.0 && self.looked.load(Relaxed) < next && self.looked.fetch_max(next, Relaxed) < next {
-            self.begin_behind_newest()?;
-        }
-        Ok(())
-    }
-
-    /// Waits until the head is beyond `after`, at most for `timeout`, and returns the head. Sleeps until a writer, of
-    /// whatever process, or `interrupt` wakes it.
+    /// Waits until the head is newer than `after` or the timeout expires, and returns the head.
+    ///
+    /// # Errors
+    /// `Log` in a forked child of the process that opened the store.
     pub fn wait(&self, after: Version, timeout: Option<Duration>) -> Result<Version, StoreError> {
         self.wait_until(timeout, || self.head() > after)?;
         Ok(self.head())
     }
 
-    /// Waits until `done` holds, which is asked again each time the store changes or `interrupt` is called.
+    /// Waits until `done` returns true, and returns false on a timeout. `done` is called again
+    /// whenever any process changes the store or calls [`Store::interrupt`].
+    ///
+    /// # Errors
+    /// `Log` in a forked child of the process that opened the store.
     pub fn wait_until(&self, timeout: Option<Duration>, done: impl Fn() -> bool) -> Result<bool, StoreError> {
-        self.check_process()?;
-        let start = self.log.disk().monotonic_ns();
-        while !done() {
-            let passed = Duration::from_nanos(self.log.disk().monotonic_ns() - start);
-            let left = timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(passed));
-            if left.is_zero() {
-                return Ok(false);
-            }
-            self.log.head().wait(left, &done);
-        }
-        Ok(true)
+        wait_until(&self.log, timeout, done)
     }
 
-    /// Wakes every waiter, in every process, to look at its condition again.
+    /// Wakes the waiters of all processes, so that they check their conditions again.
     pub fn interrupt(&self) {
-        self.log.head().ring();
+        self.log.head().notify();
+    }
+
+    /// Returns the cluster through which this process commits while the store is a replica. The
+    /// first call sets it.
+    pub fn cluster_or_init(&self, cluster: impl FnOnce() -> Box<dyn Cluster>) -> &dyn Cluster {
+        &**self.cluster.get_or_init(cluster)
+    }
+
+    /// Returns true if the store is a node or a read replica of a cluster.
+    pub fn is_replica(&self) -> bool {
+        self.log.is_replica()
+    }
+
+    /// Returns the file system and clock that the store uses.
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        self.log.disk()
+    }
+
+    /// Returns the newest version in the log, which may not be durable or visible yet.
+    pub fn last_written(&self) -> Version {
+        self.log.head().written()
+    }
+
+    /// Indexes the entries that other processes have committed, and returns the head.
+    ///
+    /// # Errors
+    /// `Log` if an entry cannot be read or is corrupt.
+    pub fn refresh(&self) -> Result<Version, StoreError> {
+        self.epochs.refresh()
+    }
+
+    /// Returns how much history the store keeps.
+    ///
+    /// # Errors
+    /// As for [`Store::refresh`].
+    pub fn retention(&self) -> Result<Retention, StoreError> {
+        self.epochs.retention()
+    }
+
+    pub(crate) fn epochs(&self) -> &EpochSet {
+        &self.epochs
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    pub(crate) fn clock(&self) -> &CommitClock {
+        &self.clock
+    }
+
+    pub(crate) fn pending_commits(&self) -> &PendingCommits {
+        &self.pending_commits
+    }
+
+    pub(crate) fn checkpoint_scheduler(&self) -> &Arc<CheckpointScheduler> {
+        &self.checkpoint_scheduler
+    }
+
+    pub(crate) fn reencryption_scheduler(&self) -> &ReencryptionScheduler<Store> {
+        &self.reencryption_scheduler
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&dyn Cluster> {
+        self.cluster.get().map(|cluster| &**cluster)
     }
 }

@@ -1,6 +1,6 @@
-//! A backup has the whole store as readers saw it, or is not there.
+//! A backup contains the whole visible state of the store, or does not exist.
 
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 fn backup(store: &std::sync::Arc<Store>, target: &Path) -> Result<Version, StoreError> {
-    store.backup(target, &mut |done, all| {
+    store.backup().create(target, &mut |done, all| {
         assert!(done <= all, "{done} of {all}");
         true
     })
@@ -27,7 +27,7 @@ fn a_backup_has_all_branches_versions_and_segments() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
-    let dev = store.branch_create("dev", "main", None).unwrap().id;
+    let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
     for n in 2..=120_u8 {
         // A transaction that is larger than a segment has one to itself.
         let count = if n == 50 { 140_000 } else { 3 };
@@ -41,18 +41,18 @@ fn a_backup_has_all_branches_versions_and_segments() {
     assert_eq!(names(dir.path()), ["b.maniac", "s.maniac"]);
     let copy = open_at(&target).unwrap();
     assert_eq!(copy.id(), store.id());
-    assert_eq!(copy.branch("dev").unwrap().id, dev);
+    assert_eq!(copy.refs().branch("dev").unwrap().id, dev);
     for branch in [BranchId::MAIN, dev] {
         for version in [1, 2, 3, 52, 60, store.head().0] {
             assert_eq!(at(&copy, branch, version), at(&store, branch, version), "{branch:?} at {version}");
         }
     }
-    // Both go on by themselves.
+    // The store and its backup are independent.
     assert_eq!(commit(&copy, dev, &[(1, 200)]).unwrap(), Version(store.head().0 + 1));
     commit(&store, dev, &[(1, 201)]).unwrap();
     assert_eq!((at(&copy, dev, copy.head().0)[0], at(&store, dev, store.head().0)[0]), (200, 201));
     close(copy);
-    // It is found whole without what the first opener knew, too.
+    // The backup is complete without its `HEAD` file too.
     std::fs::remove_file(target.join("HEAD")).unwrap();
     assert_eq!(at(&open_at(&target).unwrap(), dev, store.head().0)[0], 200);
 }
@@ -66,7 +66,7 @@ fn a_backup_cut_short_leaves_nothing() {
     }
     for pieces in 0..5 {
         let mut left = pieces;
-        let stopped = store.backup(&dir.path().join("b.maniac"), &mut |_, _| {
+        let stopped = store.backup().create(&dir.path().join("b.maniac"), &mut |_, _| {
             left -= 1;
             left >= 0
         });
@@ -76,7 +76,7 @@ fn a_backup_cut_short_leaves_nothing() {
 }
 
 #[test]
-fn a_damaged_store_is_not_backed_up() {
+fn a_corrupt_store_is_not_backed_up() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     for n in 1..=5 {
@@ -90,13 +90,13 @@ fn a_damaged_store_is_not_backed_up() {
         std::os::unix::fs::FileExt::write_all_at(&std::fs::File::options().write(true).open(&log).unwrap(), &bytes, 0)
             .unwrap();
         let error = backup(&store, &dir.path().join("b.maniac")).expect_err("a byte was flipped").to_string();
-        assert!(error.contains("is damaged at byte"), "byte {byte}: {error}");
+        assert!(error.contains("is corrupt at byte"), "byte {byte}: {error}");
         assert_eq!(names(dir.path()), ["s.maniac"]);
     }
 }
 
 #[test]
-fn what_is_there_already_stays() {
+fn an_existing_target_is_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
@@ -107,9 +107,9 @@ fn what_is_there_already_stays() {
     std::fs::create_dir(place("empty")).unwrap();
     std::os::unix::fs::symlink(place("empty"), place("link")).unwrap();
     for (name, reason) in [
-        ("file", "something else"),
+        ("file", "a file or link already exists"),
         ("full", "not empty"),
-        ("link", "something else"),
+        ("link", "a file or link already exists"),
         ("s.maniac", "not empty"),
         ("s.maniac/log/b", "lies in the store"),
         ("none/b", "cannot resolve"),
@@ -124,13 +124,14 @@ fn what_is_there_already_stays() {
     assert_eq!(at(&open_at(&place("empty")).unwrap(), BranchId::MAIN, 1), [1]);
 }
 
-/// Both branches of a transaction are in a backup, or neither is; and all that was committed before it was begun.
+/// Both branches of a transaction are in a backup, or neither is; and all that was committed before
+/// it was begun.
 #[test]
-fn backups_while_others_write_are_whole() {
+fn backups_during_writes_are_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
-    let dev = store.branch_create("dev", "main", None).unwrap().id;
+    let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for n in 1..=200_u8 {
@@ -139,7 +140,7 @@ fn backups_while_others_write_are_whole() {
                     .map(|branch| {
                         let mut lock = store.write_lock(branch).unwrap();
                         lock.acquire().unwrap();
-                        let mut transaction = Transaction::new(store.snapshot_to_write(branch).unwrap());
+                        let mut transaction = Transaction::new(store.appender().snapshot_to_write(branch).unwrap());
                         transaction.write(maniac_base::PageNo(1), &[n; 512]).unwrap();
                         let changed = transaction.changed().unwrap();
                         (transaction, lock, changed)

@@ -1,7 +1,8 @@
-//! Checkpoints against a model: random commits on branches, branches from old versions, checkpoints, and a store that is
-//! closed and opened again. Every version of every branch shows what it should, whatever epoch it is in.
+//! Checkpoints against a model: random commits on branches, branches from old versions,
+//! checkpoints, and a store that is closed and opened again. Every version of every branch shows
+//! what it should, whatever epoch it is in.
 
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,8 +12,8 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use crate::common::{at, commit, commit_on, eventually, fills, open, open_at};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{
-    Commit, Compression, Durability, EntryKind, Limits, Method, Moment, OpenOptions, Payload, Retention, Snapshot,
-    Store, StoreError, Transaction,
+    Commit, Compression, Durability, EntryKind, Limits, Method, OpenOptions, Payload, Retention, Snapshot, Store,
+    StoreError, Transaction, VersionRef,
 };
 use proptest::prelude::*;
 
@@ -23,7 +24,7 @@ enum Step {
         branch: usize,
         pages: Vec<(u32, u8)>,
     },
-    /// The last pages of a branch go.
+    /// The branch's database is truncated.
     Shrink {
         branch: usize,
         pages: u32,
@@ -38,11 +39,11 @@ enum Step {
     },
     Checkpoint,
     Reopen,
-    /// So many versions are kept.
+    /// The retention is set to a number of versions.
     Retain {
         versions: u8,
     },
-    /// Pages are stored otherwise from the next checkpoint on.
+    /// The compression changes.
     Compress {
         method: Method,
     },
@@ -93,7 +94,7 @@ impl Line {
     }
 }
 
-/// What must be there beside the branches' heads.
+/// The versions that must be readable, in addition to the heads.
 #[derive(Default)]
 struct Kept {
     /// Everything from this version on.
@@ -103,10 +104,10 @@ struct Kept {
     retained: Option<u64>,
 }
 
-/// What may be gone is gone or right.
+/// Accepts a pruned version where that is allowed.
 fn may_be_gone<T>(result: Result<T, StoreError>, may: bool) -> Option<T> {
     match result {
-        Err(StoreError::Forgotten { .. }) if may => None,
+        Err(StoreError::HistoryPruned { .. }) if may => None,
         result => Some(result.unwrap()),
     }
 }
@@ -120,7 +121,7 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
         let entries: Vec<Version> = entries.map(|entry| entry.version).collect();
         let committed = line.versions[1..].iter().map(|(version, _)| *version).filter(|version| *version > from);
         assert_eq!(entries, committed.collect::<Vec<_>>(), "the stream of {} from {from} on", line.name);
-        // They may be there although others of the time are gone.
+        // The branch's transactions may be readable even if others of that time are pruned.
         let transactions = store.entries(line.id, from).unwrap().transactions().map(|entry| entry.unwrap().version);
         assert_eq!(transactions.collect::<Vec<_>>(), entries, "the transactions of {} from {from} on", line.name);
     }
@@ -133,7 +134,7 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
     for (version, fills) in &line.versions {
         let Some(snapshot) = may_be_gone(store.snapshot(line.id, *version), !is_kept(*version)) else { continue };
         assert_eq!((snapshot.version(), snapshot.branch()), (*version, line.id));
-        assert_eq!(store.resolve(line.id, Moment::Version(*version)).unwrap(), *version);
+        assert_eq!(store.refs().resolve(line.id, VersionRef::Version(*version)).unwrap(), *version);
         let pages = fills.keys().last().copied().unwrap_or(0);
         assert_eq!(snapshot.page_count(), pages, "version {version} of {}", line.name);
         for no in 1..=pages {
@@ -143,7 +144,7 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
         }
         there.push((version, fills, snapshot));
     }
-    // Any two versions differ in nothing but the pages that are said to.
+    // Two versions differ only in the pages that `differing_pages` reports.
     for ((a, one, before), (b, other, after)) in there.iter().zip(there.iter().rev()) {
         let differing = before.differing_pages(after).unwrap();
         for no in 1..=after.page_count() {
@@ -153,7 +154,7 @@ fn assert_shows(store: &Arc<Store>, line: &Line, kept: &Kept) {
     }
 }
 
-/// Branches can be merged, whatever is gone.
+/// Asserts that the merge bases survive pruning.
 fn assert_merges(store: &Arc<Store>, lines: &[Line]) {
     let heads: Vec<Snapshot> =
         lines.iter().map(|line| store.snapshot(line.id, line.versions.last().unwrap().0).unwrap()).collect();
@@ -178,7 +179,7 @@ fn shrink(store: &Arc<Store>, branch: BranchId, pages: u32) -> Version {
 }
 
 fn small(path: &Path) -> Arc<Store> {
-    let limits = Limits { segment: 1000, ..Limits::default() };
+    let limits = Limits { segment_bytes: 1000, ..Limits::default() };
     Store::open(path, OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap()
 }
 
@@ -193,7 +194,7 @@ fn run(path: &Path, steps: Vec<Step>) {
                 let n = branch % lines.len();
                 let mut fills = lines[n].versions.last().unwrap().1.clone();
                 if has_shrunk {
-                    // What was there before may show again in pages that nobody writes.
+                    // Old content may reappear in pages that are not written.
                     let (first, last) =
                         (fills.keys().last().map_or(1, |last| last + 1), pages.iter().map(|(no, _)| *no).max());
                     pages.splice(0..0, (first..last.unwrap_or(0)).map(|no| (no, 0)));
@@ -218,23 +219,23 @@ fn run(path: &Path, steps: Vec<Step>) {
                 let at = line.versions[line.versions.len().saturating_sub(1 + usize::from(back))].0;
                 made += 1;
                 let name = format!("b{made}");
-                let created = store.branch_create(&name, &line.name, Some(Moment::Version(at)));
+                let created = store.refs().create_branch(&name, &line.name, Some(VersionRef::Version(at)));
                 let Some(branch) = may_be_gone(created, at < kept.from) else { continue };
                 let versions = vec![line.at(at).clone()];
                 assert_eq!(branch.fork, versions[0].0);
                 lines.push(Line { name, id: branch.id, versions });
             }
             Step::Drop { branch } => {
-                // One with children stays.
+                // A branch with children cannot be dropped.
                 let n = branch % lines.len();
-                if n > 0 && store.branch_drop(&lines[n].name).is_ok() {
+                if n > 0 && store.refs().drop_branch(&lines[n].name).is_ok() {
                     lines.remove(n);
                 }
             }
             Step::Checkpoint => {
                 let head = store.head();
-                store.checkpoint().unwrap();
-                assert_eq!(store.checkpoint().unwrap(), None, "there is nothing to do");
+                store.checkpointer().run().unwrap();
+                assert_eq!(store.checkpointer().run().unwrap(), None, "there is nothing to do");
                 if let Some(versions) = kept.retained {
                     kept.from = kept.from.max(Version(head.0.saturating_sub(versions)));
                 }
@@ -244,43 +245,43 @@ fn run(path: &Path, steps: Vec<Step>) {
                 store = small(path);
             }
             Step::Retain { versions } => {
-                store.retain(Retention::Versions(versions.into())).unwrap();
+                store.settings().set_retention(Retention::Versions(versions.into())).unwrap();
                 assert_eq!(store.retention().unwrap(), Retention::Versions(versions.into()));
                 kept.retained = Some(versions.into());
             }
             Step::Compress { method } => {
-                store.compress(Compression::new(method)).unwrap();
-                assert_eq!(store.compression().unwrap(), Compression::new(method));
+                store.settings().set_compression(Compression::new(method)).unwrap();
+                assert_eq!(store.settings().compression().unwrap(), Compression::new(method));
             }
             Step::Tag { branch, back } => {
                 let line = &lines[branch % lines.len()];
                 let at = line.versions[line.versions.len().saturating_sub(1 + usize::from(back))].0;
                 made += 1;
                 let name = format!("t{made}");
-                let tagged = store.tag(&name, line.id, Some(Moment::Version(at)));
+                let tagged = store.refs().create_tag(&name, line.id, Some(VersionRef::Version(at)));
                 let Some(tag) = may_be_gone(tagged, at < kept.from) else { continue };
                 assert_eq!((tag.branch, tag.version), (line.id, at));
                 kept.tags.push((name, line.id, at));
             }
             Step::Untag { tag } => {
                 if tag < kept.tags.len() {
-                    store.untag(&kept.tags.remove(tag).0).unwrap();
+                    store.refs().drop_tag(&kept.tags.remove(tag).0).unwrap();
                 }
             }
         }
         for line in &lines {
-            let branch = store.branch_by_id(line.id).unwrap();
+            let branch = store.refs().branch_by_id(line.id).unwrap();
             let (head, fills) = line.versions.last().unwrap();
             assert_eq!((branch.head, branch.commits), (*head, line.versions.len() as u64 - 1), "{}", line.name);
             assert_eq!(branch.pages, fills.keys().last().copied().unwrap_or(0), "{}", line.name);
         }
-        let tags = store.tags().unwrap().into_iter().map(|tag| (tag.name, tag.branch, tag.version));
+        let tags = store.refs().tags().unwrap().into_iter().map(|tag| (tag.name, tag.branch, tag.version));
         assert_eq!(tags.collect::<BTreeSet<_>>(), kept.tags.iter().cloned().collect());
     }
     let check = |store: &Arc<Store>| {
         lines.iter().for_each(|line| assert_shows(store, line, &kept));
         assert_merges(store, &lines);
-        assert_eq!(store.fsck().unwrap(), []);
+        assert_eq!(store.fsck().check().unwrap(), []);
     };
     check(&store);
     // Another opener sees the same.
@@ -288,9 +289,9 @@ fn run(path: &Path, steps: Vec<Step>) {
     check(&small(path));
 }
 
-/// A branch of a version that is gone by then, dropped before a checkpoint that retention lets older ones go with.
+/// The branch is dropped, and then a checkpoint prunes the version that it was forked from.
 #[test]
-fn what_a_dropped_branch_was_made_from_may_be_gone() {
+fn the_fork_point_of_a_dropped_branch_may_be_pruned() {
     for later in 0..12 {
         let dir = tempfile::tempdir().unwrap();
         let commit = || Step::Commit { branch: 0, pages: vec![(3, 1), (1, 1)] };
@@ -321,7 +322,7 @@ fn an_opener_reads_what_follows_the_checkpoint() {
         commit(&store, BranchId::MAIN, &[(1 + n % 7, n as u8)]).unwrap();
     }
     let before = store.status().unwrap();
-    let made = store.checkpoint().unwrap().unwrap();
+    let made = store.checkpointer().run().unwrap().unwrap();
     assert_eq!(made.version, Version(200));
     let head = at(&store, BranchId::MAIN, 200);
     let path = store.path().to_owned();
@@ -340,9 +341,9 @@ fn snapshots_outlive_a_checkpoint() {
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
     let old = store.snapshot(BranchId::MAIN, Version(1)).unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     commit(&store, BranchId::MAIN, &[(2, 2)]).unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     assert_eq!(fills(&old).unwrap(), [1, 1]);
     let new = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
     assert_eq!(fills(&new).unwrap(), [1, 2]);
@@ -350,39 +351,39 @@ fn snapshots_outlive_a_checkpoint() {
 }
 
 #[test]
-fn moments_are_the_same_with_a_checkpoint_and_without() {
+fn version_refs_resolve_alike_with_and_without_a_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let mut moments = vec![0, 1_000_000_000_000];
+    let mut version_refs = vec![0, 1_000_000_000_000];
     for n in 1..=6u8 {
         commit(&store, BranchId::MAIN, &[(1, n)]).unwrap();
         std::thread::sleep(std::time::Duration::from_millis(3));
-        moments.extend(store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().time_ms));
+        version_refs.extend(store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().time_ms));
     }
     let resolve = |store: &Arc<Store>| {
-        let at = |moment| store.resolve(BranchId::MAIN, moment).map_err(|error| error.to_string());
-        let times = moments.iter().flat_map(|ms| [ms - 1, *ms]).map(Moment::Time).map(at).collect::<Vec<_>>();
-        let versions = (0..8).map(Version).map(Moment::Version).map(at).collect::<Vec<_>>();
+        let at = |version_ref| store.refs().resolve(BranchId::MAIN, version_ref).map_err(|error| error.to_string());
+        let times = version_refs.iter().flat_map(|ms| [ms - 1, *ms]).map(VersionRef::Time).map(at).collect::<Vec<_>>();
+        let versions = (0..8).map(Version).map(VersionRef::Version).map(at).collect::<Vec<_>>();
         (times, versions)
     };
     let before = resolve(&store);
     assert!(before.0[0].as_ref().unwrap_err().contains("its history starts at"), "{:?}", before.0[0]);
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     assert_eq!(resolve(&store), before);
     let path = store.path().to_owned();
     drop(store);
     assert_eq!(resolve(&open_at(&path).unwrap()), before);
 }
 
-/// As long as the log has everything, a manifest is a shortcut.
+/// While the log is complete, a checkpoint is only an optimization.
 #[test]
-fn a_damaged_manifest_is_passed_over() {
+fn a_corrupt_manifest_is_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     commit(&store, BranchId::MAIN, &[(1, 2)]).unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     let path = store.path().to_owned();
     drop(store);
     for file in std::fs::read_dir(path.join("catalog")).unwrap() {
@@ -409,26 +410,26 @@ fn size(path: &Path) -> u64 {
 }
 
 #[test]
-fn what_nothing_keeps_goes() {
+fn unreferenced_history_is_pruned() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = small(&path);
     for n in 1..=9u8 {
         commit(&store, BranchId::MAIN, &[(u32::from(n), n), (1, n)]).unwrap();
         if n == 4 {
-            store.tag("four", BranchId::MAIN, None).unwrap();
+            store.refs().create_tag("four", BranchId::MAIN, None).unwrap();
         }
-        store.checkpoint().unwrap().unwrap();
+        store.checkpointer().run().unwrap().unwrap();
     }
     let all = (at(&store, BranchId::MAIN, 1), at(&store, BranchId::MAIN, 4));
     assert_eq!(all, (vec![1], vec![4, 2, 3, 4]));
-    // A reader keeps what it sees, and one that has looked last a long time ago finds its way.
+    // An open snapshot stays readable, and a long-idle reader catches up.
     let reader = store.snapshot(BranchId::MAIN, Version(2)).unwrap();
     let other = Store::open_on(Arc::new(maniac_disk::os::Os), &path, OpenOptions::default()).unwrap();
-    store.retain(Retention::Versions(0)).unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     commit(&store, BranchId::MAIN, &[(1, 10)]).unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     assert_eq!((names(&path.join("log")).len(), names(&path.join("catalog")).len()), (1, 1));
     assert_eq!(fills(&reader).unwrap(), [2, 2]);
     let heads = |store: &Arc<Store>| at(store, BranchId::MAIN, store.head().0);
@@ -437,50 +438,50 @@ fn what_nothing_keeps_goes() {
     assert_eq!(heads(&store), [10, 2, 3, 4, 5, 6, 7, 8, 11]);
     for store in [store, other, small(&path)] {
         let error = store.snapshot(BranchId::MAIN, Version(3)).map(|_| ()).unwrap_err().to_string();
-        assert!(error.contains("version 3 of") && error.contains("the oldest that is kept is version 12"), "{error}");
+        assert!(error.contains("version 3 of") && error.contains("the oldest retained version is 12"), "{error}");
         let error = store.entries(BranchId::MAIN, Version(3)).unwrap().next().unwrap().unwrap_err();
-        assert!(matches!(error, StoreError::Forgotten { .. }), "{error}");
-        let tagged = store.resolve(BranchId::MAIN, Moment::parse("four").unwrap()).unwrap();
+        assert!(matches!(error, StoreError::HistoryPruned { .. }), "{error}");
+        let tagged = store.refs().resolve(BranchId::MAIN, VersionRef::parse("four").unwrap()).unwrap();
         assert_eq!((tagged, at(&store, BranchId::MAIN, tagged.0)), (Version(4), vec![4, 2, 3, 4]));
     }
     let store = small(&path);
-    store.untag("four").unwrap();
-    store.checkpoint().unwrap().unwrap();
+    store.refs().drop_tag("four").unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     let error = store.snapshot(BranchId::MAIN, Version(4)).map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("version 4 of"), "{error}");
 }
 
 /// A store that changes the same pages again and again stays as large as it is.
 #[test]
-fn what_is_overwritten_takes_no_room() {
+fn overwritten_pages_take_no_space() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = small(&path);
-    store.retain(Retention::Versions(0)).unwrap();
+    store.settings().set_retention(Retention::Versions(0)).unwrap();
     let pages: Vec<u32> = (1..=4000).collect();
     let fill = |n: u32, fill: u32| (n, (fill % 251 + 1) as u8);
     commit(&store, BranchId::MAIN, &pages.iter().map(|n| fill(*n, *n)).collect::<Vec<_>>()).unwrap();
     for round in 0..60 {
         let changed: Vec<(u32, u8)> = (0..100).map(|n| fill(1 + (round * 700 + n * 39) % 4000, round + n)).collect();
         commit(&store, BranchId::MAIN, &changed).unwrap();
-        store.checkpoint().unwrap().unwrap();
+        store.checkpointer().run().unwrap().unwrap();
     }
     let plain = 4000 * 512;
     assert!(size(&path) < plain * 13 / 10 + (300 << 10), "{} for {plain}", size(&path));
 }
 
-/// A writer goes on while checkpoints are made beside it, in one process.
+/// The writer and the checkpoints run in one process.
 #[test]
-fn checkpoints_beside_a_writer_have_what_was_there_then() {
+fn checkpoints_during_writes_are_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = small(&path);
-    store.retain(Retention::Versions(5)).unwrap();
+    store.settings().set_retention(Retention::Versions(5)).unwrap();
     let (commits, made) = (3_000u32, AtomicU32::new(0));
     let write = || {
-        let dev = store.branch_create("dev", "main", None).unwrap().id;
+        let dev = store.refs().create_branch("dev", "main", None).unwrap().id;
         for n in 1..=commits {
-            let base = store.snapshot_to_write(BranchId::MAIN).unwrap();
+            let base = store.appender().snapshot_to_write(BranchId::MAIN).unwrap();
             commit_on(base, &[(1 + n % 40, (n % 251) as u8)], Durability::Normal).unwrap();
             if n % 100 == 0 {
                 commit(&store, dev, &[(7, (n / 100) as u8)]).unwrap();
@@ -491,11 +492,11 @@ fn checkpoints_beside_a_writer_have_what_was_there_then() {
     std::thread::scope(|scope| {
         let writer = scope.spawn(write);
         while !writer.is_finished() {
-            made.fetch_add(store.checkpoint().unwrap().is_some().into(), SeqCst);
+            made.fetch_add(store.checkpointer().run().unwrap().is_some().into(), SeqCst);
         }
     });
     let check = |store: &Arc<Store>| {
-        let (main, dev) = (store.branch("main").unwrap(), store.branch("dev").unwrap());
+        let (main, dev) = (store.refs().branch("main").unwrap(), store.refs().branch("dev").unwrap());
         assert_eq!((main.commits, dev.commits), (commits.into(), u64::from(commits / 100)));
         let fills = at(store, BranchId::MAIN, main.head.0);
         for n in commits - 39..=commits {
@@ -507,7 +508,7 @@ fn checkpoints_beside_a_writer_have_what_was_there_then() {
     check(&small(&path));
 }
 
-/// Pages behind the end of what a branch is now are not to be had from there.
+/// Pages beyond the branch's current end must come from history.
 #[test]
 fn a_database_that_shrinks_keeps_its_past() {
     let dir = tempfile::tempdir().unwrap();
@@ -515,74 +516,76 @@ fn a_database_that_shrinks_keeps_its_past() {
     let pages: Vec<(u32, u8)> = (1..=200).map(|no| (no, no as u8)).collect();
     let full = commit(&store, BranchId::MAIN, &pages).unwrap();
     let before = at(&store, BranchId::MAIN, full.0);
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     shrink(&store, BranchId::MAIN, 10);
-    store.tag("full", BranchId::MAIN, Some(Moment::Version(full))).unwrap();
-    let branch = store.branch_create("dev", "main", Some(Moment::Version(full))).unwrap();
+    store.refs().create_tag("full", BranchId::MAIN, Some(VersionRef::Version(full))).unwrap();
+    let branch = store.refs().create_branch("dev", "main", Some(VersionRef::Version(full))).unwrap();
     commit(&store, branch.id, &[(1, 9)]).unwrap();
-    store.retain(Retention::Versions(0)).unwrap();
-    store.gc().unwrap();
-    assert_eq!(store.fsck().unwrap(), []);
+    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store.garbage_collector().collect().unwrap();
+    assert_eq!(store.fsck().check().unwrap(), []);
     assert_eq!(at(&store, BranchId::MAIN, full.0), before);
     assert_eq!(at(&store, branch.id, store.head().0)[1..], before[1..]);
 }
 
-/// What a branch showed when the oldest version was kept is kept with it, however old it is itself.
+/// A branch's head as of the oldest retained version is kept, however old it is.
 #[test]
-fn a_branch_that_rested_opens_at_its_own_version() {
+fn an_idle_branch_opens_at_its_own_version() {
     let dir = tempfile::tempdir().unwrap();
     let store = small(&dir.path().join("s.maniac"));
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
-    let branch = store.branch_create("dev", "main", None).unwrap().id;
-    let rested = commit(&store, branch, &[(1, 1)]).unwrap();
+    let branch = store.refs().create_branch("dev", "main", None).unwrap().id;
+    let idle = commit(&store, branch, &[(1, 1)]).unwrap();
     (0..9).for_each(|fill| assert!(commit(&store, BranchId::MAIN, &[(2, fill)]).is_ok()));
     let kept = store.head();
-    store.retain(Retention::Versions(0)).unwrap();
-    store.checkpoint().unwrap().unwrap();
-    store.retain(Retention::Versions(100)).unwrap();
+    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store.checkpointer().run().unwrap().unwrap();
+    store.settings().set_retention(Retention::Versions(100)).unwrap();
     let newer = commit(&store, branch, &[(1, 2)]).unwrap();
-    store.checkpoint().unwrap().unwrap();
-    assert!(matches!(store.snapshot(BranchId::MAIN, Version(kept.0 - 1)).map(drop), Err(StoreError::Forgotten { .. })));
-    assert_eq!(at(&store, branch, rested.0), [1]);
-    let after: Vec<Version> = store.entries(branch, rested).unwrap().map(|entry| entry.unwrap().version).collect();
+    store.checkpointer().run().unwrap().unwrap();
+    assert!(matches!(
+        store.snapshot(BranchId::MAIN, Version(kept.0 - 1)).map(drop),
+        Err(StoreError::HistoryPruned { .. })
+    ));
+    assert_eq!(at(&store, branch, idle.0), [1]);
+    let after: Vec<Version> = store.entries(branch, idle).unwrap().map(|entry| entry.unwrap().version).collect();
     assert_eq!(after, [newer]);
-    store.tag("rested", branch, Some(Moment::Version(rested))).unwrap();
-    store.retain(Retention::Versions(0)).unwrap();
-    store.gc().unwrap();
-    assert_eq!(at(&store, branch, rested.0), [1]);
+    store.refs().create_tag("rested", branch, Some(VersionRef::Version(idle))).unwrap();
+    store.settings().set_retention(Retention::Versions(0)).unwrap();
+    store.garbage_collector().collect().unwrap();
+    assert_eq!(at(&store, branch, idle.0), [1]);
 }
 
-/// Whoever retains nothing is not left with the log of the last few commits.
 #[test]
 fn a_store_that_retains_nothing_is_closed_without_its_log() {
     for (retention, is_left) in [(Retention::Versions(0), false), (Retention::Versions(9), true)] {
         let dir = tempfile::tempdir().unwrap();
         let store = small(&dir.path().join("s.maniac"));
-        store.retain(retention).unwrap();
+        store.settings().set_retention(retention).unwrap();
         (1..20).for_each(|fill| assert!(commit(&store, BranchId::MAIN, &[(fill, fill as u8)]).is_ok()));
-        store.checkpoint_before_closing();
+        store.checkpointer().run_before_close();
         assert_eq!(store.status().unwrap().log_bytes > 1000, is_left, "{retention}");
         assert_eq!(at(&store, BranchId::MAIN, store.head().0), (1..20).collect::<Vec<u8>>());
     }
 }
 
-/// A checkpoint beside a writer ends in the middle of a segment, which the next one has to remove.
+/// A checkpoint during writes ends inside a segment, which the next checkpoint must remove.
 #[test]
-fn what_lies_in_front_of_the_last_checkpoint_goes_too() {
+fn the_log_before_the_last_checkpoint_is_pruned_too() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
-    let limits = Limits { segment: 200_000, ..Limits::default() };
+    let limits = Limits { segment_bytes: 200_000, ..Limits::default() };
     let store = Store::open(&path, OpenOptions { create: true, limits, ..OpenOptions::default() }).unwrap();
-    store.retain(Retention::Versions(0)).unwrap();
+    store.settings().set_retention(Retention::Versions(0)).unwrap();
     for fill in 1..=250_u8 {
         commit(&store, BranchId::MAIN, &[(fill.into(), fill)]).unwrap();
     }
-    store.checkpoint().unwrap().unwrap();
+    store.checkpointer().run().unwrap().unwrap();
     for fill in 1..=100_u8 {
         commit(&store, BranchId::MAIN, &[(fill.into(), fill + 1)]).unwrap();
     }
     assert!(store.status().unwrap().log_bytes > 200_000);
-    store.checkpoint_before_closing();
+    store.checkpointer().run_before_close();
     assert!(store.status().unwrap().log_bytes < 100_000);
 }
 
@@ -594,7 +597,7 @@ fn pages_that_a_growing_database_leaves_out_are_zeroes() {
         commit(&store, BranchId::MAIN, &[(1, 7), (2, 7), (3, 7)]).unwrap();
         shrink(&store, BranchId::MAIN, 1);
         if has_checkpoint {
-            store.checkpoint().unwrap().unwrap();
+            store.checkpointer().run().unwrap().unwrap();
         }
         commit(&store, BranchId::MAIN, &[(3, 8)]).unwrap();
         assert_eq!(at(&store, BranchId::MAIN, 3), [7, 0, 8], "with a checkpoint: {has_checkpoint}");
@@ -602,16 +605,16 @@ fn pages_that_a_growing_database_leaves_out_are_zeroes() {
 }
 
 #[test]
-fn pages_differ_from_those_at_the_same_places_in_another_nodes_packs() {
+fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     let dir = tempfile::tempdir().unwrap();
     let node = open(&dir);
     commit(&node, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
     let other = open_at(&crate::common::copy(node.path(), &dir.path().join("other"), false)).unwrap();
     commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
-    [&node, &other].iter().for_each(|store| assert!(store.checkpoint().unwrap().is_some()));
+    [&node, &other].iter().for_each(|store| assert!(store.checkpointer().run().unwrap().is_some()));
     let old = node.snapshot(BranchId::MAIN, Version(1)).unwrap();
-    node.log().save_replica_state(&Default::default()).unwrap();
-    node.adopt(&other.image().unwrap().unwrap()).unwrap();
+    node.log().replica().save_state(&Default::default()).unwrap();
+    node.replication_target().install(&other.replication_source().checkpoint_image().unwrap().unwrap()).unwrap();
     let new = node.snapshot(BranchId::MAIN, Version(2)).unwrap();
     assert_eq!((fills(&old).unwrap(), fills(&new).unwrap()), (vec![1, 1], vec![1, 2]));
     assert!(old.differing_pages(&new).unwrap().contains(&PageNo(2)));

@@ -1,10 +1,10 @@
-//! Commits are seen by snapshots of their version and later, on their branch, and by nobody else.
+//! A commit is visible exactly to the snapshots of its branch at its version or later.
 
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use crate::common::{at, close, commit, commit_on, open};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_store::{Commit, Durability, Moment, Payload, StoreError, Transaction};
+use maniac_store::{Commit, Durability, Payload, StoreError, Transaction, VersionRef};
 
 #[test]
 fn a_snapshot_shows_its_version() {
@@ -25,10 +25,10 @@ fn branches_share_the_past_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1), (2, 1), (3, 1)]).unwrap();
-    let dev = store.branch_create("dev", "main", None).unwrap();
+    let dev = store.refs().create_branch("dev", "main", None).unwrap();
     commit(&store, dev.id, &[(2, 20)]).unwrap();
     commit(&store, BranchId::MAIN, &[(3, 30)]).unwrap();
-    let deep = store.branch_create("deep", "dev", Some(Moment::Version(Version(2)))).unwrap();
+    let deep = store.refs().create_branch("deep", "dev", Some(VersionRef::Version(Version(2)))).unwrap();
     commit(&store, deep.id, &[(1, 9)]).unwrap();
     let head = store.head().0;
     assert_eq!(at(&store, BranchId::MAIN, head), [1, 1, 30]);
@@ -53,7 +53,7 @@ fn a_stale_base_is_refused() {
 fn one_writer_a_branch() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let dev = store.branch_create("dev", "main", None).unwrap();
+    let dev = store.refs().create_branch("dev", "main", None).unwrap();
     let mut first = store.write_lock(BranchId::MAIN).unwrap();
     let mut second = store.write_lock(BranchId::MAIN).unwrap();
     first.acquire().unwrap();
@@ -86,7 +86,7 @@ fn large_entries_and_many_segments() {
     let big: Vec<(u32, u8)> = (1..=300_000).map(|no| (no, (no % 251) as u8)).collect();
     commit(&store, BranchId::MAIN, &big).unwrap();
     commit(&store, BranchId::MAIN, &[(5, 99)]).unwrap();
-    // Large, and not the first: written aside, and then put in place.
+    // A later large transaction is written to a temporary segment and then renamed.
     commit(&store, BranchId::MAIN, &big[..5000]).unwrap();
     commit(&store, BranchId::MAIN, &[(5, 99), (6, 98)]).unwrap();
     close(store);

@@ -1,6 +1,6 @@
-//! Encrypted stores: what opens them, that nothing of what they hold is in the clear, and that nothing of it can be changed
-//! unnoticed.
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+//! Encrypted stores: only the right key opens them, no plaintext is stored, and tampering is
+//! detected.
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,9 +48,9 @@ impl Fixture {
     fn fill(&self) {
         let store = self.open();
         commit(&store, BranchId::MAIN, &[(1, b'A'), (2, b'B'), (3, b'C')]).unwrap();
-        let branch = store.branch_create("secret-branch", "main", None).unwrap();
+        let branch = store.refs().create_branch("secret-branch", "main", None).unwrap();
         commit(&store, branch.id, &[(2, b'D')]).unwrap();
-        store.branch_rename("secret-branch", "renamed-branch").unwrap();
+        store.refs().rename_branch("secret-branch", "renamed-branch").unwrap();
         commit(&store, BranchId::MAIN, &[(3, b'E'), (4, b'F')]).unwrap();
         commit(&store, BranchId::MAIN, &[(1, b'G')]).unwrap();
     }
@@ -58,17 +58,17 @@ impl Fixture {
 
 /// All that a store shows, or the first error.
 fn read_all(store: &Arc<Store>) -> Result<Vec<Vec<u8>>, String> {
-    let shown = |error: StoreError| error.to_string();
+    let visible = |error: StoreError| error.to_string();
     let mut all = Vec::new();
-    for branch in store.branches().map_err(shown)? {
+    for branch in store.refs().branches().map_err(visible)? {
         all.push(branch.name.clone().into_bytes());
         for version in 1..=store.head().0 {
             if let Ok(snapshot) = store.snapshot(branch.id, Version(version)) {
                 all.push(fills(&snapshot)?);
             }
         }
-        for entry in store.entries(branch.id, Version(0)).map_err(shown)? {
-            let entry = entry.map_err(shown)?;
+        for entry in store.entries(branch.id, Version(0)).map_err(visible)? {
+            let entry = entry.map_err(visible)?;
             all.push([entry.schema, entry.changeset].concat());
         }
     }
@@ -136,7 +136,7 @@ fn a_plain_store_takes_no_key() {
     // Also where the process has it open.
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
     assert!(error.contains("is not encrypted, but the key file"), "{error}");
-    assert!(store.rekey(&MasterKey::parse(&[1; 32]).unwrap()).is_err());
+    assert!(store.key_rotation().rekey(&MasterKey::parse(&[1; 32]).unwrap()).is_err());
     drop(store);
     let before = contents(&fixture.path());
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
@@ -168,9 +168,9 @@ fn nothing_is_in_the_clear() {
     }
 }
 
-/// Equal content is stored differently: neither the entries of a store nor two stores of one master key tell it.
+/// Equal content gives different ciphertext, within a store and across stores with one master key.
 #[test]
-fn the_same_content_is_never_sealed_alike() {
+fn the_same_content_is_never_encrypted_alike() {
     let fixture = Fixture::new();
     let segment = |name: &str| {
         let path = fixture.dir.path().join(name);
@@ -193,7 +193,8 @@ fn the_same_content_is_never_sealed_alike() {
     assert!(all.windows(2).all(|pair| pair[0] != pair[1]));
 }
 
-/// A byte of any file that holds data is changed: opening or reading says so, and names the file. `HEAD` and `LOCK` hold none.
+/// A byte of any file that holds data is changed: opening or reading says so, and names the file.
+/// `HEAD` and `LOCK` hold none.
 #[test]
 fn any_changed_byte_is_noticed_and_named() {
     let fixture = Fixture::new();
@@ -217,9 +218,9 @@ fn any_changed_byte_is_noticed_and_named() {
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
 }
 
-/// Somebody who can make checksums, but has no key.
+/// The attacker can recompute checksums, but has no key.
 #[test]
-fn checksums_do_not_help_whoever_changes_a_page() {
+fn tampering_is_detected_despite_valid_checksums() {
     let fixture = Fixture::new();
     let store = fixture.open();
     commit(&store, BranchId::MAIN, &[(1, b'A')]).unwrap();
@@ -249,12 +250,12 @@ fn checksums_do_not_help_whoever_changes_a_page() {
         std::fs::write(&path, repaired(changed)).unwrap();
         let opened = fixture.open_at(&fixture.path()).map_err(|error| error.to_string());
         let error = opened.and_then(|store| read_all(&store)).expect_err(&format!("byte {place}"));
-        assert!(error.contains("0001.wals is damaged"), "byte {place}: {error}");
+        assert!(error.contains("0001.wals is corrupt"), "byte {place}: {error}");
     }
 }
 
 #[test]
-fn what_belongs_elsewhere_is_named() {
+fn misplaced_data_is_reported() {
     let fixture = Fixture::new();
     fixture.fill();
     let (plain, other) = (fixture.dir.path().join("plain"), fixture.dir.path().join("two"));
@@ -274,27 +275,27 @@ fn what_belongs_elsewhere_is_named() {
     };
     let log = "log/0000000000000001.wals";
     assert!(with(&plain, log).contains("is not encrypted, and its store is encrypted"));
-    assert!(with(&other, log).contains("KEY is damaged at byte 8: the file belongs to another store"));
-    assert!(with(&other, "KEY").contains("KEY is damaged at byte 8: the file belongs to another store"));
+    assert!(with(&other, log).contains("KEY is corrupt at byte 8: the file belongs to another store"));
+    assert!(with(&other, "KEY").contains("KEY is corrupt at byte 8: the file belongs to another store"));
 
     let without = copy_of(&fixture, "without");
     std::fs::remove_file(without.join("KEY")).unwrap();
     for key in [fixture.key(), KeyChoice::None] {
         let opened = Store::open_with(&without, OpenOptions::default(), &key);
         let error = opened.err().unwrap().to_string();
-        assert!(error.contains("KEY is damaged") && error.contains("missing"), "{error}");
+        assert!(error.contains("KEY is corrupt") && error.contains("missing"), "{error}");
     }
 }
 
-/// Packs and manifests: nothing is in the clear, and a changed byte is an error, or the checkpoint is passed over for the log.
+/// Packs and manifests hold no plaintext. A changed byte causes an error or a fallback to the log.
 #[test]
-fn checkpoints_are_sealed() {
+fn checkpoints_are_encrypted() {
     let fixture = Fixture::new();
     fixture.fill();
     let store = fixture.open();
-    store.tag("secret-tag", BranchId::MAIN, None).unwrap();
+    store.refs().create_tag("secret-tag", BranchId::MAIN, None).unwrap();
     let whole = read_all(&store).unwrap();
-    assert_eq!(store.checkpoint().unwrap().unwrap().version, Version(7));
+    assert_eq!(store.checkpointer().run().unwrap().unwrap().version, Version(7));
     drop(store);
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
     for (path, bytes) in contents(&fixture.path()) {
@@ -317,7 +318,7 @@ fn checkpoints_are_sealed() {
             match read.and_then(|store| read_all(&store)) {
                 Ok(read) => assert!(read == whole, "byte {place} of {}", file.display()),
                 Err(error) => {
-                    assert!(error.contains(".pack is damaged"), "byte {place} of {}: {error}", file.display())
+                    assert!(error.contains(".pack is corrupt"), "byte {place} of {}: {error}", file.display())
                 }
             }
             match fixture.open().snapshot(BranchId::MAIN, Version(6)).map(|snapshot| fills(&snapshot)) {
@@ -331,8 +332,8 @@ fn checkpoints_are_sealed() {
     assert_eq!(read_all(&fixture.open()).unwrap(), whole);
 }
 
-/// Two histories from one state, as a machine has that was rolled back: the pack of one is none of the other's, though its
-/// number and the places in it are the same.
+/// After a machine rollback, two histories have packs with equal numbers and addresses. One must
+/// not be accepted for the other.
 #[test]
 fn a_pack_of_another_history_is_not_taken() {
     let fixture = Fixture::new();
@@ -340,15 +341,15 @@ fn a_pack_of_another_history_is_not_taken() {
     commit(&store, BranchId::MAIN, &[(1, b'A'), (2, b'A')]).unwrap();
     drop(store);
     let other = copy_of(&fixture, "other-history");
-    let go_on = |path: &Path, fill: u8| {
+    let should_continue = |path: &Path, fill: u8| {
         let store = fixture.open_at(path).unwrap();
         commit(&store, BranchId::MAIN, &[(1, fill), (2, fill)]).unwrap();
-        store.checkpoint().unwrap().unwrap();
+        store.checkpointer().run().unwrap().unwrap();
         let files = [files(&path.join("chunks")), files(&path.join("catalog"))].concat();
         assert_eq!(files.len(), 3, "a pack, a manifest and its copy");
         files
     };
-    let (ours, theirs) = (go_on(&fixture.path(), b'B'), go_on(&other, b'C'));
+    let (ours, theirs) = (should_continue(&fixture.path(), b'B'), should_continue(&other, b'C'));
     for (from, to) in theirs.iter().zip(&ours) {
         let own = std::fs::read(to).unwrap();
         let foreign = std::fs::read(from).unwrap();
@@ -361,8 +362,8 @@ fn a_pack_of_another_history_is_not_taken() {
     }
 }
 
-/// A file of the same store from before, or of another store with the same master key: whatever takes the place of what is
-/// there is named, or the log shows what it had.
+/// A file is replaced by an older one, or by one from another store with the same master key. That
+/// causes an error or a fallback to the log.
 #[test]
 fn older_files_and_those_of_other_stores_are_noticed() {
     let fixture = Fixture::new();
@@ -370,7 +371,7 @@ fn older_files_and_those_of_other_stores_are_noticed() {
     for (path, fill) in [(&fixture.path(), b'A'), (&other, b'B')] {
         let store = fixture.open_at(path).unwrap();
         commit(&store, BranchId::MAIN, &[(1, fill), (2, fill)]).unwrap();
-        store.checkpoint().unwrap().unwrap();
+        store.checkpointer().run().unwrap().unwrap();
     }
     let older = fixture.dir.path().join("older");
     copy_all(&fixture.path(), &older);
@@ -392,7 +393,7 @@ fn older_files_and_those_of_other_stores_are_noticed() {
                 read.and_then(|store| store.snapshot(BranchId::MAIN, Version(2)).map_err(|error| error.to_string()));
             match read.and_then(|snapshot| fills(&snapshot)) {
                 Ok(read) => assert_eq!(read, now, "{} of {}", name.display(), from.display()),
-                Err(error) => assert!(error.contains("s.maniac") && error.contains("damaged"), "{error}"),
+                Err(error) => assert!(error.contains("s.maniac") && error.contains("corrupt"), "{error}"),
             }
             std::fs::write(&place, own).unwrap();
         }
@@ -400,8 +401,7 @@ fn older_files_and_those_of_other_stores_are_noticed() {
     assert_eq!(at(&fixture.open(), BranchId::MAIN, 2), now);
 }
 
-/// What each piece of a store is sealed with, as far as it stands in files: the salt of its file's key, and its entry's nonce.
-/// Packs and manifests have their salt alone.
+/// Returns the salt and nonce of each entry, and the salt of each pack and manifest.
 fn nonces(store: &Path) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     for (path, bytes) in contents(store) {
@@ -424,8 +424,8 @@ fn nonces(store: &Path) -> Vec<Vec<u8>> {
     found
 }
 
-/// A machine that is rolled back and goes on writes other content to the same places. No nonce comes twice, though everything
-/// else does: versions, offsets, lengths.
+/// After a machine rollback, versions, offsets and lengths repeat with other content. Nonces must
+/// not.
 #[test]
 fn a_machine_that_was_rolled_back_repeats_no_nonce() {
     let fixture = Fixture::new();
@@ -439,7 +439,7 @@ fn a_machine_that_was_rolled_back_repeats_no_nonce() {
         for n in 0..20 {
             commit(&store, BranchId::MAIN, &[(1, fill), (2, n)]).unwrap();
         }
-        store.checkpoint().unwrap().unwrap();
+        store.checkpointer().run().unwrap().unwrap();
         drop(store);
         let own = nonces(path);
         assert!(before.iter().all(|nonce| own.contains(nonce)) && own.len() == before.len() + 22);
@@ -452,7 +452,7 @@ fn a_machine_that_was_rolled_back_repeats_no_nonce() {
     assert_eq!(all.len(), count, "a nonce came twice");
 }
 
-/// An entry that stands somewhere else, with right checksums, is none of this place.
+/// An entry that was moved is refused, even with valid checksums.
 #[test]
 fn entries_do_not_move() {
     let fixture = Fixture::new();
@@ -471,7 +471,7 @@ fn entries_do_not_move() {
     bytes[second..second + moved.len()].copy_from_slice(&moved);
     std::fs::write(&path, bytes).unwrap();
     let error = fixture.open_at(&fixture.path()).err().unwrap().to_string();
-    assert!(error.contains(&format!("damaged at byte {second}")) && error.contains("elsewhere"), "{error}");
+    assert!(error.contains(&format!("corrupt at byte {second}")) && error.contains("elsewhere"), "{error}");
 }
 
 /// Without a `HEAD`, the log ends with the last whole entry, wherever it is cut off.
@@ -493,7 +493,7 @@ fn a_torn_tail_is_cut_off() {
         std::fs::write(last_segment(&to), &bytes[..cut]).unwrap();
         let store = fixture.open_at(&to).unwrap();
         assert_eq!(store.head().0 as usize, ends[1..].iter().filter(|end| **end <= cut).count(), "cut at {cut}");
-        // What takes its place at the same offset is sealed anew.
+        // The entry that replaces it at the same offset gets new ciphertext.
         if cut == ends[2] + 8 {
             commit(&store, BranchId::MAIN, &[(1, 3)]).unwrap();
             assert_eq!(read_all(&store).unwrap(), whole);
@@ -504,9 +504,10 @@ fn a_torn_tail_is_cut_off() {
     }
 }
 
-/// A large transaction has a segment of its own, whose pages are written before its version is known.
+/// A large transaction has a segment of its own, whose pages are written before its version is
+/// known.
 #[test]
-fn segments_and_backups_are_sealed_too() {
+fn segments_and_backups_are_encrypted_too() {
     let fixture = Fixture::new();
     let store = fixture.open();
     commit(&store, BranchId::MAIN, &[(1, b'A')]).unwrap();
@@ -516,7 +517,7 @@ fn segments_and_backups_are_sealed_too() {
     assert_eq!(files(&fixture.path().join("log")).len(), 3);
     let whole = at(&store, BranchId::MAIN, 3);
     let target = fixture.dir.path().join("backup");
-    store.backup(&target, &mut |_, _| true).unwrap();
+    store.backup().create(&target, &mut |_, _| true).unwrap();
     drop(store);
     for path in [&fixture.path(), &target] {
         let store = fixture.open_at(path).unwrap();

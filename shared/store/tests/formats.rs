@@ -1,6 +1,6 @@
-//! What a newer build wrote, what has no effect, and a log whose beginning is gone.
+//! Newer formats, entries without effect, and logs whose start is missing.
 
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -62,19 +62,23 @@ fn refused(path: &Path, reason: &str) {
 }
 
 #[test]
-fn entries_of_an_unknown_kind_are_passed_over_or_refused() {
+fn entries_of_an_unknown_kind_are_skipped_or_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (path, start) = store(dir.path());
     for with_head in [false, true] {
         for kind in [0, 100, 127] {
             let path = changed(&path, start, KIND, kind, with_head);
             let store = open_at(&path).unwrap();
-            assert_eq!((store.head(), store.branch("main").unwrap().head), (Version(3), Version(2)), "kind {kind}");
+            assert_eq!(
+                (store.head(), store.refs().branch("main").unwrap().head),
+                (Version(3), Version(2)),
+                "kind {kind}"
+            );
             assert_eq!(at(&store, BranchId::MAIN, 3), [1, 2]);
             let versions = store.entries(BranchId::MAIN, Version(0)).unwrap().map(|entry| entry.unwrap().version.0);
             assert_eq!(versions.collect::<Vec<_>>(), [1, 2]);
             assert_eq!(commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(), Version(4));
-            assert_eq!(store.checkpoint().unwrap(), None, "a checkpoint would lose what the entry says");
+            assert_eq!(store.checkpointer().run().unwrap(), None, "a checkpoint would lose what the entry says");
             drop(store);
             std::fs::remove_file(path.join("HEAD")).unwrap();
             assert_eq!(at(&open_at(&path).unwrap(), BranchId::MAIN, 4), [1, 9]);
@@ -90,7 +94,7 @@ fn entries_of_an_unknown_kind_are_passed_over_or_refused() {
 
 /// Recovery reads the last segment alone.
 #[test]
-fn a_torn_tail_stays_behind_a_segment_with_an_unknown_entry() {
+fn a_torn_tail_is_kept_after_a_segment_with_an_unknown_entry() {
     let dir = tempfile::tempdir().unwrap();
     let (path, start) = store(dir.path());
     let newer = [false, true].map(|with_head| changed(&path, start, KIND, 200, with_head));
@@ -108,7 +112,7 @@ fn a_torn_tail_stays_behind_a_segment_with_an_unknown_entry() {
     }
 }
 
-/// Whatever its kind: it was not written whole.
+/// An incomplete entry is truncated regardless of its kind.
 #[test]
 fn a_torn_entry_of_an_unknown_kind_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
@@ -136,13 +140,13 @@ fn a_newer_format_or_feature_is_refused_by_name() {
     refused(&path, "written in format 7, and this one reads up to format 2");
     write(41, 1);
     refused(&path, "features 0x100 of the format");
-    // In format 1 nothing was said there.
+    // Format 1 did not use that field.
     write(4, 2);
     open_at(&path).unwrap();
 }
 
-/// Checkpoints and keys have formats of their own. Where the whole log is there too, it is no way round them: what is written
-/// without them would be lost to the newer build.
+/// A checkpoint or key file of a newer format is refused even if the log is complete, because the
+/// newer build would miss writes that ignored it.
 #[test]
 fn a_newer_format_beside_the_log_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
@@ -154,7 +158,7 @@ fn a_newer_format_beside_the_log_is_refused_by_name() {
         let path = dir.path().join(name).with_extension("maniac");
         let store = open(&path).unwrap();
         commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
-        store.checkpoint().unwrap().unwrap();
+        store.checkpointer().run().unwrap().unwrap();
         drop(store);
         let directories = [path.clone(), path.join("catalog"), path.join("chunks")];
         let files =
@@ -182,9 +186,12 @@ fn a_newer_format_beside_the_log_is_refused_by_name() {
             assert!(error.to_string().contains("written in format 99"), "{error}");
             assert!(std::fs::read(file).unwrap() == newer, "{} was touched", file.display());
             if !file.ends_with("KEY") {
-                let flaws = fsck(&path, &key).unwrap();
+                let issues = fsck(&path, OpenOptions::default(), &key).unwrap();
                 let name = file.strip_prefix(&path).unwrap();
-                assert!(flaws.iter().any(|flaw| flaw.file == name && flaw.reason.contains("format 99")), "{flaws:?}");
+                assert!(
+                    issues.iter().any(|issue| issue.file == name && issue.reason.contains("format 99")),
+                    "{issues:?}"
+                );
             }
             std::fs::write(file, &whole).unwrap();
         }
@@ -199,7 +206,7 @@ fn a_transaction_on_a_stale_base_takes_its_version_and_does_nothing() {
     for with_head in [false, true] {
         let path = changed(&path, start, BASE, 1, with_head);
         let store = open_at(&path).unwrap();
-        assert_eq!((store.head(), store.branch("main").unwrap().head), (Version(3), Version(2)));
+        assert_eq!((store.head(), store.refs().branch("main").unwrap().head), (Version(3), Version(2)));
         assert_eq!(at(&store, BranchId::MAIN, 3), [1, 2]);
         assert_eq!(store.entries(BranchId::MAIN, Version(0)).unwrap().count(), 2);
         assert_eq!(commit(&store, BranchId::MAIN, &[(2, 9)]).unwrap(), Version(4));
@@ -213,8 +220,8 @@ fn a_log_whose_beginning_is_gone_opens() {
     let path = dir.path().join("s.maniac");
     let store = open_at(&path).unwrap();
     commit(&store, BranchId::MAIN, &[(1, 1), (5000, 1)]).unwrap();
-    store.branch_create("dev", "main", None).unwrap();
-    store.branch_create("lost", "main", None).unwrap();
+    store.refs().create_branch("dev", "main", None).unwrap();
+    store.refs().create_branch("lost", "main", None).unwrap();
     commit(&store, BranchId(1), &[(1, 2)]).unwrap();
     // So many pages have a segment to themselves.
     let many: Vec<_> = (1..=4200).map(|no| (no, 3)).collect();
@@ -234,7 +241,10 @@ fn a_log_whose_beginning_is_gone_opens() {
         assert!(error.contains("it was written before version 5, where the log begins"), "{error}");
         assert_eq!(store.snapshot(BranchId::MAIN, Version(5)).unwrap().page(PageNo(2)).unwrap()[0], 3);
         // Its number is all that is left of a branch, besides what was written since.
-        assert_eq!(store.branches().unwrap().iter().map(|branch| &*branch.name).collect::<Vec<_>>(), ["main", "#1"]);
+        assert_eq!(
+            store.refs().branches().unwrap().iter().map(|branch| &*branch.name).collect::<Vec<_>>(),
+            ["main", "#1"]
+        );
         let dev = store.snapshot(BranchId(1), Version(7)).unwrap();
         assert_eq!(dev.page(PageNo(2)).unwrap()[0], 4);
         assert!(dev.page(PageNo(1)).is_err());
@@ -243,14 +253,14 @@ fn a_log_whose_beginning_is_gone_opens() {
             assert!(error.contains("its history starts at 5"), "{error}");
         }
         assert_eq!(commit(&store, BranchId::MAIN, &[(7, 6)]).unwrap(), Version(8));
-        assert!(store.checkpoint().unwrap_err().to_string().contains("where the log begins"));
+        assert!(store.checkpointer().run().unwrap_err().to_string().contains("where the log begins"));
         assert!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(5000)).is_err());
         drop(store);
         std::fs::remove_file(path.join("HEAD")).unwrap();
         let store = open_at(&path).unwrap();
         assert_eq!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(7)).unwrap()[0], 6);
         let backup = path.with_extension("backup");
-        store.backup(&backup, &mut |_, _| true).unwrap();
+        store.backup().create(&backup, &mut |_, _| true).unwrap();
         let store = open_at(&backup).unwrap();
         assert_eq!(store.snapshot(BranchId::MAIN, Version(8)).unwrap().page(PageNo(7)).unwrap()[0], 6);
     }

@@ -1,8 +1,8 @@
-//! Commits, recovery, checkpoints, garbage collection, rebuilding and a change of keys, interrupted at each call of the machine:
-//! the process is killed, or the machine stops. Then everything that was there is there, nothing is damaged, and the next one
-//! succeeds.
+//! Crashes the process or the machine at each system call of commits, recovery, checkpoints,
+//! garbage collection, rebuilds and key rotations. Afterwards no data is lost or corrupt, and a
+//! retry succeeds.
 //!
-//! `MANIAC_STRIDE=1` takes each call; by default it is one in nine.
+//! `MANIAC_STRIDE=1` tests every call; the default is one in nine.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,8 +13,8 @@ use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::Open;
 use maniac_disk::sim::{Chances, Last, Sim, World};
 use maniac_store::{
-    Commit, Compression, Durability, GivenKey, KeyChoice, Limits, MasterKey, Method, Moment, OpenOptions, Payload,
-    Retention, Store, StoreError, Transaction,
+    Commit, Compression, Durability, GivenKey, KeyChoice, Limits, MasterKey, Method, OpenOptions, Payload, Retention,
+    Store, StoreError, Transaction, VersionRef,
 };
 
 const PATH: &str = "/s.maniac";
@@ -24,7 +24,7 @@ fn key(n: u8) -> GivenKey {
 }
 
 fn open(world: &Arc<World>, key: Option<&GivenKey>) -> Result<Arc<Store>, StoreError> {
-    let limits = Limits { segment: 2_000, ..Limits::default() };
+    let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
     Store::open_on_with(
         Sim::process(world, 0),
         Path::new(PATH),
@@ -36,7 +36,7 @@ fn open(world: &Arc<World>, key: Option<&GivenKey>) -> Result<Arc<Store>, StoreE
 fn commit(store: &Arc<Store>, branch: BranchId, pages: &[u32], fill: u8) -> Version {
     let mut lock = store.write_lock(branch).unwrap();
     lock.acquire().unwrap();
-    let mut transaction = Transaction::new(store.snapshot_to_write(branch).unwrap());
+    let mut transaction = Transaction::new(store.appender().snapshot_to_write(branch).unwrap());
     for no in pages {
         transaction.write(PageNo(*no), &[fill; 512]).unwrap();
     }
@@ -45,27 +45,27 @@ fn commit(store: &Arc<Store>, branch: BranchId, pages: &[u32], fill: u8) -> Vers
     store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap()[0]
 }
 
-/// A store with checkpoints, branches, a tag, and much that nothing keeps.
+/// Creates a store with checkpoints, branches, a tag and much garbage.
 fn prepare(world: &Arc<World>, key: Option<&GivenKey>) {
     let store = open(world, key).unwrap();
-    store.retain(Retention::Versions(4)).unwrap();
+    store.settings().set_retention(Retention::Versions(4)).unwrap();
     for n in 1..=12u8 {
         commit(&store, BranchId::MAIN, &[1, u32::from(n), 70 + u32::from(n % 3)], n);
         match n {
-            3 => drop(store.tag("three", BranchId::MAIN, None).unwrap()),
-            5 => drop(store.branch_create("dev", "main", None).unwrap()),
-            4 | 8 => drop(store.checkpoint().unwrap().unwrap()),
+            3 => drop(store.refs().create_tag("three", BranchId::MAIN, None).unwrap()),
+            5 => drop(store.refs().create_branch("dev", "main", None).unwrap()),
+            4 | 8 => drop(store.checkpointer().run().unwrap().unwrap()),
             _ => (),
         }
     }
-    let dev = store.branch("dev").unwrap().id;
+    let dev = store.refs().branch("dev").unwrap().id;
     commit(&store, dev, &[2, 75], 99);
 }
 
-/// All that must be there: the heads of branches, and what has a tag.
-fn shown(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
-    let heads = store.branches().unwrap().into_iter().map(|branch| (branch.name, branch.id, branch.head));
-    let tags = store.tags().unwrap().into_iter().map(|tag| (tag.name, tag.branch, tag.version));
+/// Returns the data that must survive: the heads of branches and the tagged versions.
+fn visible(store: &Arc<Store>) -> Vec<(String, Vec<u8>)> {
+    let heads = store.refs().branches().unwrap().into_iter().map(|branch| (branch.name, branch.id, branch.head));
+    let tags = store.refs().tags().unwrap().into_iter().map(|tag| (tag.name, tag.branch, tag.version));
     let read = |(name, branch, version)| {
         let snapshot = store.snapshot(branch, version).unwrap();
         let pages = (1..=snapshot.page_count()).map(|no| {
@@ -98,16 +98,24 @@ fn interrupt(
         for call in calls() {
             let world = World::new(7);
             prepare(&world, keys);
-            let expected = expected.get_or_insert_with(|| shown(&open(&world, keys).unwrap()));
+            let expected = expected.get_or_insert_with(|| visible(&open(&world, keys).unwrap()));
             before(&world);
             let chances = Chances { last_call: Some((call, last)), ..Chances::default() };
             let run = |_| what(&open(&world, keys).unwrap()).unwrap();
             let ended = world.run(chances, vec![Box::new(run)]);
             let store = open_again(&world);
-            assert_eq!((store.fsck().unwrap(), &shown(&store)), (vec![], &*expected), "{last:?}, call {call}");
+            assert_eq!(
+                (store.fsck().check().unwrap(), &visible(&store)),
+                (vec![], &*expected),
+                "{last:?}, call {call}"
+            );
             what(&store).unwrap();
-            store.gc().unwrap();
-            assert_eq!((store.fsck().unwrap(), &shown(&store)), (vec![], &*expected), "{last:?}, call {call}");
+            store.garbage_collector().collect().unwrap();
+            assert_eq!(
+                (store.fsck().check().unwrap(), &visible(&store)),
+                (vec![], &*expected),
+                "{last:?}, call {call}"
+            );
             if !ended.killed[0] {
                 assert!(call > 20, "{call} calls");
                 break;
@@ -116,17 +124,17 @@ fn interrupt(
     }
 }
 
-/// A commit that was interrupted is there whole or not at all, also if the recovery behind it is interrupted too.
+/// An interrupted commit is atomic, even if the recovery is interrupted too.
 #[test]
-fn a_commit_and_the_recovery_behind_it() {
+fn a_commit_and_the_recovery_after_it() {
     let run = |world: &Arc<World>, last_call, what: &(dyn Fn() + Sync)| {
         let chances = Chances { last_call: Some(last_call), ..Chances::default() };
         world.run(chances, vec![Box::new(|_| what())]).killed[0]
     };
     let main = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
-        assert_eq!(store.fsck().unwrap(), []);
-        shown(&store).into_iter().find(|(name, _)| name == "main").unwrap().1
+        assert_eq!(store.fsck().check().unwrap(), []);
+        visible(&store).into_iter().find(|(name, _)| name == "main").unwrap().1
     };
     let mut outcomes = BTreeSet::new();
     for last in [Last::OfProcess, Last::OfMachine] {
@@ -156,29 +164,34 @@ fn a_commit_and_the_recovery_behind_it() {
 
 #[test]
 fn a_checkpoint() {
-    interrupt(None, |_| (), |store| store.checkpoint().map(drop), |world| open(world, None).unwrap());
+    interrupt(None, |_| (), |store| store.checkpointer().run().map(drop), |world| open(world, None).unwrap());
 }
 
 #[test]
 fn a_checkpoint_of_an_encrypted_store() {
     let key = key(1);
-    interrupt(Some(&key), |_| (), |store| store.checkpoint().map(drop), |world| open(world, Some(&key)).unwrap());
+    interrupt(
+        Some(&key),
+        |_| (),
+        |store| store.checkpointer().run().map(drop),
+        |world| open(world, Some(&key)).unwrap(),
+    );
 }
 
 #[test]
 fn garbage_collection() {
-    interrupt(None, |_| (), |store| store.gc().map(drop), |world| open(world, None).unwrap());
+    interrupt(None, |_| (), |store| store.garbage_collector().collect().map(drop), |world| open(world, None).unwrap());
 }
 
-/// Leaves a pack of which little is needed, and of which something is.
+/// Creates a sparse pack that still has some live data.
 fn waste(world: &Arc<World>) {
     let store = open(world, None).unwrap();
-    let wide = store.branch_create("wide", "main", None).unwrap().id;
+    let wide = store.refs().create_branch("wide", "main", None).unwrap().id;
     for fill in 100..=250 {
         commit(&store, wide, &[u32::from(fill), u32::from(fill) + 200], fill);
     }
-    store.checkpoint().unwrap().unwrap();
-    store.branch_drop("wide").unwrap();
+    store.checkpointer().run().unwrap().unwrap();
+    store.refs().drop_branch("wide").unwrap();
 }
 
 #[test]
@@ -187,9 +200,9 @@ fn copying_out_of_sparse_packs() {
     prepare(&world, None);
     waste(&world);
     let store = open(&world, None).unwrap();
-    store.gc().unwrap();
+    store.garbage_collector().collect().unwrap();
     assert!(store.status().unwrap().pack_bytes < 64 << 10, "the waste is enough for that");
-    interrupt(None, waste, |store| store.gc().map(drop), |world| open(world, None).unwrap());
+    interrupt(None, waste, |store| store.garbage_collector().collect().map(drop), |world| open(world, None).unwrap());
 }
 
 #[test]
@@ -197,16 +210,16 @@ fn compressing_with_a_dictionary() {
     let compress = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
         // A dictionary is made for the largest branch, if that has enough pages.
-        let wide = store.branch_create("wide", "main", None).unwrap().id;
+        let wide = store.refs().create_branch("wide", "main", None).unwrap().id;
         commit(&store, wide, &(1..=200).collect::<Vec<_>>(), 7);
-        store.compress(Compression { method: Method::Zstd, level: 1 }).unwrap();
+        store.settings().set_compression(Compression { method: Method::Zstd, level: 1 }).unwrap();
     };
     let open_again = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
-        store.branch_drop("wide").unwrap();
+        store.refs().drop_branch("wide").unwrap();
         store
     };
-    interrupt(None, compress, |store| store.checkpoint().map(drop), open_again);
+    interrupt(None, compress, |store| store.checkpointer().run().map(drop), open_again);
 }
 
 #[test]
@@ -214,15 +227,15 @@ fn rebuilding_a_lost_catalog() {
     let lose = |world: &Arc<World>| Sim::process(world, 0).remove_directory(Path::new("/s.maniac/catalog")).unwrap();
     let open_again = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
-        store.rebuild().unwrap();
+        store.rebuilder().rebuild().unwrap();
         store
     };
-    interrupt(None, lose, |store| store.rebuild().map(drop), open_again);
+    interrupt(None, lose, |store| store.rebuilder().rebuild().map(drop), open_again);
 }
 
 #[test]
-fn rebuilding_a_damaged_pack() {
-    let damage = |world: &Arc<World>| {
+fn rebuilding_a_corrupt_pack() {
+    let corrupt = |world: &Arc<World>| {
         let (disk, dir) = (Sim::process(world, 0), Path::new("/s.maniac/chunks"));
         let mut packs = disk.list(dir).unwrap();
         packs.retain(|name| name.to_string_lossy().ends_with(".pack"));
@@ -234,19 +247,19 @@ fn rebuilding_a_damaged_pack() {
     };
     let open_again = |world: &Arc<World>| {
         let store = open(world, None).unwrap();
-        store.rebuild().unwrap();
+        store.rebuilder().rebuild().unwrap();
         store
     };
-    interrupt(None, damage, |store| store.rebuild().map(drop), open_again);
+    interrupt(None, corrupt, |store| store.rebuilder().rebuild().map(drop), open_again);
 }
 
 #[test]
-fn a_change_of_keys() {
+fn a_key_rotation() {
     let (old, new) = (key(1), key(2));
     interrupt(
         Some(&old),
         |_| (),
-        |store| store.rekey(&new.key).and_then(|()| store.reseal()),
+        |store| store.key_rotation().rekey(&new.key).and_then(|()| store.key_rotation().reencrypt()),
         // One of them opens it, and not the other.
         |world| match open(world, Some(&old)) {
             Ok(store) => {
@@ -258,9 +271,9 @@ fn a_change_of_keys() {
     );
 }
 
-/// Once the old key opens the store no more, nobody seals with its data key.
+/// Once the old master key is refused, no writer uses its data key.
 #[test]
-fn a_change_of_keys_beside_a_writer() {
+fn a_key_rotation_during_writes() {
     let (old, new) = (key(1), key(2));
     for ends_segment in [false, true] {
         for call in 1.. {
@@ -271,13 +284,13 @@ fn a_change_of_keys_beside_a_writer() {
                 writer.log().end_segment(0).unwrap();
             }
             let chances = Chances { last_call: Some((call, Last::OfProcess)), ..Chances::default() };
-            let rekey = |_| open(&world, Some(&old)).unwrap().rekey(&new.key).unwrap();
+            let rekey = |_| open(&world, Some(&old)).unwrap().key_rotation().rekey(&new.key).unwrap();
             let is_killed = world.run(chances, vec![Box::new(rekey)]).killed[0];
             let version = commit(&writer, BranchId::MAIN, &[1], 2);
             let log = writer.log();
-            log.keys().unwrap().look_again().unwrap();
+            log.keys().unwrap().reload().unwrap();
             let segment = log.list().unwrap().into_iter().rfind(|first| *first <= version).unwrap();
-            assert!(!log.with_older_keys().unwrap().contains(&segment), "{ends_segment}, call {call}");
+            assert!(!log.rekeying().with_older_keys().unwrap().contains(&segment), "{ends_segment}, call {call}");
             if !is_killed {
                 assert!(call > 20, "{call} calls");
                 break;
@@ -292,7 +305,7 @@ fn the_end_of_an_old_data_key() {
     let length = |world: &Arc<World>| Sim::process(world, 0).stat(Path::new("/s.maniac/KEY")).unwrap().length;
     let change = |world: &Arc<World>| {
         let store = open(world, Some(&key)).unwrap();
-        store.rekey(&key.key).and_then(|()| store.reseal()).unwrap();
+        store.key_rotation().rekey(&key.key).and_then(|()| store.key_rotation().reencrypt()).unwrap();
         drop(store);
         world.run(Chances::default(), vec![Box::new(|_| Sim::process(world, 0).sleep(Duration::from_secs(61)))]);
     };
@@ -300,9 +313,9 @@ fn the_end_of_an_old_data_key() {
     prepare(&world, Some(&key));
     change(&world);
     let with_both = length(&world);
-    open(&world, Some(&key)).unwrap().reseal().unwrap();
+    open(&world, Some(&key)).unwrap().key_rotation().reencrypt().unwrap();
     assert!(length(&world) < with_both, "it is time for it to go");
-    interrupt(Some(&key), change, |store| store.reseal(), |world| open(world, Some(&key)).unwrap());
+    interrupt(Some(&key), change, |store| store.key_rotation().reencrypt(), |world| open(world, Some(&key)).unwrap());
 }
 
 #[test]
@@ -310,8 +323,8 @@ fn a_tag_opens_whatever_was_collected() {
     let world = World::new(1);
     prepare(&world, None);
     let store = open(&world, None).unwrap();
-    store.gc().unwrap();
-    assert!(matches!(store.snapshot(BranchId::MAIN, Version(2)).map(drop), Err(StoreError::Forgotten { .. })));
-    let at = store.resolve(BranchId::MAIN, Moment::parse("three").unwrap()).unwrap();
+    store.garbage_collector().collect().unwrap();
+    assert!(matches!(store.snapshot(BranchId::MAIN, Version(2)).map(drop), Err(StoreError::HistoryPruned { .. })));
+    let at = store.refs().resolve(BranchId::MAIN, VersionRef::parse("three").unwrap()).unwrap();
     assert_eq!(store.snapshot(BranchId::MAIN, at).unwrap().page(PageNo(1)).unwrap()[0], 3);
 }

@@ -1,6 +1,6 @@
-//! A torn tail is cut off, and only it; a flipped byte is named, and never comes back as data.
+//! Recovery truncates only a torn tail. A flipped byte is reported, and never returned as data.
 
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use crate::common::{at, commit, commit_on, copy, fills, last_segment, open, open_at};
 use maniac_base::{BranchId, Version};
@@ -41,7 +41,7 @@ fn a_tail_torn_at_any_byte_is_cut_off() {
     }
 }
 
-/// With `with_head`, the head's promise makes even the last entry's bytes count.
+/// With `with_head`, `HEAD` covers the last entry, so a flipped byte there is corruption too.
 fn flip_every_byte(with_head: bool, from: impl Fn(&[u64; 4]) -> u64, to: impl Fn(&[u64; 4]) -> u64) {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
@@ -65,9 +65,10 @@ fn flip_every_byte(with_head: bool, from: impl Fn(&[u64; 4]) -> u64, to: impl Fn
     }
 }
 
-/// A machine that stops may have written a later entry to disk and not an earlier one, as long as neither was synced.
+/// A machine that stops may have written a later entry to disk and not an earlier one, as long as
+/// neither was synced.
 #[test]
-fn what_was_never_synced_may_have_holes() {
+fn unsynced_data_may_have_holes() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     commit(&store, BranchId::MAIN, &[(1, 1)]).unwrap();
@@ -102,7 +103,7 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
             if zeroes {
                 segment.set_len(ends[3] + 4096).unwrap();
             }
-            // Files are copied by pages: what cuts a header in two is no copy of something that was whole.
+            // Files are copied page by page, so a copy never ends inside a header.
             let inside_header = cut > ends[2] && cut < ends[2] + 96;
             let store = match open_at(&path) {
                 Err(error) if inside_header => {
@@ -118,7 +119,8 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
     }
 }
 
-/// The copy has an entry's place before it was written, and later ones after that. In place, that is damage.
+/// A copy of a live store can miss one entry and have later ones. In the original, that is
+/// corruption.
 #[test]
 fn a_copy_ends_where_an_entry_was_not_written_yet() {
     let dir = tempfile::tempdir().unwrap();
@@ -149,7 +151,7 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
 }
 
 #[test]
-fn a_byte_flipped_in_front_of_the_last_entry_is_named() {
+fn a_byte_flipped_before_the_last_entry_is_reported() {
     flip_every_byte(false, |_| 0, |ends| ends[2]);
 }
 
@@ -159,10 +161,10 @@ fn a_byte_flipped_anywhere_is_named_while_the_head_knows_better() {
 }
 
 #[test]
-fn what_an_append_that_was_cut_short_left_is_overwritten() {
+fn a_partial_append_is_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let (path, ends) = three_versions(&dir);
-    // As if a writer had died in the middle of an entry: the mark in HEAD is set, and there are bytes behind its end.
+    // Simulate a crash during an append: the flag in `HEAD` is set, and bytes follow the log's end.
     let mut head = std::fs::read(path.join("HEAD")).unwrap();
     head[96..100].copy_from_slice(&1_u32.to_le_bytes());
     std::fs::File::options()
@@ -180,7 +182,7 @@ fn what_an_append_that_was_cut_short_left_is_overwritten() {
 }
 
 #[test]
-fn what_is_no_store_is_left_alone() {
+fn paths_that_are_not_stores_are_not_modified() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
     let error = open_at(dir.path()).err().unwrap().to_string();

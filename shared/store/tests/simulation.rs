@@ -1,6 +1,6 @@
-//! Several writers on a machine in memory that goes wrong by a seed: processes are killed at any call, the machine stops,
-//! fsyncs fail, writes are lost or come in another order, the clock jumps. A third of the stores are encrypted, and get
-//! other keys now and then.
+//! Several writers on a machine in memory that goes wrong by a seed: processes are killed at any
+//! call, the machine stops, fsyncs fail, writes are lost or come in another order, the clock jumps.
+//! A third of the stores are encrypted, and get other keys now and then.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are. A failure prints its seed.
 
@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_crypto::{GivenKey, KeyChoice, MasterKey};
 use maniac_disk::sim::{Chances, Sim, World, each_seed};
-use maniac_seal::{GivenKey, KeyChoice, MasterKey};
 use maniac_store::{
     Commit, Durability, EntryKind, Limits, LogError, OpenOptions, Payload, Retention, Store, StoreError, Transaction,
 };
@@ -19,9 +19,9 @@ use maniac_store::{
 const PATH: &str = "/s.maniac";
 const PAGES: u64 = 6;
 
-/// What a writer was told of a transaction.
+/// The outcome that a writer received for a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Told {
+enum Reported {
     /// Nothing: it was killed first.
     Nothing,
     /// It has this version.
@@ -33,11 +33,12 @@ enum Told {
 #[derive(Default)]
 struct Ledger {
     /// By the number that each transaction fills its pages with.
-    transactions: HashMap<u64, (BranchId, Vec<PageNo>, Told)>,
+    transactions: HashMap<u64, (BranchId, Vec<PageNo>, Reported)>,
     /// By the same number: how many pages the database had before, and has with it.
     lengths: HashMap<u64, (u32, u32)>,
     last: u64,
-    /// The keys that an encrypted store may have: that of a rekey that was cut short, or the one before.
+    /// The keys that an encrypted store may have: that of a rekey that was cut short, or the one
+    /// before.
     keys: Vec<u8>,
 }
 
@@ -50,18 +51,18 @@ impl Ledger {
     fn begin(&mut self, branch: BranchId, pages: &[PageNo], lengths: (u32, u32)) -> u64 {
         self.last += 1;
         self.lengths.insert(self.last, lengths);
-        self.transactions.insert(self.last, (branch, pages.to_vec(), Told::Nothing));
+        self.transactions.insert(self.last, (branch, pages.to_vec(), Reported::Nothing));
         self.last
     }
 
-    fn tell(&mut self, id: u64, told: Told) {
-        self.transactions.get_mut(&id).expect("it has begun").2 = told;
+    fn report(&mut self, id: u64, reported: Reported) {
+        self.transactions.get_mut(&id).expect("it has begun").2 = reported;
     }
 }
 
 fn open(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<Arc<Store>, StoreError> {
-    // So that some of the log can go.
-    let limits = Limits { segment: 2_000, ..Limits::default() };
+    // Small segments allow the log to be pruned.
+    let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
     let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
     let open =
         |key: Option<&GivenKey>| Store::open_on_with(Sim::process(world, process), Path::new(PATH), options, key);
@@ -77,21 +78,22 @@ fn open(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<Ar
         if keys.is_empty() {
             return open(None);
         }
-        // Somebody may have changed it between two attempts: the second time one must do.
+        // Another process may have rotated the key between two attempts, so retry with the new
+        // keys.
         assert_ne!(tried, keys, "none of the keys opens the store");
         tried = keys;
     }
 }
 
-/// Another key, and the files sealed anew or not.
+/// Rotates the key, and sometimes re-encrypts the files.
 fn change_key(world: &World, store: &Arc<Store>, ledger: &Mutex<Ledger>) -> Result<(), StoreError> {
     let new = {
         let keys = &mut ledger.lock().unwrap().keys;
         keys.push(keys.last().expect("the store has a key") + 1);
         keys[keys.len() - 1]
     };
-    store.rekey(&key(new).key)?;
-    if world.below(2) == 0 { store.reseal() } else { Ok(()) }
+    store.key_rotation().rekey(&key(new).key)?;
+    if world.below(2) == 0 { store.key_rotation().reencrypt() } else { Ok(()) }
 }
 
 fn image(id: u64) -> [u8; 512] {
@@ -109,18 +111,18 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
     let store = open(world, process, ledger)?;
     let mut seen = Version(0);
     for _ in 0..4 + world.below(8) {
-        let branches = store.branches()?;
+        let branches = store.refs().branches()?;
         if branches.len() < 3 && world.below(6) == 0 {
             let name = format!("b{}", world.below(1000));
-            match store.branch_create(&name, "main", None) {
+            match store.refs().create_branch(&name, "main", None) {
                 Err(StoreError::BranchExists { .. }) | Ok(_) => (),
                 Err(error) => return Err(error),
             }
             continue;
         }
         if world.below(20) == 0 {
-            // Few versions, so that much goes.
-            match store.retain(Retention::Versions(world.below(8))) {
+            // Retain few versions, so that much is pruned.
+            match store.settings().set_retention(Retention::Versions(world.below(8))) {
                 Ok(()) | Err(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) => (),
                 Err(error) => return Err(error),
             }
@@ -135,11 +137,11 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         }
         if world.below(5) == 0 {
             let done = match world.below(8) {
-                0 | 1 => store.gc().map(drop),
-                // Nothing is damaged, whatever others are at.
-                2 => store.fsck().map(|flaws| assert_eq!(flaws, [])),
-                3 => store.rebuild().map(drop),
-                _ => store.checkpoint().map(drop),
+                0 | 1 => store.garbage_collector().collect().map(drop),
+                // Concurrent operations never look like corruption.
+                2 => store.fsck().check().map(|issues| assert_eq!(issues, [])),
+                3 => store.rebuilder().rebuild().map(drop),
+                _ => store.checkpointer().run().map(drop),
             };
             match done {
                 Ok(()) | Err(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) => (),
@@ -150,10 +152,10 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         let branch = branches[world.below(branches.len() as u64) as usize].id;
         let mut lock = store.write_lock(branch)?;
         while !lock.try_acquire()? {
-            lock.turn().wait(Duration::from_secs(10), &|| false);
+            lock.ticket().wait(Duration::from_secs(10), &|| false);
         }
-        store.publish_left_over(branch)?;
-        let base = store.snapshot_to_write(branch)?;
+        store.appender().publish_abandoned(branch)?;
+        let base = store.appender().snapshot_to_write(branch)?;
         assert!(base.version() >= Version(0));
         let mut pages: Vec<PageNo> = (0..1 + world.below(3)).map(|_| PageNo(1 + world.below(PAGES) as u32)).collect();
         pages.sort_unstable();
@@ -175,9 +177,9 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
         })();
         lock.release();
         match outcome {
-            Ok(versions) => ledger.lock().unwrap().tell(id, Told::Committed(versions[0], durability)),
+            Ok(versions) => ledger.lock().unwrap().report(id, Reported::Committed(versions[0], durability)),
             Err(error) => {
-                ledger.lock().unwrap().tell(id, Told::Failed(error.to_string()));
+                ledger.lock().unwrap().report(id, Reported::Failed(error.to_string()));
                 // The disk has failed; the next one tries again.
                 if !matches!(error, StoreError::Log(LogError::Io { .. } | LogError::Lost { .. })) {
                     return Err(error);
@@ -191,23 +193,23 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
     Ok(())
 }
 
-/// Compares the store with the ledger, and forgets of the ledger what may have been lost.
+/// Compares the store with the ledger, and removes permitted losses from the ledger.
 fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
     let store = open(world, 0, shared).unwrap();
     let ledger = &mut *shared.lock().unwrap();
-    // What a killed process has written counts.
-    for branch in store.branches().unwrap() {
-        store.publish_left_over(branch.id).unwrap();
+    // Entries that a killed process has written are committed.
+    for branch in store.refs().branches().unwrap() {
+        store.appender().publish_abandoned(branch.id).unwrap();
     }
-    assert_eq!(store.fsck().unwrap(), []);
+    assert_eq!(store.fsck().check().unwrap(), []);
     let mut found: HashMap<u64, Version> = HashMap::new();
-    // What is in front of that nobody was to keep.
+    // Versions before this one may have been pruned.
     let mut oldest = Version(0);
-    for branch in store.branches().unwrap() {
-        let mut shown: HashMap<PageNo, u64> = HashMap::new();
+    for branch in store.refs().branches().unwrap() {
+        let mut visible: HashMap<PageNo, u64> = HashMap::new();
         let entries = |after| store.entries(branch.id, after).unwrap().collect::<Result<Vec<_>, StoreError>>();
         let entries = match entries(Version(0)) {
-            Err(StoreError::Forgotten { oldest: first, .. }) => {
+            Err(StoreError::HistoryPruned { oldest: first, .. }) => {
                 oldest = first;
                 entries(oldest).unwrap()
             }
@@ -231,45 +233,47 @@ fn check(world: &Arc<World>, shared: &Mutex<Ledger>, stopped: bool) {
             let new = || (before + 1..=length).map(PageNo);
             let stored: BTreeSet<PageNo> = pages.iter().copied().chain(new()).collect();
             assert_eq!((*of, &Vec::from_iter(stored)), (entry.branch, &entry.pages), "version {}", entry.version);
-            shown.retain(|page, _| page.0 <= length);
+            visible.retain(|page, _| page.0 <= length);
             // The image of 0 is zeroes.
-            shown.extend(new().map(|page| (page, 0)));
-            shown.extend(pages.iter().map(|page| (*page, id)));
+            visible.extend(new().map(|page| (page, 0)));
+            visible.extend(pages.iter().map(|page| (*page, id)));
             found.insert(id, entry.version);
             let snapshot = store.snapshot(branch.id, entry.version).unwrap();
             assert_eq!((snapshot.version(), snapshot.page_count()), (entry.version, length));
-            for (page, id) in &shown {
+            for (page, id) in &visible {
                 assert!(snapshot.page(*page).unwrap()[..] == image(*id), "page {page} of version {}", entry.version);
             }
         }
     }
-    for (id, (branch, _, told)) in &ledger.transactions {
-        match told {
-            Told::Committed(_, durability) if stopped && *durability != Durability::Full => (),
-            Told::Committed(version, _) if *version <= oldest => (),
-            Told::Committed(version, _) => {
+    for (id, (branch, _, reported)) in &ledger.transactions {
+        match reported {
+            Reported::Committed(_, durability) if stopped && *durability != Durability::Full => (),
+            Reported::Committed(version, _) if *version <= oldest => (),
+            Reported::Committed(version, _) => {
                 assert_eq!(found.get(id), Some(version), "transaction {id} on branch {branch} is gone");
             }
-            // The disk has failed to take it, and may have it all the same: that it is gone was not on disk yet.
-            Told::Failed(_) if stopped => (),
-            Told::Failed(reason) => {
+            // A failed commit can survive a power loss if its truncation was not durable yet.
+            Reported::Failed(_) if stopped => (),
+            Reported::Failed(reason) => {
                 assert_eq!(found.get(id), None, "transaction {id} on branch {branch} is there: {reason}");
             }
-            Told::Nothing => (),
+            Reported::Nothing => (),
         }
     }
     // Whatever is there has been seen, and after a stop it is on disk.
-    for (id, (_, _, told)) in &mut ledger.transactions {
-        *told = match (found.get(id), &told) {
-            (None, Told::Committed(version, durability)) if *version <= oldest => {
-                Told::Committed(*version, *durability)
+    for (id, (_, _, reported)) in &mut ledger.transactions {
+        *reported = match (found.get(id), &reported) {
+            (None, Reported::Committed(version, durability)) if *version <= oldest => {
+                Reported::Committed(*version, *durability)
             }
             // It may be gone because it is old.
-            (None, Told::Nothing) if oldest > Version(0) => Told::Nothing,
-            (None, _) => Told::Failed("it was not there before".into()),
-            (Some(version), Told::Committed(_, Durability::Full)) => Told::Committed(*version, Durability::Full),
-            (Some(version), _) if stopped => Told::Committed(*version, Durability::Full),
-            (Some(version), _) => Told::Committed(*version, Durability::Off),
+            (None, Reported::Nothing) if oldest > Version(0) => Reported::Nothing,
+            (None, _) => Reported::Failed("it was not there before".into()),
+            (Some(version), Reported::Committed(_, Durability::Full)) => {
+                Reported::Committed(*version, Durability::Full)
+            }
+            (Some(version), _) if stopped => Reported::Committed(*version, Durability::Full),
+            (Some(version), _) => Reported::Committed(*version, Durability::Off),
         };
     }
 }
@@ -303,7 +307,7 @@ fn case(seed: u64) -> u64 {
 }
 
 #[test]
-fn what_was_acknowledged_is_there() {
+fn acknowledged_commits_survive() {
     let calls: u64 = each_seed("simulation", 300, case).iter().sum();
     println!("simulation: {calls} calls of the machine");
 }

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use crate::common::{commit, fills, open};
 use maniac_base::{BranchId, PageNo, Term, Version};
-use maniac_log::{EntryCopy, Losses, ReplicaState};
+use maniac_log::{EntryCopy, ReplicaState, TruncationCount};
 use maniac_store::{
-    Acknowledged, Cluster, Commit, Durability, Lease, OnWritten, Payload, ROUND, Store, StoreError, Transaction,
+    Acknowledged, Cluster, Commit, Durability, Lease, OnWritten, Payload, Store, StoreError, Transaction,
+    WRITERS_PER_ROUND,
 };
 
-/// Writes an entry, notes whether the next writer could begin then, and commits all that is written.
+/// Writes an entry, notes whether the next writer could begin then, and commits all that is
+/// written.
 struct Leader {
     was_free: Arc<AtomicBool>,
 }
@@ -22,7 +24,7 @@ impl Cluster for Leader {
         &self,
         store: &Arc<Store>,
         entry: &EntryCopy,
-        _: Losses,
+        _: TruncationCount,
         _: Durability,
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, StoreError> {
@@ -58,8 +60,8 @@ impl Cluster for Leader {
 fn node(dir: &tempfile::TempDir) -> (Arc<Store>, Arc<AtomicBool>) {
     let (store, was_free) = (open(dir), Arc::new(AtomicBool::new(false)));
     commit(&store, BranchId::MAIN, &[(1, 0)]).unwrap();
-    store.log().save_replica_state(&ReplicaState::default()).unwrap();
-    store.commit_through(|| Box::new(Leader { was_free: was_free.clone() }));
+    store.log().replica().save_state(&ReplicaState::default()).unwrap();
+    store.cluster_or_init(|| Box::new(Leader { was_free: was_free.clone() }));
     (store, was_free)
 }
 
@@ -67,7 +69,7 @@ fn node(dir: &tempfile::TempDir) -> (Arc<Store>, Arc<AtomicBool>) {
 fn with_change<T>(store: &Arc<Store>, byte: u8, take: impl FnOnce(Commit<'_>) -> T) -> T {
     let mut lock = store.write_lock(BranchId::MAIN).unwrap();
     lock.acquire().unwrap();
-    let mut transaction = Transaction::new(store.snapshot_to_write(BranchId::MAIN).unwrap());
+    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
     let mut page = [0; 512];
     page[0] = byte;
     transaction.write(PageNo(1), &page).unwrap();
@@ -80,17 +82,17 @@ fn proposal(store: &Arc<Store>, byte: u8) -> EntryCopy {
 }
 
 fn append(store: &Store, entry: EntryCopy) -> Version {
-    store.log().append_copies(store.log().head().written(), &[(Term(1), entry)], 0).unwrap().end.version
+    store.log().replica().append_copies(store.last_written(), &[(Term(1), entry)], 0).unwrap().end.version
 }
 
 /// The first byte as the next writer finds it.
 fn newest(store: &Arc<Store>) -> u8 {
-    fills(&store.snapshot_to_write(BranchId::MAIN).unwrap()).unwrap()[0]
+    fills(&store.appender().snapshot_to_write(BranchId::MAIN).unwrap()).unwrap()[0]
 }
 
 /// Commits all that is written, and gives the first byte as a reader finds it.
 fn logged(store: &Arc<Store>) -> u8 {
-    store.log().publish_committed(store.log().head().written());
+    store.log().replica().publish_committed(store.last_written());
     fills(&store.newest_snapshot(BranchId::MAIN).unwrap().1).unwrap()[0]
 }
 
@@ -104,20 +106,20 @@ fn node_with_tail(dir: &tempfile::TempDir, entries: usize) -> (Arc<Store>, Arc<A
 }
 
 #[test]
-fn an_entry_that_was_read_is_forgotten_when_it_is_cut_off() {
+fn a_truncated_entry_is_evicted_from_the_cache() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = node(&dir);
     let other = proposal(&store, 7);
     append(&store, proposal(&store, 1));
     assert_eq!(newest(&store), 1);
-    store.log().truncate_after(Version(1)).unwrap();
+    store.log().replica().truncate_after(Version(1)).unwrap();
     append(&store, other);
     assert_eq!(newest(&store), 7);
 }
 
 #[test]
 fn the_last_of_many_writers_keeps_no_lock_while_it_waits() {
-    for (ahead, is_free) in [(ROUND - 1, false), (ROUND, true)] {
+    for (ahead, is_free) in [(WRITERS_PER_ROUND - 1, false), (WRITERS_PER_ROUND, true)] {
         let dir = tempfile::tempdir().unwrap();
         let (store, was_free) = node_with_tail(&dir, ahead);
         with_change(&store, 99, |commit| store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap());
@@ -128,10 +130,10 @@ fn the_last_of_many_writers_keeps_no_lock_while_it_waits() {
 #[test]
 fn a_writer_leaves_no_page_in_the_entry_that_has_replaced_its_own() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, _) = node_with_tail(&dir, ROUND);
+    let (store, _) = node_with_tail(&dir, WRITERS_PER_ROUND);
     let other = proposal(&store, 77);
     let mut replace = |versions: &[Version], _| {
-        store.log().truncate_after(Version(versions[0].0 - 1)).unwrap();
+        store.log().replica().truncate_after(Version(versions[0].0 - 1)).unwrap();
         append(&store, other.clone());
     };
     with_change(&store, 99, |commit| store.commit(&[commit], Durability::Full, &mut replace).unwrap_err());

@@ -98,7 +98,8 @@ fn cell(value: &Value, wide: bool) -> Result<Cell, Failure> {
     })
 }
 
-/// Reads a mirror's tables, as its own list of them has them; `at` is an empty text or an `AT` clause.
+/// Reads a mirror's tables, as its own list of them has them; `at` is an empty text or an `AT`
+/// clause.
 pub fn shown(duckdb: &mut Session, schema: &str, at: &str) -> Result<Shown, Failure> {
     let listed = duckdb.run(&format!(
         "SELECT table_name, mirror_table, column_name, mirror_column FROM {schema}._maniac_columns{at} \
@@ -128,7 +129,7 @@ pub fn past(duckdb: &mut Session, mirror: &str, version: i64, source: &Source) -
     let mut tables = BTreeMap::new();
     for (name, table) in source {
         let query = literal(&format!("FROM {}", quote(name)));
-        let place = format!("maniac_query_at({}, {query}, version := {version})", literal(mirror));
+        let place = format!("maniac_query_at({}, {query}, at := {version})", literal(mirror));
         let described = duckdb.run(&format!("SELECT column_name FROM (DESCRIBE FROM {place})"))?;
         let columns = table.columns.iter().zip(&described);
         let columns = columns.map(|((source, ..), row)| [source.clone(), plain(&row[0]), String::new()]).collect();
@@ -276,7 +277,8 @@ fn compare_rows(mut expected: Vec<Vec<String>>, mut shown: Vec<Vec<String>>) -> 
 /// Names of a source that a mirror, or its lake, takes for itself.
 const TAKEN: &[&str] = &[ROWID, "rowid", "row_id", "end_snapshot", "xmin"];
 
-/// A mirror has the source's names; those that it takes for itself have a number behind them, or no underscore in front.
+/// A mirror has the source's names; those that it takes for itself have a number after them, or no
+/// underscore in front.
 fn is_name_of(mirror: &str, source: &str) -> bool {
     let lower = source.to_ascii_lowercase();
     let is_taken = TAKEN.contains(&lower.as_str()) || lower.starts_with("_maniac_");
@@ -290,7 +292,8 @@ fn is_name_of(mirror: &str, source: &str) -> bool {
             && lower.strip_prefix('_').is_some_and(|rest| rest.eq_ignore_ascii_case(mirror))
 }
 
-/// Text and blobs for a message: one line, and never like NULL. Long ones are told by their ends and length.
+/// Text and blobs for a message: one line, and never like NULL. Long ones are told by their ends
+/// and length.
 fn visible(bytes: &[u8]) -> String {
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => format!("'{}'", text.escape_debug()),
@@ -312,8 +315,8 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// The tables in a schema, which must be the mirror's and its own. Not to be asked while mirrors follow: it looks into
-/// every attached database (design notes 024 and 029).
+/// The tables in a schema, which must be the mirror's and its own. Not to be asked while mirrors
+/// follow: it looks into every attached database (design notes 024 and 029).
 pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<String>, Failure> {
     let (catalog, name) = match schema.split_once('.') {
         Some((catalog, name)) => (literal(catalog), name),

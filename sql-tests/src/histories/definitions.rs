@@ -4,7 +4,7 @@ use super::values::{Misfits, fitting, mirror_type};
 use super::{names, quote};
 use crate::dice::Dice;
 
-/// A statement that makes a table of the name. As many of its defaults are misfits.
+/// A statement that makes a table of the name. As many of its defaults are type mismatches.
 pub fn create_table(dice: &mut Dice, name: &str, misfits: Misfits) -> String {
     let strict = dice.chance(12);
     let form = dice.below(8);
@@ -87,8 +87,9 @@ pub fn default(dice: &mut Dice, mirror: &str, misfits: Misfits) -> String {
     }
 }
 
-/// Whether versions of SQLite differ in what older rows hold for a column that is added with this DEFAULT clause: a whole REAL
-/// without an affinity is an integer to 3.40, and stays a REAL in 3.54 and in mirrors (`docs/types.md`).
+/// Whether versions of SQLite differ in what older rows hold for a column that is added with this
+/// DEFAULT clause: a whole REAL without an affinity is an integer to 3.40, and stays a REAL in 3.54
+/// and in mirrors (`docs/types.md`).
 pub fn is_read_by_version(declared: &str, default: &str) -> bool {
     let literal = default.trim_start_matches(" DEFAULT ").trim_matches(['(', ')']);
     let is_whole = |real: f64| real.fract() == 0.0 && real.abs() < i64::MAX as f64;

@@ -1,4 +1,5 @@
-//! Random mappings of tables, and what a mapped table has to show: a query over the source's rows, made without the extension.
+//! Random mappings of tables, and what a mapped table has to show: a query over the source's rows,
+//! made without the extension.
 
 use super::{literal, quote};
 use crate::dice::Dice;
@@ -26,7 +27,7 @@ pub struct Mapping {
     partition_by: Vec<String>,
     sort_by: Vec<String>,
     history: Option<String>,
-    soft_deletes: Option<String>,
+    soft_delete_table: Option<String>,
 }
 
 /// An expression over one column.
@@ -106,7 +107,7 @@ impl Mapping {
         // Another mapping's may have other types.
         match dice.chance(40).then(|| dice.below(1 << 20)) {
             Some(number) if number % 3 == 0 && columns[0].name != "_rowid_" => {
-                mapping.soft_deletes = Some(format!("{table}_all_{number}"))
+                mapping.soft_delete_table = Some(format!("{table}_all_{number}"))
             }
             number => mapping.history = number.map(|number| format!("{table}_history_{number}")),
         }
@@ -136,14 +137,15 @@ impl Mapping {
     pub fn call(&self, mirror: &str, table: &str) -> String {
         let mut call = format!("CALL maniac_map({}, {}", literal(mirror), literal(table));
         for (parameter, name) in
-            [("target", &self.target), ("history", &self.history), ("soft_deletes", &self.soft_deletes)]
+            [("target", &self.target), ("history_table", &self.history), ("soft_delete_table", &self.soft_delete_table)]
         {
             if let Some(name) = name {
                 call += &format!(", {parameter} := {}", literal(name));
             }
         }
         let Mapping { columns, exclude, partition_by, sort_by, .. } = self;
-        let lists = [("columns", columns), ("exclude", exclude), ("partition_by", partition_by), ("sort_by", sort_by)];
+        let lists =
+            [("columns", columns), ("exclude_columns", exclude), ("partition_by", partition_by), ("sort_by", sort_by)];
         for (parameter, names) in lists {
             let names: Vec<String> = names.iter().map(|name| literal(name)).collect();
             call += &format!(", {parameter} := [{}]::VARCHAR[]", names.join(", "));
@@ -157,12 +159,13 @@ impl Mapping {
             }
         }
         if let Some(condition) = &self.condition {
-            call += &format!(", \"where\" := {}", literal(&condition.text));
+            call += &format!(", filter := {}", literal(&condition.text));
         }
         call + ")"
     }
 
-    /// The names and expressions of the mapped table's columns, or `None` if the mapping doesn't fit the source's.
+    /// The names and expressions of the mapped table's columns, or `None` if the mapping doesn't
+    /// fit the source's.
     fn shown(&self, columns: &[Column]) -> Option<Vec<(String, String)>> {
         let known = |name: &String| name.ends_with('*') || columns.iter().any(|column| column.name == *name);
         let laid = self.partition_by.iter().map(|text| &text["bucket(2, ".len()..text.len() - 1]);
@@ -188,7 +191,8 @@ impl Mapping {
             }
         }
         for (name, expression) in &self.computed {
-            // DuckDB 1.5 may compute what expressions have in common outside of their TRY, but nothing within a CASE.
+            // DuckDB 1.5 may compute what expressions have in common outside of their TRY, but
+            // nothing within a CASE.
             let value = format!("CASE WHEN random() >= 0 THEN TRY({}) END", expression.text);
             match shown.iter_mut().find(|(other, _, may_be_replaced)| other == name && *may_be_replaced) {
                 Some(column) => *column = (name.clone(), value, false),
@@ -230,8 +234,9 @@ impl Mapping {
         ))
     }
 
-    /// The same for its soft deletes, if it has them: the rows that are not deleted are the mapped table's, those that were deleted
-    /// right after a version are as they were then, and no fewer are left of that version than it had.
+    /// The same for its soft deletes, if it has them: the rows that are not deleted are the mapped
+    /// table's, those that were deleted right after a version are as they were then, and no fewer
+    /// are left of that version than it had.
     pub fn differences_in_deletes(
         &self,
         table: &str,
@@ -241,7 +246,7 @@ impl Mapping {
         at: i64,
     ) -> Option<String> {
         let (names, then) = self.query(columns, rows)?;
-        let kept = format!("SELECT {names} FROM {schema}.{} WHERE", quote(self.soft_deletes.as_ref()?));
+        let kept = format!("SELECT {names} FROM {schema}.{} WHERE", quote(self.soft_delete_table.as_ref()?));
         let now = format!("SELECT {names} FROM {schema}.{}", quote(self.shown_as(table)));
         Some(format!(
             "SELECT (SELECT count(*) FROM ({kept} deleted_at IS NULL EXCEPT ALL {now})), \
@@ -251,8 +256,9 @@ impl Mapping {
         ))
     }
 
-    /// A query for what differs between the mapped table and the same query over the source's rows: how many rows are in one alone,
-    /// and in the other, and how many more failures were told than there are. Each is 0 in a mirror that is right.
+    /// A query for what differs between the mapped table and the same query over the source's rows:
+    /// how many rows are in one alone, and in the other, and how many more failures were told than
+    /// there are. Each is 0 in a mirror that is right.
     pub fn differences(&self, table: &str, columns: &[Column], rows: &str, schema: &str) -> Option<String> {
         let (names, expected) = self.query(columns, rows)?;
         let there = format!("{schema}.{}", quote(self.shown_as(table)));

@@ -1,5 +1,5 @@
-//! Names that are hard on somebody: keywords, quotes, dots, other scripts, letters beyond ASCII in both cases, and the
-//! names that the extension and SQLite use themselves.
+//! Awkward identifiers: keywords, quotes, dots, other scripts, non-ASCII letters in both cases, and
+//! the names that the extension and SQLite use themselves.
 
 use crate::dice::Dice;
 

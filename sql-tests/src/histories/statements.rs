@@ -46,7 +46,7 @@ const REFUSALS: &[&str] = &[
 pub struct Historian {
     pub dice: Dice,
     pub misfits: Misfits,
-    /// Keys that SQLite tells apart and a mirror may not.
+    /// Keys that SQLite distinguishes and a mirror may not.
     pub clashing: bool,
     /// More tables are not made.
     pub tables: usize,
@@ -183,7 +183,8 @@ impl Historian {
                 let sql = definition(session, &shape.name).unwrap_or_else(|error| panic!("{table}: {error}"));
                 let to = quote(&self.fresh_name(shapes));
                 let mut statements = match sql.split_once('(') {
-                    // A table that is made from a query has other types, which its values may not fit.
+                    // A table that is made from a query has other types, which its values may not
+                    // fit.
                     Some((_, columns)) if self.misfits.percent == 0 || self.dice.chance(50) => {
                         let settable = shape.columns.iter().filter(|column| !column.generated);
                         let names = settable.map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ");
@@ -277,7 +278,8 @@ impl Historian {
         format!("{verb} INTO {}({}) VALUES {}", quote(&shape.name), names.join(", "), rows.join(", "))
     }
 
-    /// Thousands of rows, unless the table has many already; some of them with a value of their own.
+    /// Thousands of rows, unless the table has many already; some of them with a value of their
+    /// own.
     fn insert_many(&mut self, shape: &Shape) -> String {
         let (table, from) = (quote(&shape.name), self.dice.below(3) * 5000);
         let (rows, most) = (10_000 + self.dice.below(4000), 12_000);

@@ -1,4 +1,5 @@
-//! Values for the columns of random tables, and what a mirror shows of a value in a column of a type (`docs/types.md`).
+//! Values for the columns of random tables, and what a mirror shows of a value in a column of a
+//! type (`docs/types.md`).
 
 use crate::dice::Dice;
 use crate::value::shown_decimal;
@@ -34,8 +35,8 @@ pub fn mirror_type(declared: &str) -> &'static str {
     found.unwrap_or_else(|| panic!("no random table declares {declared:?}")).1
 }
 
-/// Whether a column of a mirror's type may be widened to another one: numbers stay numbers, dates become times, and both become
-/// numbers if all are, unless they become text.
+/// Whether a column of a mirror's type may be widened to another one: numbers stay numbers, dates
+/// become times, and both become numbers if all are, unless they become text.
 pub fn may_become(mirror: &str, wider: &str) -> bool {
     let is_decimal = |name: &str| name.starts_with("DECIMAL(");
     match mirror {
@@ -65,8 +66,8 @@ const MOMENTS: &[Moment] = &[
     ("12:30:00.001", None, Some("12:30:00.001"), None),
 ];
 
-/// Numbers that SQLite's modifier `auto` reads as times of the years 1 to 9999: as TIMESTAMP, as DATE. There are no others here,
-/// whatever they stand for.
+/// Numbers that SQLite's modifier `auto` reads as times of the years 1 to 9999: as TIMESTAMP, as
+/// DATE. There are no others here, whatever they stand for.
 const NUMBERED: &[(f64, &str, Option<&str>)] = &[
     (2_460_369.5, "2024-02-29 00:00:00", Some("2024-02-29")),
     (2_460_370.25, "2024-02-29 18:00:00", None),
@@ -200,7 +201,8 @@ impl Misfits {
     }
 }
 
-/// A literal for a column of a key: of few values, so that rows are met again, no two of which are one in the mirror.
+/// A literal for a column of a key: of few values, so that rows are met again, no two of which are
+/// one in the mirror.
 pub fn key(dice: &mut Dice, mirror: &str) -> String {
     let literal = match mirror {
         "BIGINT" => return dice.below(25).to_string(),
@@ -216,8 +218,8 @@ pub fn key(dice: &mut Dice, mirror: &str) -> String {
     literal.to_string()
 }
 
-/// A literal for a column of a key that may be one with another in the mirror, though not in SQLite; or the same to SQLite
-/// in another form.
+/// A literal for a column of a key that may be one with another in the mirror, though not in
+/// SQLite; or the same to SQLite in another form.
 pub fn clashing_key(dice: &mut Dice) -> String {
     dice.pick(&[
         "1",
@@ -283,8 +285,8 @@ impl Cell {
         }
     }
 
-    /// What a mirror's column shows of the value, which isn't NULL: the bytes of its text, or of a BLOB; `None` if the
-    /// column can't hold it.
+    /// What a mirror's column shows of the value, which isn't NULL: the bytes of its text, or of a
+    /// BLOB; `None` if the column can't hold it.
     pub fn shown(&self, mirror: &str) -> Option<Vec<u8>> {
         let text = match self {
             Cell::Text(bytes) => std::str::from_utf8(bytes).ok(),
@@ -322,7 +324,8 @@ impl Cell {
         Some(shown.into_bytes())
     }
 
-    /// What a DECIMAL column shows of a number that it can't hold, if its values are rounded: half away from zero.
+    /// What a DECIMAL column shows of a number that it can't hold, if its values are rounded: half
+    /// away from zero.
     pub fn rounded(&self, mirror: &str) -> Option<Vec<u8>> {
         let (_, scale) = mirror.strip_prefix("DECIMAL(")?.strip_suffix(')')?.split_once(',')?;
         let Cell::Real(number) = self else { return None };

@@ -1,50 +1,50 @@
-//! `maniac_apply`: a changeset goes into one database of a connection.
+//! Applies a changeset to one database of a connection, for `maniac_apply`.
 
 use maniac_changeset::{Item, Reader, Target};
-use rusqlite::{Connection, ffi};
+use rusqlite::Connection;
 
 use super::engine::Engine;
 use super::foreign_keys::Violations;
-use super::guard::Guard;
+use super::guard::SettingsGuard;
 use super::transaction::Atomic;
 use super::virtual_tables;
 use crate::conflict_report::{Conflict, Policy};
 use crate::errors::{VfsError, VfsResult};
 
-/// What came of it.
+/// The result of applying changes.
 #[derive(Default)]
 pub struct Applied {
     pub rows: u64,
     pub conflicts: Vec<Conflict>,
-    /// Something stood in the way: the database is as it was.
-    pub undone: bool,
+    /// True if a conflict caused all changes to be rolled back.
+    pub rolled_back: bool,
 }
 
 impl Applied {
-    /// The number of rows, or the error that sends the user to the list of conflicts.
-    pub fn outcome(&self, ways_out: &str) -> VfsResult<u64> {
-        if !self.undone {
+    /// Returns the number of changed rows, or an error that points the user to `maniac_conflicts`.
+    pub fn outcome(&self, advice: &str) -> VfsResult<u64> {
+        if !self.rolled_back {
             return Ok(self.rows);
         }
         let message = match self.conflicts.len() {
-            1 => format!("1 conflict, nothing changed; SELECT * FROM maniac_conflicts shows it, {ways_out}"),
-            n => format!("{n} conflicts, nothing changed; SELECT * FROM maniac_conflicts lists them, {ways_out}"),
+            1 => format!("1 conflict, nothing changed; SELECT * FROM maniac_conflicts shows it, {advice}"),
+            n => format!("{n} conflicts, nothing changed; SELECT * FROM maniac_conflicts lists them, {advice}"),
         };
-        Err(VfsError::new(ffi::SQLITE_CONSTRAINT, message))
+        Err(VfsError::input(message))
     }
 }
 
-/// Applies a changeset to a database of the connection, all of it or nothing.
+/// Applies a changeset atomically to the database named `schema`.
 pub fn apply(db: &Connection, schema: &str, changeset: &[u8], policy: Policy) -> VfsResult<Applied> {
-    // A changeset with a defect at its end is refused before its start is applied.
+    // Validate the whole changeset before applying any of it.
     for item in Reader::new(changeset) {
         item.map_err(VfsError::sql)?;
     }
-    let guard = Guard::new(db)?;
+    let guard = SettingsGuard::new(db)?;
     let mut atomic = Atomic::begin(db, false)?;
     atomic.hide_temp_triggers()?;
     let applied = apply_guarded(db, schema, changeset, policy, &guard)?;
-    if !applied.undone {
+    if !applied.rolled_back {
         atomic.commit()?;
     }
     Ok(applied)
@@ -55,7 +55,7 @@ fn apply_guarded(
     schema: &str,
     changeset: &[u8],
     policy: Policy,
-    guard: &Guard<'_>,
+    guard: &SettingsGuard<'_>,
 ) -> VfsResult<Applied> {
     let translated = virtual_tables::translate(db, schema, changeset)?;
     let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
@@ -68,22 +68,22 @@ fn apply_guarded(
     let (rows, mut conflicts) = (engine.rows, std::mem::take(&mut engine.conflicts));
     drop(engine);
     let torn = indexes.torn(&mut conflicts);
-    let mut undone = policy == Policy::Abort && !conflicts.is_empty();
-    if !undone {
+    let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
+    if !rolled_back {
         virtual_tables::finish(db, schema, &translated.indexes)?;
     }
-    let refused = indexes.settle(&torn, undone)?;
-    undone |= !refused.is_empty();
+    let refused = indexes.repair(&torn, rolled_back)?;
+    rolled_back |= !refused.is_empty();
     conflicts.extend(refused);
-    if guard.foreign_keys() && !undone {
+    if guard.foreign_keys() && !rolled_back {
         let broken = dangling()?.since(&earlier);
-        undone = !broken.is_empty();
+        rolled_back = !broken.is_empty();
         conflicts.extend(broken);
     }
-    Ok(Applied { rows, conflicts, undone })
+    Ok(Applied { rows, conflicts, rolled_back })
 }
 
-/// The tables that a changeset has changes of.
+/// Returns the names of the tables that a changeset changes.
 pub fn changed_tables(changeset: &[u8]) -> VfsResult<Vec<String>> {
     let mut tables = Vec::new();
     for item in Reader::new(changeset) {

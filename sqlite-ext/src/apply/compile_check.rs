@@ -1,41 +1,42 @@
-//! Whether everything that a schema consists of still compiles. SQLite reads the texts of views, triggers and foreign keys
-//! without a look at what they refer to; it is an ALTER TABLE or the next use that fails.
+//! Checks that every object of a schema still compiles. SQLite stores views, triggers and foreign
+//! keys without resolving their references, so errors otherwise appear only at the next use.
 //!
 //! ```text
-//! a view        SELECT * FROM it
-//! a trigger     a statement that fires it, with no other trigger around
-//! a table       DELETE and INSERT with foreign keys enforced
-//! an FTS index  SELECT what it needs FROM the table that has its content
-//! all           ALTER TABLE, which reads every text, and parts that a query is made without
+//! view          SELECT * FROM the view
+//! trigger       a statement that fires it, with the other triggers dropped
+//! table         DELETE and INSERT, with foreign keys enforced
+//! FTS index     SELECT its columns FROM its content table
+//! everything    ALTER TABLE, which resolves every name in the schema
 //! ```
 //!
-//! All of these are compiled, and only the last is run, and undone. Each is tried twice: as the host has it, and with a name in double quotes that
-//! is no column refused, as ALTER TABLE does. Otherwise a column that went leaves a text in its place.
+//! Only the ALTER TABLE is executed, and then rolled back. Each check runs twice, the second time
+//! without double-quoted string literals, because the quoted name of a dropped column would
+//! otherwise silently become a string.
 
 use std::collections::BTreeMap;
 
 use maniac_history::content_query;
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::qualify::qualified;
-use super::table::quote;
 use crate::errors::{VfsError, VfsResult};
 
-/// An object by its type and its name in lower case.
+/// The type and the lower-case name of a schema object.
 pub type ObjectKey = (String, String);
 
-/// What is wrong with an object.
+/// The errors that SQLite reports when it compiles an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fault {
-    /// Its name as it is written.
+pub struct CompileError {
+    /// The object's name in its original case.
     pub name: String,
     pub plain: Option<String>,
-    /// With names in double quotes taken at their word.
+    /// The error when double-quoted string literals are disabled.
     pub strict: Option<String>,
 }
 
-pub type Faults = BTreeMap<ObjectKey, Fault>;
+pub type CompileErrors = BTreeMap<ObjectKey, CompileError>;
 
 /// An object of `sqlite_schema`.
 struct Object {
@@ -45,7 +46,7 @@ struct Object {
     sql: String,
 }
 
-/// Settings that stay as they are now when this goes out of scope.
+/// Changes connection settings, and restores them when dropped.
 struct Settings<'c> {
     db: &'c Connection,
     earlier: Vec<(DbConfig, bool)>,
@@ -65,30 +66,30 @@ impl<'c> Settings<'c> {
 impl Drop for Settings<'_> {
     fn drop(&mut self) {
         for (config, value) in self.earlier.drain(..).rev() {
-            // Only an unknown option is refused, and these were known a moment ago.
+            // This fails only for an unknown option, and these were set successfully before.
             let restored = self.db.set_db_config(config, value);
             debug_assert!(restored.is_ok(), "{restored:?}");
         }
     }
 }
 
-/// All objects of the connection's `main` that don't compile.
-pub fn faults(db: &Connection) -> VfsResult<Faults> {
+/// Returns all objects in the connection's `main` schema that do not compile.
+pub fn compile_errors(db: &Connection) -> VfsResult<CompileErrors> {
     find(db).map_err(VfsError::sql)
 }
 
-fn find(db: &Connection) -> rusqlite::Result<Faults> {
-    let mut faults = Faults::new();
+fn find(db: &Connection) -> rusqlite::Result<CompileErrors> {
+    let mut compile_errors = CompileErrors::new();
     for strict in [false, true] {
         let quotes = if strict { vec![(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)] } else { Vec::new() };
         let _settings = Settings::set(db, &quotes)?;
         for (object, error) in broken(db)? {
-            let fault = faults.entry((object.kind, object.name.to_ascii_lowercase())).or_default();
-            fault.name = object.name;
-            *(if strict { &mut fault.strict } else { &mut fault.plain }) = Some(error);
+            let compile_error = compile_errors.entry((object.kind, object.name.to_ascii_lowercase())).or_default();
+            compile_error.name = object.name;
+            *(if strict { &mut compile_error.strict } else { &mut compile_error.plain }) = Some(error);
         }
     }
-    Ok(faults)
+    Ok(compile_errors)
 }
 
 fn broken(db: &Connection) -> rusqlite::Result<Vec<(Object, String)>> {
@@ -103,7 +104,7 @@ fn broken(db: &Connection) -> rusqlite::Result<Vec<(Object, String)>> {
     }
     let mut broken = Vec::new();
     for view in views {
-        let error = compile(db, &format!("SELECT * FROM main.{}", quote(&view.name)));
+        let error = compile(db, &format!("SELECT * FROM main.{}", quote_identifier(&view.name)));
         broken.extend(error.map(|error| (view, error)));
     }
     for table in tables {
@@ -120,22 +121,22 @@ fn broken(db: &Connection) -> rusqlite::Result<Vec<(Object, String)>> {
     broken.extend(broken_triggers(db, triggers)?);
     let known =
         |object: &Object| broken.iter().any(|(other, _)| other.kind == object.kind && other.name == object.name);
-    if let Some(found) = alter_fails(db)?.filter(|(object, _)| !known(object)) {
+    if let Some(found) = alter_error(db)?.filter(|(object, _)| !known(object)) {
         broken.push(found);
     }
     Ok(broken)
 }
 
-/// The first object that keeps ALTER TABLE from changing another one. A condition that is never true, for one, is left out
-/// of a query with all that it refers to.
-fn alter_fails(db: &Connection) -> rusqlite::Result<Option<(Object, String)>> {
+/// Returns the first object that would make any ALTER TABLE fail. This finds references that the
+/// query planner discards, such as those in a condition that is always false.
+fn alter_error(db: &Connection) -> rusqlite::Result<Option<(Object, String)>> {
     let objects = objects(db)?;
     if !is_shadowed(db)? {
-        return first_in_the_way(db, objects);
+        return first_alter_error(db, objects);
     }
-    // Where a TEMP table has the name of another one, ALTER TABLE takes it for that.
+    // ALTER TABLE would resolve a name to the TEMP table that shadows it, so check a copy instead.
     let scratch = Scratch::of(objects.iter().map(|object| (object.kind.as_str(), object.sql.as_str())))?;
-    let found = first_in_the_way(&scratch.0, objects)?;
+    let found = first_alter_error(&scratch.0, objects)?;
     Ok(found.filter(|(_, why)| !["no such table", "no such module"].iter().any(|lack| why.starts_with(lack))))
 }
 
@@ -145,16 +146,16 @@ fn is_shadowed(db: &Connection) -> rusqlite::Result<bool> {
     db.query_row(sql, (), |row| row.get::<_, u32>(0)).map(|count| count > 0)
 }
 
-fn first_in_the_way(db: &Connection, objects: Vec<Object>) -> rusqlite::Result<Option<(Object, String)>> {
+fn first_alter_error(db: &Connection, objects: Vec<Object>) -> rusqlite::Result<Option<(Object, String)>> {
     let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)])?;
     db.execute_batch("SAVEPOINT maniac_check; CREATE TABLE main.maniac_check_table(x)")?;
     let error = db.execute_batch("ALTER TABLE main.maniac_check_table RENAME TO maniac_checked_table").err();
     db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
     let Some(message) = error.as_ref().map(reason) else { return Ok(None) };
-    let Some(told) = message.strip_prefix("error in ") else { return Ok(None) };
+    let Some(detail) = message.strip_prefix("error in ") else { return Ok(None) };
     for object in objects {
-        let rest = told.strip_prefix(&format!("{} {}", object.kind, object.name));
-        // What is told of a TEMP object matters to nobody else.
+        let rest = detail.strip_prefix(&format!("{} {}", object.kind, object.name));
+        // Errors in TEMP objects do not match here. They do not affect other connections.
         if let Some((when, why)) = rest.and_then(|rest| rest.split_once(": "))
             && (when.is_empty() || when == " after rename")
         {
@@ -165,20 +166,20 @@ fn first_in_the_way(db: &Connection, objects: Vec<Object>) -> rusqlite::Result<O
 }
 
 fn objects(db: &Connection) -> rusqlite::Result<Vec<Object>> {
-    let sought = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid";
-    let mut found = db.prepare(sought)?;
+    let sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid";
+    let mut found = db.prepare(sql)?;
     let object = |row: &rusqlite::Row<'_>| {
         Ok(Object { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql: row.get(3)? })
     };
     found.query_map((), object)?.collect()
 }
 
-/// SQLite's reason for not compiling a statement.
+/// Compiles a statement, and returns SQLite's error message if that fails.
 fn compile(db: &Connection, statement: &str) -> Option<String> {
     db.prepare(statement).err().map(|error| reason(&error))
 }
 
-/// SQLite's own words.
+/// Returns SQLite's error message without rusqlite's additions.
 pub fn reason(error: &rusqlite::Error) -> String {
     match error {
         rusqlite::Error::SqliteFailure(_, Some(message)) => message.clone(),
@@ -191,7 +192,7 @@ fn has_parents(db: &Connection, table: &str) -> bool {
     db.query_row(count, [table], |row| row.get::<_, u32>(0)).is_ok_and(|count| count > 0)
 }
 
-/// Statements of each kind, which fire all triggers of a table or view.
+/// Returns an INSERT, a DELETE and an UPDATE, which together fire all triggers of a table or view.
 fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
     let columns = || {
         let mut found = db.prepare("SELECT name FROM main.pragma_table_xinfo(?1, 'main') WHERE hidden = 0")?;
@@ -199,16 +200,16 @@ fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
         names.collect::<rusqlite::Result<Vec<String>>>()
     };
     let columns = columns().unwrap_or_default();
-    let sets: Vec<String> = columns.iter().map(|column| format!("{0} = {0}", quote(column))).collect();
-    let table = quote(table);
+    let sets: Vec<String> = columns.iter().map(|column| format!("{0} = {0}", quote_identifier(column))).collect();
+    let table = quote_identifier(table);
     let update = (!sets.is_empty()).then(|| format!("UPDATE main.{table} SET {}", sets.join(", ")));
     [format!("INSERT INTO main.{table} DEFAULT VALUES"), format!("DELETE FROM main.{table}")].into_iter().chain(update)
 }
 
-/// The first statement on a table that a trigger keeps from compiling.
-fn firing_fails(db: &Connection, table: &str) -> Option<String> {
+/// Returns the first error in compiling the statements that fire a table's triggers.
+fn trigger_error(db: &Connection, table: &str) -> Option<String> {
     let fails = |statement: String| compile(db, &statement);
-    // A view can be written only where a trigger does it.
+    // A view rejects every operation for which it has no trigger. That is not a trigger's fault.
     statements(db, table).filter_map(fails).find(|error| !error.starts_with("cannot modify"))
 }
 
@@ -217,10 +218,10 @@ fn broken_triggers(db: &Connection, triggers: Vec<Object>) -> rusqlite::Result<V
     let mut tables: Vec<&str> = triggers.iter().map(|trigger| trigger.table.as_str()).collect();
     tables.sort_unstable();
     tables.dedup();
-    if !tables.iter().any(|table| firing_fails(db, table).is_some()) {
+    if !tables.iter().any(|table| trigger_error(db, table).is_some()) {
         return Ok(Vec::new());
     }
-    // A statement that fails doesn't say which trigger it was: they are tried one by one.
+    // The error does not name the trigger, so test the triggers one at a time.
     db.execute_batch("SAVEPOINT maniac_check")?;
     let alone = one_by_one(db, triggers);
     db.execute_batch("ROLLBACK TO maniac_check; RELEASE maniac_check")?;
@@ -228,14 +229,14 @@ fn broken_triggers(db: &Connection, triggers: Vec<Object>) -> rusqlite::Result<V
 }
 
 fn one_by_one(db: &Connection, triggers: Vec<Object>) -> rusqlite::Result<Vec<(Object, String)>> {
-    let drop = |trigger: &Object| db.execute_batch(&format!("DROP TRIGGER main.{}", quote(&trigger.name)));
+    let drop = |trigger: &Object| db.execute_batch(&format!("DROP TRIGGER main.{}", quote_identifier(&trigger.name)));
     triggers.iter().try_for_each(drop)?;
     let mut broken = Vec::new();
     for trigger in triggers {
         let error = match db.execute_batch(&qualified(&trigger.sql, "main")) {
             Err(error) => Some(reason(&error)),
             Ok(()) => {
-                let error = firing_fails(db, &trigger.table);
+                let error = trigger_error(db, &trigger.table);
                 drop(&trigger)?;
                 error
             }
@@ -245,11 +246,12 @@ fn one_by_one(db: &Connection, triggers: Vec<Object>) -> rusqlite::Result<Vec<(O
     Ok(broken)
 }
 
-/// A database in memory with a schema and nothing in it, to try things on. What can't be made there is missing.
+/// An empty in-memory copy of a schema, for trial compilation. Objects that cannot be created are
+/// omitted.
 pub struct Scratch(Connection);
 
 impl Scratch {
-    /// `texts` come in the order of `sqlite_schema`.
+    /// Creates the copy from pairs of object type and SQL, in the order of `sqlite_schema`.
     pub fn new<'t>(texts: impl Iterator<Item = (&'t str, &'t str)> + Clone) -> VfsResult<Scratch> {
         Scratch::of(texts).map_err(VfsError::sql)
     }
@@ -265,18 +267,19 @@ impl Scratch {
         Ok(Scratch(db))
     }
 
-    pub fn faults(&self) -> VfsResult<Faults> {
-        faults(&self.0)
+    pub fn compile_errors(&self) -> VfsResult<CompileErrors> {
+        compile_errors(&self.0)
     }
 
-    /// Whether an index can be made with a name in double quotes that is no column refused.
-    pub fn takes_index(&self, sql: &str) -> VfsResult<bool> {
+    /// Returns true if the index can be created with double-quoted string literals disabled.
+    pub fn accepts_index(&self, sql: &str) -> VfsResult<bool> {
         let _settings = Settings::set(&self.0, &[(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)]).map_err(VfsError::sql)?;
         Ok(self.0.execute_batch(sql).is_ok())
     }
 }
 
-/// Makes an index, and refuses if a name in double quotes in it is no column, unless it never was.
+/// Creates an index. Fails if a double-quoted name in it is not a column, unless it was already a
+/// string literal in the schema `origin`.
 pub fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> VfsResult<rusqlite::Result<()>> {
     let create = || db.execute_batch(&qualified(sql, "main"));
     let strict = {
@@ -284,7 +287,7 @@ pub fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> VfsResult<r
         create()
     };
     match strict {
-        Err(_) if !origin.takes_index(sql)? => Ok(create()),
+        Err(_) if !origin.accepts_index(sql)? => Ok(create()),
         created => Ok(created),
     }
 }

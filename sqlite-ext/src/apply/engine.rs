@@ -1,19 +1,17 @@
-//! Applies a changeset's changes one by one.
+//! Applies the changes of a changeset one at a time.
 //!
-//! ```text
-//! change ── row as it is ── as expected? ── yes ── write ── refused by a constraint ── later, all together
-//!                                └── no ── conflict: listed, and by policy replaced, omitted, or all undone
-//! ```
-//!
-//! What a constraint refuses may be right once the changes behind it are made, such as two rows that swap a unique value.
+//! A change whose row does not have the expected values is a conflict, and the policy decides its
+//! outcome. A change that violates a constraint is retried at the end, because later changes may
+//! make it valid, as when two rows swap a unique value.
 
 use std::rc::Rc;
 
 use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader};
 use maniac_history::row;
-use rusqlite::{Connection, ErrorCode, ffi};
+use maniac_sqlite_format::quote_identifier;
+use rusqlite::{Connection, ErrorCode};
 
-use super::table::{Statements, TakenRow, TargetTable, quote};
+use super::table::{RemovedRow, Statements, TargetTable};
 use crate::conflict_report::{Conflict, Kind, Policy, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
@@ -21,32 +19,35 @@ pub struct Engine<'c> {
     statements: Statements<'c>,
     schema: &'c str,
     policy: Policy,
-    stuck: Vec<Step<'c>>,
-    /// Inserts whose key exists in another spelling. A later change of the table may delete that row.
+    deferred: Vec<Step<'c>>,
+    /// Inserts whose key exists in another spelling. A later change of the table may delete that
+    /// row.
     respelled: Vec<Step<'c>>,
     pub rows: u64,
     pub conflicts: Vec<Conflict>,
-    /// Tables whose rows were copied into another shape: a value that its new column holds in another form is no conflict.
+    /// Tables that were rebuilt with other columns. Their old values are not compared, because a
+    /// new column affinity may have converted them.
     pub reshaped: Vec<String>,
-    /// Unique indexes that are dropped if they refuse a row. They are made again when all rows are there.
-    pub young: &'c [String],
+    /// Unique indexes that may be dropped if they reject a row. The merge recreates them at the
+    /// end.
+    pub our_unique_indexes: &'c [String],
     /// Changes in the format for NULL keys may address any row by its rowid.
     pub by_hidden_rowid: bool,
 }
 
-/// A change and where it goes.
+/// A change and its target table.
 #[derive(Clone)]
 struct Step<'c> {
     table: Rc<TargetTable>,
     header: TableHeader<'c>,
     change: Change<'c>,
-    /// It inserts a row without a key, under any rowid that is free.
+    /// True if the change inserts a row of a keyless table under a new rowid.
     appends: bool,
-    /// The row that it has taken out to make room, and the place of that conflict in the list.
-    replaced: Option<(TakenRow, usize)>,
+    /// The row that was removed to replace it, and the index of that conflict in the list.
+    replaced: Option<(RemovedRow, usize)>,
 }
 
-/// Whether a row was refused.
+/// Returns true if the error is a constraint violation.
 pub fn is_constraint(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation)
 }
@@ -58,12 +59,12 @@ impl<'c> Engine<'c> {
             statements,
             schema,
             policy,
-            stuck: Vec::new(),
+            deferred: Vec::new(),
             respelled: Vec::new(),
             rows: 0,
             conflicts: Vec::new(),
             reshaped: Vec::new(),
-            young: &[],
+            our_unique_indexes: &[],
             by_hidden_rowid: false,
         }
     }
@@ -72,7 +73,7 @@ impl<'c> Engine<'c> {
         self.apply(changeset, false)
     }
 
-    /// Inserts rows of tables without a key under rowids that are free.
+    /// Inserts rows into keyless tables under new rowids.
     pub fn append(&mut self, changeset: &'c [u8]) -> VfsResult<()> {
         self.apply(changeset, true)
     }
@@ -88,14 +89,14 @@ impl<'c> Engine<'c> {
                 }
                 Item::Change(change) => {
                     let Some((table, header)) = at.clone() else { continue };
-                    let refused = |error| VfsError::new(ffi::SQLITE_ERROR, format!("table {}: {error}", table.name));
+                    let refused = |error| VfsError::sql(error).context(format!("table {}", table.name));
                     let step = Step { table: table.clone(), header, change, appends, replaced: None };
-                    if appends { self.write_or_wait(step) } else { self.step(step, true) }.map_err(refused)?;
+                    if appends { self.write_or_defer(step) } else { self.step(step, true) }.map_err(refused)?;
                 }
             }
         }
         self.insert_respelled()?;
-        self.settle().map_err(VfsError::sql)
+        self.retry_deferred().map_err(VfsError::sql)
     }
 
     fn insert_respelled(&mut self) -> VfsResult<()> {
@@ -108,11 +109,12 @@ impl<'c> Engine<'c> {
     fn step(&mut self, mut step: Step<'c>, may_defer: bool) -> rusqlite::Result<()> {
         let mut current = step.table.current(&mut self.statements, step.change.keyed())?;
         if let (Some(declared), Some(record), false) = (&step.table.null_key, &current, self.by_hidden_rowid) {
-            // By its rowid this may be a row with a whole key, which is none of these.
+            // The change is for a row with NULL in its key, but this rowid may now belong to a row
+            // without.
             let record = Record::parse(record, step.header.columns()).unwrap_or(step.change.keyed());
             if !record.fields().enumerate().any(|(n, field)| declared.contains(&n) && field.is_null()) {
                 if step.change.op == Op::Insert {
-                    step.table.move_away(&mut self.statements, step.change.keyed())?;
+                    step.table.reassign_rowid(&mut self.statements, step.change.keyed())?;
                 }
                 current = None;
             }
@@ -141,16 +143,16 @@ impl<'c> Engine<'c> {
                 return Ok(());
             }
             if kind == Kind::Conflict {
-                let row = step.table.take_out(&mut self.statements, step.change.keyed())?;
+                let row = step.table.remove(&mut self.statements, step.change.keyed())?;
                 step.replaced = row.map(|row| (row, self.conflicts.len() - 1));
             }
         }
-        self.write_or_wait(step)
+        self.write_or_defer(step)
     }
 
-    fn write_or_wait(&mut self, step: Step<'c>) -> rusqlite::Result<()> {
+    fn write_or_defer(&mut self, step: Step<'c>) -> rusqlite::Result<()> {
         match self.write(&step, false) {
-            Err(error) if is_constraint(&error) => self.stuck.push(step),
+            Err(error) if is_constraint(&error) => self.deferred.push(step),
             other => other?,
         }
         Ok(())
@@ -168,25 +170,26 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
-    /// What a constraint refused: again one by one as long as that helps, then all at once.
-    fn settle(&mut self) -> rusqlite::Result<()> {
+    /// Retries the changes that violated a constraint: one at a time while that makes progress,
+    /// then all together. Those that still fail become conflicts.
+    fn retry_deferred(&mut self) -> rusqlite::Result<()> {
         loop {
-            let waiting = std::mem::take(&mut self.stuck);
+            let waiting = std::mem::take(&mut self.deferred);
             let before = waiting.len();
             for step in waiting {
-                self.write_or_wait(step)?;
+                self.write_or_defer(step)?;
             }
-            if self.stuck.is_empty() {
+            if self.deferred.is_empty() {
                 return Ok(());
             }
-            if self.stuck.len() == before {
+            if self.deferred.len() == before {
                 break;
             }
         }
-        let stuck = std::mem::take(&mut self.stuck);
+        let deferred = std::mem::take(&mut self.deferred);
         let db = self.statements.db;
         db.execute_batch("SAVEPOINT maniac_settle")?;
-        let together = self.together(&stuck);
+        let together = self.together(&deferred);
         let refused = together.as_ref().is_err_and(is_constraint);
         if together.is_err() {
             db.execute_batch("ROLLBACK TO maniac_settle")?;
@@ -195,14 +198,18 @@ impl<'c> Engine<'c> {
         if !refused {
             return together;
         }
-        if !self.young.is_empty() {
-            for index in std::mem::take(&mut self.young) {
-                db.execute_batch(&format!("DROP INDEX IF EXISTS {}.{}", quote(self.schema), quote(index)))?;
+        if !self.our_unique_indexes.is_empty() {
+            for index in std::mem::take(&mut self.our_unique_indexes) {
+                db.execute_batch(&format!(
+                    "DROP INDEX IF EXISTS {}.{}",
+                    quote_identifier(self.schema),
+                    quote_identifier(index)
+                ))?;
             }
-            self.stuck = stuck;
-            return self.settle();
+            self.deferred = deferred;
+            return self.retry_deferred();
         }
-        for step in stuck {
+        for step in deferred {
             let current = step.table.current(&mut self.statements, step.change.keyed())?.filter(|_| !step.appends);
             let resolution = match self.policy {
                 Policy::Abort => Resolution::Aborted,
@@ -210,7 +217,7 @@ impl<'c> Engine<'c> {
                 Policy::Replace => match self.write(&step, true) {
                     Ok(()) => Resolution::Replaced,
                     Err(error) if is_constraint(&error) => {
-                        self.keep_replaced(&step)?;
+                        self.restore_replaced(&step)?;
                         Resolution::Omitted
                     }
                     Err(error) => return Err(error),
@@ -221,10 +228,11 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
-    /// Puts back the row that an insert was to replace, unless another row has taken its unique values meanwhile.
-    fn keep_replaced(&mut self, step: &Step<'c>) -> rusqlite::Result<()> {
+    /// Restores the row that an insert was to replace, unless another row has since taken its
+    /// unique values.
+    fn restore_replaced(&mut self, step: &Step<'c>) -> rusqlite::Result<()> {
         let Some((row, conflict)) = &step.replaced else { return Ok(()) };
-        match step.table.put_back(&mut self.statements, row) {
+        match step.table.restore(&mut self.statements, row) {
             Ok(_) => self.conflicts[*conflict].resolution = Resolution::Omitted,
             Err(error) if is_constraint(&error) => {}
             Err(error) => return Err(error),
@@ -232,18 +240,18 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
-    /// Takes out all rows that the steps change, then puts all in as they shall be.
+    /// Removes all rows that the steps update, then inserts the final form of every row.
     fn together(&mut self, steps: &[Step<'c>]) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         for step in steps {
             let (Some(old), Some(new)) = (step.change.old, step.change.new) else { continue };
-            if let Some(mut row) = step.table.take_out(&mut self.statements, old)? {
+            if let Some(mut row) = step.table.remove(&mut self.statements, old)? {
                 row.known = step.overlaid(&row.known, new);
                 rows.push((&step.table, row));
             }
         }
         for (table, row) in &rows {
-            table.put_back(&mut self.statements, row)?;
+            table.restore(&mut self.statements, row)?;
         }
         let before = self.rows;
         let mut inserts = steps.iter().filter(|step| step.change.op == Op::Insert);
@@ -253,14 +261,14 @@ impl<'c> Engine<'c> {
     }
 
     fn report(&mut self, step: &Step<'c>, kind: Kind, current: Option<&[u8]>, resolution: Resolution) {
-        let told = row(&step.table.name, step.table.names(), &step.header, &step.change);
+        let decoded = row(&step.table.name, step.table.names(), &step.header, &step.change);
         self.conflicts.push(Conflict {
-            table: told.table,
-            op: Some(told.op),
+            table: decoded.table,
+            op: Some(decoded.op),
             kind,
-            key: told.key,
-            old: told.old,
-            new: told.new,
+            key: decoded.key,
+            old: decoded.old,
+            new: decoded.new,
             current: current.map(|record| step.table.json(record)),
             resolution,
             reason: None,
@@ -269,7 +277,7 @@ impl<'c> Engine<'c> {
 }
 
 impl Step<'_> {
-    /// Whether a row holds, bit by bit, what the change says that it does.
+    /// Returns true if the row has exactly the change's old values, compared bytewise.
     fn expects(&self, current: &[u8]) -> bool {
         let (Some(old), Ok(now)) = (self.change.old, Record::parse(current, self.header.columns())) else {
             return false;
@@ -286,7 +294,7 @@ impl Step<'_> {
             .any(|(n, (now, new))| self.header.is_key(n) && now != new)
     }
 
-    /// The row with the change's values in it.
+    /// Returns the row with the change's new values applied.
     fn overlaid(&self, current: &[u8], new: Record<'_>) -> Vec<u8> {
         let Ok(current) = Record::parse(current, self.header.columns()) else { return new.bytes().to_vec() };
         let fields = current.fields().zip(new.fields());

@@ -1,22 +1,22 @@
-//! Foreign keys are not enforced change by change, since any order of changes would do; they are looked at in the end.
+//! Checks foreign keys after all changes are applied, because the changes come in arbitrary order.
 
 use std::collections::{BTreeMap, HashSet};
 
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::Connection;
 
-use super::table::quote;
 use crate::conflict_report::{Conflict, Kind, Resolution};
 use crate::errors::{VfsError, VfsResult};
 
-/// A row that refers to nothing: its table, rowid, and the table that it should be found in.
+/// A row without a parent row: its table, its rowid, and the parent table.
 type Violation = (String, Option<i64>, String);
 
-/// How often each is there: rows of a WITHOUT ROWID table can't be told apart.
+/// Violations with their counts, because rows of a WITHOUT ROWID table are indistinguishable here.
 #[derive(Default)]
 pub struct Violations(BTreeMap<Violation, usize>);
 
 impl Violations {
-    /// The rows of tables that refer to one of `touched`, or are one of them, which refer to nothing.
+    /// Finds the violations in the `touched` tables and in the tables that refer to them.
     pub fn find(db: &Connection, schema: &str, touched: &[String]) -> VfsResult<Violations> {
         let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
         check(db, schema, is_touched).map(Violations).map_err(VfsError::sql)
@@ -27,7 +27,7 @@ impl Violations {
         Ok(check(db, "main", |_| true).map_err(VfsError::sql)?.values().sum())
     }
 
-    /// The same after tables have got other names.
+    /// Applies table renames, given as pairs of old and new name.
     pub fn renamed(self, names: &[(String, String)]) -> Violations {
         let name = |name: String| {
             let renamed = names.iter().find(|(old, _)| old.eq_ignore_ascii_case(&name));
@@ -37,7 +37,7 @@ impl Violations {
         Violations(violations.map(|((table, rowid, parent), n)| ((name(table), rowid, name(parent)), n)).collect())
     }
 
-    /// Those that are new, as conflicts.
+    /// Returns the violations that are not in `earlier`, as conflicts.
     pub fn since(self, earlier: &Violations) -> Vec<Conflict> {
         let is_new = |(violation, count): &(Violation, usize)| earlier.0.get(violation).is_none_or(|old| old < count);
         self.0.into_iter().filter(is_new).map(|(violation, _)| conflict(violation)).collect()
@@ -53,7 +53,7 @@ fn check(
     let sql = format!(
         "SELECT DISTINCT s.name, f.\"table\" FROM {}.sqlite_schema s, main.pragma_foreign_key_list(s.name, ?1) f \
          WHERE s.type = 'table'",
-        quote(schema)
+        quote_identifier(schema)
     );
     let mut referring = db.prepare(&sql)?;
     let pairs = referring.query_map([schema], |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?)))?;
@@ -61,9 +61,13 @@ fn check(
     for pair in pairs {
         let (child, parent) = pair?;
         if (is_touched(&child) || is_touched(&parent)) && children.insert(child.clone()) {
-            let mut check = match db.prepare(&format!("PRAGMA {}.foreign_key_check({})", quote(schema), quote(&child)))
-            {
-                // It refers to what is no key, and nothing can be told of its rows.
+            let mut check = match db.prepare(&format!(
+                "PRAGMA {}.foreign_key_check({})",
+                quote_identifier(schema),
+                quote_identifier(&child)
+            )) {
+                // The foreign key refers to columns that are not a key, so its rows cannot be
+                // checked.
                 Err(error) if error.to_string().contains("foreign key mismatch") => continue,
                 check => check?,
             };
@@ -77,12 +81,11 @@ fn check(
 }
 
 fn conflict((table, rowid, parent): Violation) -> Conflict {
-    let rowid = rowid.map_or_else(|| "null".to_owned(), |rowid| rowid.to_string());
     Conflict {
         table,
         op: None,
         kind: Kind::ForeignKey,
-        key: format!("{{\"_rowid_\":{rowid}}}"),
+        key: serde_json::json!({"_rowid_": rowid}).to_string(),
         old: None,
         new: None,
         current: Some(format!("refers to no row of {parent}")),

@@ -1,15 +1,15 @@
-//! Settings of the host's connection that are changed while changes are applied, and put back whatever happens.
+//! Overrides connection settings while changes are applied, and restores them afterwards.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::errors::{VfsError, VfsResult};
 
-/// What must be so for the same changes to have the same effect on every connection:
+/// The settings that give the same changes the same effect on every connection:
 ///
-/// - What triggers and foreign key actions did is in the changes already, so neither runs again.
+/// - Triggers and foreign key actions are off, because the changes already include their effects.
 /// - Views can be read, and shadow tables written.
-/// - A schema's text means what it means when SQLite reads it from a file.
+/// - DDL is interpreted as it is when SQLite loads a schema from a file.
 const CONFIGURATION: [(DbConfig, bool); 6] = [
     (DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false),
     (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false),
@@ -19,29 +19,29 @@ const CONFIGURATION: [(DbConfig, bool); 6] = [
     (DbConfig::SQLITE_DBCONFIG_DQS_DDL, true),
 ];
 
-/// Flags that are off for the same reason: statements that change rows give none, constraints are checked, and SQLite's
-/// own tables are not touched by accident.
+/// Pragmas that are turned off for the same reason: writes return no rows, constraints are checked,
+/// and SQLite's own tables stay protected.
 const FLAGS: [&str; 4] = ["count_changes", "ignore_check_constraints", "reverse_unordered_selects", "writable_schema"];
 
-/// While it lives, the settings are as above.
-pub struct Guard<'c> {
+/// Applies `CONFIGURATION` and `FLAGS` until it is dropped.
+pub struct SettingsGuard<'c> {
     db: &'c Connection,
     earlier: Vec<(DbConfig, bool)>,
     flags: Vec<&'static str>,
     last_insert_rowid: i64,
 }
 
-impl<'c> Guard<'c> {
-    pub fn new(db: &'c Connection) -> VfsResult<Guard<'c>> {
+impl<'c> SettingsGuard<'c> {
+    pub fn new(db: &'c Connection) -> VfsResult<SettingsGuard<'c>> {
         let last_insert_rowid = db.last_insert_rowid();
-        let mut guard = Guard { db, earlier: Vec::new(), flags: Vec::new(), last_insert_rowid };
+        let mut guard = SettingsGuard { db, earlier: Vec::new(), flags: Vec::new(), last_insert_rowid };
         for (config, value) in CONFIGURATION {
             let before = db.db_config(config).map_err(VfsError::sql)?;
             guard.earlier.push((config, before));
             db.set_db_config(config, value).map_err(VfsError::sql)?;
         }
         for flag in FLAGS {
-            // A host that was built without a flag gives no row.
+            // A host that was built without this pragma returns no row.
             let on = db.query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0)).unwrap_or(false);
             if on {
                 guard.flags.push(flag);
@@ -51,20 +51,23 @@ impl<'c> Guard<'c> {
         Ok(guard)
     }
 
-    /// Whether the connection enforces foreign keys.
+    /// Returns true if the connection enforced foreign keys before the guard was created.
     pub fn foreign_keys(&self) -> bool {
         self.earlier.iter().any(|(config, on)| matches!(config, DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) && *on)
     }
 }
 
-impl Drop for Guard<'_> {
+impl Drop for SettingsGuard<'_> {
     fn drop(&mut self) {
         for flag in self.flags.drain(..) {
-            // Flags are set by the parser, which gets through a text without white space even after an interrupt.
-            let _ = self.db.execute_batch(&format!("PRAGMA[{flag}]=ON;"));
+            // This must also work after an interrupt. The parser itself sets these flags, and it
+            // checks for interrupts only at white space.
+            if let Err(error) = self.db.execute_batch(&format!("PRAGMA[{flag}]=ON;")) {
+                tracing::warn!(flag, code = ?error.sqlite_error_code(), "cannot restore a pragma");
+            }
         }
         for (config, value) in self.earlier.drain(..) {
-            // Only an unknown option is refused, and these were known a moment ago.
+            // This fails only for an unknown option, and these were set successfully before.
             let restored = self.db.set_db_config(config, value);
             debug_assert!(restored.is_ok(), "{restored:?}");
         }
@@ -72,7 +75,7 @@ impl Drop for Guard<'_> {
     }
 }
 
-/// The rows that are written here are not the ones that the application asks for.
+/// Restores `last_insert_rowid()`, which must report the application's own last insert.
 #[allow(unsafe_code)]
 fn set_last_insert_rowid(db: &Connection, rowid: i64) {
     // SAFETY: the connection is open, and the call has no other condition.

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::{JsonObject, KeyCollision, MergePlan};
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::{Connection, params_from_iter};
 
-use super::table::{base_value, quote, sql_value};
+use super::table::{base_value, sql_value};
 use crate::conflict_report::{Conflict, Kind, Resolution};
 
 /// One branch before the merge.
@@ -20,10 +21,10 @@ pub struct Side<'s> {
 
 /// Lists the rows of `loser` that survive the merge and refer to a row that does not.
 pub fn misplaced_rows(plan: &MergePlan, loser: &Side<'_>, winner: &Side<'_>) -> rusqlite::Result<Vec<Conflict>> {
-    let contested: BTreeSet<_> = plan.conflicts.iter().map(|row| (&row.theirs.table, &row.theirs.key)).collect();
+    let conflicting: BTreeSet<_> = plan.conflicts.iter().map(|row| (&row.theirs.table, &row.theirs.key)).collect();
     let winning = references(winner, &plan.collisions)?;
     let losing = references(loser, &plan.collisions)?.into_iter();
-    let misplaced = losing.filter(|row| !winning.contains(row) && !contested.contains(&(&row.0, &row.1)));
+    let misplaced = losing.filter(|row| !winning.contains(row) && !conflicting.contains(&(&row.0, &row.1)));
     let conflicts = misplaced.map(|(table, key, collision)| {
         let parent = (loser.table)(&plan.collisions[collision]);
         let reason = format!("both branches inserted the key that it refers to into \"{parent}\"; give that row another key on one branch");
@@ -47,12 +48,13 @@ fn references(side: &Side<'_>, collisions: &[KeyCollision]) -> rusqlite::Result<
     let mut found = BTreeSet::new();
     for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
         let parent_key = key_columns(side.db, parent, "pk")?;
-        let is_parent: Vec<String> = parent_key.iter().map(|column| format!("p.{} = ?", quote(column))).collect();
+        let is_parent: Vec<String> =
+            parent_key.iter().map(|column| format!("p.{} = ?", quote_identifier(column))).collect();
         for ((child, _), join) in foreign_keys(side.db, parent, &parent_key)? {
             let key = key_columns(side.db, &child, "cid")?;
-            let selected: Vec<String> = key.iter().map(|column| format!("c.{}", quote(column))).collect();
+            let selected: Vec<String> = key.iter().map(|column| format!("c.{}", quote_identifier(column))).collect();
             let (selected, condition) = (selected.join(", "), [&join[..], &is_parent].concat().join(" AND "));
-            let (parents, children) = (quote(parent), quote(&child));
+            let (parents, children) = (quote_identifier(parent), quote_identifier(&child));
             let mut query = side
                 .db
                 .prepare(&format!("SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"))?;
@@ -93,7 +95,11 @@ fn foreign_keys(
     for row in query.query_map([parent], |row| <(String, u32, u32, String, Option<String>)>::try_from(row))? {
         let (child, id, position, from, to) = row?;
         if let Some(to) = to.as_ref().or(parent_key.get(position as usize)) {
-            joins.entry((child, id)).or_default().push(format!("p.{} = c.{}", quote(to), quote(&from)));
+            joins.entry((child, id)).or_default().push(format!(
+                "p.{} = c.{}",
+                quote_identifier(to),
+                quote_identifier(&from)
+            ));
         }
     }
     Ok(joins)

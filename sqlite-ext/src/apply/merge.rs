@@ -1,33 +1,33 @@
-//! `maniac_merge`: another branch's changes go into this one, as one version.
+//! Merges another branch's changes into this one as a single version, for `maniac_merge`.
 
 use std::collections::HashSet;
 
 use maniac_base::Version;
 use maniac_changeset::Group;
-use maniac_history::{Contested, MergePlan, Prefer, Rename, SchemaConflict, Statement, merge_plan};
-use maniac_store::{Moment, Snapshot};
-use rusqlite::{Connection, ffi};
+use maniac_history::{MergePlan, Prefer, Rename, RowConflict, SchemaConflict, Statement, merge_plan};
+use maniac_store::{Snapshot, VersionRef};
+use rusqlite::Connection;
 
 use super::changeset::{Applied, changed_tables};
 use super::compile_check::reason;
 use super::engine::{Engine, is_constraint};
 use super::foreign_keys::Violations;
-use super::guard::Guard;
+use super::guard::SettingsGuard;
 use super::key_collisions::{Side, misplaced_rows};
 use super::objects::{Objects, broken, is_refusal};
 use super::qualify::qualified;
-use super::transaction::{Atomic, Trial};
+use super::transaction::{Atomic, Savepoint};
 use super::{settings, virtual_tables};
 use crate::conflict_report::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult};
-use crate::vfs::percent;
+use crate::vfs::encode_uri_part;
 
-/// What a merge did.
+/// The result of a merge.
 pub struct Merged {
     pub applied: Applied,
-    /// Where it was refused: what `on_conflict` may be for it to succeed.
-    pub ways_out: Vec<&'static str>,
+    /// If the merge was rolled back, the values of `on_conflict` with which it would succeed.
+    pub viable_policies: Vec<&'static str>,
     pub ancestor: Version,
     pub source: Version,
 }
@@ -36,31 +36,32 @@ pub struct Merged {
 pub fn merge(db: &Connection, source: &str, policy: Policy, renames: &[Rename]) -> VfsResult<Merged> {
     if !db.is_autocommit() {
         let message = "maniac_merge is a transaction of its own, and cannot run inside another one";
-        return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+        return Err(VfsError::input(message));
     }
-    let guard = Guard::new(db)?;
-    // With the write lock taken nothing comes between what is compared here and what is written.
+    let guard = SettingsGuard::new(db)?;
+    // Take the write lock first, so that no commit falls between the comparison and the merge.
     let mut atomic = Atomic::begin(db, true)?;
     let (base, ours, theirs) = snapshots(db, source)?;
     let sides = Sides { base: &base, ours: &ours, theirs: &theirs, renames };
     let mut merged = Merged {
         applied: Applied::default(),
-        ways_out: Vec::new(),
+        viable_policies: Vec::new(),
         ancestor: base.version(),
         source: theirs.version(),
     };
-    let trial = Trial::begin(db)?;
+    let trial = Savepoint::begin(db)?;
     let source_changed = attempt(db, &sides, policy, &guard, &mut atomic, &mut merged.applied)?;
-    if merged.applied.undone {
+    if merged.applied.rolled_back {
         drop(trial);
-        merged.ways_out = ways_out(db, &sides, &guard, &mut atomic, &mut merged.applied)?;
+        merged.viable_policies = viable_policies(db, &sides, &guard, &mut atomic, &mut merged.applied)?;
     } else if source_changed {
         trial.keep()?;
         let note = Some((theirs.branch(), theirs.version()));
-        remember(db, note)?;
-        let committed = write_a_page(db).and_then(|()| atomic.commit());
-        remember(db, None)?;
+        set_merge_parent(db, note)?;
+        let committed = force_commit(db).and_then(|()| atomic.commit());
+        set_merge_parent(db, None)?;
         committed?;
+        tracing::info!(source, rows = merged.applied.rows, "merge committed");
     }
     Ok(merged)
 }
@@ -73,12 +74,12 @@ struct Sides<'s> {
     renames: &'s [Rename],
 }
 
-/// Makes the merge in the transaction that is open. Says whether the other branch has changed anything.
+/// Runs the merge in the open transaction. Returns true if the source branch has changes.
 fn attempt(
     db: &Connection,
     sides: &Sides<'_>,
     policy: Policy,
-    guard: &Guard<'_>,
+    guard: &SettingsGuard<'_>,
     atomic: &mut Atomic<'_>,
     applied: &mut Applied,
 ) -> VfsResult<bool> {
@@ -87,15 +88,15 @@ fn attempt(
         let plan = merge_plan(sides.base, sides.ours, sides.theirs, preference(policy), sides.renames, &theirs_first)?;
         applied.conflicts = conflicts(&plan, policy);
         applied.conflicts.extend(virtual_tables::refused(db, &plan));
-        let unsettled = plan.schema_conflicts.iter().any(|conflict| !conflict.settled);
+        let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
         applied.conflicts.extend(misplaced(db, sides.theirs, &plan, policy)?);
         let is_final = |conflict: &Conflict| matches!(conflict.kind, Kind::VirtualTable | Kind::ForeignKey);
-        let unsettled = unsettled || applied.conflicts.iter().any(is_final);
-        applied.undone = unsettled || policy == Policy::Abort && !plan.conflicts.is_empty();
-        if !applied.undone && plan.source_changed {
-            let trial = Trial::begin(db)?;
+        let unresolved = unresolved || applied.conflicts.iter().any(is_final);
+        applied.rolled_back = unresolved || policy == Policy::Abort && !plan.conflicts.is_empty();
+        if !applied.rolled_back && plan.source_changed {
+            let trial = Savepoint::begin(db)?;
             atomic.hide_temp_triggers()?;
-            if let Some(table) = carry_out(db, sides, &plan, policy, guard, applied)? {
+            if let Some(table) = execute_plan(db, sides, &plan, policy, guard, applied)? {
                 theirs_first.insert(table);
                 continue;
             }
@@ -120,9 +121,13 @@ fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Polic
 /// Opens a read-only connection to a snapshot.
 fn connect(snapshot: &Snapshot) -> VfsResult<Connection> {
     let (path, branch) =
-        (snapshot.store().path().to_string_lossy(), snapshot.store().branch_by_id(snapshot.branch())?.name);
-    let uri =
-        format!("file:{}?vfs=maniac&keyfile=&branch={}&at={}", percent(&path), percent(&branch), snapshot.version());
+        (snapshot.store().path().to_string_lossy(), snapshot.store().refs().branch_by_id(snapshot.branch())?.name);
+    let uri = format!(
+        "file:{}?vfs=maniac&keyfile=&branch={}&at={}",
+        encode_uri_part(&path),
+        encode_uri_part(&branch),
+        snapshot.version()
+    );
     Connection::open(uri).map_err(VfsError::sql)
 }
 
@@ -134,18 +139,18 @@ fn adds_violations(db: &Connection, sides: &Sides<'_>) -> VfsResult<bool> {
 
 /// Tries both policies after a refusal, and returns those that succeed. The conflicts that only
 /// such a trial reaches are added to `refused`, so that no policy resolves an unlisted conflict.
-fn ways_out(
+fn viable_policies(
     db: &Connection,
     sides: &Sides<'_>,
-    guard: &Guard<'_>,
+    guard: &SettingsGuard<'_>,
     atomic: &mut Atomic<'_>,
     refused: &mut Applied,
 ) -> VfsResult<Vec<&'static str>> {
     let identity = |conflict: &Conflict| (conflict.kind.name(), conflict.table.clone(), conflict.key.clone());
     let mut listed: HashSet<_> = refused.conflicts.iter().map(identity).collect();
-    let mut ways = Vec::new();
+    let mut policies = Vec::new();
     for (name, policy) in [("ours", Policy::Omit), ("theirs", Policy::Replace)] {
-        let trial = Trial::begin(db)?;
+        let trial = Savepoint::begin(db)?;
         let mut applied = Applied::default();
         let outcome = attempt(db, sides, policy, guard, atomic, &mut applied);
         drop(trial);
@@ -153,12 +158,12 @@ fn ways_out(
             // An interrupt or a full disk has rolled back the transaction.
             Err(error) if db.is_autocommit() => return Err(error),
             // Any other error is reported when the caller chooses this policy.
-            outcome => ways.extend((outcome.is_ok() && !applied.undone).then_some(name)),
+            outcome => policies.extend((outcome.is_ok() && !applied.rolled_back).then_some(name)),
         }
         refused.conflicts.extend(applied.conflicts.into_iter().filter(|conflict| listed.insert(identity(conflict))));
     }
     refused.conflicts.iter_mut().for_each(|conflict| conflict.resolution = Resolution::Aborted);
-    Ok(ways)
+    Ok(policies)
 }
 
 fn preference(policy: Policy) -> Prefer {
@@ -169,8 +174,8 @@ fn preference(policy: Policy) -> Prefer {
     }
 }
 
-/// Notes in the version that is about to be committed what it merges.
-fn remember(db: &Connection, note: Option<(maniac_base::BranchId, Version)>) -> VfsResult<()> {
+/// Sets the merged branch and version that the next commit records.
+fn set_merge_parent(db: &Connection, note: Option<(maniac_base::BranchId, Version)>) -> VfsResult<()> {
     // SAFETY: the connection is the one that is calling the function.
     #[allow(unsafe_code)]
     unsafe {
@@ -181,13 +186,14 @@ fn remember(db: &Connection, note: Option<(maniac_base::BranchId, Version)>) -> 
     }
 }
 
-/// What a merge has settled counts from then on, also where all of it stayed as it was here: that takes a version.
-fn write_a_page(db: &Connection) -> VfsResult<()> {
+/// Forces a commit. A merge must be recorded even if it changes nothing here, so that later merges
+/// do not report the same conflicts.
+fn force_commit(db: &Connection) -> VfsResult<()> {
     let version: i64 = db.query_row("PRAGMA main.user_version", (), |row| row.get(0)).map_err(VfsError::sql)?;
     db.execute_batch(&format!("PRAGMA main.user_version = {version}")).map_err(VfsError::sql)
 }
 
-/// The ancestor, this connection's snapshot and the other branch's head.
+/// Returns the common ancestor, this connection's snapshot, and the source branch's head.
 fn snapshots(db: &Connection, source: &str) -> VfsResult<(Snapshot, Snapshot, Snapshot)> {
     // SAFETY: the connection is the one that is calling the function.
     #[allow(unsafe_code)]
@@ -196,27 +202,29 @@ fn snapshots(db: &Connection, source: &str) -> VfsResult<(Snapshot, Snapshot, Sn
             let version = database.version()?;
             let store = database.store();
             let ours = store.snapshot(database.branch(), version)?;
-            let branch = store.branch(source)?;
-            let head = store.resolve(branch.id, Moment::Version(branch.head))?;
+            let branch = store.refs().branch(source)?;
+            let head = store.refs().resolve(branch.id, VersionRef::Version(branch.head))?;
             let theirs = store.snapshot(branch.id, head)?;
             Ok((ours.common_ancestor(&theirs)?, ours, theirs))
         })
     }
 }
 
-/// Gives the table that refused the rows that are here, if there is one: then nothing else was done.
-fn carry_out(
+/// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
+/// table, so that the caller can roll back and plan again.
+fn execute_plan(
     db: &Connection,
     sides: &Sides<'_>,
     plan: &MergePlan,
     policy: Policy,
-    guard: &Guard<'_>,
+    guard: &SettingsGuard<'_>,
     applied: &mut Applied,
 ) -> VfsResult<Option<String>> {
-    let contested = if policy == Policy::Replace { &plan.contested[..] } else { &[] };
-    // Together, since a row that is contested may have to go before another one can come.
+    let conflicting = if policy == Policy::Replace { &plan.conflicting[..] } else { &[] };
+    // Apply both sets together: a conflicting row may have to be deleted before another is
+    // inserted.
     let mut changes = Group::new();
-    for changeset in [&plan.changes[..], contested] {
+    for changeset in [&plan.changes[..], conflicting] {
         changes.add(changeset).map_err(VfsError::sql)?;
     }
     let changes = changes.finish();
@@ -238,7 +246,7 @@ fn carry_out(
             Err(error) if *fills && is_constraint(&error) => return Ok(Some(name.clone())),
             Err(error) if is_refusal(&error) => {
                 let conflict = broken(kind, name, reason(&error));
-                applied.undone = true;
+                applied.rolled_back = true;
                 applied.conflicts.push(schema_conflict(&conflict, Resolution::Aborted));
                 return Ok(None);
             }
@@ -249,34 +257,34 @@ fn carry_out(
     for (changes, appended, policy) in passes {
         let mut engine = Engine::new(db, "main", policy);
         engine.reshaped = plan.reshaped.clone();
-        engine.young = &plan.young;
+        engine.our_unique_indexes = &plan.our_unique_indexes;
         engine.run(changes)?;
         engine.append(appended)?;
         applied.rows += engine.rows;
         applied.conflicts.append(&mut engine.conflicts);
-        applied.undone |= policy == Policy::Abort && !applied.conflicts.is_empty();
+        applied.rolled_back |= policy == Policy::Abort && !applied.conflicts.is_empty();
     }
     let mut engine = Engine::new(db, "main", Policy::Abort);
     engine.by_hidden_rowid = true;
     engine.run(&plan.by_hidden_rowid)?;
     applied.rows += engine.rows;
-    applied.undone |= !engine.conflicts.is_empty();
+    applied.rolled_back |= !engine.conflicts.is_empty();
     applied.conflicts.append(&mut engine.conflicts);
     drop(engine);
     // A constraint of the losing side must not remove rows of the preferred side.
     let harms_winner =
         |conflict: &Conflict| conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table);
-    applied.undone |= applied.conflicts.iter().any(harms_winner);
-    if applied.undone {
+    applied.rolled_back |= applied.conflicts.iter().any(harms_winner);
+    if applied.rolled_back {
         return Ok(None);
     }
     for conflict in objects.finish()? {
         let resolution = if policy == Policy::Replace { Resolution::Replaced } else { Resolution::Omitted };
-        let resolution = if conflict.settled { resolution } else { Resolution::Aborted };
-        applied.undone |= !conflict.settled;
+        let resolution = if conflict.resolved { resolution } else { Resolution::Aborted };
+        applied.rolled_back |= !conflict.resolved;
         applied.conflicts.push(schema_conflict(&conflict, resolution));
     }
-    if applied.undone {
+    if applied.rolled_back {
         return Ok(None);
     }
     virtual_tables::finish(db, "main", &plan.indexes)?;
@@ -284,25 +292,25 @@ fn carry_out(
     let has_lost_rows = applied.conflicts.iter().any(|conflict| matches!(conflict.kind, Kind::Both | Kind::Constraint));
     if guard.foreign_keys() || checks_keys && has_lost_rows {
         let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));
-        applied.undone = !broken.is_empty() && (guard.foreign_keys() || adds_violations(db, sides)?);
-        if applied.undone {
+        applied.rolled_back = !broken.is_empty() && (guard.foreign_keys() || adds_violations(db, sides)?);
+        if applied.rolled_back {
             applied.conflicts.extend(broken);
         }
     }
     Ok(None)
 }
 
-/// Our changes of the tables that have the other branch's rows now.
+/// Returns our changes to the tables that were refilled with the source branch's rows.
 fn replayed(plan: &MergePlan, policy: Policy) -> VfsResult<Vec<u8>> {
     let mut changes = Group::new();
-    let contested = if policy == Policy::Omit { &plan.contested_replayed[..] } else { &[] };
-    for changeset in [&plan.replayed[..], contested] {
+    let conflicting = if policy == Policy::Omit { &plan.conflicting_replayed[..] } else { &[] };
+    for changeset in [&plan.replayed[..], conflicting] {
         changes.add(changeset).map_err(VfsError::sql)?;
     }
     Ok(changes.finish())
 }
 
-/// The policy for a change that comes from this side.
+/// Returns the equivalent policy for replaying our own changes.
 fn reversed(policy: Policy) -> Policy {
     match policy {
         Policy::Abort => Policy::Abort,
@@ -312,14 +320,14 @@ fn reversed(policy: Policy) -> Policy {
 }
 
 fn conflicts(plan: &MergePlan, policy: Policy) -> Vec<Conflict> {
-    let unsettled = plan.schema_conflicts.iter().any(|conflict| !conflict.settled);
+    let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
     let resolution = match policy {
-        Policy::Replace if !unsettled => Resolution::Replaced,
-        Policy::Omit if !unsettled => Resolution::Omitted,
+        Policy::Replace if !unresolved => Resolution::Replaced,
+        Policy::Omit if !unresolved => Resolution::Omitted,
         _ => Resolution::Aborted,
     };
     let objects = plan.schema_conflicts.iter().map(|conflict| schema_conflict(conflict, resolution));
-    let rows = plan.conflicts.iter().cloned().map(|Contested { theirs, ours }| Conflict {
+    let rows = plan.conflicts.iter().cloned().map(|RowConflict { theirs, ours }| Conflict {
         table: theirs.table,
         op: Some(theirs.op),
         kind: Kind::Both,
@@ -334,11 +342,11 @@ fn conflicts(plan: &MergePlan, policy: Policy) -> Vec<Conflict> {
 }
 
 fn schema_conflict(conflict: &SchemaConflict, resolution: Resolution) -> Conflict {
-    let SchemaConflict { kind, name, reason, base, ours, theirs, can_be_settled, .. } = conflict.clone();
+    let SchemaConflict { kind, name, reason, base, ours, theirs, is_resolvable, .. } = conflict.clone();
     Conflict {
         table: "sqlite_schema".into(),
         op: None,
-        kind: if can_be_settled { Kind::Schema } else { Kind::Broken },
+        kind: if is_resolvable { Kind::Schema } else { Kind::Broken },
         key: object_key(&kind, &name),
         old: base,
         new: theirs,

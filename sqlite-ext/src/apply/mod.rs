@@ -1,4 +1,4 @@
-//! `maniac_apply` and `maniac_merge`: changes go into a connection's database, all or none, through SQL on that same connection.
+//! Applies changesets and merges atomically, by running SQL on the caller's connection.
 
 mod changeset;
 mod compile_check;

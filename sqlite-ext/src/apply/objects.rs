@@ -1,27 +1,28 @@
-//! Indexes, views and triggers of a merged schema: made where they are missing, then everything is checked.
+//! Creates the missing indexes, views and triggers of a merged schema, and then checks all objects.
 //!
-//! What doesn't compile now, although it did on its own side, is in the way of the merge. If one side is preferred, such an
-//! object becomes what it is on that side, or on the other one if that doesn't help, and all is checked again.
+//! An object that compiled on its own branch but not after the merge is a conflict. If the policy
+//! prefers one side, that side's definition is tried, then the other's, and the check is repeated.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::{MergePlan, Prefer, SchemaConflict, SchemaObject};
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::{Connection, ffi};
 
-use super::compile_check::{Fault, Faults, ObjectKey, Scratch, create_index, faults, reason};
+use super::compile_check::{CompileError, CompileErrors, ObjectKey, Scratch, compile_errors, create_index, reason};
 use super::qualify::qualified;
-use super::table::quote;
 use crate::errors::{VfsError, VfsResult};
 
-/// Whether SQLite refused a statement for what it says, or for the rows that are there: nothing is wrong with the store.
+/// Returns true if SQLite rejected a statement for its text or a constraint, rather than for an I/O
+/// or locking problem.
 pub fn is_refusal(error: &rusqlite::Error) -> bool {
     error
         .sqlite_error()
         .is_some_and(|error| matches!(error.extended_code & 0xff, ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT))
 }
 
-/// A conflict that no side's way would end.
+/// Returns a conflict that no policy resolves.
 pub fn broken(kind: &str, name: &str, reason: String) -> SchemaConflict {
     SchemaConflict {
         kind: kind.to_owned(),
@@ -30,8 +31,8 @@ pub fn broken(kind: &str, name: &str, reason: String) -> SchemaConflict {
         base: None,
         ours: None,
         theirs: None,
-        can_be_settled: false,
-        settled: false,
+        is_resolvable: false,
+        resolved: false,
     }
 }
 
@@ -39,10 +40,10 @@ pub struct Objects<'m> {
     db: &'m Connection,
     plan: &'m MergePlan,
     prefer: Prefer,
-    /// What was wrong before.
-    before: Faults,
+    /// The objects that did not compile even before the merge.
+    before: CompileErrors,
     wanted: BTreeMap<ObjectKey, &'m SchemaObject>,
-    /// Texts that don't compile.
+    /// The definitions that were tried and do not compile.
     failed: BTreeSet<(ObjectKey, String)>,
     ours: OnceCell<Scratch>,
     theirs: OnceCell<Scratch>,
@@ -65,9 +66,9 @@ fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> VfsResu
 }
 
 impl<'m> Objects<'m> {
-    /// Before the plan is carried out.
+    /// Records the state of the schema. Must be called before the plan is executed.
     pub fn new(db: &'m Connection, plan: &'m MergePlan, prefer: Prefer) -> VfsResult<Objects<'m>> {
-        let before = if plan.changes_schema() { faults(db)? } else { Faults::new() };
+        let before = if plan.changes_schema() { compile_errors(db)? } else { CompileErrors::new() };
         let wanted = plan.objects.iter().map(|object| (key(object), object)).collect();
         Ok(Objects {
             db,
@@ -81,11 +82,12 @@ impl<'m> Objects<'m> {
         })
     }
 
-    /// When the tables are what they shall be. Gives the conflicts, settled or not.
+    /// Creates and checks the objects once the tables are merged. Returns both resolved and
+    /// unresolved conflicts.
     pub fn finish(mut self) -> VfsResult<Vec<SchemaConflict>> {
-        let mut settled = Vec::new();
+        let mut resolved = Vec::new();
         if !self.plan.changes_schema() {
-            return Ok(settled);
+            return Ok(resolved);
         }
         loop {
             let problems = self.problems()?;
@@ -93,14 +95,14 @@ impl<'m> Objects<'m> {
             for (object, (name, why)) in &problems {
                 if self.fall_back(object)? {
                     let conflict = broken(&object.0, name, why.clone());
-                    settled.push(SchemaConflict { can_be_settled: true, settled: true, ..self.with_texts(conflict) });
+                    resolved.push(SchemaConflict { is_resolvable: true, resolved: true, ..self.with_texts(conflict) });
                     changed = true;
                 }
             }
             if !changed {
                 let left = problems.into_iter().map(|((kind, _), (name, why))| broken(&kind, &name, why));
-                settled.extend(left.map(|conflict| self.with_texts(conflict)));
-                return Ok(settled);
+                resolved.extend(left.map(|conflict| self.with_texts(conflict)));
+                return Ok(resolved);
             }
         }
     }
@@ -111,7 +113,7 @@ impl<'m> Objects<'m> {
         SchemaConflict { ours: text(&self.plan.ours), theirs: text(&self.plan.theirs), ..conflict }
     }
 
-    /// Makes what is missing and looks at all there is.
+    /// Creates the missing objects, and returns the name and error of each broken one.
     fn problems(&self) -> VfsResult<BTreeMap<ObjectKey, (String, String)>> {
         let mut problems = BTreeMap::new();
         for kind in ["index", "view", "trigger"] {
@@ -127,9 +129,9 @@ impl<'m> Objects<'m> {
                 }
             }
         }
-        for (object, fault) in faults(self.db)? {
-            if let Some(why) = self.complaint(&object, &fault)? {
-                problems.entry(object).or_insert((fault.name, why));
+        for (object, compile_error) in compile_errors(self.db)? {
+            if let Some(why) = self.new_error(&object, &compile_error)? {
+                problems.entry(object).or_insert((compile_error.name, why));
             }
         }
         Ok(problems)
@@ -137,9 +139,9 @@ impl<'m> Objects<'m> {
 
     fn exists(&self, object: &SchemaObject) -> VfsResult<bool> {
         let sought = "SELECT count(*) FROM main.sqlite_master WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
-        let there: u32 =
+        let count: u32 =
             self.db.query_row(sought, [&object.kind, &object.name], |row| row.get(0)).map_err(VfsError::sql)?;
-        Ok(there > 0)
+        Ok(count > 0)
     }
 
     fn create(&self, sought: &ObjectKey, object: &SchemaObject) -> VfsResult<rusqlite::Result<()>> {
@@ -162,31 +164,40 @@ impl<'m> Objects<'m> {
         scratch(&self.theirs, &self.plan.theirs)
     }
 
-    /// What the merge has broken of an object.
-    fn complaint(&self, object: &ObjectKey, fault: &Fault) -> VfsResult<Option<String>> {
+    /// Returns the object's compile error if the merge caused it.
+    fn new_error(&self, object: &ObjectKey, compile_error: &CompileError) -> VfsResult<Option<String>> {
         let before = self.before.get(object).cloned().unwrap_or_default();
-        if let Some(plain) = fault.plain.as_ref().filter(|plain| before.plain.as_ref() != Some(*plain)) {
-            // Functions, collations and modules are the connection's, which may lack what another one has.
+        if let Some(plain) = compile_error.plain.as_ref().filter(|plain| before.plain.as_ref() != Some(*plain)) {
+            // Functions, collations and modules are registered per connection, so another one may
+            // have them.
             let lacking = ["no such function", "no such collation", "no such module"];
             if lacking.iter().any(|lack| plain.starts_with(lack)) {
                 return Ok(None);
             }
-            // SQLite lets foreign keys refer to what isn't there, yet.
+            // SQLite allows a foreign key to refer to a table that does not exist yet.
             let tolerated = object.0 == "table"
-                && self.theirs()?.faults()?.get(object).is_some_and(|fault| fault.plain.as_ref() == Some(plain));
+                && self
+                    .theirs()?
+                    .compile_errors()?
+                    .get(object)
+                    .is_some_and(|compile_error| compile_error.plain.as_ref() == Some(plain));
             return Ok((!tolerated).then(|| plain.clone()));
         }
-        let Some(strict) = fault.strict.as_ref().filter(|_| fault.plain.is_none() && before.strict.is_none()) else {
+        let Some(strict) =
+            compile_error.strict.as_ref().filter(|_| compile_error.plain.is_none() && before.strict.is_none())
+        else {
             return Ok(None);
         };
-        // A name in double quotes was a text from the start, or has lost its column now.
+        // Either the double-quoted name was always a string literal, or the merge removed its
+        // column.
         let ours = self.wanted.get(object).is_none_or(|wanted| self.is_ours(object, &wanted.sql));
-        let always = !ours && self.theirs()?.faults()?.get(object).is_some_and(|fault| fault.strict.is_some());
+        let always = !ours
+            && self.theirs()?.compile_errors()?.get(object).is_some_and(|compile_error| compile_error.strict.is_some());
         Ok((!always).then(|| strict.clone()))
     }
 
-    /// Takes the preferred side's object instead, or, if that doesn't compile with what the other side has changed, the
-    /// other side's. Says whether there was one to try.
+    /// Switches to the next untried definition of an object: the preferred side's, then the
+    /// other's. Returns false if none is left.
     fn fall_back(&mut self, object: &ObjectKey) -> VfsResult<bool> {
         let (ours, theirs) = (find(&self.plan.ours, object), find(&self.plan.theirs, object));
         let (preferred, other) = match self.prefer {
@@ -201,7 +212,7 @@ impl<'m> Objects<'m> {
         };
         let mut sides = [Some(preferred), other.map(Some)].into_iter().flatten();
         let Some(instead) = sides.find(untried) else { return Ok(false) };
-        let drop = format!("DROP {} IF EXISTS main.{}", object.0, quote(&failed.name));
+        let drop = format!("DROP {} IF EXISTS main.{}", object.0, quote_identifier(&failed.name));
         self.db.execute_batch(&drop).map_err(VfsError::sql)?;
         match instead {
             Some(instead) => self.wanted.insert(object.clone(), instead),

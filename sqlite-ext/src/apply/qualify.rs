@@ -1,16 +1,16 @@
-//! Names the schema in a statement that comes without one, since SQLite looks for a bare name among TEMP objects first.
+//! Adds a schema name to statements, because SQLite resolves bare names to TEMP objects first.
 
-/// The statement with its object's name in that schema, where it is one of those that a schema is made and changed with
-/// and doesn't name a schema itself.
+/// Qualifies the object name in a statement of a merge plan. Returns other statements, and those
+/// that are already qualified, unchanged.
 pub fn qualified(sql: &str, schema: &str) -> String {
-    match place(sql) {
-        Some(at) => format!("{}{}.{}", &sql[..at], super::table::quote(schema), &sql[at..]),
+    match name_offset(sql) {
+        Some(at) => format!("{}{}.{}", &sql[..at], maniac_sqlite_format::quote_identifier(schema), &sql[at..]),
         None => sql.to_owned(),
     }
 }
 
-/// Where the object's name starts.
-fn place(sql: &str) -> Option<usize> {
+/// Returns the byte offset of the unqualified object name.
+fn name_offset(sql: &str) -> Option<usize> {
     let mut words = Words { sql, at: 0 };
     let first = words.next().to_ascii_uppercase();
     match first.as_str() {
@@ -83,7 +83,7 @@ impl<'s> Words<'s> {
         self.at += 1;
         loop {
             self.at += self.rest().find(close)? + 1;
-            // A doubled quote stands for itself.
+            // A doubled quote is an escaped quote.
             if close == ']' || !self.rest().starts_with(close) {
                 return Some(());
             }

@@ -1,14 +1,14 @@
-//! What a merge does to the header and to the counters of AUTOINCREMENT.
+//! Merges the database header's fields and the AUTOINCREMENT counters.
 
 use maniac_history::MergePlan;
 use rusqlite::Connection;
 
 use crate::conflict_report::Policy;
 
-/// When all rows are in place.
+/// Writes the merged values. Must be called after all rows are applied.
 pub fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusqlite::Result<()> {
-    let contested = if policy == Policy::Replace { &plan.contested_numbers[..] } else { &[] };
-    for (name, number) in plan.numbers.iter().chain(contested) {
+    let conflicting = if policy == Policy::Replace { &plan.conflicting_numbers[..] } else { &[] };
+    for (name, number) in plan.numbers.iter().chain(conflicting) {
         db.execute_batch(&format!("PRAGMA main.{name} = {number}"))?;
     }
     for (table, counter) in &plan.counters {

@@ -1,16 +1,17 @@
-//! A table that changes are applied to, and the statements that do it.
+//! Builds and runs the statements that apply changes to one table.
 
 use std::collections::HashMap;
 
 use maniac_base::Value;
 use maniac_changeset::{Record, TableHeader, Target, push_value};
 use maniac_history::JsonObject;
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Statement};
 
 use crate::errors::{VfsError, VfsResult};
 
-/// Statements by their text, prepared once.
+/// A cache of prepared statements, keyed by their SQL.
 pub struct Statements<'c> {
     pub db: &'c Connection,
     known: HashMap<String, Statement<'c>>,
@@ -36,12 +37,12 @@ impl<'c> Statements<'c> {
         Ok(statement)
     }
 
-    /// Runs a statement and says how many rows it changed.
+    /// Runs a statement and returns the number of changed rows.
     pub fn run<'v>(&mut self, sql: &str, values: impl IntoIterator<Item = Value<'v>>) -> rusqlite::Result<usize> {
         self.bound(sql, values)?.raw_execute()
     }
 
-    /// The first row of a query, as a changeset's record.
+    /// Returns the first row of a query, encoded as a changeset record.
     fn record<'v>(
         &mut self,
         sql: &str,
@@ -79,23 +80,19 @@ pub fn base_value(value: ValueRef<'_>) -> Value<'_> {
     }
 }
 
-pub fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// The values of a record that are defined.
+/// Returns the defined values of a record, with their column indexes.
 pub fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
     record.values().enumerate().filter_map(|(n, value)| Some((n, value?)))
 }
 
 fn is_virtual(db: &Connection, schema: &str, table: &str) -> VfsResult<bool> {
-    let sought =
+    let sql =
         "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
-    let found = db.query_row(&sought.replace("{}", &quote(schema)), [table], |row| row.get::<_, u32>(0));
+    let found = db.query_row(&sql.replace("{}", &quote_identifier(schema)), [table], |row| row.get::<_, u32>(0));
     found.map(|count| count > 0).map_err(VfsError::sql)
 }
 
-/// The collations of a primary key by its columns' names. They need not be those of the columns.
+/// Returns the primary key's collations by column name. They may differ from those of the columns.
 fn key_collations(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<HashMap<String, String>> {
     let mut parts = db.prepare(
         "SELECT x.name, x.coll FROM main.pragma_index_list(?1, ?2) i, main.pragma_index_xinfo(i.name, ?2) x \
@@ -104,40 +101,40 @@ fn key_collations(db: &Connection, schema: &str, table: &str) -> rusqlite::Resul
     parts.query_map((table, schema), |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
 }
 
-/// `OR ABORT` is said, since a table may have an `ON CONFLICT` clause that would hide a conflict or end the transaction.
+/// Returns the conflict clause. `OR ABORT` is explicit, because a table's own `ON CONFLICT` clause
+/// could hide a conflict or end the transaction.
 fn resolution(or_replace: bool) -> &'static str {
     if or_replace { "OR REPLACE" } else { "OR ABORT" }
 }
 
-/// A row that was taken out of its table: the changeset's columns and the rest, as records.
+/// A temporarily removed row, as two records: the changeset's columns, and the remaining ones.
 #[derive(Clone)]
-pub struct TakenRow {
+pub struct RemovedRow {
     pub known: Vec<u8>,
     rest: Vec<u8>,
 }
 
 pub struct TargetTable {
     pub name: String,
-    /// With its schema, quoted.
+    /// The quoted, schema-qualified name.
     quoted: String,
-    /// The changeset's columns as SQL, and as they are called in JSON.
+    /// The changeset's columns, quoted for SQL. `names` has them unquoted.
     columns: Vec<String>,
     names: Vec<String>,
-    /// The columns of the key, each with the clause that compares it as the key does.
+    /// The index and `COLLATE` clause of each key column.
     key: Vec<(usize, String)>,
-    /// What a row has beyond the changeset's columns, as SQL: further columns, and its rowid.
+    /// The quoted columns that the changeset lacks, including the rowid.
     rest: Vec<String>,
-    /// For rows whose declared key holds NULL: the columns of that key.
+    /// The declared key's columns, if the changes are for rows with NULL in that key.
     pub null_key: Option<Vec<usize>>,
 }
 
 impl TargetTable {
     pub fn find(db: &Connection, schema: &str, header: &TableHeader<'_>) -> VfsResult<TargetTable> {
         let target = Target::of(header);
-        let refuse =
-            |why: &str| Err(VfsError::new(rusqlite::ffi::SQLITE_SCHEMA, format!("table {}: {why}", target.table)));
+        let refuse = |why: &str| Err(VfsError::input(format!("table {}: {why}", target.table)));
         if target.table.to_ascii_lowercase().starts_with("sqlite_") {
-            return refuse("its rows are SQLite's own, and are not applied");
+            return refuse("changes to SQLite's internal tables cannot be applied");
         }
         let mut found = db
             .prepare("SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid")
@@ -149,37 +146,40 @@ impl TargetTable {
         }
         let free = |name: &&str| !columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
         let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(free).map(str::to_owned);
-        let quoted = format!("{}.{}", quote(schema), quote(target.table));
+        let quoted = format!("{}.{}", quote_identifier(schema), quote_identifier(target.table));
         let has_rowid = |name: &String| db.prepare(&format!("SELECT {name} FROM {quoted}")).is_ok();
         let rowid = rowid.filter(has_rowid);
         let declared: Vec<usize> = (0..columns.len()).filter(|&n| columns[n].1 != 0).collect();
         let null_key = target.null_key.then(|| declared.iter().map(|n| n + 1).collect());
         if declared.is_empty() && header.columns() == columns.len() && is_virtual(db, schema, target.table)? {
-            // The first column of an R-Tree is its key, though it doesn't say so.
+            // The first column of an R-Tree is its key, although it is not declared as one.
             columns[0].1 = 1;
         } else if declared.is_empty() || target.null_key {
-            let Some(rowid) = &rowid else { return refuse("its rowid has no name that SQL could use") };
+            let Some(rowid) = &rowid else {
+                return refuse("its rowid is inaccessible, because columns hide all of its names");
+            };
             columns.iter_mut().for_each(|(_, position)| *position = 0);
             columns.insert(0, (rowid.clone(), 1));
         }
-        // Columns that this table has beyond those of the changes take their defaults.
+        // Columns that the changeset lacks take their defaults.
         let same_key = header.columns() <= columns.len()
             && columns.iter().enumerate().all(|(n, (_, position))| header.key.get(n).unwrap_or(&0) == position);
         if !same_key {
-            return refuse("its columns or its key are not those of the changes");
+            return refuse("its columns or its key do not match the changeset");
         }
         let rowid = rowid.filter(|rowid| columns[0].0 != *rowid);
         let further = columns.split_off(header.columns());
         let collations = key_collations(db, schema, target.table).map_err(VfsError::sql)?;
-        let collate = |name: &String| collations.get(name).map(|collation| format!(" COLLATE {}", quote(collation)));
+        let collate =
+            |name: &String| collations.get(name).map(|collation| format!(" COLLATE {}", quote_identifier(collation)));
         let key = columns.iter().enumerate().filter(|(_, (_, position))| *position != 0);
         Ok(TargetTable {
             name: target.table.to_owned(),
             quoted,
             key: key.map(|(n, (name, _))| (n, collate(name).unwrap_or_default())).collect(),
-            columns: columns.iter().map(|(name, _)| quote(name)).collect(),
+            columns: columns.iter().map(|(name, _)| quote_identifier(name)).collect(),
             names: columns.into_iter().map(|(name, _)| name).collect(),
-            rest: further.iter().map(|(name, _)| quote(name)).chain(rowid).collect(),
+            rest: further.iter().map(|(name, _)| quote_identifier(name)).chain(rowid).collect(),
             null_key,
         })
     }
@@ -188,7 +188,7 @@ impl TargetTable {
         &self.names
     }
 
-    /// ` WHERE` the row has the key; its values are parameters from `first` on.
+    /// Returns a ` WHERE` clause on the key, with parameters numbered from `first`.
     fn by_key(&self, first: usize) -> String {
         let parts = self.key.iter().zip(first..);
         let parts = parts.map(|((column, collate), n)| format!("{} = ?{n}{collate}", self.columns[*column]));
@@ -199,13 +199,14 @@ impl TargetTable {
         defined(record).filter(|(n, _)| self.key.iter().any(|(column, _)| column == n)).map(|(_, value)| value)
     }
 
-    /// The row with this record's key, as it is.
+    /// Returns the current row with this record's key.
     pub fn current(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<Vec<u8>>> {
         let sql = format!("SELECT {} FROM {}{}", self.columns.join(", "), self.quoted, self.by_key(1));
         statements.record(&sql, self.key_values(keyed))
     }
 
-    /// Returns true if the row has a record's values, compared by `IS` as the session extension does.
+    /// Returns true if the row has a record's values, compared by `IS` as the session extension
+    /// does.
     pub fn holds(&self, statements: &mut Statements<'_>, old: Record<'_>) -> rusqlite::Result<bool> {
         let others = || defined(old).filter(|(n, _)| self.key.iter().all(|(column, _)| column != n));
         let tests: String = others().map(|(n, _)| format!(" AND {} IS ?", self.columns[n])).collect();
@@ -217,7 +218,7 @@ impl TargetTable {
         statements.run(&format!("DELETE FROM {}{}", self.quoted, self.by_key(1)), self.key_values(keyed))
     }
 
-    /// `or_replace` removes the rows whose unique values stand in the way.
+    /// Inserts a row. `or_replace` deletes the rows that it conflicts with.
     pub fn insert(
         &self,
         statements: &mut Statements<'_>,
@@ -227,7 +228,7 @@ impl TargetTable {
         self.insert_into(statements, &self.columns, new.values(), or_replace)
     }
 
-    /// Inserts a row whose first column, the rowid, is left to SQLite.
+    /// Inserts a row and lets SQLite choose its first column, the rowid.
     pub fn append(
         &self,
         statements: &mut Statements<'_>,
@@ -267,8 +268,8 @@ impl TargetTable {
         statements.run(&sql, values)
     }
 
-    /// Takes a row out, if it is there, to be put back by [`TargetTable::put_back`].
-    pub fn take_out(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<TakenRow>> {
+    /// Removes and returns a row, if it exists, so that [`TargetTable::restore`] can restore it.
+    pub fn remove(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<Option<RemovedRow>> {
         let Some(known) = self.current(statements, keyed)? else { return Ok(None) };
         let mut rest = None;
         if !self.rest.is_empty() {
@@ -276,17 +277,18 @@ impl TargetTable {
             rest = statements.record(&sql, self.key_values(keyed))?;
         }
         self.delete(statements, keyed)?;
-        Ok(Some(TakenRow { known, rest: rest.unwrap_or_default() }))
+        Ok(Some(RemovedRow { known, rest: rest.unwrap_or_default() }))
     }
 
-    pub fn put_back(&self, statements: &mut Statements<'_>, row: &TakenRow) -> rusqlite::Result<usize> {
+    pub fn restore(&self, statements: &mut Statements<'_>, row: &RemovedRow) -> rusqlite::Result<usize> {
         let (columns, bytes) = ([&self.columns[..], &self.rest].concat(), [&row.known[..], &row.rest].concat());
         let record = Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
         self.insert_into(statements, &columns, record.values(), false)
     }
 
-    /// Gives the row at a rowid another one: it has a key of its own, so nothing refers to it by rowid.
-    pub fn move_away(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
+    /// Moves a row to an unused rowid. This is safe because the row is identified by its declared
+    /// key.
+    pub fn reassign_rowid(&self, statements: &mut Statements<'_>, keyed: Record<'_>) -> rusqlite::Result<usize> {
         let (table, rowid) = (&self.quoted, &self.columns[0]);
         let sql = format!("UPDATE {table} SET {rowid} = (SELECT max({rowid}) + 1 FROM {table}) WHERE {rowid} = ?1");
         statements.run(&sql, self.key_values(keyed))

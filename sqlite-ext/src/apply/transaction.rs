@@ -1,12 +1,12 @@
-//! All or nothing, whether the user has a transaction open or not.
+//! Makes an operation atomic, whether or not the user has a transaction open.
 
 use rusqlite::Connection;
 
 use super::temp_triggers::TempTriggers;
 use crate::errors::{VfsError, VfsResult};
-use crate::last_error::{id_of, with_reason};
+use crate::last_error::{id_of, with_vfs_message};
 
-/// A transaction of its own, or a savepoint in the user's. Undone unless it is committed.
+/// A transaction, or a savepoint in the user's transaction. It rolls back unless committed.
 pub struct Atomic<'c> {
     db: &'c Connection,
     savepoint: bool,
@@ -15,7 +15,8 @@ pub struct Atomic<'c> {
 }
 
 impl<'c> Atomic<'c> {
-    /// The write lock is taken when something is written, or, with `now`, at once.
+    /// Begins the transaction. With `now`, takes the write lock immediately instead of at the first
+    /// write.
     pub fn begin(db: &'c Connection, now: bool) -> VfsResult<Atomic<'c>> {
         let savepoint = !db.is_autocommit();
         let begin = match (savepoint, now) {
@@ -27,7 +28,7 @@ impl<'c> Atomic<'c> {
         Ok(Atomic { db, savepoint, done: false, temp_triggers: None })
     }
 
-    /// From here on TEMP triggers don't run, until this is over.
+    /// Disables TEMP triggers until the commit or rollback.
     pub fn hide_temp_triggers(&mut self) -> VfsResult<()> {
         self.temp_triggers = Some(TempTriggers::hide(self.db)?);
         Ok(())
@@ -38,7 +39,7 @@ impl<'c> Atomic<'c> {
             triggers.restore(self.db)?;
         }
         let end = if self.savepoint { "RELEASE maniac_apply" } else { "COMMIT" };
-        with_reason(id_of(self.db), || self.db.execute_batch(end)).map_err(VfsError::sql)?;
+        with_vfs_message(id_of(self.db), || self.db.execute_batch(end)).map_err(VfsError::sql)?;
         self.done = true;
         Ok(())
     }
@@ -46,30 +47,31 @@ impl<'c> Atomic<'c> {
 
 impl Drop for Atomic<'_> {
     fn drop(&mut self) {
-        // SQLite may have rolled back by itself, after an error of the disk.
+        // SQLite may already have rolled back, after an I/O error.
         if self.done || self.db.is_autocommit() {
             return;
         }
         let undo = if self.savepoint { "ROLLBACK TO maniac_apply; RELEASE maniac_apply" } else { "ROLLBACK" };
         if self.db.execute_batch(undo).is_err() {
-            // After an interrupt no statement runs until the one that called us has ended. But SQLite rolls back the
-            // transaction of a statement that is interrupted and would write. This one is still parsed: it has no white
-            // space, where the parser looks for interrupts. Without an interrupt it is refused in a transaction.
+            // After an interrupt, ROLLBACK cannot run until the calling statement ends. However,
+            // SQLite rolls back when a writing statement is interrupted, so start one. It has no
+            // white space, where the parser checks for interrupts. Without an interrupt, VACUUM
+            // just fails inside a transaction.
             let _ = self.db.execute_batch("VACUUM;");
         }
     }
 }
 
-/// A part of a transaction, which is undone unless it is kept.
-pub struct Trial<'c> {
+/// A savepoint that rolls back unless it is kept.
+pub struct Savepoint<'c> {
     db: &'c Connection,
     kept: bool,
 }
 
-impl<'c> Trial<'c> {
-    pub fn begin(db: &'c Connection) -> VfsResult<Trial<'c>> {
+impl<'c> Savepoint<'c> {
+    pub fn begin(db: &'c Connection) -> VfsResult<Savepoint<'c>> {
         db.execute_batch("SAVEPOINT maniac_trial").map_err(VfsError::sql)?;
-        Ok(Trial { db, kept: false })
+        Ok(Savepoint { db, kept: false })
     }
 
     pub fn keep(mut self) -> VfsResult<()> {
@@ -78,11 +80,13 @@ impl<'c> Trial<'c> {
     }
 }
 
-impl Drop for Trial<'_> {
+impl Drop for Savepoint<'_> {
     fn drop(&mut self) {
         if !self.kept && !self.db.is_autocommit() {
-            // What is left when this fails is a transaction that is rolled back.
-            let _ = self.db.execute_batch("ROLLBACK TO maniac_trial; RELEASE maniac_trial");
+            // If this fails, the enclosing transaction is rolled back as a whole.
+            if let Err(error) = self.db.execute_batch("ROLLBACK TO maniac_trial; RELEASE maniac_trial") {
+                tracing::debug!(code = ?error.sqlite_error_code(), "cannot roll back a savepoint");
+            }
         }
     }
 }

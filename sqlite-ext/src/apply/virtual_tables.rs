@@ -1,20 +1,21 @@
-//! Virtual tables when changes are applied: what their modules have to do besides.
+//! Keeps virtual tables consistent with their shadow tables when changes are applied.
 
 use std::collections::BTreeSet;
 
-use maniac_history::{Encoding, Index, IndexStep, MergePlan, Raw, Schema, SchemaRow, Translated};
+use maniac_history::{Encoding, Index, IndexStep, MergePlan, Schema, SchemaRow, ShadowChanges, Translated};
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::Connection;
 
-use super::table::quote;
 use crate::conflict_report::{Conflict, Kind, Resolution, object_key};
 use crate::errors::{VfsError, VfsResult};
 
-/// The virtual tables that the plan can't merge, and those that it could if this connection had their modules.
+/// Returns a conflict for each virtual table that cannot be merged, or whose module this connection
+/// lacks.
 pub fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
     let mut refused: Vec<_> = plan.refusals.iter().map(|one| conflict(&one.table, one.reason.clone())).collect();
     let needed = plan.indexes.iter().filter(|index| index.step != IndexStep::Reread);
     for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
-        let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote(table)));
+        let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));
         let error = prepared.err().map(|error| error.to_string());
         if let Some(error) = error.filter(|error| error.contains("no such module") || error.contains("tokenizer")) {
             refused.push(conflict(table, format!("{error}; merge on a connection that has it")));
@@ -37,7 +38,7 @@ fn conflict(table: &str, reason: String) -> Conflict {
     }
 }
 
-/// The steps that are left when all rows are in place, settings before indexes.
+/// Reconfigures, rebuilds and reloads virtual tables, in that order, after all rows are applied.
 pub fn finish(db: &Connection, schema: &str, indexes: &[Index]) -> VfsResult<()> {
     for wanted in [IndexStep::Configure, IndexStep::Rebuild, IndexStep::Reread] {
         for index in indexes.iter().filter(|index| index.step == wanted) {
@@ -47,23 +48,21 @@ pub fn finish(db: &Connection, schema: &str, indexes: &[Index]) -> VfsResult<()>
                 IndexStep::Reread => reread(db, schema, &index.table),
                 IndexStep::Write => Ok(()),
             };
-            done.map_err(|error| {
-                VfsError::new(rusqlite::ffi::SQLITE_ERROR, format!("table {}: {error}", index.table))
-            })?;
+            done.map_err(|error| VfsError::sql(error).context(format!("table {}", index.table)))?;
         }
     }
     Ok(())
 }
 
-/// FTS5 takes its settings from memory until it is told of them.
+/// Passes the stored settings to FTS5, which would otherwise keep using its cached ones.
 fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let (schema, name) = (quote(schema), quote(table));
-    let stored = quote(&format!("{table}_config"));
+    let (schema, name) = (quote_identifier(schema), quote_identifier(table));
+    let stored = quote_identifier(&format!("{table}_config"));
     let mut settings = db.prepare(&format!("SELECT k, v FROM {schema}.{stored} WHERE k <> 'version'"))?;
     let settings = settings.query_map((), |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;
     for setting in settings.collect::<rusqlite::Result<Vec<(String, rusqlite::types::Value)>>>()? {
         let set = db.execute(&format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)"), setting);
-        // One that this version of FTS5 doesn't know is kept for the next that does.
+        // A setting that this version of FTS5 does not know stays stored for later versions.
         let unknown = |error: &rusqlite::Error| {
             error.sqlite_error().is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_ERROR)
         };
@@ -73,17 +72,17 @@ fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()>
 }
 
 fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let (schema, name) = (quote(schema), quote(table));
+    let (schema, name) = (quote_identifier(schema), quote_identifier(table));
     db.execute_batch(&format!("INSERT INTO {schema}.{name}({name}) VALUES ('rebuild')"))
 }
 
-/// Modules have parts of an index in memory, which they forget when a savepoint is rolled back in which they were to
-/// write. Where a module isn't there, nothing is in memory.
+/// Makes a module discard its cached index, by rolling back a savepoint with an empty write to the
+/// table. If the module is not loaded, there is no cache.
 fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let nothing = format!("DELETE FROM {}.{} WHERE 0", quote(schema), quote(table));
+    let nothing = format!("DELETE FROM {}.{} WHERE 0", quote_identifier(schema), quote_identifier(table));
     let Ok(mut nothing) = db.prepare(&nothing) else { return Ok(()) };
     db.execute_batch("SAVEPOINT maniac_reread")?;
-    // A table that takes no such statement has no part of this.
+    // A table that rejects DELETE cannot be reset this way, and is skipped.
     let _ = nothing.raw_execute();
     db.execute_batch("ROLLBACK TO maniac_reread; RELEASE maniac_reread")?;
     Ok(())
@@ -92,14 +91,14 @@ fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
 /// Translates a changeset for a database of this connection.
 pub fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> VfsResult<Translated> {
     let rows = schema_rows(db, schema).map_err(VfsError::sql)?;
-    // What nobody can read has no virtual tables that are known.
+    // A schema that cannot be parsed is treated as having no virtual tables.
     let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap_or_default();
     maniac_history::translate(&schema, changeset).map_err(VfsError::sql)
 }
 
 fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>> {
     let sql = "SELECT rowid, type, name, tbl_name, ifnull(rootpage, 0), sql FROM {}.sqlite_master WHERE type = 'table'";
-    let mut rows = db.prepare(&sql.replace("{}", &quote(schema)))?;
+    let mut rows = db.prepare(&sql.replace("{}", &quote_identifier(schema)))?;
     let rows = rows.query_map((), |row| {
         let (rowid, kind, name) = (row.get(0)?, row.get(1)?, row.get(2)?);
         Ok(SchemaRow { rowid, kind, name, table_name: row.get(3)?, root: row.get(4)?, sql: row.get(5)? })
@@ -115,25 +114,25 @@ pub struct RawIndexes<'c> {
 }
 
 struct RawIndex<'c> {
-    raw: &'c Raw,
-    /// It can be made anew, since it has all rows of the table that it is of.
+    raw: &'c ShadowChanges,
+    /// True if the index covers every row of its content table, so that it can be rebuilt.
     complete: bool,
-    /// FTS3 and FTS4 compare an index with its table. Where these differ before, that has nothing to do with the changes.
+    /// False if an FTS3 or FTS4 index already failed its integrity check before the changes.
     checked: bool,
 }
 
 impl<'c> RawIndexes<'c> {
-    /// What is so before anything is applied.
+    /// Records the state of the indexes. Must be called before any change is applied.
     pub fn before(db: &'c Connection, schema: &'c str, translated: &'c Translated) -> RawIndexes<'c> {
-        let index = |raw: &'c Raw| {
+        let index = |raw: &'c ShadowChanges| {
             let compared = matches!(raw.module.as_str(), "fts3" | "fts4");
             let complete = raw.content.is_some() && is_complete(db, schema, raw);
-            RawIndex { raw, complete, checked: !compared || is_sound(db, schema, raw) }
+            RawIndex { raw, complete, checked: !compared || passes_integrity_check(db, schema, raw) }
         };
         RawIndexes { db, schema, indexes: translated.raw.iter().map(index).collect() }
     }
 
-    /// Takes away conflicts of shadow rows, and gives the virtual tables that they are of.
+    /// Removes the conflicts in shadow tables, and returns the virtual tables that they belong to.
     pub fn torn(&self, conflicts: &mut Vec<Conflict>) -> BTreeSet<&'c str> {
         let mut torn = BTreeSet::new();
         for RawIndex { raw, .. } in &self.indexes {
@@ -146,13 +145,13 @@ impl<'c> RawIndexes<'c> {
         torn
     }
 
-    /// Makes those anew that don't hold together, and gives conflicts for the ones where that can't be done. Where all
-    /// is `undone` anyway, only conflicts are sought.
-    pub fn settle(&self, torn: &BTreeSet<&str>, undone: bool) -> VfsResult<Vec<Conflict>> {
+    /// Rebuilds inconsistent indexes, and returns a conflict for each that cannot be rebuilt. If
+    /// the changes are rolled back anyway, only collects the conflicts.
+    pub fn repair(&self, torn: &BTreeSet<&str>, rolled_back: bool) -> VfsResult<Vec<Conflict>> {
         let mut refused = Vec::new();
         for RawIndex { raw, complete, checked } in &self.indexes {
             let is_torn = torn.contains(raw.table.as_str()) || raw.is_renumbered;
-            if !is_torn && (undone || !checked || is_sound(self.db, self.schema, raw)) {
+            if !is_torn && (rolled_back || !checked || passes_integrity_check(self.db, self.schema, raw)) {
                 continue;
             }
             if !complete {
@@ -164,7 +163,7 @@ impl<'c> RawIndexes<'c> {
                     false => "its content was changed here too, and can't be merged with that of a changeset",
                 };
                 refused.push(conflict(&raw.table, reason.to_owned()));
-            } else if !undone {
+            } else if !rolled_back {
                 rebuild(self.db, self.schema, &raw.table).map_err(VfsError::sql)?;
             }
         }
@@ -172,23 +171,24 @@ impl<'c> RawIndexes<'c> {
     }
 }
 
-/// Whether an index of another table has all its rows, as far as that can be told.
-fn is_complete(db: &Connection, schema: &str, raw: &Raw) -> bool {
+/// Returns true unless an external-content index is known to differ from its table's set of rows.
+fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
     let Some((content, rowid)) = &raw.content else { return false };
     let id = if raw.module == "fts5" { "id" } else { "docid" };
-    let sizes = format!("{}.{}", quote(schema), quote(&format!("{}_docsize", raw.table)));
-    let (content, rowid) = (format!("{}.{}", quote(schema), quote(content)), quote(rowid));
+    let sizes = format!("{}.{}", quote_identifier(schema), quote_identifier(&format!("{}_docsize", raw.table)));
+    let (content, rowid) =
+        (format!("{}.{}", quote_identifier(schema), quote_identifier(content)), quote_identifier(rowid));
     let sql = format!(
         "SELECT (SELECT count(*) FROM {sizes}) = (SELECT count(*) FROM {content}) AND NOT EXISTS \
          (SELECT 1 FROM {sizes} WHERE {id} NOT IN (SELECT {rowid} FROM {content}))"
     );
-    // A view may have no rowid, and not every index has the sizes of its documents.
+    // The query fails for a view without a rowid, or an index without a docsize table.
     db.query_row(&sql, (), |row| row.get(0)).unwrap_or(true)
 }
 
-/// Asks the module; one that isn't there says nothing.
-fn is_sound(db: &Connection, schema: &str, raw: &Raw) -> bool {
-    let (quoted, name) = (quote(schema), quote(&raw.table));
+/// Runs the module's integrity check. Returns true if the module is not loaded.
+fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
+    let (quoted, name) = (quote_identifier(schema), quote_identifier(&raw.table));
     if db.prepare(&format!("SELECT 1 FROM {quoted}.{name}")).is_err() {
         return true;
     }

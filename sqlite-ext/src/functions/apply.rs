@@ -1,7 +1,7 @@
-//! `maniac_apply(changeset [, on_conflict])`: gives the number of rows that it changed.
+//! Implements `maniac_apply`.
 
+use rusqlite::Result;
 use rusqlite::functions::Context;
-use rusqlite::{Result, ffi};
 
 use crate::apply::{self, Applied};
 use crate::conflict_report::Policy;
@@ -20,8 +20,8 @@ fn run(context: &Context<'_>, changeset: &[u8], policy: Option<&str>) -> VfsResu
         Some("replace") => Policy::Replace,
         Some("omit") => Policy::Omit,
         Some(other) => {
-            let message = format!("on_conflict is 'abort', 'replace' or 'omit', not '{other}'");
-            return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+            let message = format!("on_conflict must be 'abort', 'replace' or 'omit', not '{other}'");
+            return Err(VfsError::input(message));
         }
     };
     // SAFETY: the connection is the one that is calling the function.
@@ -29,7 +29,7 @@ fn run(context: &Context<'_>, changeset: &[u8], policy: Option<&str>) -> VfsResu
         let db = context.get_connection().map_err(VfsError::sql)?;
         let schema = schema_of(db.handle())?;
         let applied = apply::apply(&db, &schema, changeset, policy)?;
-        let outcome = applied.outcome("on_conflict 'replace' or 'omit' resolves what can be resolved");
+        let outcome = applied.outcome("on_conflict 'replace' or 'omit' may resolve this");
         let Applied { conflicts, .. } = applied;
         with_database(db.handle(), |database| {
             database.set_conflicts(conflicts);

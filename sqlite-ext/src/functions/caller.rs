@@ -1,34 +1,50 @@
-//! What a function learns from its call: the store that the connection has open, whether it may change that, whether somebody
-//! still waits for it.
+//! Gives a function access to its arguments and to the calling connection's store and state.
 
 #![allow(unsafe_code)]
 
 use std::ptr::null_mut;
 
-use maniac_store::Moment;
+use maniac_base::Kind;
+use maniac_history::relations::Point;
+use maniac_store::VersionRef;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result, ffi};
 
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult, sql};
+use crate::last_error;
 use crate::vfs::{self, Database};
 
-/// A version as a number or text, or a time; nothing for NULL.
-pub fn moment(value: ValueRef<'_>) -> Option<Result<Moment>> {
+/// Parses a version, time or tag. Returns `None` for NULL.
+pub fn version_ref(value: ValueRef<'_>) -> Option<Result<VersionRef>> {
     let text = match value {
         ValueRef::Null => return None,
         ValueRef::Integer(version) => version.to_string(),
         ValueRef::Real(number) => number.to_string(),
         ValueRef::Text(text) | ValueRef::Blob(text) => String::from_utf8_lossy(text).into_owned(),
     };
-    Some(Moment::parse(&text).map_err(sql))
+    Some(VersionRef::parse(&text).map_err(sql))
 }
 
-/// Refuses a function that changes a store or a file to a connection that only reads. Everything that has
-/// a lasting effect asks here.
+/// Reads the argument at `index` as a version, time or tag. It must not be NULL.
+pub fn point(context: &Context<'_>, index: usize) -> Result<Point> {
+    match context.get_raw(index) {
+        ValueRef::Integer(version) => Ok(Point::Version(version)),
+        _ => context.get(index).map(Point::Text),
+    }
+}
+
+/// Returns the message of the calling connection's last error.
+pub fn last_error(context: &Context<'_>) -> Result<Option<String>> {
+    // SAFETY: the connection is the one that is calling the function.
+    let connection = unsafe { context.get_connection() }?;
+    Ok(last_error::message(last_error::id_of(&connection)))
+}
+
+/// Fails unless the connection has a store open for writing.
 pub fn check_writable(context: &Context<'_>, function: &str) -> Result<()> {
-    let why = on_store(context, |database| {
+    let why = with_store(context, |database| {
         let path = database.store().path().display();
         Ok(match (database.store().is_writable(), database.is_read_only()) {
             (false, _) => Some(format!("this process has no permission to write to {path}")),
@@ -41,8 +57,8 @@ pub fn check_writable(context: &Context<'_>, function: &str) -> Result<()> {
     refuse(&connection, function, why)
 }
 
-/// Refuses to a connection that only reads what concerns more than the store that it has open, if it has one.
-pub fn check_may_change(context: &Context<'_>, function: &str) -> Result<()> {
+/// Fails if the connection is read-only. It need not have a store open.
+pub fn check_connection_writable(context: &Context<'_>, function: &str) -> Result<()> {
     // SAFETY: the connection is the one that is calling the function.
     let connection = unsafe { context.get_connection() }?;
     let read_only = connection.is_readonly("main")?;
@@ -55,13 +71,13 @@ fn refuse(connection: &Connection, function: &str, why: Option<String>) -> Resul
         None => Ok(()),
         Some(why) => {
             let message = format!("attempt to write a readonly database: {function} is refused because {why}");
-            Err(sql(VfsError::new(ffi::SQLITE_READONLY, message)))
+            Err(sql(VfsError::new(Kind::ReadOnly, message)))
         }
     }
 }
 
-/// Does something with the store's database that the calling connection works on.
-pub fn on_store<T>(context: &Context<'_>, call: impl FnOnce(&mut Database) -> VfsResult<T>) -> Result<T> {
+/// Runs `call` with the calling connection's store.
+pub fn with_store<T>(context: &Context<'_>, call: impl FnOnce(&mut Database) -> VfsResult<T>) -> Result<T> {
     // SAFETY: the connection is the one that is calling the function.
     unsafe {
         let connection = context.get_connection()?;
@@ -69,22 +85,21 @@ pub fn on_store<T>(context: &Context<'_>, call: impl FnOnce(&mut Database) -> Vf
     }
 }
 
-/// Whether whoever called a function still waits for it.
-pub fn go_on(context: &Context<'_>) -> Result<impl Fn() -> bool> {
-    // SAFETY: the connection is the one that is calling the function, and stays open as long as the call, which what
-    // is returned can't outlive.
+/// Returns a closure that returns false once the calling statement is interrupted.
+pub fn should_continue(context: &Context<'_>) -> Result<impl Fn() -> bool> {
+    // SAFETY: the calling connection stays open during the call, and the closure borrows `context`.
     let handle: *mut ffi::sqlite3 = unsafe { context.get_connection()?.handle() };
     // SAFETY: as above.
     Ok(move || unsafe { !vfs::is_interrupted(handle) && !parser_is_interrupted(handle) })
 }
 
-/// SQLite before 3.41 has no call that tells of an interrupt, but its parser refuses even an empty text then.
+/// Detects an interrupt before SQLite 3.41, where the parser then rejects even an empty statement.
 ///
 /// # Safety
-/// `connection` is open, and a function of it is running on this thread.
+/// `connection` is open, and one of its functions is running on this thread.
 unsafe fn parser_is_interrupted(connection: *mut ffi::sqlite3) -> bool {
     let mut statement = null_mut();
-    // SAFETY: by the caller's word; a text without a statement makes none that would have to be finalized.
+    // SAFETY: guaranteed by the caller. Empty SQL creates no statement to finalize.
     unsafe {
         ffi::sqlite3_prepare_v2(connection, c" ".as_ptr(), -1, &mut statement, null_mut()) == ffi::SQLITE_INTERRUPT
     }

@@ -1,69 +1,63 @@
-//! `maniac_cluster_start(json)` and the functions that change a cluster, and `maniac_serve()`.
+//! Implements the functions that run and change a cluster. `catalog` describes each of them.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_raft::{Config, GoOn, Member};
+use maniac_raft::{Config, Member, ShouldContinue};
 use maniac_store::{CommitId, StoreError};
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 
-use super::caller::{check_writable, go_on, on_store};
+use super::caller::{should_continue, with_store};
 use super::transfer::Progress;
+use crate::errors::invalid_call;
 use crate::vfs::finish_uploads;
 
-/// How often a process that serves looks whether it still should.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often `maniac_serve` checks for an interrupt.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Founds a cluster with the store as its only node, and returns the node's number.
 pub fn create(context: &Context<'_>) -> Result<i64> {
     let config: String = context.get(0)?;
-    check_writable(context, "maniac_cluster_create")?;
-    on_store(context, |database| {
+    with_store(context, |database| {
         let config = Config::parse(&config)?;
         maniac_raft::create(database.store(), &config)?;
-        database.store().stand_by()?;
+        database.store().replication_target().stand_by()?;
         Ok(config.id as i64)
     })
 }
 
-/// Writes a plain store with all entries of this node's log, and returns its newest version.
 pub fn recover(context: &Context<'_>) -> Result<i64> {
     let path: String = context.get(0)?;
-    check_writable(context, "maniac_cluster_recover")?;
-    let (is_wanted, mut progress) = (go_on(context)?, Progress::new("recovered"));
+    let (is_wanted, mut progress) = (should_continue(context)?, Progress::new("recovered"));
     let mut report = |copied, total| {
-        progress.tell(copied, total);
+        progress.report(copied, total);
         is_wanted()
     };
-    on_store(context, |database| Ok(database.store().recover_node(Path::new(&path), &mut report)?.0 as i64))
+    with_store(context, |database| Ok(database.store().backup().recover_node(Path::new(&path), &mut report)?.0 as i64))
 }
 
-/// Runs the store as a node, and gives the node's number.
 pub fn start(context: &Context<'_>) -> Result<i64> {
     let config: String = context.get(0)?;
-    check_writable(context, "maniac_cluster_start")?;
-    on_store(context, |database| {
+    with_store(context, |database| {
         let config = Config::parse(&config)?;
-        if let Some(store) = maniac_raft::ready_to_join(database.store(), &config)? {
-            database.go_on_with(store);
+        if let Some(store) = maniac_raft::prepare_to_join(database.store(), &config)? {
+            database.switch_store(store);
         }
         maniac_raft::start(database.store(), &config)?;
-        database.store().stand_by()?;
+        database.store().replication_target().stand_by()?;
         Ok(config.id as i64)
     })
 }
 
-/// Does something with the node that this process runs.
-fn on_member(
+/// Runs `call` with the node that this process runs.
+fn with_member(
     context: &Context<'_>,
-    function: &str,
+
     call: impl FnOnce(&Arc<Member>) -> std::result::Result<(), StoreError>,
 ) -> Result<()> {
-    check_writable(context, function)?;
-    on_store(context, |database| {
+    with_store(context, |database| {
         let none = || StoreError::Cluster { reason: "this process runs no node of a cluster".into() };
         Ok(call(&maniac_raft::running(database.store()).ok_or_else(none)?)?)
     })
@@ -74,67 +68,62 @@ fn node(context: &Context<'_>) -> Result<(u64, i64)> {
     Ok((id as u64, id))
 }
 
-/// `maniac_cluster_add(id, address [, 'learner'])`
 pub fn add(context: &Context<'_>) -> Result<i64> {
     let ((node, id), address) = (node(context)?, context.get::<String>(1)?);
     let learner = match context.len() {
         2 => false,
         3 if context.get_raw(2) == ValueRef::Text(b"learner") => true,
         _ => {
-            let message = "maniac_cluster_add takes a node's number and address, and perhaps 'learner'";
-            return Err(rusqlite::Error::UserFunctionError(message.into()));
+            let message = "maniac_cluster_add takes a node id, an address, and optionally 'learner'";
+            return Err(invalid_call(message));
         }
     };
-    let go_on = go_on(context)?;
-    on_member(context, "maniac_cluster_add", |member| member.add(node, &address, learner, &go_on))?;
+    let should_continue = should_continue(context)?;
+    with_member(context, |member| member.add(node, &address, learner, &should_continue))?;
     Ok(id)
 }
 
-/// Changes something about the node whose number is the argument.
+/// Applies a membership or leadership change to the node whose id is the first argument.
 pub fn change(
     context: &Context<'_>,
-    function: &str,
-    change: fn(&Member, u64, GoOn<'_>) -> std::result::Result<(), StoreError>,
+
+    change: fn(&Member, u64, ShouldContinue<'_>) -> std::result::Result<(), StoreError>,
 ) -> Result<i64> {
     let (node, id) = node(context)?;
-    let go_on = go_on(context)?;
-    on_member(context, function, |member| change(member, node, &go_on))?;
+    let should_continue = should_continue(context)?;
+    with_member(context, |member| change(member, node, &should_continue))?;
     Ok(id)
 }
 
-/// `maniac_committed(id)`: the version that a commit has become whose fate was open, or NULL if it has not so far.
 pub fn committed(context: &Context<'_>) -> Result<Option<i64>> {
     let text: String = context.get(0)?;
-    let bad = || format!("{text:?} is not the id of a commit: maniac_last_error() has it after one whose fate is open");
-    let id = CommitId::parse(&text).ok_or_else(|| rusqlite::Error::UserFunctionError(bad().into()))?;
-    on_store(context, |database| {
-        // A writer may have begun on that very commit, before it has a majority.
+    let bad = || format!("{text:?} is not a commit id: maniac_last_error() shows the id after an in-doubt commit");
+    let id = CommitId::parse(&text).ok_or_else(|| invalid_call(bad()))?;
+    with_store(context, |database| {
+        // This connection's transaction may be based on that commit, before it has reached a
+        // quorum.
         database.version()?;
-        database.store().read_within(Duration::ZERO)?;
-        Ok(database.store().committed_as(id)?.map(|version| version.0 as i64))
+        database.store().replication_target().read_within(Duration::ZERO)?;
+        Ok(database.store().cluster_node().committed_as(id)?.map(|version| version.0 as i64))
     })
 }
 
-/// Says whether there was something to stop.
 pub fn stop(context: &Context<'_>) -> Result<bool> {
-    check_writable(context, "maniac_cluster_stop")?;
-    on_store(context, |database| {
-        if database.store().leads() {
+    with_store(context, |database| {
+        if database.store().cluster_node().is_leader() {
             finish_uploads(database.store());
         }
         Ok(maniac_raft::stop(database.store())?)
     })
 }
 
-/// Keeps the process there until somebody interrupts it. It runs the node, or stands by.
 pub fn serve(context: &Context<'_>) -> Result<Option<i64>> {
-    check_writable(context, "maniac_serve")?;
-    on_store(context, |database| Ok(database.store().stand_by()?))?;
-    let go_on = go_on(context)?;
-    while go_on() {
-        std::thread::sleep(LOOK);
-        on_store(context, |database| {
-            database.take_part_in_uploads();
+    with_store(context, |database| Ok(database.store().replication_target().stand_by()?))?;
+    let should_continue = should_continue(context)?;
+    while should_continue() {
+        std::thread::sleep(POLL_INTERVAL);
+        with_store(context, |database| {
+            database.poll_upload_settings();
             Ok(())
         })?;
     }

@@ -1,11 +1,11 @@
-//! `maniac_merge(source [, on_conflict [, renames]])`: tells as JSON what it did.
+//! Implements `maniac_merge`.
 
 use std::collections::BTreeMap;
 
 use maniac_base::Value;
 use maniac_history::{JsonObject, Rename};
 use rusqlite::functions::Context;
-use rusqlite::{Connection, Result, ffi};
+use rusqlite::{Connection, Result};
 
 use crate::apply::{Merged, merge};
 use crate::conflict_report::{Conflict, Kind, Policy};
@@ -25,7 +25,7 @@ pub fn call(context: &Context<'_>) -> Result<String> {
 fn parse_renames(json: &str) -> VfsResult<Vec<Rename>> {
     let renames: BTreeMap<String, String> = serde_json::from_str(json).map_err(|error| {
         let message = format!(r#"renames must be a JSON object such as {{"users.city": "town"}}: {error}"#);
-        VfsError::new(ffi::SQLITE_ERROR, message)
+        VfsError::input(message)
     })?;
     Ok(renames.into_iter().map(|(from, to)| Rename { from, to }).collect())
 }
@@ -36,18 +36,18 @@ fn run(db: &Connection, source: &str, policy: Option<&str>, renames: &[Rename]) 
         Some("theirs") => Policy::Replace,
         Some("ours") => Policy::Omit,
         Some(other) => {
-            let message = format!("on_conflict is 'abort', 'ours' or 'theirs', not '{other}'");
-            return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+            let message = format!("on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'");
+            return Err(VfsError::input(message));
         }
     };
     // SAFETY: the connection is the one that is calling the function.
     unsafe {
         if schema_of(db.handle())? != "main" {
             let message = "maniac_merge works on the connection's main database; open the branch itself";
-            return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+            return Err(VfsError::input(message));
         }
-        let Merged { mut applied, ways_out, ancestor, source } = merge(db, source, policy, renames)?;
-        let outcome = applied.outcome(&advice(&applied.conflicts, &ways_out));
+        let Merged { mut applied, viable_policies, ancestor, source } = merge(db, source, policy, renames)?;
+        let outcome = applied.outcome(&advice(&applied.conflicts, &viable_policies));
         let conflicts = std::mem::take(&mut applied.conflicts);
         let count = conflicts.len();
         let version = with_database(db.handle(), |database| {
@@ -55,7 +55,7 @@ fn run(db: &Connection, source: &str, policy: Option<&str>, renames: &[Rename]) 
             database.version()
         })?;
         let rows = outcome?;
-        let mut told = JsonObject::default();
+        let mut summary = JsonObject::default();
         for (name, value) in [
             ("version", version.0),
             ("ancestor", ancestor.0),
@@ -63,26 +63,26 @@ fn run(db: &Connection, source: &str, policy: Option<&str>, renames: &[Rename]) 
             ("rows", rows),
             ("conflicts", count as u64),
         ] {
-            told.add(name, &Value::Integer(value as i64));
+            summary.add(name, &Value::Integer(value as i64));
         }
-        Ok(told.finish())
+        Ok(summary.finish())
     }
 }
 
-/// What the user can do: nothing is advised that doesn't help.
-fn advice(conflicts: &[Conflict], ways_out: &[&str]) -> String {
+/// Returns advice for the error message. It suggests only policies that were tried successfully.
+fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
     let reason = |kind: Kind| {
         let of_kind = conflicts.iter().find(|conflict| conflict.kind == kind)?;
         Some(of_kind.reason.as_deref().unwrap_or_default())
     };
-    if let Some(reason) = reason(Kind::VirtualTable).filter(|_| ways_out.is_empty()) {
+    if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
         return reason.to_owned();
     }
-    if reason(Kind::ForeignKey).is_some() && ways_out.is_empty() {
-        return "first change, on one branch, the rows that would refer to nothing or to another row".into();
+    if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
+        return "first fix, on one branch, the rows whose parent row would be deleted or replaced".into();
     }
     let which = if conflicts.len() == 1 { "it" } else { "them" };
-    let named: Vec<String> = ways_out.iter().map(|way| format!("'{way}'")).collect();
+    let named: Vec<String> = viable_policies.iter().map(|way| format!("'{way}'")).collect();
     let resolves = match &named[..] {
         [] => "change the schema of one branch first".to_owned(),
         [one] => format!("on_conflict {one} resolves {which}, or change the schema of one branch first"),

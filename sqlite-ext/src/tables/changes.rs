@@ -1,10 +1,10 @@
-//! `maniac_changes(from, to [, branch])`: one row per changed row.
+//! `maniac_changes`: one row per changed row.
 
 use maniac_history::relations::{self, ChangesOf, Relation, Rows};
 use rusqlite::types::Value;
 use rusqlite::vtab::IndexConstraintOp::{self, SQLITE_INDEX_CONSTRAINT_EQ};
 
-use super::table_function::{TableFunction, VERSION_FILTERS, integer_argument, text_argument, versions_within};
+use super::table_function::{TableFunction, VERSION_FILTERS, point_argument, text_argument, versions_within};
 use crate::errors::VfsResult;
 use crate::vfs::Database;
 
@@ -19,8 +19,7 @@ impl TableFunction for Changes {
         &[equal, at_least, above, at_most, below, (2, SQLITE_INDEX_CONSTRAINT_EQ)]
     };
 
-    /// The versions after `from` up to and including `to`, or of these only those that the query's conditions leave;
-    /// all of them by default.
+    /// Returns the changes in the requested range, narrowed by the query's conditions.
     fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let branch = database.branch_named(text_argument(&arguments[2], "branch")?.as_deref())?;
         let filters = &arguments[Self::ARGUMENTS.len()..];
@@ -29,8 +28,8 @@ impl TableFunction for Changes {
             _ => None,
         };
         let of = ChangesOf {
-            from: integer_argument(&arguments[0], "from")?,
-            to: integer_argument(&arguments[1], "to")?,
+            from: point_argument(&arguments[0], "from_version")?,
+            to: point_argument(&arguments[1], "to_version")?,
             within: versions_within(filters),
             table,
         };

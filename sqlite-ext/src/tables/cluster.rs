@@ -1,5 +1,4 @@
-//! `maniac_cluster`: the nodes of the store's cluster, as this one sees them. `maniac_durability`: how far each branch's commits
-//! have come here.
+//! `maniac_cluster`, with one row per node, and `maniac_durability`, with one row per branch.
 
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use rusqlite::types::Value;
@@ -13,15 +12,16 @@ pub struct Cluster;
 impl TableFunction for Cluster {
     const RELATION: Relation = Relation {
         name: "maniac_cluster",
+        description: "Lists the cluster's nodes as this node sees them.",
         columns: &[
             ("node", Type::Integer),
             ("role", Type::Text),
             ("address", Type::Text),
-            ("is_here", Type::Integer),
+            ("is_local", Type::Integer),
             ("term", Type::Integer),
             ("version", Type::Integer),
-            ("versions_behind", Type::Integer),
-            ("silent_ms", Type::Integer),
+            ("lag_versions", Type::Integer),
+            ("last_contact_ms", Type::Integer),
         ],
     };
 
@@ -50,17 +50,18 @@ pub struct Durability;
 impl TableFunction for Durability {
     const RELATION: Relation = Relation {
         name: "maniac_durability",
+        description: "Reports how far each branch's commits have progressed on this node.",
         columns: &[
             ("branch", Type::Text),
-            ("written", Type::Integer),
-            ("durable", Type::Integer),
-            ("committed", Type::Integer),
-            ("checkpointed", Type::Integer),
+            ("written_version", Type::Integer),
+            ("durable_version", Type::Integer),
+            ("committed_version", Type::Integer),
+            ("checkpoint_version", Type::Integer),
         ],
     };
 
     fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let rows = database.store().stages()?.into_iter().map(|stages| {
+        let rows = database.store().cluster_node().stages()?.into_iter().map(|stages| {
             let versions = [Some(stages.written), Some(stages.durable), Some(stages.committed), stages.checkpointed];
             let versions =
                 versions.map(|version| version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));

@@ -14,7 +14,7 @@ impl TableFunction for Columns {
     const RELATION: Relation = relations::TABLES;
     const ARGUMENTS: &'static [(&'static str, &'static str)] = &[("branch", "TEXT")];
 
-    /// Of the version that this connection sees, or of the head of another branch.
+    /// Reads the schema at the version that this connection sees, or at the head of another branch.
     fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
         let branch = database.branch_named(text_argument(&arguments[0], "branch")?.as_deref())?;
         let own = branch == database.branch();

@@ -1,4 +1,4 @@
-//! `maniac_conflicts`: what stood in the way of this connection's last `maniac_apply` or `maniac_merge`.
+//! `maniac_conflicts`: one row per conflict of the last `maniac_apply` or `maniac_merge`.
 
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use rusqlite::types::Value;
@@ -12,8 +12,9 @@ pub struct Conflicts;
 impl TableFunction for Conflicts {
     const RELATION: Relation = Relation {
         name: "maniac_conflicts",
+        description: "Lists the conflicts of this connection's last maniac_apply or maniac_merge.",
         columns: &[
-            ("table", Type::Text),
+            ("table_name", Type::Text),
             ("op", Type::Text),
             ("kind", Type::Text),
             ("key", Type::Text),

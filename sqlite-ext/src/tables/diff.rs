@@ -1,11 +1,10 @@
-//! `maniac_diff(a, b [, table])`: one row per row that differs between two branches, versions or times.
+//! `maniac_diff`: one row per row that differs between two points in history.
 
 use maniac_history::relations::{self, Point, Relation, Rows};
-use rusqlite::ffi;
 use rusqlite::types::Value;
 use rusqlite::vtab::IndexConstraintOp::{self, SQLITE_INDEX_CONSTRAINT_EQ};
 
-use super::table_function::{TableFunction, text_argument};
+use super::table_function::{TableFunction, point_argument, text_argument};
 use crate::errors::{VfsError, VfsResult};
 use crate::vfs::Database;
 
@@ -13,36 +12,26 @@ pub struct Diff;
 
 impl TableFunction for Diff {
     const RELATION: Relation = relations::DIFF;
-    const ARGUMENTS: &'static [(&'static str, &'static str)] = &[("a", ""), ("b", ""), ("only_table", "TEXT")];
+    const ARGUMENTS: &'static [(&'static str, &'static str)] =
+        &[("from_version", ""), ("to_version", ""), ("only_table", "TEXT")];
+    const REQUIRED: usize = 1;
     const FILTERS: &'static [(usize, IndexConstraintOp)] = &[(0, SQLITE_INDEX_CONSTRAINT_EQ)];
 
-    /// What leads from `a` to `b`, which is what this connection sees unless it is given.
+    /// Returns the differences. `to_version` defaults to the version that this connection sees.
     fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows> {
-        let Some(from) = point(&arguments[0])? else {
-            let message = "maniac_diff(a, b) needs to know what to compare: a branch, a version or a time";
-            return Err(VfsError::new(ffi::SQLITE_ERROR, message));
+        let Some(from) = point_argument(&arguments[0], "from_version")? else {
+            let message = "from_version is required: give a branch, version, time or tag";
+            return Err(VfsError::input(message));
         };
-        let to = match point(&arguments[1])? {
+        let to = match point_argument(&arguments[1], "to_version")? {
             Some(to) => to,
             None => Point::Version(database.version()?.0 as i64),
         };
-        let only = match (text_argument(&arguments[2], "table")?, &arguments[Self::ARGUMENTS.len()]) {
+        let only = match (text_argument(&arguments[2], "only_table")?, &arguments[Self::ARGUMENTS.len()]) {
             (None, Some(Value::Text(table))) => Some(table.clone()),
             (only, _) => only,
         };
         let (store, branch) = (database.store(), database.branch());
         Ok(relations::diff(&from.snapshot(store, branch)?, &to.snapshot(store, branch)?, only)?)
-    }
-}
-
-fn point(argument: &Option<Value>) -> VfsResult<Option<Point>> {
-    match argument {
-        None | Some(Value::Null) => Ok(None),
-        Some(Value::Text(text)) => Ok(Some(Point::Text(text.clone()))),
-        Some(Value::Integer(version)) => Ok(Some(Point::Version(*version))),
-        Some(other) => {
-            let message = format!("a branch, version or time cannot be a {}", other.data_type());
-            Err(VfsError::new(ffi::SQLITE_ERROR, message))
-        }
     }
 }

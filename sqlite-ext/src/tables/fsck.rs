@@ -1,4 +1,4 @@
-//! `maniac_fsck([path])`: one row per place that is damaged, of the open store or another one.
+//! `maniac_fsck([path])`: one row per corruption, in the open store or the one at `path`.
 
 use std::path::Path;
 
@@ -18,12 +18,16 @@ impl TableFunction for Fsck {
     const IS_INNOCUOUS: bool = false;
 
     fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
-        Ok(relations::fsck(database.store().fsck()?))
+        Ok(relations::fsck(database.store().fsck().check()?))
     }
 
-    /// A store that is damaged may not open.
-    fn rows_elsewhere(arguments: &[Option<Value>]) -> VfsResult<Option<Rows>> {
+    /// Checks a store by path, because a corrupt store may fail to open.
+    fn rows_without_store(arguments: &[Option<Value>]) -> VfsResult<Option<Rows>> {
         let Some(path) = text_argument(&arguments[0], "path")? else { return Ok(None) };
-        Ok(Some(relations::fsck(maniac_store::fsck(Path::new(&path), &KeyChoice::Ambient)?)))
+        Ok(Some(relations::fsck(maniac_store::fsck(
+            Path::new(&path),
+            maniac_remote::open_options(),
+            &KeyChoice::Ambient,
+        )?)))
     }
 }

@@ -1,4 +1,4 @@
-//! `maniac_log([branch])`: one row per version of the branch's line.
+//! `maniac_log([branch])`: one row per version in the branch's history.
 
 use maniac_history::relations::{self, Relation, Rows};
 use rusqlite::types::Value;

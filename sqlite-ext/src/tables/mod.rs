@@ -1,4 +1,4 @@
-//! Table-valued functions: what a store can tell about itself, as rows.
+//! Table-valued functions that describe a store and its history.
 
 mod branches;
 mod changes;
@@ -13,22 +13,54 @@ mod store;
 mod table_function;
 mod tags;
 
+use maniac_history::relations::{self, Relation, Rows};
+use rusqlite::types::Value;
 use rusqlite::{Connection, Result};
 
-use crate::last_error::Newest;
-use table_function::register_table;
+use crate::errors::VfsResult;
+use crate::functions;
+use crate::last_error::ErrorSlot;
+use crate::vfs::Database;
+use table_function::{TableEntry, TableFunction};
 
-pub fn register(connection: &Connection, newest: &Newest) -> Result<()> {
-    register_table::<branches::Branches>(connection, newest)?;
-    register_table::<changes::Changes>(connection, newest)?;
-    register_table::<cluster::Cluster>(connection, newest)?;
-    register_table::<cluster::Durability>(connection, newest)?;
-    register_table::<conflicts::Conflicts>(connection, newest)?;
-    register_table::<diff::Diff>(connection, newest)?;
-    register_table::<fsck::Fsck>(connection, newest)?;
-    register_table::<log::Log>(connection, newest)?;
-    register_table::<columns::Columns>(connection, newest)?;
-    register_table::<remote::Remote>(connection, newest)?;
-    register_table::<tags::Tags>(connection, newest)?;
-    register_table::<store::Store>(connection, newest)
+const TABLES: &[TableEntry] = &[
+    TableEntry::of::<branches::Branches>(),
+    TableEntry::of::<changes::Changes>(),
+    TableEntry::of::<cluster::Cluster>(),
+    TableEntry::of::<cluster::Durability>(),
+    TableEntry::of::<conflicts::Conflicts>(),
+    TableEntry::of::<diff::Diff>(),
+    TableEntry::of::<fsck::Fsck>(),
+    TableEntry::of::<log::Log>(),
+    TableEntry::of::<columns::Columns>(),
+    TableEntry::of::<remote::Remote>(),
+    TableEntry::of::<tags::Tags>(),
+    TableEntry::of::<store::Store>(),
+    TableEntry::of::<Functions>(),
+];
+
+/// Registers all table-valued functions with a connection.
+pub fn register(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
+    TABLES.iter().try_for_each(|table| (table.register)(connection, error_slot))
+}
+
+/// `maniac_functions`, which also works on a connection without a store.
+struct Functions;
+
+impl Functions {
+    fn list() -> Rows {
+        relations::functions(TABLES.iter().map(|table| (table.describe)()).chain(functions::describe_all()).collect())
+    }
+}
+
+impl TableFunction for Functions {
+    const RELATION: Relation = relations::FUNCTIONS;
+
+    fn rows(_: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+        Ok(Functions::list())
+    }
+
+    fn rows_without_store(_: &[Option<Value>]) -> VfsResult<Option<Rows>> {
+        Ok(Some(Functions::list()))
+    }
 }

@@ -1,4 +1,4 @@
-//! `maniac_remote`: one row, if the store is copied to a bucket.
+//! `maniac_remote`: one row if the store is uploaded to object storage.
 
 use maniac_history::relations::{self, Relation, Rows};
 use rusqlite::types::Value;

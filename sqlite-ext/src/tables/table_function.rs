@@ -1,4 +1,4 @@
-//! One adapter from "arguments in, rows out" to SQLite's virtual tables.
+//! Adapts functions that return rows to SQLite's virtual table interface.
 
 #![allow(unsafe_code)]
 
@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::marker::PhantomData;
 
 use maniac_base::Version;
-use maniac_history::relations::{Field, Relation, Row, Rows, Type};
+use maniac_history::relations::{Field, FunctionInfo, Point, Relation, Row, Rows, Type};
 use maniac_store::time_text;
 use rusqlite::types::Value;
 use rusqlite::vtab::{
@@ -18,36 +18,61 @@ use rusqlite::{Connection, Result, ffi};
 
 use crate::connection::with_database;
 use crate::errors::{VfsError, VfsResult};
-use crate::last_error::Newest;
+use crate::last_error::ErrorSlot;
 use crate::vfs::Database;
 
-/// A function that gives rows of the store that the connection works on.
+/// A table-valued function over the connection's store.
 pub trait TableFunction: 'static {
     const RELATION: Relation;
-    /// Names of the arguments, and their types or nothing.
+    /// The name and declared type of each argument. The type may be empty.
     const ARGUMENTS: &'static [(&'static str, &'static str)] = &[];
-    /// Conditions on columns of a row that can save work when they are known: (column, operator). SQLite checks them
-    /// again, so that only what can't hold needs to be left out.
+    /// How many of the leading `ARGUMENTS` must be given.
+    const REQUIRED: usize = 0;
+    /// The conditions, as column index and operator, that are pushed down to `rows`. SQLite checks
+    /// them again, so `rows` may return extra rows.
     const FILTERS: &'static [(usize, IndexConstraintOp)] = &[];
 
-    /// Whether views may use it, whoever wrote them: it reads nothing but the connection's store.
+    /// True if untrusted views may use the function, because it reads only the connection's store.
     const IS_INNOCUOUS: bool = true;
 
-    /// `arguments` has a value for each of ARGUMENTS, `None` where the caller gave none, and then one for each of FILTERS.
+    /// Returns the rows. `arguments` has an entry for each of `ARGUMENTS` and then for each of
+    /// `FILTERS`, which is `None` if it was not given.
     fn rows(database: &mut Database, arguments: &[Option<Value>]) -> VfsResult<Rows>;
 
-    /// Rows of something else than the store that the connection works on, if the arguments ask for that.
-    fn rows_elsewhere(_: &[Option<Value>]) -> VfsResult<Option<Rows>> {
+    /// Returns the rows if the call does not need the connection's store. Otherwise `rows` is
+    /// called.
+    fn rows_without_store(_: &[Option<Value>]) -> VfsResult<Option<Rows>> {
         Ok(None)
     }
 }
 
-pub fn register_table<T: TableFunction>(connection: &Connection, newest: &Newest) -> Result<()> {
-    let module = const { &Module::<Table<T>>::eponymous_only_module() };
-    connection.create_module(T::RELATION.name, module, Some(newest.clone()))
+/// A [`TableFunction`] as a value, so that all of them fit in one list.
+pub struct TableEntry {
+    pub register: fn(&Connection, &ErrorSlot) -> Result<()>,
+    pub describe: fn() -> FunctionInfo,
 }
 
-/// `CREATE TABLE x(...)`: the columns of a row, then one HIDDEN column per argument.
+impl TableEntry {
+    pub const fn of<T: TableFunction>() -> TableEntry {
+        TableEntry { register: register::<T>, describe: describe::<T> }
+    }
+}
+
+fn describe<T: TableFunction>() -> FunctionInfo {
+    let Relation { name, description, columns } = T::RELATION;
+    let (required, optional) = T::ARGUMENTS.split_at(T::REQUIRED);
+    let required = required.iter().map(|(name, _)| name.to_string());
+    let parameters = required.chain(optional.iter().map(|(name, _)| format!("[{name}]"))).collect();
+    let columns = columns.iter().map(|(name, _)| *name).collect();
+    FunctionInfo { name, description, is_table: true, parameters, columns, aliases: &[] }
+}
+
+fn register<T: TableFunction>(connection: &Connection, error_slot: &ErrorSlot) -> Result<()> {
+    let module = const { &Module::<Table<T>>::eponymous_only_module() };
+    connection.create_module(T::RELATION.name, module, Some(error_slot.clone()))
+}
+
+/// Returns the `CREATE TABLE` statement: the result columns, then a hidden column per argument.
 fn declaration<T: TableFunction>() -> CString {
     let column = |(name, kind): &(&str, Type)| match kind {
         Type::Integer => format!("\"{name}\" INTEGER"),
@@ -73,18 +98,18 @@ struct Table<T> {
     /// Must be first.
     base: ffi::sqlite3_vtab,
     db: *mut ffi::sqlite3,
-    newest: Newest,
+    error_slot: ErrorSlot,
     function: PhantomData<T>,
 }
 
-// SAFETY: `repr(C)` with the base in front, as the trait asks.
+// SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
 unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
-    type Aux = Newest;
+    type Aux = ErrorSlot;
     type Cursor = Cursor<T>;
 
     fn connect(
         db: &mut VTabConnection,
-        newest: Option<&Newest>,
+        error_slot: Option<&ErrorSlot>,
         _: &[u8],
         _: &[u8],
         _: &[u8],
@@ -93,15 +118,15 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
         db.config(if T::IS_INNOCUOUS { VTabConfig::Innocuous } else { VTabConfig::DirectOnly })?;
         // SAFETY: the handle is kept for as long as the table, which the connection outlives.
         let db = unsafe { db.handle() };
-        let newest = newest.cloned().unwrap_or_default();
+        let error_slot = error_slot.cloned().unwrap_or_default();
         Ok((
             Cow::Owned(declaration::<T>()),
-            Table { base: ffi::sqlite3_vtab::default(), db, newest, function: PhantomData },
+            Table { base: ffi::sqlite3_vtab::default(), db, error_slot, function: PhantomData },
         ))
     }
 
-    /// Takes `argument = value` for each hidden column that has it, and what FILTERS asks for; bit n of the plan stands
-    /// for value n.
+    /// Claims the equality constraints on hidden columns, and those in `FILTERS`. Bit n of the
+    /// index number is set if value n is passed.
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
         let mut chosen = vec![None; T::ARGUMENTS.len() + T::FILTERS.len()];
         for (at, constraint) in info.constraints().enumerate() {
@@ -142,7 +167,7 @@ unsafe impl<T: TableFunction> VTab<'_> for Table<T> {
         Ok(Cursor {
             base: ffi::sqlite3_vtab_cursor::default(),
             db: self.db,
-            newest: self.newest.clone(),
+            error_slot: self.error_slot.clone(),
             arguments: Vec::new(),
             rows: None,
             row: None,
@@ -156,14 +181,14 @@ struct Cursor<T> {
     /// Must be first.
     base: ffi::sqlite3_vtab_cursor,
     db: *mut ffi::sqlite3,
-    newest: Newest,
+    error_slot: ErrorSlot,
     arguments: Vec<Option<Value>>,
     rows: Option<Rows>,
     row: Option<Row>,
     function: PhantomData<T>,
 }
 
-// SAFETY: `repr(C)` with the base in front, as the trait asks.
+// SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
 unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
     fn filter(&mut self, plan: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
         let mut values = values.iter();
@@ -171,9 +196,9 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
             .map(|n| if plan & 1 << n != 0 { values.next().map(Value::try_from).transpose() } else { Ok(None) })
             .collect::<Result<_, _>>()
             .map_err(|error| rusqlite::Error::ModuleError(error.to_string()))?;
-        let rows = match T::rows_elsewhere(&self.arguments).transpose() {
+        let rows = match T::rows_without_store(&self.arguments).transpose() {
             Some(rows) => rows,
-            // SAFETY: the table's connection, which is running this query.
+            // SAFETY: `db` is the connection that is running this query.
             None => unsafe { with_database(self.db, |database| T::rows(database, &self.arguments)) },
         };
         self.rows = Some(rows.map_err(|error| self.failed(error))?);
@@ -198,7 +223,7 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
         }
     }
 
-    /// A hash of the row: SQLite opens a cursor for each side of an OR, and drops rows whose rowid it has seen.
+    /// Returns a hash of the row, because SQLite deduplicates the branches of an OR by rowid.
     fn rowid(&self) -> Result<i64> {
         let mut hasher = DefaultHasher::new();
         (&self.row, format!("{:?}", &self.arguments[..T::ARGUMENTS.len()])).hash(&mut hasher);
@@ -208,7 +233,7 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
 
 impl<T> Cursor<T> {
     fn failed(&self, error: VfsError) -> rusqlite::Error {
-        rusqlite::Error::ModuleError(self.newest.keep(error))
+        rusqlite::Error::ModuleError(self.error_slot.record(error))
     }
 }
 
@@ -221,7 +246,7 @@ pub const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
     (0, IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_LT),
 ];
 
-/// The versions that the values for VERSION_FILTERS leave: those after the first, up to and including the second.
+/// Converts the values of `VERSION_FILTERS` to an exclusive lower and an inclusive upper bound.
 pub fn versions_within(filters: &[Option<Value>]) -> (Option<Version>, Option<Version>) {
     let bound = |n: usize| match filters[n] {
         Some(Value::Integer(version)) => Some(Version(version.max(0) as u64)),
@@ -233,24 +258,25 @@ pub fn versions_within(filters: &[Option<Value>]) -> (Option<Version>, Option<Ve
     (after.into_iter().flatten().max(), up_to.into_iter().flatten().min())
 }
 
-/// An argument that is a whole number; nothing where it was left out or NULL.
-pub fn integer_argument(argument: &Option<Value>, name: &str) -> VfsResult<Option<i64>> {
+/// Reads an argument that refers to a point in history. Returns `None` if it is omitted or NULL.
+pub fn point_argument(argument: &Option<Value>, name: &str) -> VfsResult<Option<Point>> {
     match argument {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::Integer(number)) => Ok(Some(*number)),
-        Some(other) => Err(wrong(name, "a whole number", other)),
+        Some(Value::Integer(number)) => Ok(Some(Point::Version(*number))),
+        Some(Value::Text(text)) => Ok(Some(Point::Text(text.clone()))),
+        Some(other) => Err(wrong_type(name, "a version, time or tag", other)),
     }
 }
 
-/// An argument that is a text; nothing where it was left out or NULL.
+/// Reads a text argument. Returns `None` if it is omitted or NULL.
 pub fn text_argument(argument: &Option<Value>, name: &str) -> VfsResult<Option<String>> {
     match argument {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Text(text)) => Ok(Some(text.clone())),
-        Some(other) => Err(wrong(name, "a text", other)),
+        Some(other) => Err(wrong_type(name, "a text", other)),
     }
 }
 
-fn wrong(name: &str, wanted: &str, found: &Value) -> VfsError {
-    VfsError::new(ffi::SQLITE_ERROR, format!("the argument {name} must be {wanted}, not a {}", found.data_type()))
+fn wrong_type(name: &str, wanted: &str, found: &Value) -> VfsError {
+    VfsError::input(format!("the argument {name} must be {wanted}, not a {}", found.data_type()))
 }

@@ -1,47 +1,48 @@
-//! A database file as SQLite sees it: a connection to a store, with SQLite's numbers and words.
+//! Presents a connection to a store as an SQLite database file.
 
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use maniac_base::{BranchId, Version};
-use maniac_connection::{ConnectionId, InStore, Journalled, Level, Process, Target};
-use maniac_store::{Durability, Moment, OpenOptions, Store, Turn};
+use maniac_base::{BranchId, Kind, Version, duration};
+use maniac_connection::{ConnectionId, Journalled, Level, Process, StoreCommitter, Target};
+use maniac_store::{Durability, OpenOptions, QueueTicket, Store, VersionRef};
 use rusqlite::ffi;
 
 use super::uri::{self, Request};
 use crate::conflict_report::Conflict;
 use crate::errors::{VfsError, VfsResult, warn};
 
-/// What all databases of this process share.
+/// The state that all databases of this process share.
 pub static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(warn));
 
-/// How old what is read may be, as `PRAGMA maniac_read` says it.
-fn oldest_read(value: &str) -> VfsResult<Option<Duration>> {
-    match (value.to_ascii_lowercase().as_str(), value.parse()) {
+/// Parses the value of `PRAGMA maniac_read`. A bare number of milliseconds is deprecated.
+fn max_staleness(value: &str) -> VfsResult<Option<Duration>> {
+    let age = value.parse().map(Duration::from_millis).ok().or_else(|| duration::parse(value));
+    match (value.to_ascii_lowercase().as_str(), age) {
         ("local", _) => Ok(None),
         ("linearizable", _) => Ok(Some(Duration::ZERO)),
-        (_, Ok(age)) => Ok(Some(Duration::from_millis(age))),
-        _ => Err(VfsError::new(
-            ffi::SQLITE_ERROR,
-            format!("maniac_read is 'local', 'linearizable' or a number of milliseconds, not '{value}'"),
-        )),
+        (_, Some(age)) => Ok(Some(age)),
+        _ => Err(VfsError::input(format!(
+            "maniac_read is 'local', 'linearizable' or a duration such as '500 ms', not '{value}'"
+        ))),
     }
 }
 
-/// Uploads what is left. SQLite ignores errors at close, so a failure is printed and logged.
+/// Uploads pending commits. SQLite ignores errors at close, so a failure is printed and logged.
 pub fn finish_uploads(store: &Arc<Store>) {
     if let Err(error) = maniac_remote::finish(store) {
         let message = format!("the upload of {} is incomplete: {error}", store.path().display());
         eprintln!("maniac: {message}");
+        tracing::warn!(%error, "the final upload failed");
         warn(&message);
     }
 }
 
-/// What the VFS did with a pragma.
+/// The VFS's response to a pragma.
 pub enum Pragma {
     /// SQLite executes it.
     Unhandled,
-    /// It has a value, and SQLite executes it with an empty one, which has no effect.
+    /// SQLite executes it with an empty value, which has no effect.
     Ignored,
     /// It returns one row with this text.
     Row(String),
@@ -49,13 +50,13 @@ pub enum Pragma {
 
 pub struct Database {
     connection: maniac_connection::Database,
-    /// What stood in the way of the last apply or merge.
+    /// The conflicts of the last apply or merge.
     conflicts: Vec<Conflict>,
-    /// If it reads a bucket: how that is opened again when it was sent anew.
+    /// For a replica of a bucket, the request that reopens it after the bucket is uploaded again.
     bucket: Option<Request>,
-    /// When it has last looked whether another process has asked for copies.
-    looked: Instant,
-    /// SQLite has given it to a second connection, which may have asked for another branch.
+    /// When the store's upload settings were last checked.
+    last_upload_poll: Instant,
+    /// True if SQLite shares this file with a second connection, which may want another branch.
     pub is_shared: bool,
 }
 
@@ -64,65 +65,74 @@ impl Database {
         let url = request.path.to_str().filter(|name| maniac_remote::is_url(name));
         let store = match url {
             Some(_) if !request.read_only => {
-                let message =
-                    "a bucket can only be read: open it with mode=ro, or make a store of it with maniac_restore";
-                return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
+                let message = "a bucket can only be read: open it with mode=ro, or restore it with maniac_restore";
+                return Err(VfsError::input(message).on_opening());
             }
-            Some(url) => maniac_remote::replica(url, &request.key)?,
+            Some(url) => {
+                let query =
+                    request.cache_dir.as_deref().map(|path| format!("?cache_dir={}", uri::encode_uri_part(path)));
+                maniac_remote::replica(&format!("{url}{}", query.unwrap_or_default()), &request.key)?
+            }
             None => {
                 let (create, compression) = (request.create, request.compression);
-                let options = OpenOptions { create, compression, ..OpenOptions::default() };
+                let options = OpenOptions { create, compression, ..maniac_remote::open_options() };
                 Store::open_with(&request.path, options, &request.key)?
             }
         };
         maniac_raft::attach(&store);
-        if let Err(error) = maniac_remote::tend(&store) {
-            warn(&format!("nothing is uploaded of {}: {error}", store.path().display()));
+        if let Err(error) = maniac_remote::resume(&store) {
+            tracing::warn!(%error, "cannot start the uploader");
+            warn(&format!("cannot upload {}: {error}", store.path().display()));
         }
         if request.at.is_some() || request.has_no_locks {
-            store.wait_for_held()?;
+            store.cluster_node().wait_for_pending()?;
         }
         let tagged = match (&request.branch, &request.at) {
-            (None, Some(Moment::Tag(name))) => store.tags()?.into_iter().find(|tag| tag.name == *name),
+            (None, Some(VersionRef::Tag(name))) => store.refs().tags()?.into_iter().find(|tag| tag.name == *name),
             _ => None,
         };
         let branch = match tagged {
             Some(tag) => tag.branch,
-            None => store.branch(request.branch.as_deref().unwrap_or("main"))?.id,
+            None => store.refs().branch(request.branch.as_deref().unwrap_or("main"))?.id,
         };
-        let at = request.at.clone().map(|at| store.resolve(branch, at)).transpose()?;
+        let at = request.at.clone().map(|at| store.refs().resolve(branch, at)).transpose()?;
         let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
         let target = Target { branch, at, read_only: request.read_only };
-        let connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
+        let connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
         let bucket = url.map(|_| request.clone());
-        Ok(Database { connection, conflicts: Vec::new(), bucket, looked: Instant::now(), is_shared: false })
+        Ok(Database { connection, conflicts: Vec::new(), bucket, last_upload_poll: Instant::now(), is_shared: false })
     }
 
-    /// Goes on with the store that has taken the place of an empty one.
-    pub fn go_on_with(&mut self, store: Arc<Store>) {
+    /// Switches to the store that replaced the empty one when it joined a cluster.
+    pub fn switch_store(&mut self, store: Arc<Store>) {
         maniac_raft::attach(&store);
         let target = Target { branch: BranchId::MAIN, at: None, read_only: false };
-        let oldest = *self.connection.oldest_read();
-        self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(InStore), store, target);
-        *self.connection.oldest_read() = oldest;
+        let staleness = *self.connection.max_staleness();
+        self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
+        *self.connection.max_staleness() = staleness;
     }
 
-    /// Looks whether another process has asked for copies since the store was opened: once a second at most.
-    pub fn take_part_in_uploads(&mut self) {
-        if self.looked.elapsed() >= Duration::from_secs(1) {
-            self.looked = Instant::now();
-            // Whoever waits for the bucket is told what is in the way.
-            let _ = maniac_remote::tend(self.store());
+    /// Starts the uploader if another process has enabled uploads. Checks at most once a second.
+    pub fn poll_upload_settings(&mut self) {
+        if self.last_upload_poll.elapsed() >= Duration::from_secs(1) {
+            self.last_upload_poll = Instant::now();
+            // `maniac_wait_remote` reports the failure to the user.
+            if let Err(error) = maniac_remote::resume(self.store()) {
+                tracing::debug!(%error, "cannot start the uploader");
+            }
         }
     }
 
-    /// What is left to do for a store when its last connection in this process closes.
+    /// Closes the database. The last connection of this process also finishes pending uploads.
     pub fn close(self) {
         let store = self.connection.store().clone();
         drop(self.connection);
-        // The process may end next, and be the only one that has them.
-        let _ = store.wait_for_held();
-        store.checkpoint_before_closing();
+        // This process may exit next, and may have the only copy of commits that were acknowledged
+        // early.
+        if let Err(error) = store.cluster_node().wait_for_pending() {
+            tracing::warn!(%error, "closing with commits that have not reached a quorum");
+        }
+        store.checkpointer().run_before_close();
         if !PROCESS.has_open(&store) {
             finish_uploads(&store);
         }
@@ -140,7 +150,7 @@ impl Database {
         self.connection.is_read_only()
     }
 
-    /// Told by the journal of this database.
+    /// Returns the flag through which this database's journal reports that it is in use.
     pub fn journalled(&self) -> Journalled {
         self.connection.journalled()
     }
@@ -157,41 +167,41 @@ impl Database {
         self.connection.set_merged(merged);
     }
 
-    /// A branch of this store by name; this connection's without one.
+    /// Returns the branch with this name, or this connection's branch for `None`.
     pub fn branch_named(&self, name: Option<&str>) -> VfsResult<BranchId> {
-        name.map_or(Ok(self.branch()), |name| Ok(self.store().branch(name)?.id))
+        name.map_or(Ok(self.branch()), |name| Ok(self.store().refs().branch(name)?.id))
     }
 
-    /// A URI that opens this connection's branch. The store is open, and needs no key: the process's may be another one's.
+    /// Returns a URI for this connection's branch. `keyfile` is empty because the store is already
+    /// unlocked, and the process's key may belong to another store.
     pub fn branch_uri(&self) -> VfsResult<String> {
-        let path = uri::percent(&self.store().path().to_string_lossy());
-        let branch = uri::percent(&self.store().branch_by_id(self.branch())?.name);
+        let path = uri::encode_uri_part(&self.store().path().to_string_lossy());
+        let branch = uri::encode_uri_part(&self.store().refs().branch_by_id(self.branch())?.name);
         Ok(format!("file:{path}?branch={branch}&keyfile="))
     }
 
-    /// A URI that opens the version that this connection sees.
+    /// Returns a URI for the version that this connection sees.
     pub fn snapshot_uri(&mut self) -> VfsResult<String> {
         let version = self.version()?;
         Ok(format!("{}&at={version}", self.branch_uri()?))
     }
 
-    /// The version that this connection sees now.
+    /// Returns the version that this connection sees.
     pub fn version(&mut self) -> VfsResult<Version> {
         Ok(self.connection.version()?)
     }
 
-    /// SQLite's lock level, as the VFS was told it.
+    /// Returns the current lock level as an `SQLITE_LOCK_*` value.
     pub fn level(&self) -> i32 {
         self.connection.level() as i32
     }
 
-    /// Whether the connection has a transaction open that has written, if only to SQLite's page
-    /// cache.
+    /// Returns true if the connection has a write transaction open.
     pub fn has_write_transaction(&self) -> bool {
         self.connection.level() >= Level::Reserved
     }
 
-    /// `connection` tells which databases are written to together.
+    /// Raises the lock level. `connection` identifies the databases that commit together.
     pub fn lock(&mut self, level: i32, connection: Option<usize>) -> VfsResult<()> {
         let level = match level {
             ffi::SQLITE_LOCK_NONE => Level::Unlocked,
@@ -203,7 +213,7 @@ impl Database {
         if self.is_shared {
             let message = "SQLite's shared cache is not supported: branches of one store would share their pages; open the \
                            store with cache=private";
-            return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
+            return Err(VfsError::input(message).on_opening());
         }
         if let Some(request) = &self.bucket
             && self.connection.level() == Level::Unlocked
@@ -211,17 +221,17 @@ impl Database {
         {
             let again = Database::open(request)?;
             if again.store().id() != self.store().id() {
-                let message = format!("{} has another store now: open it again", request.path.display());
-                return Err(VfsError::new(ffi::SQLITE_IOERR, message));
+                let message = format!("{} now contains a different store: open it again", request.path.display());
+                return Err(VfsError::new(Kind::Unavailable, message));
             }
             *self = again;
         }
         Ok(self.connection.lock(level, connection.map(ConnectionId))?)
     }
 
-    /// Gives the place in the queue for the write lock, if SQLite was refused it and has let go of
-    /// everything.
-    pub fn unlock(&mut self, level: i32) -> Option<Arc<Turn>> {
+    /// Lowers the lock level. If SQLite was refused the write lock and now releases all locks,
+    /// returns the connection's ticket in the write queue.
+    pub fn unlock(&mut self, level: i32) -> Option<Arc<QueueTicket>> {
         if level == ffi::SQLITE_LOCK_NONE {
             return self.connection.unlock();
         }
@@ -229,13 +239,13 @@ impl Database {
         None
     }
 
-    /// Bytes in the file.
+    /// Returns the file size in bytes.
     pub fn size(&mut self) -> VfsResult<u64> {
         Ok(self.connection.size()?)
     }
 
-    /// Fills `out` from `offset`, and says whether the file reached that far; what lies beyond
-    /// reads as zeroes.
+    /// Fills `out` from `offset`, with zeroes past the end of the file. Returns false for a short
+    /// read.
     pub fn read(&mut self, out: &mut [u8], offset: u64) -> VfsResult<bool> {
         Ok(self.connection.read(out, offset)?)
     }
@@ -248,31 +258,30 @@ impl Database {
         Ok(self.connection.truncate(size)?)
     }
 
-    /// SQLite has written all pages of a transaction, or put back the old ones.
+    /// Runs the first commit phase, after SQLite has written all pages or restored the old ones.
     pub fn commit(&mut self, super_journal: Option<&[u8]>) -> VfsResult<()> {
         Ok(self.connection.commit(super_journal)?)
     }
 
-    /// Every database of the transaction is synced, and the super-journal is gone, if there was
-    /// one.
-    pub fn commit_is_over(&mut self) -> VfsResult<()> {
-        // So late SQLite rolls back for these codes only.
+    /// Runs the second commit phase, after all databases are synced and any super-journal is
+    /// deleted.
+    pub fn finish_commit(&mut self) -> VfsResult<()> {
+        // In this phase, SQLite rolls back only for these two codes.
         let late = |error: VfsError| match error.code {
             ffi::SQLITE_FULL => error,
-            _ => VfsError::new(ffi::SQLITE_IOERR, error.message),
+            _ => VfsError { code: ffi::SQLITE_IOERR, ..error },
         };
-        self.take_part_in_uploads();
-        self.connection.commit_is_over().map_err(|error| late(error.into()))
+        self.poll_upload_settings();
+        self.connection.finish_commit().map_err(|error| late(error.into()))
     }
 
-    /// Answers a pragma that the store knows better than SQLite.
-    /// `autocommit`: the connection has no transaction open.
+    /// Intercepts the pragmas that concern the store. `autocommit` is true outside a transaction.
     pub fn pragma(&mut self, name: &str, value: Option<&str>, autocommit: bool) -> VfsResult<Pragma> {
         match (name.to_ascii_lowercase().as_str(), value) {
-            // The store is a write-ahead log, and stays one.
+            // A store always behaves like a database in WAL mode.
             ("journal_mode", _) => Ok(Pragma::Row("wal".into())),
-            // An exclusive connection would keep its snapshot for ever, and could not write once
-            // another has.
+            // In exclusive mode, a connection would never refresh its snapshot, and could not write
+            // after another connection had.
             ("locking_mode", _) => Ok(Pragma::Row("normal".into())),
             // Inside a transaction SQLite refuses to change it.
             ("synchronous", Some(value)) if autocommit => {
@@ -280,11 +289,11 @@ impl Database {
                 Ok(Pragma::Unhandled)
             }
             ("maniac_read", value) => {
-                let oldest = self.connection.oldest_read();
+                let staleness = self.connection.max_staleness();
                 if let Some(value) = value {
-                    *oldest = oldest_read(value)?;
+                    *staleness = max_staleness(value)?;
                 }
-                Ok(Pragma::Row(match oldest {
+                Ok(Pragma::Row(match staleness {
                     None => "local".into(),
                     Some(Duration::ZERO) => "linearizable".into(),
                     Some(age) => age.as_millis().to_string(),
@@ -297,7 +306,7 @@ impl Database {
     }
 }
 
-/// What SQLite makes of the value of `PRAGMA synchronous`: of a number it takes the digits in front, and three bits.
+/// Parses `PRAGMA synchronous` as SQLite does, using the low three bits of any leading number.
 fn durability(value: &str) -> Durability {
     let digits = value.split(|character: char| !character.is_ascii_digit()).next().unwrap_or_default();
     match (digits.parse::<i32>().map(|level| level & 7), value.to_ascii_lowercase().as_str()) {

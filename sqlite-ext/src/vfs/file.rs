@@ -1,38 +1,40 @@
-//! `sqlite3_io_methods`: SQLite's calls on an open file, which is a database or its journal.
+//! Implements `sqlite3_io_methods` for a database and its journal.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use maniac_base::Kind;
 use rusqlite::ffi;
 
 use super::database::{Database, Pragma};
 use super::journal::Journal;
 use super::waiting;
 use crate::errors::{VfsError, VfsResult};
-use crate::last_error::{Newest, report};
+use crate::last_error::{ErrorSlot, report};
 
 pub enum OpenFile {
     Database(Box<Database>),
     Journal(Journal),
 }
 
-/// What SQLite's `sqlite3_file` is for the files of this VFS.
+/// This VFS's subclass of `sqlite3_file`.
 #[repr(C)]
 pub struct FileHandle {
     base: ffi::sqlite3_file,
     pub file: *mut OpenFile,
-    /// Where SQLite keeps the connection that uses the file, or the database of the journal; null before it tells.
+    /// Points to SQLite's pointer to the connection that uses the file. Null until
+    /// `SQLITE_FCNTL_PDB`.
     pub connection: *mut *mut ffi::sqlite3,
-    /// A lock was refused as busy, and no lock to write was given since.
+    /// True if a lock failed with `SQLITE_BUSY` and no write lock was granted since.
     pub was_busy: bool,
 }
 
-/// The open database behind a file handle of SQLite's, if this VFS opened it.
+/// Returns the database of a file handle, if this VFS opened it.
 ///
 /// # Safety
-/// `file` is null or a `sqlite3_file` that stays open, and that nobody else uses, while the result is used.
+/// `file` is null, or stays open and is not otherwise used while the result lives.
 pub unsafe fn database_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Database> {
-    // SAFETY: by the caller's word; the methods tell whose file it is.
+    // SAFETY: guaranteed by the caller. Only our handles have `METHODS`.
     unsafe {
         if file.is_null() || (*file).pMethods != &raw const METHODS {
             return None;
@@ -44,11 +46,11 @@ pub unsafe fn database_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Da
     }
 }
 
-/// Runs one call, and turns what went wrong into a code, with the words left in `newest`.
-pub fn contain(newest: impl FnOnce() -> Newest, call: impl FnOnce() -> VfsResult<c_int>) -> c_int {
-    let panicked = |_| Err(VfsError::new(ffi::SQLITE_INTERNAL, "a panic was contained; this is a bug in Maniac"));
+/// Runs a VFS call. Converts an error or a panic to a result code, and records its message.
+pub fn contain(error_slot: impl FnOnce() -> ErrorSlot, call: impl FnOnce() -> VfsResult<c_int>) -> c_int {
+    let panicked = |_| Err(VfsError::new(Kind::Internal, "a panic was contained; this is a bug in Maniac"));
     let outcome = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(panicked);
-    outcome.unwrap_or_else(|error| report(error, &newest()))
+    outcome.unwrap_or_else(|error| report(error, &error_slot()))
 }
 
 /// Runs one call on an open file.
@@ -56,36 +58,36 @@ pub fn contain(newest: impl FnOnce() -> Newest, call: impl FnOnce() -> VfsResult
 /// # Safety
 /// `file` is a handle that `open` has filled, as all handles with `METHODS` are.
 unsafe fn on_file(file: *mut ffi::sqlite3_file, call: impl FnOnce(&mut OpenFile) -> VfsResult<c_int>) -> c_int {
-    // SAFETY: by the caller's word; SQLite uses a file from one thread at a time.
+    // SAFETY: guaranteed by the caller; SQLite uses a file from one thread at a time.
     let (file, connection) = unsafe {
         let handle = file.cast::<FileHandle>();
         (&mut *(*handle).file, (*handle).connection)
     };
-    // SAFETY: the place of the connection is valid as long as the file is open.
-    contain(|| unsafe { Newest::of(connection) }, || call(file))
+    // SAFETY: the connection pointer is valid while the file is open.
+    contain(|| unsafe { ErrorSlot::of(connection) }, || call(file))
 }
 
-/// The connection that uses an open file; null before SQLite has told.
+/// Returns the connection that uses a file, or null if SQLite has not reported it yet.
 ///
 /// # Safety
-/// `file` is a handle that `open` has filled.
+/// `file` was initialized by `open`.
 unsafe fn connection_of(file: *mut ffi::sqlite3_file) -> *mut ffi::sqlite3 {
-    // SAFETY: by the caller's word; the place of the connection is valid as long as the file is open.
+    // SAFETY: guaranteed by the caller. The connection pointer is valid while the file is open.
     unsafe {
         let connection = (*file.cast::<FileHandle>()).connection;
         if connection.is_null() { std::ptr::null_mut() } else { *connection }
     }
 }
 
-/// A journal's file failed.
-fn set_aside(error: std::io::Error) -> VfsError {
+/// Converts an error of the journal's spill file.
+fn spill_error(error: std::io::Error) -> VfsError {
     let full = error.kind() == std::io::ErrorKind::StorageFull;
-    let code = if full { ffi::SQLITE_FULL } else { ffi::SQLITE_IOERR };
-    VfsError::new(code, format!("the old pages of a large transaction cannot be set aside: {error}"))
+    let (kind, code) = if full { (Kind::Full, ffi::SQLITE_FULL) } else { (Kind::Unavailable, ffi::SQLITE_IOERR) };
+    VfsError { kind, code, message: format!("cannot spill the rollback journal to disk: {error}") }
 }
 
 pub static METHODS: ffi::sqlite3_io_methods = {
-    // SAFETY: all zeroes is a table of no methods.
+    // SAFETY: a zeroed method table is valid, with every method `None`.
     let mut methods: ffi::sqlite3_io_methods = unsafe { std::mem::zeroed() };
     methods.iVersion = 1;
     methods.xClose = Some(close);
@@ -104,7 +106,7 @@ pub static METHODS: ffi::sqlite3_io_methods = {
 };
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
-    contain(Newest::of_thread, || {
+    contain(ErrorSlot::of_thread, || {
         // SAFETY: `open` leaked the box into the handle, and SQLite closes a file once.
         let file = unsafe { Box::from_raw((*file.cast::<FileHandle>()).file) };
         if let OpenFile::Database(database) = *file {
@@ -115,9 +117,9 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
 }
 
 unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount: c_int, offset: i64) -> c_int {
-    // SAFETY: SQLite's handle, and `amount` bytes to fill.
+    // SAFETY: SQLite passes a writable buffer of `amount` bytes.
     let (out, offset) = unsafe { (std::slice::from_raw_parts_mut(out.cast::<u8>(), amount as usize), offset as u64) };
-    // SAFETY: as above; the place of the connection is valid as long as the file is open.
+    // SAFETY: `file` is open, so its connection is too.
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
@@ -130,7 +132,7 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount
                     read?
                 }
                 OpenFile::Journal(journal) => {
-                    let n = journal.read(out, offset as usize).map_err(set_aside)?;
+                    let n = journal.read(out, offset as usize).map_err(spill_error)?;
                     out[n..].fill(0);
                     n == out.len()
                 }
@@ -141,14 +143,14 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, out: *mut c_void, amount
 }
 
 unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, amount: c_int, offset: i64) -> c_int {
-    // SAFETY: SQLite's handle, and `amount` bytes to take.
+    // SAFETY: SQLite passes a buffer of `amount` bytes.
     let (bytes, offset) = unsafe { (std::slice::from_raw_parts(bytes.cast::<u8>(), amount as usize), offset as u64) };
-    // SAFETY: as above.
+    // SAFETY: `file` was initialized by `open`.
     unsafe {
         on_file(file, |file| {
             match file {
                 OpenFile::Database(database) => database.write(bytes, offset)?,
-                OpenFile::Journal(journal) => journal.write(bytes, offset as usize).map_err(set_aside)?,
+                OpenFile::Journal(journal) => journal.write(bytes, offset as usize).map_err(spill_error)?,
             }
             Ok(ffi::SQLITE_OK)
         })
@@ -156,7 +158,7 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, a
 }
 
 unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int {
-    // SAFETY: SQLite's handle.
+    // SAFETY: `file` was initialized by `open`.
     unsafe {
         on_file(file, |file| {
             match file {
@@ -168,13 +170,14 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
     }
 }
 
-/// Nothing to do: FCNTL_SYNC came first, and made the transaction as durable as `PRAGMA synchronous` wants it.
+/// Does nothing. The file controls of a commit provide the durability that `PRAGMA synchronous`
+/// asks for.
 unsafe extern "C" fn sync(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
 unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> c_int {
-    // SAFETY: SQLite's handle and a place for the answer.
+    // SAFETY: `file` was initialized by `open`, and `size` is writable.
     unsafe {
         on_file(file, |file| {
             *size = match file {
@@ -187,14 +190,14 @@ unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> 
 }
 
 unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
-    // SAFETY: SQLite's handle; the place of the connection is valid as long as the file is open.
+    // SAFETY: `file` is open, so its connection is too.
     unsafe {
         let connection = connection_of(file);
         let code = on_file(file, |file| {
             if let OpenFile::Database(database) = file {
                 let locked = database.lock(level, (!connection.is_null()).then(|| connection.addr()));
                 if locked.as_ref().is_err_and(VfsError::is_busy) && waiting::is_interrupted(connection) {
-                    // SQLite's busy handler would go on waiting.
+                    // With `SQLITE_BUSY`, the busy handler would keep waiting.
                     return Ok(ffi::SQLITE_INTERRUPT);
                 }
                 locked?;
@@ -205,39 +208,40 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
         handle.was_busy |= code & 0xff == ffi::SQLITE_BUSY;
         if handle.was_busy && code == ffi::SQLITE_OK && level >= ffi::SQLITE_LOCK_RESERVED {
             handle.was_busy = false;
-            Newest::of(handle.connection).forget_busy();
+            ErrorSlot::of(handle.connection).clear_busy();
         }
         code
     }
 }
 
 unsafe extern "C" fn unlock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
-    // SAFETY: SQLite's handle.
+    // SAFETY: `file` was initialized by `open`.
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
             if let OpenFile::Database(database) = file
-                && let Some(turn) = database.unlock(level)
+                && let Some(ticket) = database.unlock(level)
             {
-                waiting::note(turn, connection);
+                waiting::record_ticket(ticket, connection);
             }
             Ok(ffi::SQLITE_OK)
         })
     }
 }
 
-/// SQLite asks this to find hot journals, and there are none.
+/// Always reports false. SQLite uses this to detect hot journals, and a store has none.
 unsafe extern "C" fn check_reserved_lock(_: *mut ffi::sqlite3_file, out: *mut c_int) -> c_int {
-    // SAFETY: SQLite's place for the answer.
+    // SAFETY: SQLite passes a writable `out`.
     unsafe { *out = 0 };
     ffi::SQLITE_OK
 }
 
 unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argument: *mut c_void) -> c_int {
-    // SAFETY: SQLite's handle; each operation's argument has the type that SQLite documents for it.
+    // SAFETY: `file` was initialized by `open`, and `argument` has the type documented for `op`.
     unsafe {
         if op == ffi::SQLITE_FCNTL_PDB {
-            // SQLite tells this whenever a connection opens the file. A second one is all that a VFS sees of a shared cache.
+            // SQLite sends this for each connection that opens the file. A second call is the only
+            // sign of a shared cache.
             let before = std::mem::replace(&mut (*file.cast::<FileHandle>()).connection, argument.cast());
             return on_file(file, |file| {
                 if let OpenFile::Database(database) = file {
@@ -255,7 +259,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(database), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
-                database.commit_is_over()?;
+                database.finish_commit()?;
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(database), ffi::SQLITE_FCNTL_PRAGMA) => {
@@ -269,13 +273,14 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
                 let (code, answer) = match database.pragma(&name, value.as_deref(), autocommit) {
                     Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
                     Ok(Pragma::Ignored) => {
-                        // A pragma that the VFS handles always has a result column, which drivers do not
-                        // expect here. SQLite therefore executes it, with its own copy of the value emptied.
+                        // A pragma that the VFS handles always has a result column, which drivers
+                        // do not expect here. SQLite therefore executes it, with its own copy of
+                        // the value emptied.
                         **texts.add(2) = 0;
                         return Ok(ffi::SQLITE_NOTFOUND);
                     }
                     Ok(Pragma::Row(answer)) => (ffi::SQLITE_OK, answer),
-                    Err(error) => (error.code, Newest::of(connection).keep(error)),
+                    Err(error) => (error.code, ErrorSlot::of(connection).record(error)),
                 };
                 *texts = host_string(&answer);
                 Ok(code)
@@ -293,9 +298,9 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, argum
     }
 }
 
-/// A C string in memory of SQLite's, which will free it; null when there is none left.
+/// Copies text into a C string that SQLite will free. Returns null if allocation fails.
 fn host_string(text: &str) -> *mut c_char {
-    // SAFETY: the block has room for the bytes and the zero behind them.
+    // SAFETY: the allocation holds the bytes and the terminating zero.
     unsafe {
         let out = ffi::sqlite3_malloc64(text.len() as u64 + 1).cast::<u8>();
         if !out.is_null() {

@@ -1,74 +1,75 @@
-//! A rollback journal that lives and dies with its handle: SQLite replays it when a transaction is rolled back. After a
-//! crash nobody needs it, because an unfinished transaction has left nothing in the log.
+//! A rollback journal that exists only while its handle is open. It is not needed after a crash,
+//! because an unfinished transaction leaves nothing in the log.
 //!
-//! Its start lies in memory. What goes beyond, of transactions that change much of a large database, goes to a file
-//! without a name in the store's directory, sealed if the store is encrypted.
+//! The first 16 MiB are in memory. The rest spills to an unnamed file in the store's directory,
+//! which is encrypted if the store is.
 //!
-//! It never tells SQLite of a super-journal. Whichever database is rolled back first would delete that, since it can't see
-//! journals like this one, and all others would take its absence for a commit.
+//! The journal hides the name of any super-journal from SQLite. Otherwise the first database to
+//! roll back would delete the super-journal, since it cannot see journals like this one, and the
+//! other databases would conclude that the transaction had committed.
 
 use std::cell::Cell;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 use maniac_connection::Journalled;
+use maniac_disk::os::path_from_bytes;
 use maniac_store::SpillFile;
 
 use super::database::PROCESS;
 
-/// Written by itself, it ends the name of a super-journal: name, its length (4), a checksum (4), and this.
+/// The end of a super-journal record, after the name, its length and a checksum (4 bytes each).
+/// SQLite writes it in a separate call.
 const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 
 thread_local! {
-    /// The first block of the journal before: each transaction has a journal of its own, and most need one block.
+    /// The previous journal's first block, kept for reuse. Most transactions need only one block.
     static SPARE: Cell<Option<Vec<u8>>> = const { Cell::new(None) };
 }
 
 pub struct Journal {
     directory: PathBuf,
-    sealed: bool,
-    /// Says whether the journal is in use: begins with other than zeroes.
+    encrypted: bool,
+    /// True while the journal begins with a non-zero byte, which marks it as active.
     in_use: Journalled,
-    /// Each is as long as it was written to; all but the last are full.
+    /// The in-memory part. All blocks except the last are full.
     blocks: Vec<Vec<u8>>,
-    /// What lies behind `MEMORY`, at the same offsets.
+    /// The bytes beyond `MEMORY`, at their journal offsets.
     file: Option<SpillFile>,
     length: usize,
-    /// The name that SQLite has written last.
+    /// The last super-journal name that SQLite wrote.
     super_journal: Option<Vec<u8>>,
 }
 
 impl Journal {
-    /// Blocks are kept apart so that growing never copies.
+    /// The block size in bytes. Separate blocks let the journal grow without copying.
     const BLOCK: usize = 64 << 10;
-    /// Bytes that are kept in memory, a multiple of a block.
+    /// The number of bytes kept in memory. Must be a multiple of `BLOCK`.
     const MEMORY: usize = 16 << 20;
 
-    /// An empty journal that may make a file in a directory.
-    pub fn new(directory: PathBuf, sealed: bool, in_use: Journalled) -> Journal {
-        Journal { directory, sealed, in_use, blocks: Vec::new(), file: None, length: 0, super_journal: None }
+    /// Creates an empty journal that spills to `directory`.
+    pub fn new(directory: PathBuf, encrypted: bool, in_use: Journalled) -> Journal {
+        Journal { directory, encrypted, in_use, blocks: Vec::new(), file: None, length: 0, super_journal: None }
     }
 
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Copies from `offset` as many bytes as there are, and says how many.
+    /// Reads from `offset`, and returns the number of bytes read.
     pub fn read(&self, out: &mut [u8], offset: usize) -> io::Result<usize> {
         let count = out.len().min(self.length.saturating_sub(offset));
-        let (near, far) = out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
+        let (in_memory, spilled) = out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
-        while done < near.len() {
+        while done < in_memory.len() {
             let (block, at) = ((offset + done) / Self::BLOCK, (offset + done) % Self::BLOCK);
-            let n = (near.len() - done).min(Self::BLOCK - at);
-            near[done..done + n].copy_from_slice(&self.blocks[block][at..at + n]);
+            let n = (in_memory.len() - done).min(Self::BLOCK - at);
+            in_memory[done..done + n].copy_from_slice(&self.blocks[block][at..at + n]);
             done += n;
         }
-        if let (false, Some(file)) = (far.is_empty(), &self.file) {
-            file.read(far, (offset + done) as u64)?;
+        if let (false, Some(file)) = (spilled.is_empty(), &self.file) {
+            file.read(spilled, (offset + done) as u64)?;
         }
         Ok(count)
     }
@@ -80,27 +81,27 @@ impl Journal {
             let start = (offset - 8).saturating_sub(u32::from_be_bytes(length) as usize);
             let mut name = vec![0; offset - 8 - start];
             self.read(&mut name, start)?;
-            self.leave_super_journal();
+            self.release_super_journal();
             self.super_journal = Some(name);
             return self.write(&[0; MAGIC.len()], offset);
         }
-        let (near, far) = bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
+        let (in_memory, spilled) = bytes.split_at(bytes.len().min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
-        while done < near.len() {
+        while done < in_memory.len() {
             let (block, at) = ((offset + done) / Self::BLOCK, (offset + done) % Self::BLOCK);
-            let n = (near.len() - done).min(Self::BLOCK - at);
-            let (bytes, block) = (&near[done..done + n], self.reach(block, at));
+            let n = (in_memory.len() - done).min(Self::BLOCK - at);
+            let (bytes, block) = (&in_memory[done..done + n], self.extend_to(block, at));
             let overwritten = n.min(block.len() - at);
             block[at..at + overwritten].copy_from_slice(&bytes[..overwritten]);
             block.extend_from_slice(&bytes[overwritten..]);
             done += n;
         }
-        if !far.is_empty() {
+        if !spilled.is_empty() {
             if self.file.is_none() {
-                self.file = Some(SpillFile::create(&self.directory, self.sealed)?);
+                self.file = Some(SpillFile::create(&self.directory, self.encrypted)?);
             }
             let file = self.file.as_ref().expect("made above");
-            file.write(far, (offset + done) as u64)?;
+            file.write(spilled, (offset + done) as u64)?;
         }
         self.length = self.length.max(offset + bytes.len());
         if offset == 0 && !bytes.is_empty() {
@@ -109,20 +110,22 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes the super-journal of a commit that has failed, unless a plain file's journal may need it: then SQLite does.
-    fn leave_super_journal(&mut self) {
+    /// Removes the super-journal of a failed commit. If a plain file's journal may still need it,
+    /// leaves that to SQLite.
+    fn release_super_journal(&mut self) {
         let Some(name) = self.super_journal.take() else { return };
         PROCESS.close_group(&name);
-        let path = |name| Path::new(OsStr::from_bytes(name));
-        let Ok(journals) = fs::read(path(&name)) else { return };
-        if !journals.split(|byte| *byte == 0).any(|journal| path(journal).exists()) {
-            // It harms nothing where it stays.
-            let _ = fs::remove_file(path(&name));
+        let Ok(journals) = fs::read(path_from_bytes(&name)) else { return };
+        if !journals.split(|byte| *byte == 0).any(|journal| path_from_bytes(journal).exists()) {
+            // A leftover super-journal is harmless.
+            if let Err(error) = fs::remove_file(path_from_bytes(&name)) {
+                tracing::debug!(%error, "cannot remove a super-journal");
+            }
         }
     }
 
-    /// A block that has at least so many bytes, with full ones in front of it.
-    fn reach(&mut self, block: usize, length: usize) -> &mut Vec<u8> {
+    /// Returns a block, after extending it to `length` bytes and all earlier blocks to full size.
+    fn extend_to(&mut self, block: usize, length: usize) -> &mut Vec<u8> {
         while self.blocks.len() <= block {
             match self.blocks.last_mut() {
                 Some(last) => {
@@ -157,11 +160,11 @@ impl Journal {
 
 impl Drop for Journal {
     fn drop(&mut self) {
-        self.leave_super_journal();
+        self.release_super_journal();
         self.in_use.store(false, Ordering::Relaxed);
         if let Some(mut block) = self.blocks.drain(..).next() {
             block.clear();
-            // A thread that is ending has no use for it.
+            // This fails only while the thread exits.
             let _ = SPARE.try_with(|spare| spare.set(Some(block)));
         }
     }
@@ -172,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_back_what_was_written_across_blocks() {
+    fn reads_and_writes_span_blocks() {
         let mut journal = Journal::new(PathBuf::from("/nowhere"), false, Journalled::default());
         let bytes: Vec<u8> = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
         journal.write(&bytes, 12).unwrap();
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_in_a_file() {
+    fn spills_to_a_file() {
         let directory = tempfile::tempdir().unwrap();
         let mut journal = Journal::new(directory.path().into(), true, Journalled::default());
         let piece: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();

@@ -1,34 +1,33 @@
-//! The VFS `maniac`: from SQLite's C calls to a `Database` or a `Journal`.
+//! The `maniac` VFS, which routes SQLite's file operations to a `Database` or a `Journal`.
 //!
-//! Files without a name (sorters, statement journals, the scratch database of VACUUM) and super-journals belong to the
-//! platform's VFS, the default one when the extension was loaded. No panic crosses the boundary: a caught one is an
-//! error, so that a commit it happened in does not count.
+//! Temporary files and super-journals go to the platform's VFS. A panic is caught at the C boundary
+//! and becomes an error, which fails any commit in progress.
 //!
-//! A second VFS, `maniac-default`, has the same methods for hosts that can name no VFS. It opens the names of stores
-//! (see `uri`) here, and leaves every other name to the VFS that was the default before it:
+//! A second VFS, `maniac-default`, serves hosts that cannot select a VFS. It opens the names of
+//! stores (see `uri`), and forwards all other names to the previous default VFS:
 //!
 //! ```text
 //!   name            maniac     maniac-default
-//!   shop.maniac     a store    a store            its journal here
-//!   plain.db        a store    the VFS before     its methods, journal, WAL and shared memory with it
+//!   shop.maniac     a store    a store
+//!   plain.db        a store    the previous default VFS
 //! ```
 
 #![allow(unsafe_code)]
 
-mod behind;
 mod database;
 mod file;
 mod journal;
 mod names;
 mod open;
+mod parent;
 mod private_cache;
 mod register;
 mod uri;
 mod waiting;
 
-pub use behind::{NAME, platform_name};
 pub use database::{Database, finish_uploads};
 pub use file::database_of;
+pub use parent::{NAME, platform_name};
 pub use register::{become_default, register};
-pub use uri::percent;
+pub use uri::encode_uri_part;
 pub use waiting::{find_is_interrupted, is_interrupted, is_reader_interrupted};

@@ -1,41 +1,42 @@
-//! What SQLite does with the names of files: deleting, looking, making them full paths.
+//! Implements `xDelete`, `xAccess` and `xFullPathname`.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 
 use rusqlite::ffi;
 
-use super::behind::{behind, passes_files_on};
 use super::database::PROCESS;
 use super::file::contain;
+use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
 use super::uri::{self, PlainName};
-use crate::last_error::Newest;
+use crate::last_error::ErrorSlot;
 
-/// Whether a name is that of a journal of a store, which lives and dies with its file handle.
+/// Returns true if the name is that of a store's journal, which never exists on disk.
 ///
 /// # Safety
-/// The arguments are SQLite's.
+/// `vfs` is ours, and `name` is a C string.
 unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
-    // SAFETY: by the caller's word.
-    let (name, all) = unsafe { (CStr::from_ptr(name).to_bytes(), !passes_files_on(vfs)) };
+    // SAFETY: guaranteed by the caller.
+    let (name, all) = unsafe { (CStr::from_ptr(name).to_bytes(), !forwards_plain_files(vfs)) };
     let database = name.strip_suffix(b"-journal").or_else(|| name.strip_suffix(b"-wal"));
     database.is_some_and(|database| all || uri::names_a_store(database))
 }
 
 pub unsafe extern "C" fn delete(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sync_dir: c_int) -> c_int {
-    // SAFETY: SQLite's C string, handed on.
+    // SAFETY: SQLite's arguments are valid, and are forwarded unchanged.
     let call = || unsafe {
-        // A super-journal is deleted after a rollback too, but only a commit wants that on disk.
+        // SQLite also deletes a super-journal after a rollback, but sets `sync_dir` only for a
+        // commit.
         match sync_dir {
             0 => PROCESS.close_group(CStr::from_ptr(name).to_bytes()),
             _ => PROCESS.commit_group(CStr::from_ptr(name).to_bytes())?,
         }
-        Ok(match (*behind(vfs)).xDelete {
-            Some(delete) if !is_journal(vfs, name) => delete(behind(vfs), name, sync_dir),
+        Ok(match (*parent(vfs)).xDelete {
+            Some(delete) if !is_journal(vfs, name) => delete(parent(vfs), name, sync_dir),
             _ => ffi::SQLITE_OK,
         })
     };
-    contain(Newest::of_thread, call)
+    contain(ErrorSlot::of_thread, call)
 }
 
 pub unsafe extern "C" fn access(
@@ -44,17 +45,17 @@ pub unsafe extern "C" fn access(
     flags: c_int,
     out: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite's C string and place for the answer, handed on.
+    // SAFETY: SQLite's arguments are valid, and are forwarded unchanged.
     let call = || unsafe {
-        Ok(match (*behind(vfs)).xAccess {
-            Some(access) if !is_journal(vfs, name) => access(behind(vfs), name, flags, out),
+        Ok(match (*parent(vfs)).xAccess {
+            Some(access) if !is_journal(vfs, name) => access(parent(vfs), name, flags, out),
             _ => {
                 *out = 0;
                 ffi::SQLITE_OK
             }
         })
     };
-    contain(Newest::of_thread, call)
+    contain(ErrorSlot::of_thread, call)
 }
 
 pub unsafe extern "C" fn full_pathname(
@@ -63,19 +64,19 @@ pub unsafe extern "C" fn full_pathname(
     size: c_int,
     out: *mut c_char,
 ) -> c_int {
-    // SAFETY: SQLite's C string and `size` bytes for the answer.
+    // SAFETY: `name` is a C string, and `out` has `size` bytes.
     let call = || unsafe {
-        let Some(full) = (*behind(vfs)).xFullPathname else { return Ok(ffi::SQLITE_CANTOPEN) };
+        let Some(full) = (*parent(vfs)).xFullPathname else { return Ok(ffi::SQLITE_CANTOPEN) };
         let name = CStr::from_ptr(name);
-        let plain = passes_files_on(vfs).then(|| PlainName::parse(name.to_bytes())).flatten();
-        let is_store = plain.is_some() || !passes_files_on(vfs);
+        let plain = forwards_plain_files(vfs).then(|| PlainName::parse(name.to_bytes())).flatten();
+        let is_store = plain.is_some() || !forwards_plain_files(vfs);
         let PlainName { path, query } = plain.unwrap_or(PlainName { path: name.to_bytes().into(), query: b"" });
         let (code, path) = if maniac_remote::is_url(&name.to_string_lossy()) {
             (ffi::SQLITE_OK, &name.to_bytes()[..name.count_bytes() - query.len()])
         } else {
             // Symbolic links are resolved without the parameters, which are appended again below.
             let Ok(path) = CString::new(&*path) else { return Ok(ffi::SQLITE_CANTOPEN) };
-            let code = full(behind(vfs), path.as_ptr(), size, out);
+            let code = full(parent(vfs), path.as_ptr(), size, out);
             if code & 0xff != ffi::SQLITE_OK {
                 return Ok(code);
             }
@@ -89,5 +90,5 @@ pub unsafe extern "C" fn full_pathname(
         std::ptr::copy_nonoverlapping(result.as_ptr(), out.cast::<u8>(), result.len());
         Ok(code)
     };
-    contain(Newest::of_thread, call)
+    contain(ErrorSlot::of_thread, call)
 }

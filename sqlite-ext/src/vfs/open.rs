@@ -1,31 +1,32 @@
-//! `xOpen`: which file is ours, and what its name asks for.
+//! Implements `xOpen`: opens stores and their journals, and forwards other files to the parent VFS.
 
-use std::ffi::{CStr, CString, OsStr, c_char, c_int};
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::PathBuf;
 
+use maniac_disk::os::path_from_bytes;
 use rusqlite::ffi;
 
-use super::behind::{behind, passes_files_on};
 use super::database::{Database, PROCESS};
 use super::file::{FileHandle, METHODS, OpenFile, contain, database_of};
 use super::journal::Journal;
+use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
 use super::uri::{self, PlainName, Request};
 use crate::errors::VfsError;
-use crate::last_error::{Newest, report};
+use crate::last_error::{ErrorSlot, report};
 
 const NAMED: c_int = ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_MAIN_JOURNAL;
 
-/// Whether a named file belongs to the VFS behind `maniac-default`: a database whose name is not a store's, and its
+/// Returns true if `maniac-default` must forward the file: a database that is not a store, or its
 /// journal or WAL file.
 ///
 /// # Safety
-/// The arguments are SQLite's, of `xOpen`.
-unsafe fn is_others(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, flags: c_int) -> bool {
-    // SAFETY: by the caller's word; SQLite finds the database of a journal or WAL file by the name that it opens.
+/// The arguments are those of `xOpen`.
+unsafe fn belongs_to_parent(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, flags: c_int) -> bool {
+    // SAFETY: guaranteed by the caller. `sqlite3_database_file_object` accepts the journal and WAL
+    // names passed to `xOpen`.
     unsafe {
-        if !passes_files_on(vfs) {
+        if !forwards_plain_files(vfs) {
             false
         } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
             !uri::names_a_store(CStr::from_ptr(name).to_bytes())
@@ -42,43 +43,44 @@ pub unsafe extern "C" fn open(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    // SAFETY: the arguments are SQLite's: `file` has szOsFile bytes, `name` is null or a name with its URI parameters.
+    // SAFETY: the arguments are SQLite's: `file` has szOsFile bytes, `name` is null or a name with
+    // its URI parameters.
     unsafe {
         (*file).pMethods = std::ptr::null();
-        // A super-journal is made for a commit; to roll back, SQLite only reads what a crash has left.
+        // SQLite creates a super-journal only to commit. Crash recovery opens an existing one.
         let made = ffi::SQLITE_OPEN_SUPER_JOURNAL | ffi::SQLITE_OPEN_CREATE;
         let named = !name.is_null() && flags & (NAMED | ffi::SQLITE_OPEN_WAL) != 0;
-        let mut passes_on = !named;
-        let code = contain(Newest::of_thread, || {
+        let mut forwards = !named;
+        let code = contain(ErrorSlot::of_thread, || {
             if flags & made == made && !name.is_null() {
                 PROCESS.open_group(CStr::from_ptr(name).to_bytes());
             }
-            passes_on = passes_on || is_others(vfs, name, flags);
+            forwards = forwards || belongs_to_parent(vfs, name, flags);
             Ok(ffi::SQLITE_OK)
         });
         if code != ffi::SQLITE_OK {
             return code;
         }
-        if passes_on {
-            return match (*behind(vfs)).xOpen {
-                Some(open) => open(behind(vfs), name, file, flags, out_flags),
+        if forwards {
+            return match (*parent(vfs)).xOpen {
+                Some(open) => open(parent(vfs), name, file, flags, out_flags),
                 None => ffi::SQLITE_CANTOPEN,
             };
         }
         if flags & ffi::SQLITE_OPEN_WAL != 0 {
-            // In exclusive locking mode SQLite needs no shared memory for a WAL file. Commits would be in there, and nowhere
-            // else.
+            // In exclusive locking mode, SQLite can use a WAL file without shared memory. Its
+            // commits would never reach the store.
             let reason = "a store has no separate WAL file; run PRAGMA locking_mode = normal and try again";
-            return report(VfsError::new(ffi::SQLITE_CANTOPEN, reason), &Newest::of_thread());
+            return report(VfsError::input(reason).on_opening(), &ErrorSlot::of_thread());
         }
-        let code = contain(Newest::of_thread, || {
+        let code = contain(ErrorSlot::of_thread, || {
             let mut connection = std::ptr::null_mut();
             let opened = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
                 let whole = CStr::from_ptr(name).to_bytes();
-                // Where SQLite takes no URIs, the parameters are a part of the name.
-                let plain = passes_files_on(vfs).then(|| PlainName::parse(whole)).flatten();
+                // If URIs are disabled, the parameters are still part of the name.
+                let plain = forwards_plain_files(vfs).then(|| PlainName::parse(whole)).flatten();
                 let path = plain.as_ref().map_or(whole, |plain| &plain.path);
-                let path = PathBuf::from(OsStr::from_bytes(private_cache::opened(path)));
+                let path = PathBuf::from(path_from_bytes(private_cache::opened(path)));
                 let parameter = |key: &str| {
                     if let Some(value) = plain.as_ref().and_then(|plain| plain.parameter(key)) {
                         return Some(value);
@@ -95,11 +97,11 @@ pub unsafe extern "C" fn open(
                     .collect();
                 let database = Request::new(path, flags, &keys, parameter).and_then(|request| Database::open(&request));
                 let database = database.map_err(VfsError::on_opening);
-                OpenFile::Database(Box::new(database.inspect_err(|error| eprintln!("maniac: {}", error.message))?))
+                OpenFile::Database(Box::new(database.inspect_err(|error| eprintln!("{}", error.labelled()))?))
             } else {
                 let file = ffi::sqlite3_database_file_object(name);
-                let database = database_of(file)
-                    .ok_or_else(|| VfsError::new(ffi::SQLITE_CANTOPEN, "a journal without its database"))?;
+                let database =
+                    database_of(file).ok_or_else(|| VfsError::input("a journal without its database").on_opening())?;
                 connection = (*file.cast::<FileHandle>()).connection;
                 let store = database.store();
                 OpenFile::Journal(Journal::new(store.path().to_owned(), store.is_encrypted(), database.journalled()))

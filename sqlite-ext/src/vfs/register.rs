@@ -1,21 +1,22 @@
-//! `sqlite3_vfs`: the methods, and registering them.
+//! Builds and registers the two `sqlite3_vfs` objects.
 
 use std::ffi::{CStr, c_int};
 
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
-use super::behind::{self, DEFAULT_NAME, NAME, platform, set_platform};
 use super::file::FileHandle;
+use super::parent::{self, DEFAULT_NAME, NAME, platform, set_platform};
 use super::{names, open};
 
-/// One thread at a time looks whether a VFS is there, and registers it.
+/// Makes looking up and registering a VFS atomic.
 static REGISTERING: Mutex<()> = Mutex::new(());
 
 /// Registers the VFS, once per process.
 pub fn register() -> rusqlite::Result<()> {
-    let _alone = REGISTERING.lock();
-    // SAFETY: the platform's VFS and the registered one live as long as the process; the extension is never unloaded.
+    let _guard = REGISTERING.lock();
+    // SAFETY: the platform's VFS and the registered one live as long as the process; the extension
+    // is never unloaded.
     unsafe {
         if !ffi::sqlite3_vfs_find(NAME.as_ptr()).is_null() {
             return Ok(());
@@ -29,15 +30,15 @@ pub fn register() -> rusqlite::Result<()> {
     }
 }
 
-/// Makes `maniac-default` the VFS of all connections to come that name no other, and gives its name.
+/// Makes `maniac-default` the default VFS for new connections, and returns its name.
 pub fn become_default() -> rusqlite::Result<&'static str> {
-    let _alone = REGISTERING.lock();
+    let _guard = REGISTERING.lock();
     // SAFETY: as in `register`.
     unsafe {
         let mut ours = ffi::sqlite3_vfs_find(DEFAULT_NAME.as_ptr());
         if ours.is_null() {
             let current = ffi::sqlite3_vfs_find(std::ptr::null());
-            // A host that has made `maniac` itself its default gets what is behind that.
+            // If the host made `maniac` its default, wrap the platform's VFS instead.
             let is_maniac = current.is_null() || CStr::from_ptr((*current).zName) == NAME;
             ours = make(DEFAULT_NAME, if is_maniac { platform() } else { current });
         }
@@ -46,34 +47,34 @@ pub fn become_default() -> rusqlite::Result<&'static str> {
     Ok(DEFAULT_NAME.to_str().expect("a name in ASCII"))
 }
 
-/// A VFS with our methods, in front of another.
+/// Creates a VFS with our methods that wraps another.
 ///
 /// # Safety
-/// `behind` is a registered VFS that lives as long as the process.
-unsafe fn make(name: &'static CStr, behind: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
-    // SAFETY: all zeroes is a VFS without methods; the other one is valid by the caller's word.
+/// `parent` is a registered VFS that lives as long as the process.
+unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
+    // SAFETY: a zeroed VFS is valid, with every method `None`.
     let mut vfs: ffi::sqlite3_vfs = unsafe { std::mem::zeroed() };
-    // SAFETY: as above.
-    let other = unsafe { &*behind };
+    // SAFETY: guaranteed by the caller.
+    let other = unsafe { &*parent };
     vfs.iVersion = 2;
     vfs.szOsFile = other.szOsFile.max(size_of::<FileHandle>() as c_int);
     vfs.mxPathname = other.mxPathname;
     vfs.zName = name.as_ptr();
-    vfs.pAppData = behind.cast();
+    vfs.pAppData = parent.cast();
     vfs.xOpen = Some(open::open);
     vfs.xDelete = Some(names::delete);
     vfs.xAccess = Some(names::access);
     vfs.xFullPathname = Some(names::full_pathname);
-    vfs.xDlOpen = Some(behind::dl_open);
-    vfs.xDlError = Some(behind::dl_error);
-    vfs.xDlSym = Some(behind::dl_sym);
-    vfs.xDlClose = Some(behind::dl_close);
-    vfs.xRandomness = Some(behind::randomness);
-    vfs.xSleep = Some(behind::sleep);
-    vfs.xCurrentTime = Some(behind::current_time);
-    vfs.xGetLastError = Some(behind::get_last_error);
+    vfs.xDlOpen = Some(parent::dl_open);
+    vfs.xDlError = Some(parent::dl_error);
+    vfs.xDlSym = Some(parent::dl_sym);
+    vfs.xDlClose = Some(parent::dl_close);
+    vfs.xRandomness = Some(parent::randomness);
+    vfs.xSleep = Some(parent::sleep);
+    vfs.xCurrentTime = Some(parent::current_time);
+    vfs.xGetLastError = Some(parent::get_last_error);
     vfs.xCurrentTimeInt64 =
-        other.xCurrentTimeInt64.filter(|_| other.iVersion >= 2).map(|_| behind::current_time_int64 as _);
+        other.xCurrentTimeInt64.filter(|_| other.iVersion >= 2).map(|_| parent::current_time_int64 as _);
     Box::into_raw(Box::new(vfs))
 }
 

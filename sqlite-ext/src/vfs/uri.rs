@@ -1,11 +1,11 @@
-//! What a database's name asks for: which store, and what the query part says of it.
+//! Parses a database name into a store path and options.
 
 use std::borrow::Cow;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use maniac_store::{Compression, KeyChoice, Moment, Store};
+use maniac_disk::os::path_from_bytes;
+use maniac_store::{Compression, KeyChoice, Store, VersionRef};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult};
@@ -13,24 +13,28 @@ use crate::errors::{VfsError, VfsResult};
 #[derive(Clone)]
 pub struct Request {
     pub path: PathBuf,
-    /// Without one, the branch of the tag that is asked for, or else `main`.
+    /// Defaults to the branch of the requested tag, or else to `main`.
     pub branch: Option<String>,
-    /// Only this moment of the branch, read only.
-    pub at: Option<Moment>,
-    /// Nothing tells where its transactions begin, so that it stays at the version that is the newest now.
+    /// Opens the branch read-only at this point in history.
+    pub at: Option<VersionRef>,
+    /// True for `nolock` or `immutable`. Without lock calls the VFS cannot see transactions begin,
+    /// so the connection stays at the version that it opened.
     pub has_no_locks: bool,
     pub read_only: bool,
     pub create: bool,
     pub key: KeyChoice,
-    /// Of a store that is made now.
+    /// The directory for the local replica, if the path is the URL of a bucket.
+    pub cache_dir: Option<String>,
+    /// Applies only if the store is created.
     pub compression: Option<Compression>,
 }
 
 /// Parameters of a store, and those that SQLite itself knows.
-const PARAMETERS: [&str; 12] = [
+const PARAMETERS: [&str; 13] = [
     "branch",
     "at",
     "keyfile",
+    "cache_dir",
     "compression",
     "compression_level",
     "mode",
@@ -43,7 +47,7 @@ const PARAMETERS: [&str; 12] = [
 ];
 
 impl Request {
-    /// `keys` are those of the URI's query, `parameter` looks one up.
+    /// Validates the options. `keys` lists the URI's parameters, and `parameter` returns a value.
     pub fn new(
         path: PathBuf,
         flags: i32,
@@ -55,24 +59,25 @@ impl Request {
         if let Some(key) = unknown {
             let message =
                 format!("no such URI parameter: {key}; use branch, at, keyfile, compression, compression_level, mode");
-            return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
+            return Err(VfsError::input(message));
         }
-        let at = parameter("at").map(|text| Moment::parse(&text)).transpose()?;
+        let at = parameter("at").map(|text| VersionRef::parse(&text)).transpose()?;
         let is_on = |value: String| !["0", "no", "off", "false"].contains(&value.to_ascii_lowercase().as_str());
         let has_no_locks = ["nolock", "immutable"].into_iter().filter_map(&parameter).any(is_on);
-        // SQLite has put the mode of a URI into the flags; that of a plain name comes here only.
+        // SQLite translates a URI's mode into flags, but not the mode in a plain name.
         let (only_reads, must_exist) = match parameter("mode").as_deref() {
             None | Some("rwc") => (false, false),
             Some("rw") => (false, true),
             Some("ro") => (true, true),
             Some(other) => {
-                let message = format!("no such access mode: {other}; there are ro, rw and rwc");
-                return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
+                let message = format!("no such access mode: {other}; use ro, rw or rwc");
+                return Err(VfsError::input(message));
             }
         };
         let read_only = at.is_some() || has_no_locks || only_reads || flags & ffi::SQLITE_OPEN_READONLY != 0;
         let branch = parameter("branch");
-        // Only `main` comes with a new store, and only its present: asking for anything else must not leave one behind.
+        // A new store has only `main` and no history, so a request for anything else must not
+        // create one.
         let create = flags & ffi::SQLITE_OPEN_CREATE != 0
             && !read_only
             && !must_exist
@@ -82,28 +87,39 @@ impl Request {
         let compression = match (parameter("compression"), &level) {
             (None, None) => None,
             (None, Some(_)) => {
-                let message = "compression_level needs compression=lz4 or compression=zstd beside it";
-                return Err(VfsError::new(ffi::SQLITE_CANTOPEN, message));
+                let message = "compression_level needs compression=lz4 or compression=zstd";
+                return Err(VfsError::input(message));
             }
             (Some(method), level) => {
                 let compression = Compression::parse(&method, level.as_deref());
-                Some(compression.map_err(|reason| VfsError::new(ffi::SQLITE_CANTOPEN, reason))?)
+                Some(compression.map_err(|reason| VfsError::input(reason))?)
             }
         };
-        Ok(Request { path, branch, at, has_no_locks, read_only, create, key, compression })
+        Ok(Request {
+            path,
+            branch,
+            at,
+            has_no_locks,
+            read_only,
+            create,
+            key,
+            cache_dir: parameter("cache_dir"),
+            compression,
+        })
     }
 }
 
-/// The name of a store as `maniac-default` knows it, from a host that takes no URIs: `shop.maniac?branch=dev`. A URI is
-/// understood all the same.
+/// A store name for `maniac-default`, such as `shop.maniac?branch=dev`, from a host that has URIs
+/// disabled. A `file:` URI is accepted too.
 pub struct PlainName<'a> {
     pub path: Cow<'a, [u8]>,
-    /// With the question mark; empty without parameters.
+    /// The query including its question mark, or empty.
     pub query: &'a [u8],
 }
 
 impl<'a> PlainName<'a> {
-    /// `None` for every other name. Of the question marks the first counts that has a store's name in front of it.
+    /// Splits the name at the first question mark that follows a store's path. Returns `None` if
+    /// the name is not a store's.
     pub fn parse(name: &'a [u8]) -> Option<PlainName<'a>> {
         let uri = name.strip_prefix(b"file:");
         let path = |path: &'a [u8]| match uri {
@@ -122,7 +138,7 @@ impl<'a> PlainName<'a> {
         self.parameters().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 
-    /// Names and values, as often as they are there.
+    /// Returns the decoded names and values, including repeated ones.
     pub fn parameters(&self) -> impl Iterator<Item = (String, String)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(&decode(bytes)).into_owned();
         let pairs = self.query.strip_prefix(b"?").unwrap_or_default().split(|byte| *byte == b'&');
@@ -133,39 +149,25 @@ impl<'a> PlainName<'a> {
     }
 }
 
-/// Whether `maniac-default` opens a store under this name.
+/// Returns true if `maniac-default` opens this name as a store.
 pub fn names_a_store(name: &[u8]) -> bool {
     PlainName::parse(name).is_some()
 }
 
 fn is_store(path: &[u8]) -> bool {
     let trimmed = path.iter().rposition(|byte| *byte != b'/').map_or(path, |last| &path[..=last]);
-    trimmed.ends_with(b".maniac") || Store::is_at(Path::new(OsStr::from_bytes(path)))
+    trimmed.ends_with(b".maniac") || Store::is_at(path_from_bytes(path))
 }
 
-/// Takes `%41` for `A`, as SQLite does in URIs. A sign of percent without two digits stands for itself.
+/// Decodes percent escapes. As in SQLite, a `%` without two hexadecimal digits is kept.
 fn decode(text: &[u8]) -> Vec<u8> {
-    let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-    let (mut out, mut at) = (Vec::with_capacity(text.len()), 0);
-    while at < text.len() {
-        match (text[at], digit(at + 1), digit(at + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                out.push((high * 16 + low) as u8);
-                at += 3;
-            }
-            (byte, ..) => {
-                out.push(byte);
-                at += 1;
-            }
-        }
-    }
-    out
+    percent_decode(text).collect()
 }
 
-/// Text as a part of a URI.
-pub fn percent(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
-    text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+/// Percent-encodes a path or parameter value for a URI.
+pub fn encode_uri_part(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_of_a_store_is_told_from_others() {
+    fn store_names_are_recognized() {
         assert_eq!(parsed("/a/shop.maniac"), some("/a/shop.maniac", ""));
         assert_eq!(parsed("shop.maniac/"), some("shop.maniac/", ""));
         assert_eq!(parsed("shop.maniac?branch=dev"), some("shop.maniac", "?branch=dev"));

@@ -1,13 +1,15 @@
-//! From SQLite's busy handler to the queue of those who want to write.
+//! Connects SQLite's busy handler to the write queue, and detects interrupts.
 //!
 //! ```text
-//!   xLock(RESERVED)   SQLITE_BUSY            xSleep            waits for its turn, as long as SQLite would sleep
-//!   xUnlock(NONE)     the turn is noted      xLock(SHARED)     takes the write lock, and reads what it will write on
+//!   xLock(RESERVED)   fails with SQLITE_BUSY
+//!   xUnlock(NONE)     records the connection's ticket in the queue
+//!   xSleep            waits in the queue, at most as long as SQLite would sleep
+//!   xLock(SHARED)     takes the write lock, and then a new snapshot
 //! ```
 //!
-//! SQLite lets go of everything before it asks its busy handler, and starts from a new snapshot afterwards. So the one
-//! that is served can have the lock before it looks at the database, and is never stale. How long to wait in all is the
-//! busy handler's business: with a timeout of 0 it doesn't sleep. Hosts whose handlers sleep by other means poll.
+//! SQLite releases all locks before it calls the busy handler. The next writer therefore gets the
+//! lock before it reads, and its snapshot is never stale. The busy handler decides the total wait.
+//! A handler that does not use `xSleep` polls instead.
 
 #![allow(unsafe_code)]
 
@@ -17,41 +19,42 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::{Duration, Instant};
 
-use maniac_store::Turn;
+use maniac_store::QueueTicket;
 use rusqlite::ffi;
 
 use crate::last_error::while_open;
 
-/// What was noted longer ago has nothing to do with a sleep that begins now.
-const NOTED: Duration = Duration::from_millis(2);
+/// A ticket that was recorded longer ago than this is unrelated to the current `xSleep` call.
+const MAX_TICKET_AGE: Duration = Duration::from_millis(2);
 
 struct Waiting {
-    turn: Arc<Turn>,
+    ticket: Arc<QueueTicket>,
     connection: *mut ffi::sqlite3,
-    noted: Instant,
+    recorded: Instant,
 }
 
 thread_local! {
     static WAITING: RefCell<Option<Waiting>> = const { RefCell::new(None) };
 }
 
-/// The connection was refused the write lock, and has let go of everything.
-pub fn note(turn: Arc<Turn>, connection: *mut ffi::sqlite3) {
-    // A thread that is ending doesn't sleep any more.
+/// Records the ticket of a connection that was refused the write lock and has released all locks.
+pub fn record_ticket(ticket: Arc<QueueTicket>, connection: *mut ffi::sqlite3) {
+    // This fails only while the thread exits.
     let _ = WAITING.try_with(|waiting| {
-        *waiting.borrow_mut() = Some(Waiting { turn, connection, noted: Instant::now() });
+        *waiting.borrow_mut() = Some(Waiting { ticket, connection, recorded: Instant::now() });
     });
 }
 
-/// Sleeps until the connection that was just refused may write, at most for `microseconds`. False if there is none.
+/// Waits at most `microseconds` until the connection that was just refused may write. Returns false
+/// without waiting if there is no such connection.
 pub fn sleep(microseconds: c_int) -> bool {
     let waiting = WAITING.try_with(|waiting| waiting.borrow_mut().take()).ok().flatten();
-    let Some(waiting) = waiting.filter(|waiting| waiting.noted.elapsed() < NOTED) else { return false };
+    let Some(waiting) = waiting.filter(|waiting| waiting.recorded.elapsed() < MAX_TICKET_AGE) else { return false };
     let timeout = Duration::from_micros(microseconds.max(0) as u64);
-    // SAFETY: `while_open` calls only for a connection that is open: a host may have closed it, and sleep for reasons of its
-    // own.
+    // SAFETY: the host may have closed the connection, but then `while_open` does not run the
+    // closure.
     let is_interrupted = || while_open(waiting.connection, |connection| unsafe { is_interrupted(connection) });
-    waiting.turn.wait(timeout, &|| is_interrupted().unwrap_or(false));
+    waiting.ticket.wait(timeout, &|| is_interrupted().unwrap_or(false));
     true
 }
 
@@ -60,7 +63,7 @@ thread_local! {
     static READER: Cell<*mut ffi::sqlite3> = const { Cell::new(std::ptr::null_mut()) };
 }
 
-/// Reads for a connection, which stays open meanwhile. Pages may come from far away.
+/// Runs `read` on behalf of an open connection, so that a page download can be interrupted.
 pub fn read_for<T>(connection: *mut ffi::sqlite3, read: impl FnOnce() -> T) -> T {
     READER.set(connection);
     let done = read();
@@ -68,31 +71,31 @@ pub fn read_for<T>(connection: *mut ffi::sqlite3, read: impl FnOnce() -> T) -> T
     done
 }
 
-/// Whether somebody has asked the connection to stop that reads on this thread.
+/// Returns true if the connection that is reading on this thread was interrupted.
 pub fn is_reader_interrupted() -> bool {
-    // SAFETY: `read_for` is told a connection that is open, and forgets it when it returns.
+    // SAFETY: `READER` is null, or the open connection of a running `read_for` call.
     unsafe { is_interrupted(READER.get()) }
 }
 
 /// `sqlite3_is_interrupted`, which SQLite has since 3.41.0; null before.
 static IS_INTERRUPTED: AtomicPtr<std::ffi::c_void> = AtomicPtr::new(std::ptr::null_mut());
-const SINCE: c_int = 3_041_000;
-/// Its place in SQLite's table of functions (`sqlite3ext.h`), which only ever grows. The bindings end before it.
-const PLACE: usize = 266;
+const MIN_VERSION: c_int = 3_041_000;
+/// The function's index in the append-only table of `sqlite3ext.h`. The bindings do not include it.
+const API_INDEX: usize = 266;
 
 /// Finds the function in the host's table.
 ///
 /// # Safety
 /// `api` is the function table of a host of this version.
 pub unsafe fn find_is_interrupted(api: *const ffi::sqlite3_api_routines, version: c_int) {
-    if version >= SINCE {
-        // SAFETY: by the caller's word the table has that many entries, each a pointer.
-        let function = unsafe { *api.cast::<*mut std::ffi::c_void>().add(PLACE) };
+    if version >= MIN_VERSION {
+        // SAFETY: from this version on, the table has a function pointer at this index.
+        let function = unsafe { *api.cast::<*mut std::ffi::c_void>().add(API_INDEX) };
         IS_INTERRUPTED.store(function, Ordering::Release);
     }
 }
 
-/// Whether somebody has asked the connection to stop. Never, where the host can't tell.
+/// Returns true if the connection was interrupted. Always returns false before SQLite 3.41.
 ///
 /// # Safety
 /// `connection` is null or open.
@@ -102,6 +105,6 @@ pub unsafe fn is_interrupted(connection: *mut ffi::sqlite3) -> bool {
         return false;
     }
     type IsInterrupted = unsafe extern "C" fn(*mut ffi::sqlite3) -> c_int;
-    // SAFETY: the function has this type, and the connection is open by the caller's word.
+    // SAFETY: the function has this type, and the caller guarantees that the connection is open.
     unsafe { std::mem::transmute::<*mut std::ffi::c_void, IsInterrupted>(function)(connection) != 0 }
 }

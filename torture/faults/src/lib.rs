@@ -1,4 +1,5 @@
-//! A shim for `LD_PRELOAD`: it stands between a process and the calls that change files under one directory.
+//! A shim for `LD_PRELOAD`: it stands between a process and the calls that change files under one
+//! directory.
 //!
 //! ```text
 //!   host ── SQLite ── maniac.so ──write, fsync, ftruncate, rename──> shim ──system calls──> kernel
@@ -7,8 +8,9 @@
 //!            notes: every change with old and new bytes, every fsync <─┘
 //! ```
 //!
-//! `FAULTS_STORE` is the directory, `FAULTS_CONTROL` a file that the test shares with all processes (see `control`),
-//! `FAULTS_NOTES` the file for notes (see `notes`), if the test wants them. Without them, all calls pass through.
+//! `FAULTS_STORE` is the directory, `FAULTS_CONTROL` a file that the test shares with all processes
+//! (see `control`), `FAULTS_NOTES` the file for notes (see `notes`), if the test wants them.
+//! Without them, all calls pass through.
 //!
 //! All of this is C's side of things: each function has the signature that libc gives it.
 

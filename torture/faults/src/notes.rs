@@ -1,9 +1,9 @@
-//! What was changed and what was synced, in order, so that a test can play a machine that stops: bytes that were not
-//! synced are there or not, as it pleases the disk.
+//! What was changed and what was synced, in order, so that a test can play a machine that stops:
+//! bytes that were not synced are there or not, as it pleases the disk.
 //!
-//! The file starts with the number of bytes that count (8, little-endian, itself included): what a process that was killed
-//! in the middle of a note left behind them is overwritten by the next one. A note is a line of text, ended by a line break
-//! after its bytes. Numbers are decimal.
+//! The file starts with the number of bytes that count (8, little-endian, itself included): what a
+//! process that was killed in the middle of a note left behind them is overwritten by the next one.
+//! A note is a line of text, ended by a line break after its bytes. Numbers are decimal.
 //!
 //! ```text
 //!   W <path length> <offset> <file length before> <bytes before> <bytes now> \n path, old bytes, new bytes \n
@@ -12,8 +12,9 @@
 //!   S <path length>                                                          \n path                       \n
 //! ```
 //!
-//! The file is locked around each change and its note, so that the notes of several processes are in the order of what
-//! they did. A process that is killed between the two leaves a change that counts as synced.
+//! The file is locked around each change and its note, so that the notes of several processes are
+//! in the order of what they did. A process that is killed between the two leaves a change that
+//! counts as synced.
 
 use std::ffi::c_int;
 use std::fs::File;
@@ -38,7 +39,8 @@ fn file() -> Option<&'static File> {
     FILE.get_or_init(open).as_ref()
 }
 
-/// While it lives nobody else changes a file: other threads wait for the mutex, other processes for the file's lock.
+/// While it lives nobody else changes a file: other threads wait for the mutex, other processes for
+/// the file's lock.
 pub struct Guard(#[allow(dead_code)] MutexGuard<'static, ()>, Option<c_int>);
 
 pub fn lock() -> Guard {
@@ -46,7 +48,8 @@ pub fn lock() -> Guard {
     let threads = THREADS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let fd = file().map(File::as_raw_fd);
     if let Some(fd) = fd {
-        // SAFETY: an open descriptor. An interrupted wait would show as notes in disorder, and nobody sends signals here.
+        // SAFETY: an open descriptor. An interrupted wait would show as notes in disorder, and
+        // nobody sends signals here.
         unsafe { libc::flock(fd, libc::LOCK_EX) };
     }
     Guard(threads, fd)

@@ -1,4 +1,5 @@
-//! What tests do in processes of their own. The first argument says what; see the modules of the library.
+//! What tests do in processes of their own. The first argument says what; see the modules of the
+//! library.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -110,13 +110,15 @@ fn open(settings: &Settings, directory: &Path) -> Vec<Pair> {
                 format!("ATTACH '{}' AS other; {}", engine.uri(directory, "other"), settings.creating("other"));
             connection.execute_batch(&attach).expect("the attached database");
         }
-        // Snapshots of a WAL file behave as a store's; a rollback journal lets nobody write while somebody reads.
+        // Snapshots of a WAL file behave as a store's; a rollback journal lets nobody write while
+        // somebody reads.
         if settings.connections > 1 {
             let databases: &[&str] = if settings.attached { &["main", "other"] } else { &["main"] };
             for database in databases {
                 let sql = format!("PRAGMA {database}.journal_mode = WAL");
                 connection.query_row(&sql, (), |_| Ok(())).expect("WAL mode");
-                // Switching to WAL has written a plain file's first page; a store's comes with its first transaction.
+                // Switching to WAL has written a plain file's first page; a store's comes with its
+                // first transaction.
                 let empty = format!("SELECT count(*) FROM {database}.sqlite_schema");
                 if connection.query_row(&empty, (), |row| row.get::<_, i64>(0)).expect("a count") == 0 {
                     connection.execute_batch(&format!("PRAGMA {database}.user_version = 1")).expect("a first page");

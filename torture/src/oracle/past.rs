@@ -1,10 +1,10 @@
 //! Stock SQLite as an oracle for branches, tags, retention and the past.
 //!
-//! Each branch has a plain file beside it that takes the same statements, and is copied after each commit. Whatever is
-//! asked of the store later, at any version that is kept, is what that copy answers, and what
-//! a retained version has changed stays what it was. Checkpoints are made and garbage is
-//! collected all the time, and pages are compressed in one way or another. One store in three is encrypted, and gets other
-//! data keys.
+//! Each branch has a plain file beside it that takes the same statements, and is copied after each
+//! commit. Whatever is asked of the store later, at any version that is kept, is what that copy
+//! answers, and what a retained version has changed stays what it was. Checkpoints are made and
+//! garbage is collected all the time, and pages are compressed in one way or another. One store in
+//! three is encrypted, and gets other data keys.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -102,7 +102,7 @@ impl Case<'_> {
         format!("{}&branch={name}{key}{more}", Engine::Maniac.uri(self.directory, "all"))
     }
 
-    /// Opens a branch and its plain file, which is a copy if there is one to go on from.
+    /// Opens a branch and its plain file, which is a copy if there is one to continue from.
     fn line(&self, name: &str, from: Option<&Path>) -> Line {
         let file = self.directory.join(format!("{name}.db"));
         if let Some(from) = from {
@@ -195,7 +195,7 @@ impl Case<'_> {
     /// What the newest retention leaves to the next checkpoint, or has left to the last one.
     fn forget(&mut self) {
         if let Some(retained) = self.retained {
-            let newest = number(&self.lines[0].maniac, "SELECT head FROM maniac_store");
+            let newest = number(&self.lines[0].maniac, "SELECT latest_version FROM maniac_store");
             self.kept_from = self.kept_from.max(newest - retained);
         }
     }
@@ -210,7 +210,7 @@ impl Case<'_> {
         self.made += 1;
         let (name, of) = (format!("b{}", self.made), self.lines[from].name.clone());
         match self.ask(&of, &format!("SELECT maniac_branch_create('{name}', '{of}', {version})")) {
-            Err(error) if self.is_kept(from, version) || !error.contains("is not kept any more") => Err(error),
+            Err(error) if self.is_kept(from, version) || !error.contains("is no longer retained") => Err(error),
             Err(_) => Ok(()),
             Ok(_) => {
                 let copy = self.lines[from].past[&version].clone();
@@ -236,7 +236,7 @@ impl Case<'_> {
         self.made += 1;
         let name = format!("t{}", self.made);
         match self.ask(&self.lines[line].name, &format!("SELECT maniac_tag('{name}', {version})")) {
-            Err(error) if self.is_kept(line, version) || !error.contains("is not kept any more") => Err(error),
+            Err(error) if self.is_kept(line, version) || !error.contains("is no longer retained") => Err(error),
             Err(_) => Ok(()),
             Ok(_) => {
                 self.tags.insert(name, (line, version));

@@ -1,4 +1,5 @@
-//! Random SQL over a small set of names, so that most of it means something, and the rest fails as it should.
+//! Random SQL over a small set of names, so that most of it means something, and the rest fails as
+//! it should.
 
 use maniac_sql_tests::dice::Dice;
 

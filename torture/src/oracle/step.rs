@@ -43,7 +43,8 @@ pub enum Step {
         pages: i32,
         rows: u64,
     },
-    /// Writes a compact copy with VACUUM INTO: to a plain file, or to what the connection's VFS makes of a plain name.
+    /// Writes a compact copy with VACUUM INTO: to a plain file, or to what the connection's VFS
+    /// makes of a plain name.
     VacuumInto {
         vfs: &'static str,
     },

@@ -1,8 +1,8 @@
-//! Children of a fork: they are told apart from the process that opened a store, and don't share its locks.
+//! Detects forks, and prevents a child from inheriting its parent's file locks.
 //!
-//! A byte-range lock belongs to an open file, and a child has its parent's open files: one that outlived a killed parent
-//! would keep what that had locked. So each descriptor of a lock file is replaced in the child by one of nothing, which its
-//! owner may go on to close.
+//! An open-file-description lock is shared with forked children, so a child could hold it after the
+//! parent has died. In the child, each lock file's descriptor is therefore replaced by a
+//! placeholder, which its owner can safely close later.
 
 use std::fs::File;
 use std::io;
@@ -10,15 +10,15 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, PoisonError};
 
-/// Forks of this process and of those it comes from, as seen by the child.
+/// Incremented in the child at each fork.
 static FORKS: AtomicU64 = AtomicU64::new(0);
-/// Forks of this process that have begun, and those that are over.
+/// The numbers of forks that this process has begun and finished.
 static BEGUN: AtomicU64 = AtomicU64::new(0);
-static OVER: AtomicU64 = AtomicU64::new(0);
-/// Descriptors to replace in a child; `NONE` in places that are free.
+static FINISHED: AtomicU64 = AtomicU64::new(0);
+/// The descriptors to replace in a child. Free entries hold `NONE`.
 static FILES: boxcar::Vec<AtomicI32> = boxcar::Vec::new();
-/// What they are replaced by, once it is there.
-static NOTHING: AtomicI32 = AtomicI32::new(NONE);
+/// The descriptor that replaces them.
+static PLACEHOLDER: AtomicI32 = AtomicI32::new(NONE);
 const NONE: RawFd = -1;
 
 extern "C" fn before() {
@@ -26,39 +26,39 @@ extern "C" fn before() {
 }
 
 extern "C" fn in_parent() {
-    OVER.fetch_add(1, SeqCst);
+    FINISHED.fetch_add(1, SeqCst);
 }
 
-/// Runs in a child that may do little: other threads are gone, with whatever locks they had. Atomics and `dup3` are allowed.
+/// Runs in the child. It must be async-signal-safe, so it uses only atomics and `dup3`.
 extern "C" fn in_child() {
     FORKS.fetch_add(1, SeqCst);
-    OVER.store(BEGUN.load(SeqCst), SeqCst);
-    let nothing = NOTHING.load(SeqCst);
+    FINISHED.store(BEGUN.load(SeqCst), SeqCst);
+    let placeholder = PLACEHOLDER.load(SeqCst);
     for (_, file) in FILES.iter() {
         let fd = file.load(SeqCst);
         if fd != NONE {
-            // SAFETY: both are open descriptors of this process: one is never closed, the other not before it is taken off
-            // the list.
-            while unsafe { libc::dup3(nothing, fd, libc::O_CLOEXEC) } == -1
+            // SAFETY: both descriptors are open. The placeholder is never closed, and `fd` is
+            // removed from the list before it is closed.
+            while unsafe { libc::dup3(placeholder, fd, libc::O_CLOEXEC) } == -1
                 && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::EINTR | libc::EBUSY))
             {}
         }
     }
 }
 
-/// Makes sure that forks are seen.
+/// Registers the fork handlers, once.
 fn watch() -> io::Result<()> {
     static WATCHED: Mutex<bool> = Mutex::new(false);
     let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
     if !*watched {
-        // SAFETY: makes a descriptor, or an error.
-        let nothing = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
-        if nothing == -1 {
+        // SAFETY: the call accesses no memory.
+        let placeholder = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
+        if placeholder == -1 {
             return Err(io::Error::last_os_error());
         }
-        NOTHING.store(nothing, SeqCst);
-        // SAFETY: the handlers do only what they may, and stay where they are as long as they are called: the extensions are
-        // never unloaded, and the C library of the system drops the handlers of a library that is.
+        PLACEHOLDER.store(placeholder, SeqCst);
+        // SAFETY: the handlers are async-signal-safe. The extensions are never unloaded, and libc
+        // unregisters the handlers of a library that is.
         match unsafe { libc::pthread_atfork(Some(before), Some(in_parent), Some(in_child)) } {
             0 => *watched = true,
             error => return Err(io::Error::from_raw_os_error(error)),
@@ -67,28 +67,28 @@ fn watch() -> io::Result<()> {
     Ok(())
 }
 
-/// How often this process, or the ones that it was forked from, forked since the first lock file was opened: a child's
-/// number differs from its parent's. Cheaper than asking for the process id.
+/// Returns a counter that differs between a parent and its child. It is cheaper than `getpid`.
 pub(super) fn forks() -> u64 {
     FORKS.load(SeqCst)
 }
 
-/// A file whose locks are not shared with children. They have to be let go before it is dropped: a child of a fork in that
-/// moment would keep them.
-pub(super) struct OwnFile {
+/// A file whose locks forked children do not inherit. Release the locks before dropping it: a child
+/// that is forked during the drop would keep them.
+pub(super) struct ForkSafeFile {
     file: File,
-    place: usize,
+    index: usize,
 }
 
-impl OwnFile {
-    pub fn open(open: impl Fn() -> io::Result<File>) -> io::Result<OwnFile> {
+impl ForkSafeFile {
+    pub fn open(open: impl Fn() -> io::Result<File>) -> io::Result<ForkSafeFile> {
         watch()?;
         loop {
             let forks = BEGUN.load(SeqCst);
             let file = open()?;
-            let own = OwnFile { place: list(file.as_raw_fd()), file };
-            // A child of a fork that another thread began in between may have the file without knowing of it.
-            if BEGUN.load(SeqCst) == forks && OVER.load(SeqCst) == forks {
+            let own = ForkSafeFile { index: list(file.as_raw_fd()), file };
+            // If another thread forked meanwhile, its child may have the unlisted descriptor, so
+            // retry.
+            if BEGUN.load(SeqCst) == forks && FINISHED.load(SeqCst) == forks {
                 return Ok(own);
             }
             drop(own);
@@ -107,12 +107,12 @@ impl OwnFile {
 
 fn list(fd: RawFd) -> usize {
     let free = FILES.iter().find(|(_, file)| file.compare_exchange(NONE, fd, SeqCst, SeqCst).is_ok());
-    free.map_or_else(|| FILES.push(AtomicI32::new(fd)), |(place, _)| place)
+    free.map_or_else(|| FILES.push(AtomicI32::new(fd)), |(index, _)| index)
 }
 
-impl Drop for OwnFile {
+impl Drop for ForkSafeFile {
     fn drop(&mut self) {
-        // Off the list while it is open: the next file may get the same descriptor.
-        FILES[self.place].store(NONE, SeqCst);
+        // Unlist the descriptor before it is closed, because its number may then be reused.
+        FILES[self.index].store(NONE, SeqCst);
     }
 }

@@ -1,4 +1,5 @@
-//! Byte-range locks: Linux open-file-description locks, which belong to a handle and not to a process.
+//! Byte-range locks: Linux open-file-description locks, which belong to a handle and not to a
+//! process.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -7,7 +8,7 @@ use std::os::fd::RawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::fork::OwnFile;
+use super::fork::ForkSafeFile;
 use crate::Locks;
 
 enum Op {
@@ -18,16 +19,16 @@ enum Op {
 }
 
 /// An open handle of a lock file.
-pub(super) struct LockFile(OwnFile);
+pub(super) struct LockFile(ForkSafeFile);
 
 impl LockFile {
     pub fn open(path: &Path) -> io::Result<LockFile> {
-        OwnFile::open(|| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path))
+        ForkSafeFile::open(|| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path))
             .map(LockFile)
     }
 
     pub fn open_directory(path: &Path) -> io::Result<LockFile> {
-        OwnFile::open(|| File::open(path)).map(LockFile)
+        ForkSafeFile::open(|| File::open(path)).map(LockFile)
     }
 }
 
@@ -51,9 +52,10 @@ impl Locks for LockFile {
     }
 
     fn unlock(&self, byte: u64) {
-        // Unlocking a byte of an open file cannot fail in a way that a caller could do anything about; closing the
-        // handle frees it all the same.
-        let _ = lock_byte(self.0.fd(), byte, Op::Unlock);
+        // Closing the handle releases the lock in any case.
+        if let Err(error) = lock_byte(self.0.fd(), byte, Op::Unlock) {
+            tracing::warn!(byte, %error, "cannot release a file lock");
+        }
     }
 
     fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool> {
@@ -66,7 +68,7 @@ impl Locks for LockFile {
     }
 }
 
-/// `Ok(false)`: somebody else has it.
+/// Returns false if another handle holds a conflicting lock.
 fn lock_byte(fd: RawFd, byte: u64, op: Op) -> io::Result<bool> {
     let (kind, command) = match op {
         Op::Share => (libc::F_RDLCK, libc::F_OFD_SETLK),
@@ -76,7 +78,8 @@ fn lock_byte(fd: RawFd, byte: u64, op: Op) -> io::Result<bool> {
     };
     let lock = range(kind, byte as i64, 1);
     loop {
-        // SAFETY: `lock` is a whole `flock` that outlives the call; a bad descriptor is an error, not a fault.
+        // SAFETY: `lock` is a whole `flock` that outlives the call; a bad descriptor is an error,
+        // not a fault.
         if unsafe { libc::fcntl(fd, command, &lock) } == 0 {
             return Ok(true);
         }
@@ -89,14 +92,13 @@ fn lock_byte(fd: RawFd, byte: u64, op: Op) -> io::Result<bool> {
     }
 }
 
-/// Lets go of every byte.
 fn unlock_all(fd: RawFd) {
     let all = range(libc::F_UNLCK, 0, 0);
-    // SAFETY: as above. It cannot fail in a way that a caller could do anything about.
+    // SAFETY: `all` outlives the call. If the call fails, closing the file releases the locks.
     unsafe { libc::fcntl(fd, libc::F_OFD_SETLK, &all) };
 }
 
-/// Whether anybody holds a byte, this handle apart. Takes nothing, so that no one is refused because of the question.
+/// Returns true if another handle has locked any of the bytes. Does not take a lock.
 fn is_locked(fd: RawFd, bytes: Range<u64>) -> io::Result<bool> {
     let mut lock = range(libc::F_WRLCK, bytes.start as i64, (bytes.end - bytes.start) as i64);
     // SAFETY: `lock` is a whole `flock` that outlives the call, which writes to nothing else.

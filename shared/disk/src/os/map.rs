@@ -7,7 +7,8 @@ use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 
 use crate::{HEAD_BYTES, HeadWords, Map, Words};
 
-/// A read-only shared mapping that may reach beyond the file's end, so that it need not move while the file grows.
+/// A read-only shared mapping that may reach beyond the file's end, so that it need not move while
+/// the file grows.
 pub(super) struct FileMap(MmapRaw);
 
 impl FileMap {
@@ -23,24 +24,27 @@ impl Map for FileMap {
 
     fn slice(&self, offset: usize, length: usize) -> &[u8] {
         assert!(offset.checked_add(length).is_some_and(|end| end <= self.0.len()), "a range beyond the mapping");
-        // SAFETY: inside the mapping by the check above. That the range lies within the file and keeps its bytes is the
-        // caller's word (see `Map::slice`). Packs are written once. The log gives out entries in front of its end, which are
-        // only ever written again with the same bytes, and reads what may still change through `File::read_exact_at`.
+        // SAFETY: the range lies within the mapping. The caller guarantees that it lies within the
+        // file and does not change (see `Map::slice`). Packs are immutable. Log entries are only
+        // ever rewritten with the same bytes, and data past the end of the log is read with
+        // `read_exact_at`.
         //
-        // In three cases bytes do turn to zeroes under a slice. Bytes of any value are valid, and none is used unchecked:
-        // - Entries that a failing disk has lost, on which another writer had built. That one looks at the count of losses,
-        //   and drops what it made of them.
-        // - Entries that no majority of a cluster has, which the node may be sending. A majority has voted against it.
-        // - Parts of a pack that a store in a bucket evicts, and may fetch again. Readers copy them first, and check the copy
-        //   (`Map::keeps`).
+        // In three cases, bytes are zeroed under a live slice. Any byte value is valid, and the
+        // result is never used unchecked:
+        // - Entries are discarded after a failed fsync. A writer that built on them checks the
+        //   truncation count, and discards its work.
+        // - Uncommitted Raft entries are truncated while being sent. A quorum has already rejected
+        //   the sender.
+        // - Blocks of a cached pack are evicted. Readers copy the bytes and verify the copy (see
+        //   `Map::is_stable`).
         //
-        // Another program that cuts the file off takes this process with it, as with any mapped database.
+        // If another program truncates the file, this process crashes, as with any mapped database.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(offset), length) }
     }
 
     fn release(&self) {
-        // SAFETY: the mapping is shared, so that its pages have the file's bytes again at their next use. Where the advice is
-        // refused, nothing changes.
+        // SAFETY: the mapping is shared, so the next access reads the same bytes from the file. A
+        // failure only leaves the pages resident.
         let _ = unsafe { self.0.unchecked_advise(UncheckedAdvice::DontNeed) };
     }
 }
@@ -59,9 +63,10 @@ impl WordMap {
 
 impl Words for WordMap {
     fn get(&self) -> &HeadWords {
-        // SAFETY: the mapping is page-aligned, has HEAD_BYTES bytes, lives as long as `self`, and every access to it is
-        // atomic. A read-only mapping is only loaded from: `Head` refuses to store through it. Loads of any ordering are plain
-        // ones on the processors that Maniac is built for, x86-64 and AArch64.
+        // SAFETY: the mapping is page-aligned, has HEAD_BYTES bytes, lives as long as `self`, and
+        // every access to it is atomic. A read-only mapping is only loaded from: `Head` refuses to
+        // store through it. Loads of any ordering are plain ones on the processors that Maniac is
+        // built for, x86-64 and AArch64.
         unsafe { &*self.0.as_ptr().cast::<HeadWords>() }
     }
 }

@@ -1,27 +1,38 @@
-//! Linux. All `unsafe` code below the hosts is in this folder.
+//! All code that is specific to Linux. `tools/test_portability.py` keeps it out of other modules.
 
 #![allow(unsafe_code)]
 
 mod fork;
 mod lock;
 mod map;
+mod paths;
+mod process;
+mod reopen_guard;
 mod signal;
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::thread::futex;
 
 use crate::{Disk, File, Locks, Map, Open, Stat, Words};
 
+pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
+pub use process::{
+    at_exit, duplicate_stderr, find_symbol, host_id, is_main_thread, lower_thread_priority, peek, process_start_time,
+    thread_cpu_time,
+};
+pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
 
-/// The machine that this process runs on.
+/// The [`Disk`] of the real operating system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Os;
 
@@ -42,7 +53,7 @@ impl Disk for Os {
         let file = tempfile::Builder::new()
             .prefix(prefix)
             .suffix(suffix)
-            // As for any other file: the process's umask takes from it.
+            // Use the mode of ordinary files, which the umask then restricts.
             .permissions(Permissions::from_mode(0o666))
             .tempfile_in(directory)?;
         let (file, path) = file.keep().map_err(|error| error.error)?;
@@ -99,7 +110,7 @@ impl Disk for Os {
 
     fn monotonic_ns(&self) -> u64 {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: a place for the answer. This clock is always there.
+        // SAFETY: `time` is valid for writes, and this clock always exists.
         unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
         time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
     }
@@ -113,37 +124,24 @@ impl Disk for Os {
             tv_sec: timeout.as_secs().min(i64::MAX as u64) as i64,
             tv_nsec: i64::from(timeout.subsec_nanos()) as _,
         };
-        // Every error (timeout, interrupt, a word that changed in between) means: look again.
+        // After any error (timeout, interrupt, changed value), the caller checks again.
         let _ = futex::wait(word, futex::Flags::empty(), value, Some(&timeout));
     }
 
     fn wake(&self, word: &AtomicU32, count: u32) {
-        // A failed wake leaves the sleepers asleep until they look around; there is nobody to tell.
+        // If this fails, the waiters wake up at their timeouts.
         let _ = futex::wake(word, futex::Flags::empty(), count);
     }
 
     fn random(&self) -> io::Result<u128> {
-        // One call: an encrypted store asks for each entry.
-        let mut bytes = [0_u8; 16];
-        loop {
-            // SAFETY: the place has as many bytes as are asked for.
-            let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-            if filled == bytes.len() as isize {
-                return Ok(u128::from_le_bytes(bytes));
-            }
-            let error = io::Error::last_os_error();
-            // So few bytes come all at once, or not at all.
-            if filled >= 0 || error.kind() != io::ErrorKind::Interrupted {
-                return Err(error);
-            }
-        }
+        let mut bytes = [0; 16];
+        getrandom::fill(&mut bytes)?;
+        Ok(u128::from_le_bytes(bytes))
     }
 
     fn boot(&self) -> [u64; 2] {
-        let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let hex: String = text.chars().filter(char::is_ascii_hexdigit).collect();
-        let half =
-            |range: std::ops::Range<usize>| hex.get(range).and_then(|h| u64::from_str_radix(h, 16).ok()).unwrap_or(0);
+        let hex: String = process::boot_id().chars().filter(char::is_ascii_hexdigit).collect();
+        let half = |range: Range<usize>| hex.get(range).and_then(|h| u64::from_str_radix(h, 16).ok()).unwrap_or(0);
         [half(0..16), half(16..32)]
     }
 
@@ -175,6 +173,19 @@ impl File for fs::File {
 
     fn sync_all(&self) -> io::Result<()> {
         fs::File::sync_all(self)
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        FileExt::read_at(self, buffer, offset)
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(fallocate(self, flags, range.start, range.end - range.start)?)
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.blocks() * 512)
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {

@@ -1,7 +1,7 @@
-//! Files whose bytes are on disk or not.
+//! A simulated file system that distinguishes written from synced data.
 //!
-//! When the machine stops, of each write that was not synced any sectors may be there or not. Names are kept in the order
-//! of a journal: what was done to a directory later is not there without what was done before.
+//! After a power failure, any subset of the sectors of unsynced writes survives. Directory
+//! operations are journalled, so a prefix of them survives.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::seeds::Random;
 use crate::{HEAD_BYTES, HeadWords, Open, Stat};
 
-/// Bytes that are on disk together or not at all.
+/// The unit of atomic writes, in bytes.
 const SECTOR: usize = 512;
 
-/// What was done to a file, and is perhaps not on disk.
+/// An unsynced change to a file.
 enum Change {
     Write { offset: usize, bytes: Vec<u8> },
     Length(usize),
@@ -38,7 +38,7 @@ struct Content {
     bytes: Vec<u8>,
     on_disk: Vec<u8>,
     pending: Vec<Change>,
-    /// Once the file is mapped as words, its first bytes are these.
+    /// The shared mapping, if there is one. It overrides the first bytes of the file.
     words: Option<Arc<HeadWords>>,
 }
 
@@ -70,6 +70,12 @@ impl Inode {
         Ok(())
     }
 
+    /// Treats every sector of zeroes as a hole.
+    pub fn allocated_bytes(&self) -> u64 {
+        (self.content().bytes.chunks(SECTOR).filter(|sector| sector.iter().any(|byte| *byte != 0)).count() * SECTOR)
+            as u64
+    }
+
     fn change(&self, change: Change) {
         let mut content = self.content();
         change.apply(&mut content.bytes);
@@ -94,7 +100,7 @@ impl Inode {
         }
     }
 
-    /// An fsync that fails, as on Linux: what was to be written counts as written, whether it was or not.
+    /// Simulates a failed fsync as on Linux: dirty pages are marked clean, whether written or not.
     pub fn lose_sync(&self, random: &mut Random) {
         let content = &mut *self.content();
         some_of(content.pending.drain(..), &mut content.on_disk, random);
@@ -107,7 +113,7 @@ impl Inode {
         content.words.get_or_insert_with(|| Arc::new(HeadWords::from_bytes(&bytes))).clone()
     }
 
-    /// The file as the next run of the machine finds it.
+    /// Returns the contents that survive a power failure.
     fn after_stop(&self, random: &mut Random) -> Vec<u8> {
         let content = &mut *self.content();
         some_of(content.pending.drain(..), &mut content.on_disk, random);
@@ -115,7 +121,7 @@ impl Inode {
     }
 }
 
-/// Brings any of the changes to the disk, or parts of them.
+/// Persists a random subset of the changes and of their sectors.
 fn some_of(changes: impl Iterator<Item = Change>, on_disk: &mut Vec<u8>, random: &mut Random) {
     for change in changes {
         match change {
@@ -142,7 +148,7 @@ type Names = BTreeMap<PathBuf, Arc<Inode>>;
 #[derive(Default)]
 pub(super) struct Files {
     names: Names,
-    /// The names after each change that is perhaps not on disk; first, as they are there for certain.
+    /// The durable state of all directories, followed by the state after each unsynced change.
     journal: Vec<Names>,
     inodes: u64,
 }
@@ -217,8 +223,8 @@ impl Files {
         for path in moved {
             let inode = self.names.remove(&path).expect("it was there");
             let rest = path.strip_prefix(from).expect("it starts so");
-            let place = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
-            self.names.insert(place, inode);
+            let new_path = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
+            self.names.insert(new_path, inode);
         }
         self.named();
         Ok(())
@@ -245,7 +251,7 @@ impl Files {
         Ok(())
     }
 
-    /// Brings something to the disk that nobody asked for.
+    /// Syncs a random file, like the kernel's background writeback.
     pub fn write_back(&mut self, random: &mut Random) {
         let n = random.below(self.names.len().max(1) as u64) as usize;
         if let Some(inode) = self.names.values().nth(n) {
@@ -253,7 +259,7 @@ impl Files {
         }
     }
 
-    /// The machine stops: what is left is what is on disk.
+    /// Simulates a power failure.
     pub fn stop(&mut self, random: &mut Random) {
         let survivors = match self.journal.len() {
             0 => Names::new(),

@@ -1,15 +1,8 @@
-//! A machine in memory, for tests: its processes take turns by a seed, its disk keeps what is synced apart from what is
-//! written, and everything can go wrong. The same seed gives the same run.
+//! A deterministic simulation of one machine, with fault injection. A seed determines the run.
 //!
-//! ```text
-//!   process (a thread) ──every call──> world: whose turn is it?  files: names, bytes, what is on disk
-//!                                             ├─ time passes, the clock jumps
-//!                                             ├─ the process is killed: the call never returns
-//!                                             └─ an fsync fails
-//! ```
-//!
-//! One thread runs at a time, and turns change at calls of the disk, so that what a process does in between can't be
-//! told apart from doing it at once. A process is one thread: what it spawns never runs.
+//! Each simulated process is one thread, and only one runs at a time. At each call of the disk, the
+//! scheduler may switch processes, move the clock, kill the caller, fail an fsync or cut the power.
+//! Threads started by `Disk::spawn` never run.
 
 mod files;
 mod seeds;
@@ -30,14 +23,14 @@ pub use world::{Chances, Ended, Last, World};
 
 use files::Inode;
 
-/// The machine as one of its processes sees it.
+/// The [`Disk`] of one simulated process.
 pub struct Sim {
     world: Arc<World>,
     process: usize,
 }
 
 impl Sim {
-    /// A disk for the process that calls; see `World::run`.
+    /// Returns the disk of the given process. See [`World::run`].
     pub fn process(world: &Arc<World>, process: usize) -> Arc<dyn Disk> {
         Arc::new(Sim { world: world.clone(), process })
     }
@@ -193,6 +186,22 @@ impl File for SimFile {
         self.sync()
     }
 
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.world.step(self.process)?;
+        let end = self.inode.stat().length;
+        let count = buffer.len().min(end.saturating_sub(offset) as usize);
+        self.inode.read(&mut buffer[..count], offset.min(end)).map(|()| count)
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        let end = range.end.min(self.inode.stat().length);
+        self.write_all_at(&vec![0; end.saturating_sub(range.start) as usize], range.start)
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.inode.allocated_bytes())
+    }
+
     fn set_length(&self, length: u64) -> io::Result<()> {
         self.world.step(self.process)?;
         self.inode.set_length(length as usize);
@@ -213,7 +222,7 @@ impl File for SimFile {
     }
 }
 
-/// Copies what is looked at: it lives as long as the mapping.
+/// Simulates a mapping by copying each requested range. The copies live as long as the mapping.
 struct SimMap {
     inode: Arc<Inode>,
     length: usize,

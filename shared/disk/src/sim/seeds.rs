@@ -1,9 +1,9 @@
-//! Cases by their seeds, and what is random in them.
+//! Seeded test cases and random numbers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Runs a case for each seed, and gives what each gave. `MANIAC_SEED` sets the first one, `MANIAC_CASES` how many there are.
-/// A failure prints its seed.
+/// Runs `case` for each seed, and returns the results. `MANIAC_SEED` sets the first seed, and
+/// `MANIAC_CASES` their number. A failure prints its seed.
 pub fn each_seed(name: &str, cases: u64, case: impl Fn(u64) -> u64) -> Vec<u64> {
     let (first, cases) = (number("MANIAC_SEED", 1), number("MANIAC_CASES", cases));
     println!("{name}: MANIAC_SEED={first} MANIAC_CASES={cases}");

@@ -1,4 +1,4 @@
-//! Whose turn it is, and what goes wrong.
+//! The simulation's scheduler and fault injection.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,71 +10,71 @@ use std::time::Duration;
 use super::files::Files;
 use super::seeds::Random;
 
-/// How likely things are, of a million calls.
+/// The probabilities of faults, per million calls of the disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Chances {
-    /// The process that calls is killed.
+    /// The calling process is killed.
     pub kill: u64,
-    /// The whole machine stops.
+    /// The power fails.
     pub stop: u64,
-    /// An fsync fails; of a million of these.
+    /// An fsync fails. This rate is per million fsyncs.
     pub sync_fails: u64,
     /// The clock jumps by up to an hour, in either direction.
     pub clock_jumps: u64,
-    /// The call of this number, from 1 on, is the last one.
+    /// Forces a crash at the call with this number, counted from 1.
     pub last_call: Option<(u64, Last)>,
 }
 
-/// Of what a call is the last one.
+/// The extent of a forced crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Last {
-    /// Of the process that makes it, which is killed.
+    /// The calling process is killed.
     OfProcess,
-    /// Of the whole machine.
+    /// The power fails.
     OfMachine,
 }
 
-/// How processes came to their end.
+/// The outcome of [`World::run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// Which of them were killed.
+    /// For each process, whether it was killed.
     pub killed: Vec<bool>,
-    /// The machine has stopped.
+    /// True if the power failed.
     pub stopped: bool,
 }
 
-/// What a killed process unwinds with.
+/// The panic payload with which a killed process unwinds.
 struct Kill;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Process {
     Runs,
-    /// Until a moment, or until it is woken at a word.
+    /// Asleep until a deadline, or until the futex at the address `word` is woken.
     Sleeps {
         until: u64,
         word: Option<usize>,
     },
-    Over,
+    Exited,
 }
 
-/// Who holds which byte of which file; by handle.
+/// Maps an inode and byte to whether its lock is exclusive, and to the handles that hold it.
 #[derive(Default)]
 pub(super) struct LockTable(HashMap<(u64, u64), (bool, Vec<u64>)>);
 
 impl LockTable {
     pub fn take(&mut self, byte: (u64, u64), handle: u64) -> bool {
-        let (alone, holders) = self.0.entry(byte).or_default();
+        let (exclusive, holders) = self.0.entry(byte).or_default();
         let free = holders.iter().all(|holder| *holder == handle);
         if free {
-            (*alone, *holders) = (true, vec![handle]);
+            (*exclusive, *holders) = (true, vec![handle]);
         }
         free
     }
 
     pub fn share(&mut self, byte: (u64, u64), handle: u64) {
-        let (alone, holders) = self.0.entry(byte).or_default();
-        if !*alone || holders.is_empty() {
-            *alone = false;
+        let (exclusive, holders) = self.0.entry(byte).or_default();
+        if !*exclusive || holders.is_empty() {
+            *exclusive = false;
             holders.retain(|holder| *holder != handle);
             holders.push(handle);
         }
@@ -85,7 +85,7 @@ impl LockTable {
         locks.flat_map(|(_, (_, holders))| holders).any(|holder| *holder != handle)
     }
 
-    /// One byte of a handle, or all.
+    /// Releases a handle's lock on `byte`, or all of its locks if that is `None`.
     pub fn release(&mut self, handle: u64, byte: Option<u64>) {
         for ((_, at), (_, holders)) in &mut self.0 {
             if byte.is_none_or(|byte| byte == *at) {
@@ -102,17 +102,17 @@ pub(super) struct State {
     /// Nanoseconds of the monotonic clock.
     pub now: u64,
     pub boots: u64,
-    /// What is to be added to it for the clock's time.
+    /// The sum of all jumps of the wall clock.
     offset_ms: i64,
     handles: u64,
     processes: Vec<Process>,
-    /// Processes that have been killed, and have to notice.
+    /// Marks killed processes, which unwind when they are next scheduled.
     killed: Vec<bool>,
     stopped: bool,
     running: usize,
     chances: Chances,
     calls: u64,
-    /// Calls before the processes that run began.
+    /// The value of `calls` when the current run began.
     calls_before: u64,
 }
 
@@ -131,7 +131,7 @@ impl State {
         self.random.happens(chance)
     }
 
-    /// All processes are over. If the machine has stopped, what was not on disk may be gone.
+    /// Ends a run. After a power failure, also discards unsynced data at random.
     fn after(&mut self, stopped: bool) {
         self.chances = Chances::default();
         if stopped {
@@ -141,7 +141,7 @@ impl State {
         }
     }
 
-    /// Gives the turn to somebody who can run, and lets time pass until there is one.
+    /// Schedules a random runnable process, advancing time until there is one.
     fn choose(&mut self) {
         loop {
             let now = self.now;
@@ -159,20 +159,21 @@ impl State {
                 |process: &Process| if let Process::Sleeps { until, .. } = process { Some(*until) } else { None };
             match self.processes.iter().filter_map(until).min() {
                 Some(next) => self.now = self.now.max(next),
-                // All are over.
+                // All processes have exited.
                 None => return,
             }
         }
     }
 }
 
-/// The machine.
+/// A simulated machine.
 pub struct World {
     state: Mutex<State>,
-    turn: Condvar,
+    scheduled: Condvar,
 }
 
 impl World {
+    /// Creates a machine with an empty disk.
     pub fn new(seed: u64) -> Arc<World> {
         let state = State {
             random: Random(seed),
@@ -190,13 +191,11 @@ impl World {
             calls: 0,
             calls_before: 0,
         };
-        Arc::new(World { state: Mutex::new(state), turn: Condvar::new() })
+        Arc::new(World { state: Mutex::new(state), scheduled: Condvar::new() })
     }
 
-    /// Runs processes until all have ended, and says how. If the machine stops, all are killed, and what was not on disk may
-    /// be gone, or not.
-    ///
-    /// Each process is given its number, for `Sim::new`. One that panics takes the test with it.
+    /// Runs processes until all have exited or been killed. Each receives its number, for
+    /// `Sim::process`. A panic in a process propagates to the caller.
     pub fn run<'a>(&self, chances: Chances, processes: Vec<Box<dyn FnOnce(usize) + Send + 'a>>) -> Ended {
         {
             let mut state = self.state();
@@ -213,12 +212,12 @@ impl World {
                 .enumerate()
                 .map(|(n, process)| {
                     scope.spawn(move || {
-                        drop(self.until_turn(n));
+                        drop(self.wait_until_scheduled(n));
                         let outcome = catch_unwind(AssertUnwindSafe(|| process(n)));
                         let mut state = self.state();
-                        state.processes[n] = Process::Over;
+                        state.processes[n] = Process::Exited;
                         state.choose();
-                        self.turn.notify_all();
+                        self.scheduled.notify_all();
                         drop(state);
                         match outcome {
                             Ok(()) => false,
@@ -236,15 +235,15 @@ impl World {
         Ended { killed, stopped }
     }
 
-    /// Makes whoever calls the machine's only process, number 0, until `end`. A simulation of several machines takes turns
-    /// with them on one thread.
+    /// Makes the calling thread the machine's only process, number 0, until `end`. This lets one
+    /// thread simulate several machines.
     pub fn begin(&self, chances: Chances) {
         let mut state = self.state();
         (state.chances, state.running, state.stopped) = (chances, 0, false);
         (state.processes, state.killed) = (vec![Process::Runs], vec![false]);
     }
 
-    /// Does something as that process. Nothing comes back if the process is killed on the way.
+    /// Runs a closure as the process of `begin`. Returns `None` if the process is killed.
     pub fn enter<T>(&self, run: impl FnOnce() -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(done) => Some(done),
@@ -253,12 +252,12 @@ impl World {
         }
     }
 
-    /// Nothing goes wrong from now on.
+    /// Disables fault injection.
     pub fn calm(&self) {
         self.state().chances = Chances::default();
     }
 
-    /// Does something that does not go wrong.
+    /// Runs a closure with fault injection disabled.
     pub fn calmly<T>(&self, run: impl FnOnce() -> T) -> T {
         let chances = std::mem::take(&mut self.state().chances);
         let done = run();
@@ -266,28 +265,29 @@ impl World {
         done
     }
 
-    /// Ends that process, or the whole machine, at once. What the process `had` goes without a call of the disk.
-    pub fn end<T>(&self, stop: bool, had: T) {
+    /// Kills the process of `begin`, and cuts the power if `stop` is true. `resources` are dropped
+    /// without any effect on the disk.
+    pub fn end<T>(&self, stop: bool, resources: T) {
         self.state().killed.fill(true);
         let unwound = catch_unwind(AssertUnwindSafe(move || {
-            let _had = had;
+            let _resources = resources;
             resume_unwind(Box::new(Kill))
         }));
         debug_assert!(unwound.is_err_and(|panic: Box<dyn std::any::Any + Send>| panic.is::<Kill>()));
         let mut state = self.state();
         state.processes.clear();
-        // Also those of files that a message on its way, or another machine's task, still refers to.
+        // This includes locks whose handles a message or another machine's task still owns.
         state.locks.0.clear();
         let stopped = stop || state.stopped;
         state.after(stopped);
     }
 
-    /// A number below `bound`, by the seed.
+    /// Returns a seeded random number below `bound`.
     pub fn below(&self, bound: u64) -> u64 {
         self.state().random.below(bound)
     }
 
-    /// Calls that processes made so far.
+    /// Returns the number of calls of the disk so far.
     pub fn calls(&self) -> u64 {
         self.state().calls
     }
@@ -296,18 +296,18 @@ impl World {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn until_turn(&self, process: usize) -> MutexGuard<'_, State> {
+    fn wait_until_scheduled(&self, process: usize) -> MutexGuard<'_, State> {
         let mut state = self.state();
         while state.running != process {
-            state = self.turn.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.scheduled.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state
     }
 
-    /// A call of the disk: something may go wrong, others may come first.
+    /// Begins a call of the disk: injects faults, then lets the scheduler switch processes.
     pub(super) fn step(&self, process: usize) -> io::Result<()> {
         let mut state = self.state();
-        if process >= state.processes.len() || state.processes[process] == Process::Over {
+        if process >= state.processes.len() || state.processes[process] == Process::Exited {
             // Outside of `run`.
             return Ok(());
         }
@@ -319,7 +319,7 @@ impl World {
             state.offset_ms += state.random.below(7_200_000) as i64 - 3_600_000;
         }
         if state.random.happens(20_000) {
-            // The system writes back as it likes.
+            // The kernel may write back dirty pages at any time.
             let State { files, random, .. } = &mut *state;
             files.write_back(random);
         }
@@ -329,27 +329,31 @@ impl World {
         if state.random.happens(stop) || last == Some(Last::OfMachine) {
             state.killed.fill(true);
             state.stopped = true;
-            // Nobody is asleep any more.
-            state.processes.iter_mut().filter(|process| **process != Process::Over).for_each(|it| *it = Process::Runs);
+            // Wake all processes, so that they unwind.
+            state
+                .processes
+                .iter_mut()
+                .filter(|process| **process != Process::Exited)
+                .for_each(|it| *it = Process::Runs);
         }
-        self.hand_over(state, process)
+        self.yield_now(state, process)
     }
 
-    /// Lets somebody else run, and comes back when it is this one's turn again.
-    fn hand_over(&self, mut state: MutexGuard<'_, State>, process: usize) -> io::Result<()> {
+    /// Yields to the scheduler, and returns when this process is scheduled again.
+    fn yield_now(&self, mut state: MutexGuard<'_, State>, process: usize) -> io::Result<()> {
         if !std::thread::panicking() {
             state.choose();
             if state.running != process {
-                self.turn.notify_all();
+                self.scheduled.notify_all();
                 while state.running != process {
-                    state = self.turn.wait(state).unwrap_or_else(PoisonError::into_inner);
+                    state = self.scheduled.wait(state).unwrap_or_else(PoisonError::into_inner);
                 }
             }
         }
         if state.killed[process] {
             drop(state);
             if std::thread::panicking() {
-                // What is dropped on the way out does nothing any more.
+                // The destructors of a killed process must not affect the disk.
                 return Err(io::Error::other("the process has been killed"));
             }
             resume_unwind(Box::new(Kill));
@@ -362,7 +366,7 @@ impl World {
         if process < state.processes.len() && !std::thread::panicking() {
             let until = state.now.saturating_add(duration.as_nanos() as u64);
             state.processes[process] = Process::Sleeps { until, word: None };
-            let _ = self.hand_over(state, process);
+            let _ = self.yield_now(state, process);
         }
     }
 
@@ -371,7 +375,7 @@ impl World {
         if process < state.processes.len() && !std::thread::panicking() && word.load(SeqCst) == value {
             let until = state.now.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX / 2));
             state.processes[process] = Process::Sleeps { until, word: Some(std::ptr::from_ref(word).addr()) };
-            let _ = self.hand_over(state, process);
+            let _ = self.yield_now(state, process);
         }
     }
 

@@ -1,28 +1,27 @@
-//! The three-way merge of one table's shape: its name, columns, constraints and options.
+//! The three-way merge of a table definition: its name, columns, constraints and options.
 //!
-//! The branch that merges keeps the order of its own columns, since statements may rely on it; what the other one added
-//! comes behind, as ALTER TABLE ADD COLUMN would have put it.
+//! Our columns keep their order, since statements may rely on it. Columns that the other branch
+//! added are appended, as by ALTER TABLE ADD COLUMN.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_sqlite_format::{
-    ColumnText, Encoding, SchemaRow, Table, TableKind, TableText, merged_statement, same_statement,
+    ColumnText, Encoding, SchemaRow, Table, TableKind, TableText, merged_statement, quote_identifier, same_statement,
 };
 
-use super::lines::Present;
-use super::plan::quote;
+use super::lineages::SideTable;
 
-/// A table after the merge, and which columns of both sides its columns are.
+/// A merged table definition, with the index of each of its columns on both sides.
 #[derive(Clone, Debug)]
-pub struct Merged {
+pub struct MergedTable {
     pub table: Arc<Table>,
     pub from_ours: Vec<Option<usize>>,
     pub from_theirs: Vec<Option<usize>>,
 }
 
-/// The merged shape, or why there is none.
-pub fn merge(base: &Table, ours: &Present, theirs: &Present, encoding: Encoding) -> Result<Merged, String> {
+/// Merges two definitions of a table. The error describes the conflict.
+pub fn merge(base: &Table, ours: &SideTable, theirs: &SideTable, encoding: Encoding) -> Result<MergedTable, String> {
     let (before, here, there) = (read(base)?, read(&ours.table)?, read(&theirs.table)?);
     let (Some(our_columns), Some(their_columns)) = (&ours.columns, &theirs.columns) else {
         return Err("changed on both branches, and its key on one".into());
@@ -39,11 +38,11 @@ pub fn merge(base: &Table, ours: &Present, theirs: &Present, encoding: Encoding)
     let options = chosen(before.options, here.options, there.options).ok_or("its options changed on both branches")?;
 
     let texts = columns.iter().map(|column| column.text.as_str()).chain(constraints.iter().map(|text| &**text));
-    let sql = format!("CREATE TABLE {}({}) {options}", quote(&name), texts.collect::<Vec<_>>().join(", "));
+    let sql = format!("CREATE TABLE {}({}) {options}", quote_identifier(&name), texts.collect::<Vec<_>>().join(", "));
     let (kind, table_name) = ("table".to_owned(), name.clone());
     let row = SchemaRow { rowid: 0, kind, name, table_name, root: 0, sql: Some(sql.trim_end().to_owned()) };
     let table = Table::from_row(&row, TableKind::Ordinary, encoding)?;
-    Ok(Merged {
+    Ok(MergedTable {
         table: Arc::new(table),
         from_ours: columns.iter().map(|column| column.ours).collect(),
         from_theirs: columns.iter().map(|column| column.theirs).collect(),
@@ -55,9 +54,10 @@ fn read(table: &Table) -> Result<TableText<'_>, String> {
     text.ok_or_else(|| "changed differently on both branches".to_owned())
 }
 
-/// Whether a table differs from another in names, and in columns that came or went, alone: nothing that its rows were
-/// checked for or converted by has changed.
-pub fn only_names_and_columns(base: &Table, other: &Present) -> bool {
+/// Returns true if the ancestor's rows can be copied into `other` without new checks or
+/// conversions: only names have changed, columns were added or dropped, or table constraints were
+/// dropped.
+pub fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
     let (Some(before), Some(after)) = (TableText::read(&base.sql), TableText::read(&other.table.sql)) else {
         return false;
     };
@@ -67,7 +67,7 @@ pub fn only_names_and_columns(base: &Table, other: &Present) -> bool {
     }
     let same_column = |at: usize| match columns[at] {
         Some(known) => same_statement(before.columns[known].definition, after.columns[at].definition),
-        // A copy would compute a default such as CURRENT_TIMESTAMP anew.
+        // Copying the rows would re-evaluate a default such as CURRENT_TIMESTAMP.
         None => {
             let column = &other.table.columns[at];
             column.default.is_some() || !column.not_null && column.default_sql.is_none()
@@ -80,7 +80,7 @@ pub fn only_names_and_columns(base: &Table, other: &Present) -> bool {
         && alike(&after.constraints, &before.constraints)
 }
 
-/// What a three-way merge of texts gives; nothing if both changed it, each in its own way.
+/// Merges three versions of an SQL fragment. Returns `None` if the changes conflict.
 fn chosen<'t>(base: &str, ours: &'t str, theirs: &'t str) -> Option<Cow<'t, str>> {
     if same_statement(ours, theirs) || same_statement(theirs, base) {
         return Some(ours.into());
@@ -100,7 +100,8 @@ fn name(base: &Table, ours: &Table, theirs: &Table) -> Result<String, String> {
     }
 }
 
-/// Those of both, less what either has taken away. Where both have changed one, it is merged word by word.
+/// Returns the constraints of both sides, except those that either has dropped. A constraint that
+/// both have changed is merged token by token.
 fn constraints<'t>(base: &[&str], ours: &[&'t str], theirs: &[&'t str]) -> Result<Vec<Cow<'t, str>>, String> {
     if base.len() == ours.len() && base.len() == theirs.len() {
         let each = base.iter().zip(ours).zip(theirs);
@@ -121,7 +122,7 @@ fn constraints<'t>(base: &[&str], ours: &[&'t str], theirs: &[&'t str]) -> Resul
     Ok(kept.chain(there).map(Cow::Borrowed).collect())
 }
 
-/// A column of the merged table, and which of both sides' it is.
+/// A column of the merged table, with its index on each side.
 struct Column {
     name: String,
     text: String,
@@ -129,7 +130,7 @@ struct Column {
     theirs: Option<usize>,
 }
 
-/// A side's table, its text, and which of the ancestor's columns its own are.
+/// A side's table, its parsed SQL text, and the ancestor's index of each of its columns.
 type Side<'t> = (&'t Table, &'t TableText<'t>, &'t [Option<usize>]);
 
 struct Columns<'t> {
@@ -169,7 +170,7 @@ impl Columns<'_> {
         self.merged.push(Column { name: side.0.columns[at].name.clone(), text, ours, theirs });
     }
 
-    /// Refuses unless a side's column is as it was in the ancestor.
+    /// Fails with `reason` unless a side's column is unchanged from the ancestor.
     fn same(&self, known: usize, side: Side<'_>, at: usize, reason: &str) -> Result<(), String> {
         let name = &self.base.0.columns[known].name;
         let same = side.0.columns[at].name == *name
@@ -177,7 +178,7 @@ impl Columns<'_> {
         if same { Ok(()) } else { Err(format!("column \"{name}\" {reason}")) }
     }
 
-    /// A column of the ancestor that is here still.
+    /// Merges a column of the ancestor that our side still has.
     fn known(&mut self, known: usize, here: usize) -> Result<(), String> {
         let Some(there) = self.theirs.2.iter().position(|column| *column == Some(known)) else {
             return self.same(known, self.ours, here, "changed on this branch, dropped on the other");

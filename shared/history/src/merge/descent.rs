@@ -1,9 +1,9 @@
-//! Which table and column of the ancestor each one of a branch descends from.
+//! Traces each table and column of a branch back to the common ancestor.
 //!
-//! Two schemas alone can't tell a column that was renamed from one that was dropped while another one was added. For a
-//! difference either reading is true, but a merge moves the other branch's values by it. So where something seems to be renamed
-//! or dropped, the branch's changes of the schema are followed one by one, as far as the log has them.
-//! `renames` proves each step.
+//! Two schemas alone do not distinguish a renamed column from a drop and an addition. Both readings
+//! give a valid diff, but a merge moves the other branch's values along a rename. So if something
+//! appears renamed or dropped, the schema changes in the log are replayed one by one. `renames`
+//! proves each step.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use maniac_base::Version;
 use maniac_changeset::{ChangesetError, Item, Reader, Target, Writer};
 use maniac_diff::{TableMatch, match_tables, table_changes};
 use maniac_sqlite_format::{Schema, Table};
-use maniac_store::{Moment, Snapshot};
+use maniac_store::{Snapshot, VersionRef};
 
 use super::renames::{Rename, is_guessed, prove};
 use crate::{HistoryError, schema_of};
@@ -23,18 +23,18 @@ pub type State<'s> = (&'s Snapshot, &'s Arc<Schema>);
 /// Tables by their names, each with the ancestor's table and columns.
 type Traced = HashMap<String, (Arc<Table>, Vec<Option<usize>>)>;
 
-/// How many earlier merges are looked behind.
-const MERGES: usize = 64;
+/// The maximum number of earlier merges that a trace passes through.
+const MAX_MERGES: usize = 64;
 
-/// Pairs the tables of a side with the ancestor's. Where the log knows better than the schemas, the `changeset` between the two
-/// is corrected as well.
+/// Pairs the tables of a side with the ancestor's. If tracing corrects a pair, that table's part of
+/// `changeset` is derived again.
 pub fn descent(
     base: State<'_>,
     side: State<'_>,
     renames: &[Rename],
     changeset: &mut Vec<u8>,
 ) -> Result<Vec<TableMatch>, HistoryError> {
-    let (pairs, version) = (pairs(base, side, renames, &mut { MERGES })?, side.0.version());
+    let (pairs, version) = (pairs(base, side, renames, &mut { MAX_MERGES })?, side.0.version());
     for (pair, _) in pairs.iter().filter(|(_, is_corrected)| *is_corrected) {
         let name = pair.new.as_ref().map_or("", |table| &table.name);
         *changeset = without(changeset, name).map_err(|source| HistoryError::Changeset { version, source })?;
@@ -43,7 +43,8 @@ pub fn descent(
     Ok(pairs.into_iter().map(|(pair, _)| pair).collect())
 }
 
-/// The pairs, each with whether the log has corrected it. `merges`: how many may still be looked behind.
+/// Returns the pairs of tables, each with true if tracing has corrected it. `merges` is the number
+/// of earlier merges that may still be traced through.
 fn pairs(
     base: State<'_>,
     side: State<'_>,
@@ -65,13 +66,14 @@ fn pairs(
     pairs.into_iter().map(correct).collect()
 }
 
-/// Follows the ancestor's tables through each change of the schema. Nothing if the store doesn't keep all of them.
+/// Follows the ancestor's tables through each schema change. Returns `None` if the history is
+/// pruned or unreadable.
 fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) -> Option<Traced> {
     let itself =
         |table: &Arc<Table>| (table.name.clone(), (table.clone(), (0..table.columns.len()).map(Some).collect()));
     let (mut traced, mut schema): (Traced, _) = (base_schema.tables.iter().map(itself).collect(), base_schema.clone());
     let mut since = base.version();
-    // An ancestor on another branch has come to this side with a merge.
+    // If the ancestor is on another branch, start at the merge that brought it here.
     if let Some(version) = side.merge_of(base) {
         (since, schema) = (version, schema_at(side, version)?);
         let is_plain = !match_tables(base_schema, &schema).iter().any(is_guessed);
@@ -104,16 +106,16 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
     Some(traced)
 }
 
-fn snapshot_at(line: &Snapshot, version: Version) -> Option<Snapshot> {
-    let (store, branch) = (line.store(), line.branch());
-    store.snapshot(branch, store.resolve(branch, Moment::Version(version)).ok()?).ok()
+fn snapshot_at(lineage: &Snapshot, version: Version) -> Option<Snapshot> {
+    let (store, branch) = (lineage.store(), lineage.branch());
+    store.snapshot(branch, store.refs().resolve(branch, VersionRef::Version(version)).ok()?).ok()
 }
 
-fn schema_at(line: &Snapshot, version: Version) -> Option<Arc<Schema>> {
-    schema_of(&snapshot_at(line, version)?).ok()
+fn schema_at(lineage: &Snapshot, version: Version) -> Option<Arc<Schema>> {
+    schema_of(&snapshot_at(lineage, version)?).ok()
 }
 
-/// Goes on from one schema to the next.
+/// Advances the trace across one schema change.
 fn step(traced: &Traced, before: State<'_>, after: State<'_>) -> Option<Traced> {
     let mut next = Traced::new();
     for pair in match_tables(before.1, after.1) {
@@ -127,7 +129,8 @@ fn step(traced: &Traced, before: State<'_>, after: State<'_>) -> Option<Traced> 
     Some(next)
 }
 
-/// From what a version has merged to its own schema. All has kept its name, but for what this side had renamed before.
+/// Traces the source of an earlier merge to its result. Tables and columns keep the source's names,
+/// except those that this side had renamed before that merge.
 fn through_merge(
     source: State<'_>,
     (side, version): (&Snapshot, Version),
@@ -164,16 +167,16 @@ fn through_merge(
     Some(merged.tables.iter().zip(tables).filter_map(follow).collect())
 }
 
-/// For each of `new`, the one of `old` that has the name which `renamed` gives for it, or else its own name.
+/// Returns the index in `old` of each item of `new`, matching by `renamed` first and then by name.
 fn namesakes<T>(
     new: &[T],
     old: &[T],
     name: fn(&T) -> &String,
     renamed: &HashMap<&String, &String>,
 ) -> Vec<Option<usize>> {
-    let place = |sought: &String| old.iter().position(|one| name(one) == sought);
-    let known: Vec<Option<usize>> = new.iter().map(|one| place(renamed.get(name(one))?)).collect();
-    let by_name = |one: &T| place(name(one)).filter(|at| !known.contains(&Some(*at)));
+    let index_of = |sought: &String| old.iter().position(|one| name(one) == sought);
+    let known: Vec<Option<usize>> = new.iter().map(|one| index_of(renamed.get(name(one))?)).collect();
+    let by_name = |one: &T| index_of(name(one)).filter(|at| !known.contains(&Some(*at)));
     new.iter().zip(&known).map(|(one, known)| known.or_else(|| by_name(one))).collect()
 }
 
@@ -213,7 +216,7 @@ fn origins(
     Ok(Some(columns))
 }
 
-/// A changeset without the changes of a table.
+/// Returns the changeset without the changes of one table.
 fn without(changeset: &[u8], table: &str) -> Result<Vec<u8>, ChangesetError> {
     let (mut writer, mut is_kept) = (Writer::new(), false);
     for item in Reader::new(changeset) {

@@ -1,4 +1,4 @@
-//! Three-way merge by row: what another branch changed since the common ancestor, for this branch to take over.
+//! Plans a row-level three-way merge of another branch's changes into this branch.
 //!
 //! ```text
 //!             ancestor
@@ -6,17 +6,18 @@
 //!     ours               theirs
 //! ```
 //!
-//! - `plan` is what comes of it: what is to be done, and what stands in the way.
-//! - `descent` says which table of a branch is which of the ancestor, and `lines` which of the other branch.
-//! - `tables` decides what becomes of each; `columns` merges two shapes of one.
-//! - `schema` does the same for indexes, views and triggers, and writes the statements.
-//! - `moves` finds rows without a key that have other rowids than in the ancestor.
-//! - `rows` brings T's rows into the merged shapes, which are those of `shape`. Where a row is in O too and not changed to the same, it is contested.
+//! - `plan` defines the result: statements, changesets and conflicts.
+//! - `descent` matches each side's tables with the ancestor's, and `lineages` joins both sides.
+//! - `tables` decides the outcome for each table, and `columns` merges two definitions.
+//! - `schema` merges indexes, views and triggers, and generates the statements.
+//! - `moves` finds keyless rows whose rowids differ from the ancestor's.
+//! - `rows` converts T to the merged layouts of `shape`. A row that O and T change differently is
+//!   a conflict.
 
 mod columns;
 mod descent;
 mod key;
-mod lines;
+mod lineages;
 mod moves;
 mod plan;
 mod renames;
@@ -36,19 +37,25 @@ use maniac_sqlite_format::{Database, Encoding, Table};
 use maniac_store::Snapshot;
 
 use self::descent::descent;
-use self::lines::Schemas;
+use self::lineages::Schemas;
 pub use self::plan::{
-    Contested, Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, SchemaConflict, SchemaObject, Statement,
+    Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, RowConflict, SchemaConflict, SchemaObject, Statement,
 };
 pub use self::renames::Rename;
 use self::tables::{Edited, edited};
-pub use self::virtual_tables::{Raw, Translated, content_query, translate};
+pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;
 use crate::{HistoryError, difference, schema_of};
 
-/// What it takes to bring into `ours` what `theirs` changed since `base`, the ancestor of both. A table of another shape is
-/// filled with the rows of `ours`, but for those in `theirs_first`: the rows of `ours` need not be what its constraints take
-/// before they are changed as in `theirs`.
+/// Plans how to apply to `ours` the changes that `theirs` has made since their ancestor `base`.
+///
+/// A rebuilt table is normally filled with our rows first. The tables in `theirs_first` start from
+/// their rows instead, because our rows may violate the new constraints until their changes are
+/// applied.
+///
+/// # Errors
+/// `BadRename` or `AmbiguousRename` if `renames` is wrong or incomplete; other errors if a snapshot
+/// is unreadable. Conflicts are not errors: the plan lists them.
 pub fn merge_plan(
     base: &Snapshot,
     ours: &Snapshot,
@@ -87,15 +94,15 @@ pub fn merge_plan(
         here: edited(&our_changes.changeset, &schemas.ours, ours)?,
         there: edited(&their_changes.changeset, &schemas.theirs, theirs)?,
     };
-    let mut lines = lines::lines(&schemas.base, our_tables, their_tables);
+    let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
     let mut decisions =
-        tables::decide(&lines, &edited, prefer, theirs_first, encoding(ours)?, &mut plan.schema_conflicts);
-    plan.redefined_by_loser = tables::redefined_by_loser(&lines, &decisions, prefer);
+        tables::decide(&lineages, &edited, prefer, theirs_first, encoding(ours)?, &mut plan.schema_conflicts);
+    plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, prefer);
     if !edited.there.is_empty() {
-        plan.young = schema::unique_here_alone(&schemas);
+        plan.our_unique_indexes = schema::unique_only_in_ours(&schemas);
     }
-    if !their_changes.schema.is_empty() || !plan.schema_conflicts.is_empty() || !plan.young.is_empty() {
-        schema::plan(&schemas, &lines, &decisions, prefer, &mut plan);
+    if !their_changes.schema.is_empty() || !plan.schema_conflicts.is_empty() || !plan.our_unique_indexes.is_empty() {
+        schema::plan(&schemas, &lineages, &decisions, prefer, &mut plan);
     }
     let merge = virtual_tables::Merge {
         schemas: &mut schemas,
@@ -104,15 +111,16 @@ pub fn merge_plan(
         theirs,
         changed_here: &edited.here,
         changed_there: &edited.there,
-        lines: &mut lines,
+        lineages: &mut lineages,
         decisions: &mut decisions,
         plan: &mut plan,
     };
     let replaced = merge.run()?;
     let theirs_whole = |name: &str| {
         let named = |table: &Table| table.name.eq_ignore_ascii_case(name);
-        let line = lines.iter().position(|line| line.theirs.as_ref().is_some_and(|side| named(&side.table)));
-        line.is_some_and(|n| decisions[n].rows.is_whole())
+        let lineage =
+            lineages.iter().position(|lineage| lineage.theirs.as_ref().is_some_and(|side| named(&side.table)));
+        lineage.is_some_and(|n| decisions[n].rows.is_whole())
     };
     let version = theirs.version();
     let whole = match decisions.iter().any(|decision| decision.rows.is_whole()) {
@@ -124,10 +132,10 @@ pub fn merge_plan(
     let whole = replaced.whole(&whole).map_err(changeset)?;
     let base_to_theirs = replaced.base_to_theirs(&their_changes.changeset).map_err(changeset)?;
     let base_to_ours = replaced.base_to_ours(&our_changes.changeset).map_err(changeset)?;
-    let moves = moves::taken_out(&lines, (ours, base_to_ours), (theirs, base_to_theirs))?;
+    let moves = moves::extract(&lineages, (ours, base_to_ours), (theirs, base_to_theirs))?;
     let sides = rows::Sides {
         schemas: &schemas,
-        lines: &lines,
+        lineages: &lineages,
         decisions: &decisions,
         moves: &moves,
         whole: &whole,
@@ -135,7 +143,7 @@ pub fn merge_plan(
     };
     rows::plan(&sides, &mut plan).map_err(changeset)?;
     settings.numbers(&mut plan);
-    settings.counters(&lines, &decisions, &mut plan);
+    settings.counters(&lineages, &decisions, &mut plan);
     Ok(plan)
 }
 

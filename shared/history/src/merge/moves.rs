@@ -1,20 +1,19 @@
-//! Rows without a key that have got another rowid. VACUUM numbers such rows anew, and so does copying
-//! them into another table; nothing refers to them by their rowids, and what they hold is the same. As
-//! a difference by rowid this reads as rows that are deleted, turned into their neighbours and added.
+//! Detects keyless rows whose rowids have changed. VACUUM and table rebuilds renumber such rows,
+//! which a diff by rowid shows as unrelated deletes, updates and inserts.
 //!
 //! ```text
-//! rowid   ancestor   side     difference             is told as
+//! rowid   ancestor   side     difference             interpretation
 //!   3        -       "c"      INSERT "c"
 //!   4       "c"      "d"      UPDATE "c" to "d"      the row at 4 is at 3 there
 //!   5       "d"      "new"    UPDATE "d" to "new"    the row at 5 is at 4 there, INSERT "new"
 //! ```
 //!
-//! Where rows have moved, one that has changed too is found between the same neighbours, if half of its
-//! columns at least are as they were.
+//! A row that has both moved and changed is recognized if it follows the same moved row as before
+//! and at least half of its columns are unchanged.
 //!
-//! Where both sides changed such a table, the changes of both are told in the ancestor's rowids, and
-//! new rows get rowids that nobody has. What is made of it in the end is told in the rowids of the
-//! rows that it is for.
+//! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
+//! new rows get unused rowids. The merged changes are then translated to the rowids of the side
+//! that they are applied to.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
@@ -27,29 +26,29 @@ use maniac_sqlite_format::{
 };
 use maniac_store::Snapshot;
 
-use super::lines::{Line, Present};
+use super::lineages::{Lineage, SideTable};
 use crate::HistoryError;
 
-/// The index of a line, and whether it is about the rows whose declared key holds NULL.
+/// Identifies a set of rows: the index of a lineage, and true for the rows with NULL in their key.
 pub type Part = (usize, bool);
 
-/// Where rows of the ancestor are now, by their rowids.
+/// Maps the ancestor's rowids to the current ones.
 type Moved = HashMap<i64, i64>;
 
 /// The moves of both sides, and the changes without them.
 pub struct Moves {
     pub base_to_ours: Vec<u8>,
     pub base_to_theirs: Vec<u8>,
-    /// Of the tables in which rows have moved on one side at least.
+    /// Has an entry for each table in which at least one side has moved rows.
     ours: HashMap<Part, Moved>,
     theirs: HashMap<Part, Moved>,
-    /// A rowid from which on all are free.
+    /// The first rowid above all that are in use.
     free: HashMap<Part, i64>,
 }
 
-/// Whose rows a table has when changes are made of it.
+/// The side whose rows a changeset will be applied to.
 #[derive(Clone, Copy)]
-pub enum Of {
+pub enum AppliedTo {
     Ours,
     Theirs,
 }
@@ -58,18 +57,18 @@ pub enum Of {
 struct Side<'m> {
     snapshot: &'m Snapshot,
     changeset: Vec<u8>,
-    present: fn(&Line) -> Option<&Present>,
+    present: fn(&Lineage) -> Option<&SideTable>,
 }
 
-/// Rows by their rowids, as records without them.
+/// Maps rowids to records that do not include the rowid.
 type Rows = BTreeMap<i64, Vec<u8>>;
 
 /// Changes of one table by rowid.
 type Changes<'c> = BTreeMap<i64, Change<'c>>;
 
-/// What a side did to a table, without its moves. Rows are records without their rowid.
+/// A side's changes to a table, separated from its moves. The records do not include the rowid.
 #[derive(Default)]
-struct Told {
+struct Edits {
     moved: Moved,
     columns: usize,
     updates: Vec<(i64, Vec<u8>, Vec<u8>)>,
@@ -78,49 +77,50 @@ struct Told {
 }
 
 /// Takes the moves out of both sides' changes.
-pub fn taken_out(
-    lines: &[Line],
+pub fn extract(
+    lineages: &[Lineage],
     (ours, base_to_ours): (&Snapshot, Vec<u8>),
     (theirs, base_to_theirs): (&Snapshot, Vec<u8>),
 ) -> Result<Moves, HistoryError> {
-    let here = Side { snapshot: ours, changeset: base_to_ours, present: |line| line.ours.as_ref() };
-    let there = Side { snapshot: theirs, changeset: base_to_theirs, present: |line| line.theirs.as_ref() };
+    let here = Side { snapshot: ours, changeset: base_to_ours, present: |lineage| lineage.ours.as_ref() };
+    let there = Side { snapshot: theirs, changeset: base_to_theirs, present: |lineage| lineage.theirs.as_ref() };
     let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
     let (mut our_parts, mut their_parts) = (HashMap::new(), HashMap::new());
-    let changed_there = there.changes(lines)?;
-    for (part, our_changes) in here.changes(lines)? {
-        let (line, Some(their_changes)) = (&lines[part.0], changed_there.get(&part)) else { continue };
+    let changed_there = there.changes(lineages)?;
+    for (part, our_changes) in here.changes(lineages)? {
+        let (lineage, Some(their_changes)) = (&lineages[part.0], changed_there.get(&part)) else { continue };
         if !can_move(&our_changes) && !can_move(their_changes) {
             continue;
         }
-        let (mut one, mut other) = (here.told(line, &our_changes)?, there.told(line, their_changes)?);
+        let (mut one, mut other) =
+            (here.separate_moves(lineage, &our_changes)?, there.separate_moves(lineage, their_changes)?);
         if one.moved.is_empty() && other.moved.is_empty() {
             continue;
         }
         let known = our_changes.keys().chain(their_changes.keys()).copied().max();
-        let last = known.max(here.last_rowid(line)?).max(there.last_rowid(line)?).unwrap_or_default();
+        let last = known.max(here.last_rowid(lineage)?).max(there.last_rowid(lineage)?).unwrap_or_default();
         let count = i64::try_from(our_changes.len() + their_changes.len()).unwrap_or(i64::MAX);
         if last.checked_add(count).and_then(|last| last.checked_add(count)).is_none() {
             continue;
         }
-        if here.names(line) == there.names(line) {
-            // Added on both sides in the same place: the same row.
+        if here.names(lineage) == there.names(lineage) {
+            // Equal rows that both sides inserted under the same rowid are one row.
             one.inserts.retain(|rowid, row| match other.inserts.get(rowid) == Some(row) {
                 true => other.inserts.remove(rowid).is_none(),
                 false => true,
             });
         }
         let mut next = last + 1;
-        our_parts.insert(part, one.written(&mut next));
-        their_parts.insert(part, other.written(&mut next));
+        our_parts.insert(part, one.encode(&mut next));
+        their_parts.insert(part, other.encode(&mut next));
         moved_here.insert(part, one.moved);
         moved_there.insert(part, other.moved);
         free.insert(part, next);
     }
     drop(changed_there);
     Ok(Moves {
-        base_to_ours: here.rewritten(lines, &our_parts)?,
-        base_to_theirs: there.rewritten(lines, &their_parts)?,
+        base_to_ours: here.rewritten(lineages, &our_parts)?,
+        base_to_theirs: there.rewritten(lineages, &their_parts)?,
         ours: moved_here,
         theirs: moved_there,
         free,
@@ -128,18 +128,18 @@ pub fn taken_out(
 }
 
 impl Moves {
-    /// Changes of merged tables, by the names of their headers, in the rowids of the rows that they are made of. Rows that
-    /// are to come back get free ones.
-    pub fn placed(
+    /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
+    /// its table names to parts. With `reinserts`, inserted rows get unused rowids.
+    pub fn renumbered(
         &self,
         changeset: Vec<u8>,
-        of: Of,
+        of: AppliedTo,
         names: &HashMap<&str, Part>,
-        come_back: bool,
+        reinserts: bool,
     ) -> Result<Vec<u8>, ChangesetError> {
         let moved = match of {
-            Of::Ours => &self.ours,
-            Of::Theirs => &self.theirs,
+            AppliedTo::Ours => &self.ours,
+            AppliedTo::Theirs => &self.theirs,
         };
         if moved.is_empty() {
             return Ok(changeset);
@@ -153,7 +153,7 @@ impl Moves {
                     out.table(&header);
                 }
                 Item::Change(change) => match (at, rowid(&change)) {
-                    (Some((part, _)), _) if change.op == Op::Insert && come_back => {
+                    (Some((part, _)), _) if change.op == Op::Insert && reinserts => {
                         let next = free.entry(*part).or_default();
                         let record = with_rowid(*next, change.keyed());
                         *next += 1;
@@ -176,7 +176,7 @@ fn rowid(change: &Change<'_>) -> Option<i64> {
     change.keyed().values().next().flatten().and_then(|value| value.as_integer())
 }
 
-/// A record with another rowid in front.
+/// Returns the record with its leading rowid replaced.
 fn with_rowid(rowid: i64, record: Record<'_>) -> Vec<u8> {
     record_of(rowid, &content(record.fields()))
 }
@@ -188,21 +188,21 @@ fn record_of(rowid: i64, content: &[u8]) -> Vec<u8> {
     record
 }
 
-/// What is behind the rowid.
+/// Returns the encoded fields after the rowid.
 fn content<'c>(fields: impl Iterator<Item = Field<'c>>) -> Vec<u8> {
     fields.skip(1).flat_map(|field| field.bytes()).copied().collect()
 }
 
-/// Whether there are rows that are gone, and rows that are new.
+/// Returns true if the changes have both old and new row images, as any move does.
 fn can_move(changes: &Changes<'_>) -> bool {
     changes.values().any(|change| change.old.is_some()) && changes.values().any(|change| change.new.is_some())
 }
 
-/// Where rows are that hold what they held.
+/// Pairs the rows of `before` and `after` that have identical contents.
 fn moves(before: &Rows, after: &Rows) -> Moved {
-    let mut places: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
-    before.iter().for_each(|(rowid, row)| places.entry(row).or_default().push_back(*rowid));
-    let mut from = |row: &[u8]| places.get_mut(row).and_then(VecDeque::pop_front);
+    let mut rowids: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
+    before.iter().for_each(|(rowid, row)| rowids.entry(row).or_default().push_back(*rowid));
+    let mut from = |row: &[u8]| rowids.get_mut(row).and_then(VecDeque::pop_front);
     after.iter().filter_map(|(rowid, row)| Some((from(row)?, *rowid))).collect()
 }
 
@@ -235,9 +235,9 @@ fn alike(one: &[u8], other: &[u8], columns: usize) -> bool {
     one.fields().zip(other.fields()).filter(|(one, other)| one == other).count() * 2 >= columns
 }
 
-impl Told {
-    /// The changes, with new rows at rowids from `next` on.
-    fn written(&self, next: &mut i64) -> Vec<u8> {
+impl Edits {
+    /// Encodes the changes. Inserted rows get rowids from `next` on.
+    fn encode(&self, next: &mut i64) -> Vec<u8> {
         let mut out = Writer::new();
         self.deletes.iter().for_each(|(rowid, row)| out.whole_row(Op::Delete, &record_of(*rowid, row)));
         let mut key = vec![0; self.columns + 1];
@@ -258,7 +258,7 @@ impl Told {
 }
 
 impl Side<'_> {
-    fn damaged(&self, source: ChangesetError) -> HistoryError {
+    fn corrupt(&self, source: ChangesetError) -> HistoryError {
         HistoryError::Changeset { version: self.snapshot.version(), source }
     }
 
@@ -266,31 +266,32 @@ impl Side<'_> {
         HistoryError::Schema { version: self.snapshot.version(), source }
     }
 
-    fn table<'l>(&self, line: &'l Line) -> Option<&'l Table> {
-        (self.present)(line).map(|present| &*present.table)
+    fn table<'l>(&self, lineage: &'l Lineage) -> Option<&'l Table> {
+        (self.present)(lineage).map(|present| &*present.table)
     }
 
-    fn names<'l>(&self, line: &'l Line) -> Vec<&'l str> {
-        let columns = self.table(line).into_iter().flat_map(|table| table.changeset_columns());
+    fn names<'l>(&self, lineage: &'l Lineage) -> Vec<&'l str> {
+        let columns = self.table(lineage).into_iter().flat_map(|table| table.changeset_columns());
         columns.map(|(_, column)| column.name.as_str()).collect()
     }
 
-    /// The part that a header announces, if its rows have nothing but their rowids.
-    fn part(&self, lines: &[Line], header: &TableHeader<'_>) -> Option<Part> {
+    /// Returns the part that a header refers to, if its rows are identified only by their rowids.
+    fn part(&self, lineages: &[Lineage], header: &TableHeader<'_>) -> Option<Part> {
         let target = Target::of(header);
-        let named = |line: &Line| self.table(line).is_some_and(|table| table.name.eq_ignore_ascii_case(target.table));
-        let n = lines.iter().position(named)?;
-        let table = self.table(&lines[n])?;
+        let named =
+            |lineage: &Lineage| self.table(lineage).is_some_and(|table| table.name.eq_ignore_ascii_case(target.table));
+        let n = lineages.iter().position(named)?;
+        let table = self.table(&lineages[n])?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
-        let is_known = (self.present)(&lines[n]).is_some_and(|present| present.columns.is_some());
+        let is_known = (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
         (by_rowid && is_known && table.kind == TableKind::Ordinary).then_some((n, target.null_key))
     }
 
-    fn changes(&self, lines: &[Line]) -> Result<HashMap<Part, Changes<'_>>, HistoryError> {
+    fn changes(&self, lineages: &[Lineage]) -> Result<HashMap<Part, Changes<'_>>, HistoryError> {
         let (mut found, mut at): (HashMap<Part, Changes<'_>>, _) = (HashMap::new(), None);
         for item in Reader::new(&self.changeset) {
-            match (item.map_err(|source| self.damaged(source))?, at) {
-                (Item::Table(header), _) => at = self.part(lines, &header),
+            match (item.map_err(|source| self.corrupt(source))?, at) {
+                (Item::Table(header), _) => at = self.part(lineages, &header),
                 (Item::Change(change), Some(part)) => {
                     let changes = found.entry(part).or_default();
                     changes.extend(rowid(&change).map(|rowid| (rowid, change)));
@@ -301,22 +302,22 @@ impl Side<'_> {
         Ok(found)
     }
 
-    fn last_rowid(&self, line: &Line) -> Result<Option<i64>, HistoryError> {
-        let Some(table) = self.table(line) else { return Ok(None) };
+    fn last_rowid(&self, lineage: &Lineage) -> Result<Option<i64>, HistoryError> {
+        let Some(table) = self.table(lineage) else { return Ok(None) };
         let database = Database::open(self.snapshot).map_err(|source| self.unreadable(source))?;
         let last = database.map(|database| database.last_rowid(table.root)).transpose();
         last.map(Option::flatten).map_err(|source| self.unreadable(source))
     }
 
-    fn told(&self, line: &Line, changes: &Changes<'_>) -> Result<Told, HistoryError> {
+    fn separate_moves(&self, lineage: &Lineage, changes: &Changes<'_>) -> Result<Edits, HistoryError> {
         let (mut before, mut after) = (Rows::new(), Rows::new());
-        let columns = self.names(line).len();
-        let now = self.rows(line, changes).map_err(|source| self.unreadable(source))?;
+        let columns = self.names(lineage).len();
+        let now = self.rows(lineage, changes).map_err(|source| self.unreadable(source))?;
         for (&rowid, change) in changes {
             let (mut old, mut new) = (change.old, change.new);
             let row = now.get(&rowid).and_then(|row| Record::parse(row, columns + 1).ok());
             if change.op == Op::Update {
-                // What an update leaves out is as it is now.
+                // The columns that an update omits are taken from the current row.
                 new = row;
                 old = old.filter(|_| row.is_some());
             }
@@ -334,29 +335,31 @@ impl Side<'_> {
             add_changed(&mut moved, &before, &after, columns);
         }
         let taken: HashSet<i64> = moved.values().copied().collect();
-        let mut told = Told { columns, ..Told::default() };
+        let mut edits = Edits { columns, ..Edits::default() };
         for (rowid, old) in before {
             let at = moved.get(&rowid).copied();
             let at = at.or_else(|| (!taken.contains(&rowid) && after.contains_key(&rowid)).then_some(rowid));
             match at.and_then(|at| after.remove(&at)) {
-                Some(new) => told.updates.extend((old != new).then_some((rowid, old, new))),
-                None => told.deletes.push((rowid, old)),
+                Some(new) => edits.updates.extend((old != new).then_some((rowid, old, new))),
+                None => edits.deletes.push((rowid, old)),
             }
         }
-        told.inserts = after;
-        told.moved = moved;
-        Ok(told)
+        edits.inserts = after;
+        edits.moved = moved;
+        Ok(edits)
     }
 
-    /// Rows that were updated, as they are now: records with their rowids.
-    fn rows(&self, line: &Line, changes: &Changes<'_>) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
+    /// Reads the current records of the updated rows, including their rowids.
+    fn rows(&self, lineage: &Lineage, changes: &Changes<'_>) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
         let mut rows = HashMap::new();
-        let (Some(table), Some(database)) = (self.table(line), Database::open(self.snapshot)?) else { return Ok(rows) };
+        let (Some(table), Some(database)) = (self.table(lineage), Database::open(self.snapshot)?) else {
+            return Ok(rows);
+        };
         let layout = RowLayout::new(table, database.header().encoding, Selection::Changeset);
         let mut fields = RecordFields::default();
         for &rowid in changes.iter().filter(|(_, change)| change.op == Op::Update).map(|(rowid, _)| rowid) {
-            let Some((page, place)) = database.seek(table.root, rowid)? else { continue };
-            let cell = page.cell(place)?;
+            let Some((page, index)) = database.seek(table.root, rowid)? else { continue };
+            let cell = page.cell(index)?;
             let payload = full_payload(&database, &cell)?;
             fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
             let mut record = Vec::new();
@@ -367,8 +370,8 @@ impl Side<'_> {
         Ok(rows)
     }
 
-    /// The changeset with these changes of some parts in place of its own.
-    fn rewritten(self, lines: &[Line], parts: &HashMap<Part, Vec<u8>>) -> Result<Vec<u8>, HistoryError> {
+    /// Returns the changeset with the changes of `parts` replaced.
+    fn rewritten(self, lineages: &[Lineage], parts: &HashMap<Part, Vec<u8>>) -> Result<Vec<u8>, HistoryError> {
         if parts.is_empty() {
             return Ok(self.changeset);
         }
@@ -376,11 +379,11 @@ impl Side<'_> {
         let mut replaced = false;
         for item in Reader::new(&self.changeset) {
             let mut copied = Writer::new();
-            match item.map_err(|source| self.damaged(source))? {
+            match item.map_err(|source| self.corrupt(source))? {
                 Item::Table(header) => {
                     copied.table(&header);
                     out.append(&mut copied.take());
-                    let changes = self.part(lines, &header).and_then(|part| parts.get(&part));
+                    let changes = self.part(lineages, &header).and_then(|part| parts.get(&part));
                     replaced = changes.is_some();
                     out.extend(changes.into_iter().flatten());
                 }

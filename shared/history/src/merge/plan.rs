@@ -1,67 +1,72 @@
-//! What a merge has to do, and the conflicts that stand in its way.
+//! The result of planning a merge: statements, changesets and conflicts.
 
 use maniac_base::Value;
 
 use crate::TableRow;
 
-/// The side that wins where both changed the same.
+/// The side that wins a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prefer {
-    /// That is for a person to decide.
+    /// Conflicts stay unresolved.
     Neither,
+    /// The branch that is merged into wins.
     Ours,
+    /// The source branch wins.
     Theirs,
 }
 
-/// What there is to do, and what stands in the way.
+/// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
+/// is the source branch.
 #[derive(Default)]
 pub struct MergePlan {
-    /// The other branch differs from the ancestor.
+    /// True if the source branch differs from the ancestor.
     pub source_changed: bool,
-    /// Drops, changes and creates tables; drops the rest.
+    /// The statements that drop, rebuild and create tables, and drop other objects.
     pub statements: Vec<Statement>,
-    /// Tables that get another name here: the old one, and the new one.
+    /// The old and the new name of each table that the merge renames.
     pub renamed: Vec<(String, String)>,
-    /// Indexes, views and triggers that shall be there in the end.
+    /// The indexes, views and triggers that must exist after the merge.
     pub objects: Vec<SchemaObject>,
-    /// Unique indexes that this side alone has: rows that they refuse contradict the index, as they do where it is the other
-    /// side's and is made when the rows are there.
-    pub young: Vec<String>,
-    /// Everything with a text in the schemas of both sides, in their order.
+    /// The unique indexes that only our side has. A violation counts as a conflict with the index,
+    /// as it would if their index were created after the rows are merged.
+    pub our_unique_indexes: Vec<String>,
+    /// Our schema objects that have SQL text, in the order of `sqlite_schema`.
     pub ours: Vec<SchemaObject>,
+    /// Their schema objects that have SQL text, in the order of `sqlite_schema`.
     pub theirs: Vec<SchemaObject>,
-    /// What both sides changed, each in its own way.
+    /// The schema objects that both sides changed incompatibly.
     pub schema_conflicts: Vec<SchemaConflict>,
-    /// Tables whose rows changes can't tell whole: they are filled by copying or with the source's rows, and values may
-    /// have taken another form on the way, or they have columns that the source dropped.
+    /// The tables whose rows may differ from the old values in the changesets. Either refilling
+    /// them may have converted values, or they have columns that the source dropped.
     pub reshaped: Vec<String>,
-    /// Changeset of the rows that only they changed.
+    /// The changeset of their changes that conflict with none of ours.
     pub changes: Vec<u8>,
-    /// Changeset that makes the rows that both changed what they are on their side.
-    pub contested: Vec<u8>,
-    /// Changeset of our changes of the tables that are filled with the other branch's rows. It comes after `changes`.
+    /// The changeset that resolves the row conflicts in their favour.
+    pub conflicting: Vec<u8>,
+    /// The changeset that replays our changes on the tables that are refilled with their rows. It
+    /// is applied after `changes`.
     pub replayed: Vec<u8>,
-    /// Changeset that makes the contested rows of these tables what they are here.
-    pub contested_replayed: Vec<u8>,
-    /// Inserts into tables without a key, whose rowid is taken here by another new row: any other one will do.
+    /// The changeset that resolves the row conflicts of those refilled tables in our favour.
+    pub conflicting_replayed: Vec<u8>,
+    /// Their inserts into keyless tables whose rowids collide with ours. They get new rowids.
     pub appended: Vec<u8>,
-    /// The same of our rows, in the tables that are filled with the other branch's.
+    /// Like `appended`, for our inserts into the tables that are refilled with their rows.
     pub appended_replayed: Vec<u8>,
-    /// The contested rows in words.
-    pub conflicts: Vec<Contested>,
-    /// The contested rows that both sides inserted.
+    /// The row conflicts, for reporting.
+    pub conflicts: Vec<RowConflict>,
+    /// The conflicts in which both sides inserted the same key.
     pub collisions: Vec<KeyCollision>,
     /// Tables whose merged definition is not the preferred side's, and may refuse that side's rows.
     pub redefined_by_loser: Vec<String>,
     /// Changeset of shadow tables whose hidden rowids must be kept. It is keyed by those rowids.
     pub by_hidden_rowid: Vec<u8>,
-    /// Numbers of the header, by the pragma that sets each.
+    /// The header fields that only they changed, by pragma name.
     pub numbers: Vec<(&'static str, i32)>,
-    /// Those that both sides changed, as they are on their side.
-    pub contested_numbers: Vec<(&'static str, i32)>,
-    /// What the counters of tables with AUTOINCREMENT are in the end; nothing for one that has none.
+    /// Their values of the header fields that both sides changed.
+    pub conflicting_numbers: Vec<(&'static str, i32)>,
+    /// The final counter of each AUTOINCREMENT table, or `None` if it has no counter yet.
     pub counters: Vec<(String, Option<i64>)>,
-    /// What is left to do for virtual tables when all of this is done.
+    /// The steps for virtual tables, to run after all rows are merged.
     pub indexes: Vec<Index>,
     /// The virtual tables that can't be merged.
     pub refusals: Vec<Refusal>,
@@ -70,55 +75,68 @@ pub struct MergePlan {
 /// A step on the way to the merged schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statement {
+    /// The SQL text to execute.
     pub sql: String,
-    /// The table, index, view or trigger that it is about.
+    /// The type of the affected object: `table`, `index`, `view` or `trigger`.
     pub kind: &'static str,
+    /// The name of the affected object.
     pub name: String,
-    /// Fills a table with rows that it may refuse.
+    /// True if the statement copies rows, and so may violate a constraint.
     pub fills: bool,
-    /// What does the same where SQLite refuses the statement: it can't rename a table that a TEMP table shadows.
+    /// Equivalent statements to run if this one fails. SQLite cannot rename a table that a TEMP
+    /// table shadows.
     pub otherwise: Vec<String>,
 }
 
+/// A table, index, view or trigger, as `sqlite_schema` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaObject {
+    /// The value of the column `type`.
     pub kind: String,
+    /// The name of the object.
     pub name: String,
+    /// The CREATE statement.
     pub sql: String,
 }
 
 /// A table, index, view or trigger that both sides changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaConflict {
+    /// The type of the object, as in `sqlite_schema`.
     pub kind: String,
+    /// The name of the object.
     pub name: String,
+    /// A description of the conflict for the user.
     pub reason: String,
-    /// The text in the ancestor and on both sides; nothing where it is not there.
+    /// The CREATE statement in the ancestor, if the object exists there.
     pub base: Option<String>,
+    /// The CREATE statement on our side, if the object exists there.
     pub ours: Option<String>,
+    /// The CREATE statement on their side, if the object exists there.
     pub theirs: Option<String>,
-    /// Either side could have its way.
-    pub can_be_settled: bool,
-    /// The side that is preferred has its way.
-    pub settled: bool,
+    /// True if preferring one side would resolve the conflict.
+    pub is_resolvable: bool,
+    /// True if the plan resolves the conflict in favour of the preferred side.
+    pub resolved: bool,
 }
 
 /// A row that both sides changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contested {
+pub struct RowConflict {
     /// Their change since the ancestor.
     pub theirs: TableRow,
-    /// What this side has where they differ; nothing if the row is gone here.
+    /// Our values of the differing columns as JSON, or `None` if we deleted the row.
     pub ours: Option<String>,
 }
 
 /// A primary key under which both sides inserted different rows.
 #[derive(Clone, Debug)]
 pub struct KeyCollision {
-    /// The name of the table on each side.
+    /// The name of the table on our side.
     pub our_table: String,
+    /// The name of the table on their side.
     pub their_table: String,
-    /// In the order of the primary key.
+    /// The values of the key, in the order of the primary key's columns.
     pub key: Vec<Value<'static>>,
 }
 
@@ -127,38 +145,39 @@ impl MergePlan {
         self.statements.push(Statement { sql, kind, name: name.to_owned(), fills: false, otherwise: Vec::new() });
     }
 
+    /// Returns true if the plan has statements to run or schema objects to check.
     pub fn changes_schema(&self) -> bool {
         !self.statements.is_empty() || !self.objects.is_empty()
     }
 }
 
-/// What is to be done for a virtual table when all rows are in place.
+/// A step to run for a virtual table after all rows are in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
+    /// The name of the virtual table.
     pub table: String,
+    /// The action to take.
     pub step: IndexStep,
 }
 
+/// The action that a virtual table needs after a merge or a changeset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexStep {
-    /// Rows are written through the virtual table: its module must be there.
+    /// Rows are written through the virtual table, so its module must be loaded.
     Write,
     /// Settings of FTS5 have changed in its shadow table `_config`.
     Configure,
-    /// The index is made anew from the table that it is of.
+    /// The index is rebuilt from its external content table.
     Rebuild,
-    /// The shadow tables were written to, and what the module has in memory is stale.
+    /// The shadow tables were written directly, so the module's cache is stale.
     Reread,
 }
 
 /// A virtual table that can't be merged, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
+    /// The name of the virtual table.
     pub table: String,
+    /// The cause and the workaround, for the user.
     pub reason: String,
-}
-
-/// A name in a statement.
-pub fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -50,7 +50,8 @@ impl Rename {
     }
 }
 
-/// Whether more has happened to a table than that columns were added behind the others.
+/// Returns true if the table or one of its columns appears to have been renamed, dropped or
+/// reordered.
 pub fn is_guessed(pair: &TableMatch) -> bool {
     let (Some(old), Some(new)) = (&pair.old, &pair.new) else { return false };
     let stayed = old.columns.iter().zip(&new.columns).take_while(|(old, new)| old.name == new.name).count();
@@ -101,7 +102,7 @@ pub fn prove(
     let is_open = |&(from, to): &(usize, usize)| columns[to].is_none() && !columns.contains(&Some(from));
     let overlap = |(from, to): (usize, usize)| old_data[from].sample.intersection(&new_data[to].sample).count();
     let is_asserted = renames.iter().any(|rename| rename.column_in(pair).is_some());
-    // Without values, a renamed column whose name was added again shows only in the order of the columns.
+    // Without values, only the column order reveals a renamed column whose old name was reused.
     let is_reused = |&(from, to): &(usize, usize)| {
         let is_last = columns[to + 1..].iter().all(Option::is_none);
         from < to

@@ -1,33 +1,34 @@
-//! The three-way merge of the rows and their conflicts, in the shapes that their tables have after the merge.
+//! The three-way merge of rows, in the column layout of the merged tables.
 
 use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::{Change, ChangesetError, Field, Item, Op, Reader, Record, TableHeader, Target};
 use maniac_sqlite_format::Table;
 
-use super::key::folded;
-use super::lines::{Line, Schemas};
-use super::moves::{Moves, Of, Part};
-use super::plan::{Contested, KeyCollision, MergePlan};
-use super::shape::{Out, Shape, Step, bytes, take};
+use super::key::normalized_key;
+use super::lineages::{Lineage, Schemas};
+use super::moves::{AppliedTo, Moves, Part};
+use super::plan::{KeyCollision, MergePlan, RowConflict};
+use super::shape::{ChangeWriter, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
-use super::virtual_tables::Replaced;
+use super::virtual_tables::Replacements;
 use crate::{TableRow, columns, row};
 
 pub struct Sides<'m> {
     pub schemas: &'m Schemas,
-    pub lines: &'m [Line],
+    pub lineages: &'m [Lineage],
     pub decisions: &'m [Decision],
-    /// The two differences.
+    /// The changes of both sides since the ancestor.
     pub moves: &'m Moves,
-    /// All rows of the tables that are taken over from the other branch whatever is here.
+    /// Inserts of all their rows, for the tables that are refilled from their side.
     pub whole: &'m [u8],
-    pub replaced: &'m Replaced,
+    pub replaced: &'m Replacements,
 }
 
-/// A row by its key in the merged table, in one spelling.
+/// Identifies a row by its normalized key in the merged table.
 type RowKey = (Part, Vec<u8>);
-/// A row has one change, or a DELETE and an INSERT where its key is spelled anew.
+/// The changes by row. A row has one change, or a DELETE and an INSERT if its key was replaced by
+/// an equivalent one, such as 'a' by 'A' under NOCASE.
 type Keyed<'c> = HashMap<RowKey, Vec<(TableHeader<'c>, Change<'c>)>>;
 
 fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
@@ -54,7 +55,7 @@ fn collision(ours: &TableHeader<'_>, (theirs, insert): &(TableHeader<'_>, Change
     KeyCollision { our_table: ours.name.to_owned(), their_table: theirs.name.to_owned(), key }
 }
 
-/// Fills in the changes and the rows that are contested.
+/// Adds the row changes and the row conflicts to the plan.
 pub fn plan(sides: &Sides<'_>, plan: &mut MergePlan) -> Result<(), ChangesetError> {
     Rows::new(sides).plan(plan)
 }
@@ -66,22 +67,23 @@ struct Rows<'m> {
     theirs_by_name: HashMap<String, usize>,
 }
 
-/// Changesets as they are made.
+/// The changesets and conflicts collected so far.
 #[derive(Default)]
-struct Made {
-    changes: Out,
-    contested: Out,
-    appended: Out,
-    conflicts: Vec<Contested>,
+struct MergedRows {
+    changes: ChangeWriter,
+    conflicting: ChangeWriter,
+    appended: ChangeWriter,
+    conflicts: Vec<RowConflict>,
     collisions: Vec<KeyCollision>,
     /// The keys of rows that both sides added.
     added_twice: HashSet<Vec<u8>>,
 }
 
-impl Made {
-    /// Whether a document that both sides added under one id is the same one: where the id is another table's.
-    fn same_row(&self, part: Part, shape: &Shape, replaced: &Replaced, new: &[Field<'_>]) -> bool {
-        let id = folded(&shape.header(), new, None);
+impl MergedRows {
+    /// Returns true if two full-text documents that the sides inserted under one rowid are the same
+    /// document, because that rowid is the key of another table.
+    fn same_row(&self, part: Part, shape: &Shape, replaced: &Replacements, new: &[Field<'_>]) -> bool {
+        let id = normalized_key(&shape.header(), new, None);
         replaced.keyed.contains(&part.0) || replaced.is_document(part.0) && self.added_twice.contains(&id)
     }
 }
@@ -90,23 +92,23 @@ impl<'m> Rows<'m> {
     fn new(sides: &'m Sides<'m>) -> Rows<'m> {
         let mut rows =
             Rows { sides, shapes: HashMap::new(), ours_by_name: HashMap::new(), theirs_by_name: HashMap::new() };
-        for (n, (line, decision)) in sides.lines.iter().zip(sides.decisions).enumerate() {
+        for (n, (lineage, decision)) in sides.lineages.iter().zip(sides.decisions).enumerate() {
             let Some(merged) = &decision.merged else { continue };
             let table = &merged.table;
             if !(table.is_tracked() || is_virtual(table) && !table.columns.is_empty()) {
                 continue;
             }
             for null_key in [false, true] {
-                rows.shapes.insert((n, null_key), Shape::new(merged, line, null_key));
+                rows.shapes.insert((n, null_key), Shape::new(merged, lineage, null_key));
             }
             let name = |table: &Table| (table.name.to_ascii_lowercase(), n);
-            rows.ours_by_name.extend(line.ours.as_ref().map(|present| name(&present.table)));
-            rows.theirs_by_name.extend(line.theirs.as_ref().map(|present| name(&present.table)));
+            rows.ours_by_name.extend(lineage.ours.as_ref().map(|present| name(&present.table)));
+            rows.theirs_by_name.extend(lineage.theirs.as_ref().map(|present| name(&present.table)));
         }
         rows
     }
 
-    /// The part that a side's header announces, and its shape.
+    /// Returns the part that a side's table header refers to, and its layout.
     fn part(&self, by_name: &HashMap<String, usize>, header: &TableHeader<'_>) -> Option<(Part, &Shape)> {
         let target = Target::of(header);
         let part = (*by_name.get(&target.table.to_ascii_lowercase())?, target.null_key);
@@ -129,11 +131,11 @@ impl<'m> Rows<'m> {
         Ok(keyed)
     }
 
-    /// The tables that changes are made of in a shape that is not the changes' own: one has a column that the other
-    /// branch dropped, or its rows have been through another branch's table.
-    fn not_told_whole(&self) -> impl Iterator<Item = String> {
-        let told = |(line, decision): (&Line, &'m Decision)| {
-            let (merged, ours) = (decision.merged.as_ref()?, line.ours.as_ref()?.columns.as_ref()?);
+    /// Returns the tables that keep a column which they dropped, or are refilled with their rows
+    /// before our changes are replayed. See `MergePlan::reshaped`.
+    fn reshaped_tables(&self) -> impl Iterator<Item = String> {
+        let report = |(lineage, decision): (&Lineage, &'m Decision)| {
+            let (merged, ours) = (decision.merged.as_ref()?, lineage.ours.as_ref()?.columns.as_ref()?);
             let mut both = merged.from_ours.iter().zip(&merged.from_theirs);
             let dropped = both.any(|(here, there)| there.is_none() && here.is_some_and(|here| ours[here].is_some()));
             let not_whole = match decision.rows {
@@ -143,25 +145,25 @@ impl<'m> Rows<'m> {
             };
             not_whole.then(|| merged.table.name.clone())
         };
-        self.sides.lines.iter().zip(self.sides.decisions).filter_map(told)
+        self.sides.lineages.iter().zip(self.sides.decisions).filter_map(report)
     }
 
     fn plan(&self, plan: &mut MergePlan) -> Result<(), ChangesetError> {
         let ours = self.ours()?;
-        plan.reshaped.extend(self.not_told_whole());
-        let (mut made, mut replayed) = (Made::default(), Made::default());
-        // Those that both sides changed, in the order in which they come.
+        plan.reshaped.extend(self.reshaped_tables());
+        let (mut output, mut replayed) = (MergedRows::default(), MergedRows::default());
+        // The rows that both sides changed, in the order of their changeset.
         let (mut order, mut twice): (Vec<RowKey>, Keyed<'_>) = (Vec::new(), HashMap::new());
         each(&self.sides.moves.base_to_theirs, &mut |header, change| {
             let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
             match self.rows_from(part) {
                 RowsFrom::Ours | RowsFrom::Theirs => {}
-                RowsFrom::Changes => take(part, shape, &shape.theirs, &change, &mut made.changes),
+                RowsFrom::Changes => take(part, shape, &shape.theirs, &change, &mut output.changes),
                 from @ (RowsFrom::Both | RowsFrom::TheirsAndOurs) => {
                     let key = (part, shape.key_of(&shape.theirs, &change));
                     if !ours.contains_key(&key) {
                         if from == RowsFrom::Both {
-                            take(part, shape, &shape.theirs, &change, &mut made.changes);
+                            take(part, shape, &shape.theirs, &change, &mut output.changes);
                         }
                         return;
                     }
@@ -179,13 +181,13 @@ impl<'m> Rows<'m> {
             };
             let row = (*part, key.clone());
             if !self.sides.replaced.is_document(part.0) && added(twice.get(&row)) && added(ours.get(&row)) {
-                made.added_twice.insert(row.1);
+                output.added_twice.insert(row.1);
             }
         }
         each(self.sides.whole, &mut |header, change| {
             let Some((part, shape)) = self.part(&self.theirs_by_name, &header) else { return };
             if self.rows_from(part).is_whole() {
-                take(part, shape, &shape.theirs, &change, &mut made.changes);
+                take(part, shape, &shape.theirs, &change, &mut output.changes);
             }
         })?;
         for key in &order {
@@ -194,8 +196,8 @@ impl<'m> Rows<'m> {
                 continue;
             };
             match self.rows_from(key.0) {
-                RowsFrom::TheirsAndOurs => self.again(key.0, shape, theirs, ours, &mut made, &mut replayed),
-                _ => self.both(key.0, shape, theirs, ours, &mut made),
+                RowsFrom::TheirsAndOurs => self.merge_swapped(key.0, shape, theirs, ours, &mut output, &mut replayed),
+                _ => self.both(key.0, shape, theirs, ours, &mut output),
             }
         }
         each(&self.sides.moves.base_to_ours, &mut |header, change| {
@@ -206,123 +208,126 @@ impl<'m> Rows<'m> {
             }
         })?;
         let names: HashMap<&str, Part> = self.shapes.iter().map(|(part, shape)| (&shape.name[..], *part)).collect();
-        let placed = |mut made: Out, of, come_back| self.sides.moves.placed(made.writer.take(), of, &names, come_back);
-        plan.changes = placed(made.changes, Of::Ours, false)?;
-        plan.contested = placed(made.contested, Of::Ours, true)?;
-        plan.replayed = placed(replayed.changes, Of::Theirs, false)?;
-        plan.contested_replayed = placed(replayed.contested, Of::Theirs, true)?;
-        plan.appended = made.appended.writer.take();
+        let renumbered = |mut output: ChangeWriter, of, reinserts| {
+            self.sides.moves.renumbered(output.writer.take(), of, &names, reinserts)
+        };
+        plan.changes = renumbered(output.changes, AppliedTo::Ours, false)?;
+        plan.conflicting = renumbered(output.conflicting, AppliedTo::Ours, true)?;
+        plan.replayed = renumbered(replayed.changes, AppliedTo::Theirs, false)?;
+        plan.conflicting_replayed = renumbered(replayed.conflicting, AppliedTo::Theirs, true)?;
+        plan.appended = output.appended.writer.take();
         plan.appended_replayed = replayed.appended.writer.take();
-        plan.conflicts = made.conflicts;
-        plan.collisions = made.collisions;
+        plan.conflicts = output.conflicts;
+        plan.collisions = output.collisions;
         Ok(())
     }
 
-    /// A row that both sides changed, of a table that is filled with the other branch's rows: there it is our change that
-    /// is to be made.
-    fn again(
+    /// Merges a row that both sides changed, in a table that is refilled with their rows. The roles
+    /// are swapped: our change is applied on top of theirs.
+    fn merge_swapped(
         &self,
         part: Part,
         shape: &Shape,
         theirs: &[(TableHeader<'_>, Change<'_>)],
         ours: &[(TableHeader<'_>, Change<'_>)],
-        made: &mut Made,
-        replayed: &mut Made,
+        output: &mut MergedRows,
+        replayed: &mut MergedRows,
     ) {
-        let mut told = Made::default();
-        self.both(part, shape, theirs, ours, &mut told);
-        made.conflicts.append(&mut told.conflicts);
-        made.collisions.append(&mut told.collisions);
+        let mut report = MergedRows::default();
+        self.both(part, shape, theirs, ours, &mut report);
+        output.conflicts.append(&mut report.conflicts);
+        output.collisions.append(&mut report.collisions);
         self.both(part, &shape.swapped(), ours, theirs, replayed);
     }
 
-    /// A row that both sides changed.
+    /// Merges a row that both sides changed.
     fn both(
         &self,
         part: Part,
         shape: &Shape,
         theirs: &[(TableHeader<'_>, Change<'_>)],
         ours: &[(TableHeader<'_>, Change<'_>)],
-        made: &mut Made,
+        output: &mut MergedRows,
     ) {
         let (Some(Step { old: their_old, new: their_new }), Some(Step { old: our_old, new: our_new })) =
             (shape.step(&shape.theirs, theirs), shape.step(&shape.ours, ours))
         else {
-            // Several rows whose keys the merged table takes for one.
-            theirs.iter().for_each(|(_, change)| take(part, shape, &shape.theirs, change, &mut made.contested));
-            made.conflicts.push(Contested { theirs: self.tell(theirs), ours: None });
+            // Several distinct rows have the same key in the merged table.
+            theirs.iter().for_each(|(_, change)| take(part, shape, &shape.theirs, change, &mut output.conflicting));
+            output.conflicts.push(RowConflict { theirs: self.describe(theirs), ours: None });
             return;
         };
-        // What this side has, as a record, where the two differ.
+        // Our values of the differing columns, as a record.
         let here = match (their_old, their_new, our_old, our_new) {
             (Some(_), None, Some(_), None) => return,
             (None, Some(new), None, Some(here)) => {
                 if here == new {
                     return;
                 }
-                if shape.by_rowid && !made.same_row(part, shape, self.sides.replaced, &new) {
-                    return made.appended.whole(part, shape, Op::Insert, &new);
+                if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, &new) {
+                    return output.appended.whole(part, shape, Op::Insert, &new);
                 }
-                made.collisions.extend((!shape.by_rowid).then(|| collision(&ours[0].0, &theirs[0])));
-                Some(made.contested.lead(part, shape, &here, &new))
+                output.collisions.extend((!shape.by_rowid).then(|| collision(&ours[0].0, &theirs[0])));
+                Some(output.conflicting.write_difference(part, shape, &here, &new))
             }
             (Some(their_old), Some(their_new), Some(our_old), Some(our_new)) => {
                 let before = overlaid(&their_old, &our_old);
                 let old = overlaid(&before, &our_new);
                 let shared = |n: usize| shape.ours[n].is_some() && shape.theirs[n].is_some();
                 let touched = |fields: &[Field<'_>]| (0..fields.len()).any(|n| shared(n) && fields[n].is_defined());
-                let contested = touched(&their_new) && touched(&our_new);
-                // A column that one side alone has is that side's.
+                let conflicting = touched(&their_new) && touched(&our_new);
+                // A column that only one side has takes that side's value.
                 let with_theirs: Vec<Field<'_>> = (0..old.len())
                     .map(|n| if !shared(n) && their_new[n].is_defined() { their_new[n] } else { old[n] })
                     .collect();
-                // One that both have becomes theirs with the whole row, or, where one side left all of those alone, if
-                // they changed it.
-                let theirs_at = |n: usize| match (shared(n) && contested, their_new[n].is_defined()) {
+                // If both sides changed shared columns, all shared columns take their values.
+                // Otherwise only the columns that they changed do.
+                let theirs_at = |n: usize| match (shared(n) && conflicting, their_new[n].is_defined()) {
                     (true, false) => before[n],
                     (_, true) => their_new[n],
                     (false, false) => old[n],
                 };
                 let new: Vec<Field<'_>> = (0..old.len()).map(theirs_at).collect();
-                if !contested || !(0..old.len()).any(|n| shared(n) && old[n] != new[n]) {
-                    made.changes.lead(part, shape, &old, &new);
+                if !conflicting || !(0..old.len()).any(|n| shared(n) && old[n] != new[n]) {
+                    output.changes.write_difference(part, shape, &old, &new);
                     return;
                 }
-                made.changes.update(part, shape, &old, &with_theirs);
-                Some(made.contested.lead(part, shape, &with_theirs, &new))
+                output.changes.update(part, shape, &old, &with_theirs);
+                Some(output.conflicting.write_difference(part, shape, &with_theirs, &new))
             }
             (Some(before), None, Some(_), Some(our_new)) => {
                 let old = overlaid(&before, &our_new);
-                made.contested.whole(part, shape, Op::Delete, &old);
+                output.conflicting.whole(part, shape, Op::Delete, &old);
                 Some((Op::Delete, bytes(&old)))
             }
             (Some(_), Some(their_new), Some(before), None) => {
-                made.contested.whole(part, shape, Op::Insert, &overlaid(&before, &their_new));
+                output.conflicting.whole(part, shape, Op::Insert, &overlaid(&before, &their_new));
                 None
             }
-            // The ancestor has the row for one side, and hasn't for the other: not the same row.
+            // Only one side's row comes from the ancestor, so these are different rows.
             _ => {
-                let taken = |(_, change): &(_, Change<'_>)| take(part, shape, &shape.theirs, change, &mut made.changes);
+                let taken =
+                    |(_, change): &(_, Change<'_>)| take(part, shape, &shape.theirs, change, &mut output.changes);
                 return theirs.iter().for_each(taken);
             }
         };
         let ours = here.and_then(|(op, record)| self.our_values(part, shape, op, &record));
-        made.conflicts.push(Contested { theirs: self.tell(theirs), ours });
+        output.conflicts.push(RowConflict { theirs: self.describe(theirs), ours });
     }
 
-    /// Their changes of one row in words.
-    fn tell(&self, changes: &[(TableHeader<'_>, Change<'_>)]) -> TableRow {
-        let mut told = changes.iter().map(|(header, change)| {
+    /// Converts their changes of one row for the conflict report.
+    fn describe(&self, changes: &[(TableHeader<'_>, Change<'_>)]) -> TableRow {
+        let mut report = changes.iter().map(|(header, change)| {
             row(Target::of(header).table, &columns(&self.sides.schemas.theirs, header), header, change)
         });
-        let first = told.next().expect("a row is here for its change");
-        told.fold(first, |one, other| {
+        let first = report.next().expect("a row is here for its change");
+        report.fold(first, |one, other| {
             let (old, new) = if one.op == Op::Delete { (one, other) } else { (other, one) };
             TableRow { op: Op::Update, new: new.new, ..old }
         })
     }
 
-    /// What this side has of a contested row, where the two differ.
+    /// Returns our values of a conflicting row as JSON.
     fn our_values(&self, part: Part, shape: &Shape, op: Op, record: &[u8]) -> Option<String> {
         let merged = self.sides.decisions.get(part.0)?.merged.as_ref()?;
         let old = Record::parse(record, shape.key.len()).ok()?;

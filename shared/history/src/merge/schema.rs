@@ -1,19 +1,19 @@
-//! The three-way merge of indexes, views and triggers, and the statements that make the merged schema.
+//! Merges indexes, views and triggers, and generates the statements for the merged schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use maniac_sqlite_format::{
-    Generated, Schema, SchemaRow, Table, TableKind, has_keyword, merged_statement, same_statement,
+    Generated, Schema, SchemaRow, Table, TableKind, has_keyword, merged_statement, quote_identifier, same_statement,
 };
 
-use super::columns::Merged;
-use super::lines::{Line, Schemas};
-use super::plan::{MergePlan, Prefer, SchemaConflict, SchemaObject, Statement, quote};
+use super::columns::MergedTable;
+use super::lineages::{Lineage, Schemas};
+use super::plan::{MergePlan, Prefer, SchemaConflict, SchemaObject, Statement};
 use super::tables::{Decision, RowsFrom};
 use super::virtual_tables::virtual_tables;
 
-/// Everything that has a text.
+/// Returns the schema objects that have SQL text.
 fn texts(schema: &Schema) -> Vec<SchemaObject> {
     let rows = schema.rows.iter();
     let object = |row: &Arc<SchemaRow>| {
@@ -22,13 +22,13 @@ fn texts(schema: &Schema) -> Vec<SchemaObject> {
     rows.filter_map(object).collect()
 }
 
-/// Indexes, views and triggers that have a text of their own, by type and name.
+/// The user-defined indexes, views and triggers, by type and lower-case name.
 type Objects = BTreeMap<(String, String), Object>;
 
 #[derive(Clone)]
 struct Object {
     object: SchemaObject,
-    /// The table that it goes with, in lower case.
+    /// The lower-case name of the object's table.
     table: String,
 }
 
@@ -42,8 +42,8 @@ fn objects(schema: &Schema) -> Objects {
     rows.collect()
 }
 
-/// The unique indexes that this side alone has.
-pub fn unique_here_alone(schemas: &Schemas) -> Vec<String> {
+/// Returns the unique indexes that only our side has.
+pub fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
     let (base, ours, theirs) = (objects(&schemas.base), objects(&schemas.ours), objects(&schemas.theirs));
     let unique = ours.iter().filter(|(key, index)| key.0 == "index" && has_keyword(&index.object.sql, "unique"));
     let alone = unique.filter(|(key, index)| {
@@ -54,10 +54,10 @@ pub fn unique_here_alone(schemas: &Schemas) -> Vec<String> {
 }
 
 /// Fills in statements, objects and conflicts.
-pub fn plan(schemas: &Schemas, lines: &[Line], decisions: &[Decision], prefer: Prefer, plan: &mut MergePlan) {
+pub fn plan(schemas: &Schemas, lineages: &[Lineage], decisions: &[Decision], prefer: Prefer, plan: &mut MergePlan) {
     let (base, ours, theirs) = (objects(&schemas.base), objects(&schemas.ours), objects(&schemas.theirs));
     (plan.ours, plan.theirs) = (texts(&schemas.ours), texts(&schemas.theirs));
-    let settled = Settled::of(lines, decisions, prefer);
+    let resolved = ResolvedTables::of(lineages, decisions, prefer);
     let mut merged = Objects::new();
     let keys: BTreeSet<_> = base.keys().chain(ours.keys()).chain(theirs.keys()).collect();
     for key in keys {
@@ -68,7 +68,7 @@ pub fn plan(schemas: &Schemas, lines: &[Line], decisions: &[Decision], prefer: P
             (Some(one), Some(other)) => same_statement(&one.object.sql, &other.object.sql),
             (one, other) => one.is_none() && other.is_none(),
         };
-        let chosen = if let Some(prefer) = settled.choice(here, there) {
+        let chosen = if let Some(prefer) = resolved.choice(here, there) {
             if prefer == Prefer::Theirs { there } else { here }
         } else if exactly(there, before) || alike(here, there) {
             here
@@ -76,7 +76,7 @@ pub fn plan(schemas: &Schemas, lines: &[Line], decisions: &[Decision], prefer: P
             there
         } else if alike(there, before) {
             here
-        } else if let Some(object) = woven(before, here, there) {
+        } else if let Some(object) = merge_object(before, here, there) {
             merged.insert(key.clone(), object);
             continue;
         } else {
@@ -88,8 +88,8 @@ pub fn plan(schemas: &Schemas, lines: &[Line], decisions: &[Decision], prefer: P
                 base: text(before),
                 ours: text(here),
                 theirs: text(there),
-                can_be_settled: true,
-                settled: prefer != Prefer::Neither,
+                is_resolvable: true,
+                resolved: prefer != Prefer::Neither,
             });
             if prefer == Prefer::Theirs { there } else { here }
         };
@@ -99,19 +99,19 @@ pub fn plan(schemas: &Schemas, lines: &[Line], decisions: &[Decision], prefer: P
         if merged.get(key).map(|object| &object.object.sql) != Some(&object.object.sql) {
             let kind = ["index", "view", "trigger"].into_iter().find(|kind| *kind == key.0).unwrap_or_default();
             let name = &object.object.name;
-            plan.push(kind, name, format!("DROP {kind} IF EXISTS {}", quote(name)));
+            plan.push(kind, name, format!("DROP {kind} IF EXISTS {}", quote_identifier(name)));
         }
     }
-    names_taken(lines, decisions, &merged, plan);
-    tables(lines, decisions, schemas, plan);
+    check_duplicate_names(lineages, decisions, &merged, plan);
+    tables(lineages, decisions, schemas, plan);
     for kind in ["index", "view", "trigger"] {
         let of_kind = merged.iter().filter(|(key, _)| key.0 == kind);
         plan.objects.extend(of_kind.map(|(_, object)| object.object.clone()));
     }
 }
 
-/// An object in which both sides have put other words in the place of some.
-fn woven(before: Option<&Object>, here: Option<&Object>, there: Option<&Object>) -> Option<Object> {
+/// Merges the SQL text of an object that both sides changed, token by token.
+fn merge_object(before: Option<&Object>, here: Option<&Object>, there: Option<&Object>) -> Option<Object> {
     let (before, here, there) = (before?, here?, there?);
     let sql = merged_statement(&before.object.sql, &here.object.sql, &there.object.sql)?;
     let table = if here.table == before.table { &there.table } else { &here.table };
@@ -126,23 +126,24 @@ fn reason(here: bool, there: bool) -> &'static str {
     }
 }
 
-/// The tables of which one side's was taken whole: what goes with them, goes or stays with them.
-struct Settled {
+/// The conflicting tables for which one side wins entirely. That side also decides their indexes
+/// and triggers.
+struct ResolvedTables {
     prefer: Prefer,
     here: BTreeSet<String>,
     there: BTreeSet<String>,
 }
 
-impl Settled {
-    fn of(lines: &[Line], decisions: &[Decision], prefer: Prefer) -> Settled {
-        let mut settled = Settled { prefer, here: BTreeSet::new(), there: BTreeSet::new() };
+impl ResolvedTables {
+    fn of(lineages: &[Lineage], decisions: &[Decision], prefer: Prefer) -> ResolvedTables {
+        let mut resolved = ResolvedTables { prefer, here: BTreeSet::new(), there: BTreeSet::new() };
         let whole =
-            |decision: &Decision| decision.settled && matches!(decision.rows, RowsFrom::Ours | RowsFrom::Theirs);
-        for (line, _) in lines.iter().zip(decisions).filter(|(_, decision)| whole(decision)) {
-            settled.here.extend(line.ours.iter().map(|present| present.table.name.to_ascii_lowercase()));
-            settled.there.extend(line.theirs.iter().map(|present| present.table.name.to_ascii_lowercase()));
+            |decision: &Decision| decision.resolved && matches!(decision.rows, RowsFrom::Ours | RowsFrom::Theirs);
+        for (lineage, _) in lineages.iter().zip(decisions).filter(|(_, decision)| whole(decision)) {
+            resolved.here.extend(lineage.ours.iter().map(|present| present.table.name.to_ascii_lowercase()));
+            resolved.there.extend(lineage.theirs.iter().map(|present| present.table.name.to_ascii_lowercase()));
         }
-        settled
+        resolved
     }
 
     fn choice(&self, here: Option<&Object>, there: Option<&Object>) -> Option<Prefer> {
@@ -152,10 +153,10 @@ impl Settled {
     }
 }
 
-/// Tables, indexes and views have their names from one set.
-fn names_taken(lines: &[Line], decisions: &[Decision], merged: &Objects, plan: &mut MergePlan) {
+/// Reports duplicate names as conflicts. Tables, indexes and views share one namespace.
+fn check_duplicate_names(lineages: &[Lineage], decisions: &[Decision], merged: &Objects, plan: &mut MergePlan) {
     let mut taken: BTreeMap<String, &'static str> = BTreeMap::new();
-    let tables = decisions.iter().zip(lines).filter(|(_, line)| !line.is_shadow());
+    let tables = decisions.iter().zip(lineages).filter(|(_, lineage)| !lineage.is_shadow());
     let tables = tables.filter_map(|(decision, _)| Some(("table", decision.merged.as_ref()?.table.name.clone())));
     let objects = merged.values().filter_map(|object| {
         let kind = ["index", "view"].into_iter().find(|kind| *kind == object.object.kind)?;
@@ -170,39 +171,44 @@ fn names_taken(lines: &[Line], decisions: &[Decision], merged: &Objects, plan: &
             base: None,
             ours: None,
             theirs: None,
-            can_be_settled: false,
-            settled: false,
+            is_resolvable: false,
+            resolved: false,
         });
     }
 }
 
-fn tables(lines: &[Line], decisions: &[Decision], schemas: &Schemas, plan: &mut MergePlan) {
-    // A module that is not known creates and drops tables that count as ordinary ones, so it goes first.
-    let of_kind = |is_virtual| lines.iter().zip(decisions).filter(move |(line, _)| line.is_virtual() == is_virtual);
+fn tables(lineages: &[Lineage], decisions: &[Decision], schemas: &Schemas, plan: &mut MergePlan) {
+    // Virtual tables go first: an unknown module creates and drops tables that look ordinary.
+    let of_kind =
+        |is_virtual| lineages.iter().zip(decisions).filter(move |(lineage, _)| lineage.is_virtual() == is_virtual);
     let both = || of_kind(true).chain(of_kind(false));
     let names = schemas.ours.rows.iter().chain(&schemas.theirs.rows).map(|row| row.name.to_ascii_lowercase());
     let names: BTreeSet<String> = names.collect();
     let mut moves = Vec::new();
-    for (line, decision) in both() {
-        let Some(ours) = &line.ours else { continue };
+    for (lineage, decision) in both() {
+        let Some(ours) = &lineage.ours else { continue };
         if let Some(merged) = decision.merged.as_ref().filter(|merged| merged.table.name != ours.table.name) {
             plan.renamed.push((ours.table.name.clone(), merged.table.name.clone()));
         }
-        if decision.drop && !line.is_shadow() {
-            // A virtual table takes its shadow tables with it.
-            plan.push("table", &ours.table.name, format!("DROP TABLE IF EXISTS main.{}", quote(&ours.table.name)));
+        if decision.drop && !lineage.is_shadow() {
+            // Dropping a virtual table also drops its shadow tables.
+            plan.push(
+                "table",
+                &ours.table.name,
+                format!("DROP TABLE IF EXISTS main.{}", quote_identifier(&ours.table.name)),
+            );
         } else if let (true, false, Some(merged)) = (decision.make, decision.drop, &decision.merged) {
             let mut aside = format!("maniac_merge_{}", ours.table.name);
             while names.contains(&aside.to_ascii_lowercase()) {
                 aside.push('_');
             }
-            moves.push((line, merged, aside));
+            moves.push((lineage, merged, aside));
         }
     }
-    for (line, _, aside) in &moves {
-        let Some(ours) = &line.ours else { continue };
+    for (lineage, _, aside) in &moves {
+        let Some(ours) = &lineage.ours else { continue };
         let (table, name) = (&*ours.table, ours.table.name.clone());
-        let sql = format!("ALTER TABLE {} RENAME TO {}", quote(&name), quote(aside));
+        let sql = format!("ALTER TABLE {} RENAME TO {}", quote_identifier(&name), quote_identifier(aside));
         let otherwise = copied_aside(table, aside);
         plan.statements.push(Statement { sql, kind: "table", name, fills: false, otherwise });
     }
@@ -213,26 +219,26 @@ fn tables(lines: &[Line], decisions: &[Decision], schemas: &Schemas, plan: &mut 
     let modules =
         virtual_tables(&schemas.theirs).into_values().filter(|module| !module.known && is_made(&module.table.name));
     let created_by_modules: Vec<_> = modules.flat_map(|module| module.storage).collect();
-    for (_, decision) in made().filter(|(line, _)| !line.is_shadow()) {
-        let Some(Merged { table, .. }) = &decision.merged else { continue };
+    for (_, decision) in made().filter(|(lineage, _)| !lineage.is_shadow()) {
+        let Some(MergedTable { table, .. }) = &decision.merged else { continue };
         let namesakes = decisions
             .iter()
             .flat_map(|decision| &decision.merged)
             .filter(|other| other.table.name.eq_ignore_ascii_case(&table.name));
         if created_by_modules.iter().any(|inner| inner.name == table.name) && namesakes.count() == 1 {
-            plan.push("table", &table.name, format!("DROP TABLE IF EXISTS main.{}", quote(&table.name)));
+            plan.push("table", &table.name, format!("DROP TABLE IF EXISTS main.{}", quote_identifier(&table.name)));
         }
         plan.push("table", &table.name, table.sql.clone());
     }
-    for (line, merged, aside) in &moves {
-        copy(line, merged, aside, plan);
+    for (lineage, merged, aside) in &moves {
+        copy(lineage, merged, aside, plan);
     }
 }
 
-/// Brings a table's rows to another name without ALTER TABLE.
+/// Returns statements that move a table's rows to a new table without ALTER TABLE.
 fn copied_aside(table: &Table, aside: &str) -> Vec<String> {
-    let columns: Vec<String> = table.changeset_columns().map(|(_, column)| quote(&column.name)).collect();
-    let (name, aside, columns) = (quote(&table.name), quote(aside), columns.join(", "));
+    let columns: Vec<String> = table.changeset_columns().map(|(_, column)| quote_identifier(&column.name)).collect();
+    let (name, aside, columns) = (quote_identifier(&table.name), quote_identifier(aside), columns.join(", "));
     let rowid =
         rowid_name([table]).filter(|_| !table.without_rowid).map(|name| format!("{name}, ")).unwrap_or_default();
     vec![
@@ -242,29 +248,29 @@ fn copied_aside(table: &Table, aside: &str) -> Vec<String> {
     ]
 }
 
-/// A name of the rowid that no column of some tables has taken.
+/// Returns a name for the rowid that no column of the tables shadows.
 fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Option<&'static str> {
     let columns: Vec<_> = tables.into_iter().flat_map(|table| &table.columns).collect();
     let free = |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
     ["_rowid_", "rowid", "oid"].into_iter().find(free)
 }
 
-/// Fills a table that was given another shape, as SQLite's documentation of ALTER TABLE describes.
-fn copy(line: &Line, merged: &Merged, aside: &str, plan: &mut MergePlan) {
-    let (Some(ours), new, aside) = (&line.ours, &merged.table, quote(aside)) else { return };
+/// Plans the copy of our rows into a rebuilt table, as SQLite's manual describes for ALTER TABLE.
+fn copy(lineage: &Lineage, merged: &MergedTable, aside: &str, plan: &mut MergePlan) {
+    let (Some(ours), new, aside) = (&lineage.ours, &merged.table, quote_identifier(aside)) else { return };
     let old = &ours.table;
     let (mut to, mut from) = (Vec::new(), Vec::new());
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
         if let (Generated::No, Some(before)) = (column.generated, before) {
-            to.push(quote(&column.name));
-            from.push(quote(&old.columns[*before].name));
+            to.push(quote_identifier(&column.name));
+            from.push(quote_identifier(&old.columns[*before].name));
         }
     }
     let rowid = rowid_name([&**old, new]).filter(|_| !new.without_rowid && new.rowid_alias.is_none());
     to.extend(rowid.map(str::to_owned));
     from.extend(rowid.map(str::to_owned));
     debug_assert!(matches!(new.kind, TableKind::Ordinary | TableKind::Shadow { .. }));
-    let (name, to, from) = (quote(&new.name), to.join(", "), from.join(", "));
+    let (name, to, from) = (quote_identifier(&new.name), to.join(", "), from.join(", "));
     let sql = format!("INSERT OR ABORT INTO {name}({to}) SELECT {from} FROM main.{aside}");
     let name = new.name.clone();
     plan.statements.push(Statement { sql, kind: "table", name: name.clone(), fills: true, otherwise: Vec::new() });

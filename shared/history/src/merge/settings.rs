@@ -1,10 +1,10 @@
-//! The three-way merge of counters and of the numbers in the header.
+//! The three-way merge of AUTOINCREMENT counters and header fields.
 
 use maniac_sqlite_format::{Table, has_keyword};
 use maniac_store::Snapshot;
 
-use super::lines::{Line, Present};
-use super::plan::{Contested, MergePlan};
+use super::lineages::{Lineage, SideTable};
+use super::plan::{MergePlan, RowConflict};
 use super::tables::Decision;
 use crate::HistoryError;
 use crate::settings::{Settings, number, number_value};
@@ -20,12 +20,12 @@ impl Sides {
         Ok(Sides { base: Settings::read(base)?, ours: Settings::read(ours)?, theirs: Settings::read(theirs)? })
     }
 
-    /// Whether the other side has changed any of it.
+    /// Returns true if their side has changed a counter or a header field.
     pub fn changed_there(&self) -> bool {
         self.base != self.theirs
     }
 
-    /// Numbers that one side changed are that side's.
+    /// Merges the header fields. Different changes of the same field conflict.
     pub fn numbers(&self, plan: &mut MergePlan) {
         for (&name, &theirs) in &self.theirs.header {
             let number_of = |settings: &Settings| settings.header.get(name).copied().unwrap_or_default();
@@ -36,17 +36,17 @@ impl Sides {
             if ours == base {
                 plan.numbers.push((name, theirs));
             } else {
-                plan.contested_numbers.push((name, theirs));
+                plan.conflicting_numbers.push((name, theirs));
                 let ours = Some(number_value(ours));
-                plan.conflicts.push(Contested { theirs: number(name, base, theirs), ours });
+                plan.conflicts.push(RowConflict { theirs: number(name, base, theirs), ours });
             }
         }
     }
 
-    /// A counter that one side changed is that side's. Where both did, the larger one is right for both: no key is given
-    /// twice.
-    pub fn counters(&self, lines: &[Line], decisions: &[Decision], plan: &mut MergePlan) {
-        for (line, decision) in lines.iter().zip(decisions) {
+    /// Merges the counters. If both sides changed one, the larger value wins, so that no key is
+    /// reused.
+    pub fn counters(&self, lineages: &[Lineage], decisions: &[Decision], plan: &mut MergePlan) {
+        for (lineage, decision) in lineages.iter().zip(decisions) {
             let Some(merged) =
                 decision.merged.as_ref().filter(|merged| has_keyword(&merged.table.sql, "autoincrement"))
             else {
@@ -55,17 +55,17 @@ impl Sides {
             let counter = |settings: &Settings, table: Option<&Table>| {
                 table.and_then(|table| settings.sequences.get(&table.name).copied())
             };
-            let of_side = |settings: &Settings, side: &Option<Present>| {
+            let of_side = |settings: &Settings, side: &Option<SideTable>| {
                 counter(settings, side.as_ref().map(|present| &*present.table))
             };
-            let base = counter(&self.base, line.base.as_deref());
-            let (here, there) = (of_side(&self.ours, &line.ours), of_side(&self.theirs, &line.theirs));
-            let counts = |side: &Option<Present>| {
+            let base = counter(&self.base, lineage.base.as_deref());
+            let (here, there) = (of_side(&self.ours, &lineage.ours), of_side(&self.theirs, &lineage.theirs));
+            let counts = |side: &Option<SideTable>| {
                 side.as_ref().is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
             };
             let merged_counter = match (here == base, there == base) {
                 // Dropping the table or its AUTOINCREMENT does not reset the other side's counter.
-                _ if !counts(&line.ours) || !counts(&line.theirs) => here.max(there),
+                _ if !counts(&lineage.ours) || !counts(&lineage.theirs) => here.max(there),
                 (_, true) => here,
                 (true, false) => there,
                 (false, false) => here.max(there),

@@ -1,32 +1,32 @@
-//! The shape in which the rows of both sides go into a merged table, and changes in it.
+//! Converts the rows of both sides to the column layout of a merged table.
 
 use std::sync::Arc;
 
 use maniac_changeset::{Change, Field, NULL_KEY_PREFIX, Op, Record, TableHeader, Writer, push_value};
 use maniac_sqlite_format::{KeyForm, Table};
 
-use super::columns::Merged;
-use super::key::folded;
-use super::lines::Line;
+use super::columns::MergedTable;
+use super::key::normalized_key;
+use super::lineages::Lineage;
 use super::moves::Part;
 
-/// How rows of both sides go into a merged table.
+/// The changeset layout of a merged table, with the source field of each column on both sides.
 #[derive(Clone)]
 pub struct Shape {
     table: Arc<Table>,
     null_key: bool,
-    /// As the header has it.
+    /// The table's name in a changeset header.
     pub name: String,
     pub key: Vec<u8>,
     defaults: Vec<u8>,
     pub ours: Vec<Option<usize>>,
     pub theirs: Vec<Option<usize>>,
-    /// The rowid names the rows, and nothing else does.
+    /// True if rows are identified only by their rowids.
     pub by_rowid: bool,
 }
 
 impl Shape {
-    pub fn new(merged: &Merged, line: &Line, null_key: bool) -> Shape {
+    pub fn new(merged: &MergedTable, lineage: &Lineage, null_key: bool) -> Shape {
         let table = &merged.table;
         let by_rowid = null_key || table.key_form() == KeyForm::Rowid;
         let mut key: Vec<u8> = Vec::new();
@@ -40,11 +40,11 @@ impl Shape {
             defaults.insert(0, NULL_VALUE);
         }
         let sources = |side: Option<&Table>, from: &[Option<usize>]| {
-            let place = |column: usize| {
+            let index_of = |column: usize| {
                 let at = side?.changeset_columns().position(|(i, _)| i == column)?;
                 Some(at + usize::from(by_rowid))
             };
-            let columns = table.changeset_columns().map(|(i, _)| from[i].and_then(place));
+            let columns = table.changeset_columns().map(|(i, _)| from[i].and_then(index_of));
             by_rowid.then_some(Some(0)).into_iter().chain(columns).collect()
         };
         let name = if null_key { format!("{NULL_KEY_PREFIX}{}", table.name) } else { table.name.clone() };
@@ -54,13 +54,13 @@ impl Shape {
             name,
             key,
             defaults,
-            ours: sources(line.ours.as_ref().map(|ours| &*ours.table), &merged.from_ours),
-            theirs: sources(line.theirs.as_ref().map(|theirs| &*theirs.table), &merged.from_theirs),
+            ours: sources(lineage.ours.as_ref().map(|ours| &*ours.table), &merged.from_ours),
+            theirs: sources(lineage.theirs.as_ref().map(|theirs| &*theirs.table), &merged.from_theirs),
             by_rowid,
         }
     }
 
-    /// The same for a merge in the other direction.
+    /// Returns the layout for a merge in the other direction.
     pub fn swapped(&self) -> Shape {
         Shape { ours: self.theirs.clone(), theirs: self.ours.clone(), ..self.clone() }
     }
@@ -69,13 +69,13 @@ impl Shape {
         TableHeader { name: &self.name, key: &self.key }
     }
 
-    /// A row of one side: columns that it doesn't have are undefined.
+    /// Converts a side's record. Columns that the side lacks are undefined.
     pub fn fields<'c>(&self, sources: &[Option<usize>], record: Record<'c>) -> Vec<Field<'c>> {
         let fields: Vec<Field<'c>> = record.fields().collect();
         sources.iter().map(|from| from.and_then(|at| fields.get(at).copied()).unwrap_or(Field::UNDEFINED)).collect()
     }
 
-    /// A row of one side: columns that it doesn't have hold their default.
+    /// Converts a side's record. Columns that the side lacks get their defaults.
     pub fn whole<'c>(&'c self, sources: &[Option<usize>], record: Record<'c>) -> Vec<Field<'c>> {
         let mut fields = self.fields(sources, record);
         let defaults = Record::parse(&self.defaults, self.key.len()).into_iter().flat_map(|record| record.fields());
@@ -89,11 +89,11 @@ impl Shape {
 
     pub fn key_of(&self, sources: &[Option<usize>], change: &Change<'_>) -> Vec<u8> {
         let table = (!self.null_key).then_some(&*self.table);
-        folded(&self.header(), &self.fields(sources, change.keyed()), table)
+        normalized_key(&self.header(), &self.fields(sources, change.keyed()), table)
     }
 
-    /// A row of one side before and after its changes. Columns that did not change are undefined in the second, and may
-    /// be in the first. Nothing if the changes are not those of one row.
+    /// Returns a side's row before and after its changes, or `None` if they concern several rows.
+    /// Unchanged columns are undefined in `new`, and may be undefined in `old`.
     pub fn step<'c>(&'c self, side: &[Option<usize>], changes: &[(TableHeader<'c>, Change<'c>)]) -> Option<Step<'c>> {
         let (_, first) = changes.first()?;
         let (old, new) = match changes {
@@ -120,17 +120,17 @@ pub struct Step<'c> {
     pub new: Option<Vec<Field<'c>>>,
 }
 
-/// The type byte of NULL, a value in itself.
+/// The changeset encoding of NULL, which is only a type byte.
 const NULL_VALUE: u8 = 5;
 
-/// Copies changes, with a header before the first of each table.
+/// Writes changes, adding a header whenever the table changes.
 #[derive(Default)]
-pub struct Out {
+pub struct ChangeWriter {
     pub writer: Writer,
     part: Option<Part>,
 }
 
-impl Out {
+impl ChangeWriter {
     pub fn header(&mut self, part: Part, shape: &Shape) {
         if self.part.replace(part) != Some(part) {
             self.writer.table(&shape.header());
@@ -142,7 +142,7 @@ impl Out {
         self.writer.whole_row(op, &bytes(fields));
     }
 
-    /// The update of the columns where both are defined and differ, if there are any.
+    /// Writes an UPDATE of the columns that are defined in both rows and differ, if any.
     pub fn update(&mut self, part: Part, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) {
         let (old, new) = update(&shape.header(), old, new);
         let (Ok(old), Ok(new)) = (Record::parse(&old, shape.key.len()), Record::parse(&new, shape.key.len())) else {
@@ -154,9 +154,15 @@ impl Out {
         }
     }
 
-    /// What leads from one row to the other. A key that is spelled anew takes a DELETE and an INSERT. Gives what differs
-    /// of the first.
-    pub fn lead(&mut self, part: Part, shape: &Shape, old: &[Field<'_>], new: &[Field<'_>]) -> (Op, Vec<u8>) {
+    /// Writes the change from `old` to `new`: an UPDATE, or a DELETE and an INSERT if the key's
+    /// bytes differ. Returns the operation and the old record of the first change.
+    pub fn write_difference(
+        &mut self,
+        part: Part,
+        shape: &Shape,
+        old: &[Field<'_>],
+        new: &[Field<'_>],
+    ) -> (Op, Vec<u8>) {
         let header = shape.header();
         if (0..old.len()).any(|n| header.is_key(n) && old[n] != new[n]) {
             self.whole(part, shape, Op::Delete, old);
@@ -172,7 +178,7 @@ pub fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
     fields.iter().flat_map(|field| field.bytes()).copied().collect()
 }
 
-/// The two records of an update.
+/// Returns the old and the new record of an UPDATE.
 fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Vec<u8>, Vec<u8>) {
     let mut records = (Vec::new(), Vec::new());
     for (n, (old, new)) in old.iter().zip(new).enumerate() {
@@ -186,8 +192,8 @@ fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Ve
     records
 }
 
-/// A change of one side as it is.
-pub fn take(part: Part, shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut Out) {
+/// Writes a side's change in the merged layout.
+pub fn take(part: Part, shape: &Shape, side: &[Option<usize>], change: &Change<'_>, out: &mut ChangeWriter) {
     match (change.old, change.new) {
         (Some(old), Some(new)) => out.update(part, shape, &shape.fields(side, old), &shape.fields(side, new)),
         (None, Some(new)) => out.whole(part, shape, Op::Insert, &shape.whole(side, new)),

@@ -1,11 +1,11 @@
-//! What becomes of each table.
+//! Decides the outcome of a merge for each table.
 //!
 //! | one side | other side | the table |
 //! |---|---|---|
 //! | as it was | anything | as on the other side |
 //! | dropped | dropped | is gone |
-//! | changed, still the same table | changed, still the same table | both shapes merged, rows one by one |
-//! | made anew | made anew with the same text | the rows of both |
+//! | changed, still the same table | changed, still the same table | definitions and rows merged |
+//! | recreated | recreated with the same text | the rows of both |
 //! | any other change | any other change | a conflict |
 
 use std::collections::{HashMap, HashSet};
@@ -14,72 +14,72 @@ use maniac_changeset::{ChangesetError, Item, Reader, Target};
 use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use maniac_store::Snapshot;
 
-use super::columns::{self, Merged};
-use super::lines::{Line, Present};
+use super::columns::{self, MergedTable};
+use super::lineages::{Lineage, SideTable};
 use super::plan::{Prefer, SchemaConflict};
 use super::written_columns::WrittenColumns;
 use crate::HistoryError;
 
-/// Where the rows come from.
+/// The source of a merged table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowsFrom {
-    /// Ours, whatever the other branch has.
+    /// Only our rows.
     Ours,
-    /// Ours with the changes that the other branch made.
+    /// Our rows, with their changes applied.
     Both,
-    /// The other branch's changes are all the rows there are.
+    /// Only their changes, because they created the table.
     Changes,
-    /// The other branch's, whatever is here.
+    /// Only their rows.
     Theirs,
-    /// The other branch's, with the changes that were made here made again.
+    /// Their rows, with our changes applied.
     TheirsAndOurs,
 }
 
 impl RowsFrom {
-    /// Whether all of the other branch's rows are needed.
+    /// Returns true if all of their rows must be read.
     pub fn is_whole(self) -> bool {
         matches!(self, RowsFrom::Theirs | RowsFrom::TheirsAndOurs)
     }
 }
 
-/// What there is to do about a table.
+/// The outcome of the merge for one table.
 #[derive(Clone, Debug)]
 pub struct Decision {
-    /// The table goes: dropped, or to make room for the other branch's.
+    /// True if our table is dropped, possibly to be replaced by theirs.
     pub drop: bool,
-    /// The table is made as `merged` says, of the rows that are here if it wasn't dropped.
+    /// True if the table is created from `merged`. Unless `drop` is set, our rows are copied to it.
     pub make: bool,
-    pub merged: Option<Merged>,
+    pub merged: Option<MergedTable>,
     pub rows: RowsFrom,
-    /// Both sides changed it, and one was preferred.
-    pub settled: bool,
+    /// True if the table had a conflict, which the merge policy decided.
+    pub resolved: bool,
 }
 
 impl Decision {
-    fn ours(line: &Line) -> Decision {
-        let merged = line.ours.as_ref().map(|ours| Merged {
+    fn ours(lineage: &Lineage) -> Decision {
+        let merged = lineage.ours.as_ref().map(|ours| MergedTable {
             table: ours.table.clone(),
             from_ours: identity(&ours.table),
             from_theirs: vec![None; ours.table.columns.len()],
         });
-        Decision { drop: false, make: false, merged, rows: RowsFrom::Ours, settled: false }
+        Decision { drop: false, make: false, merged, rows: RowsFrom::Ours, resolved: false }
     }
 
-    fn theirs(line: &Line, rows: RowsFrom) -> Decision {
-        let merged = line.theirs.as_ref().map(|theirs| Merged {
+    fn theirs(lineage: &Lineage, rows: RowsFrom) -> Decision {
+        let merged = lineage.theirs.as_ref().map(|theirs| MergedTable {
             table: theirs.table.clone(),
             from_ours: vec![None; theirs.table.columns.len()],
             from_theirs: identity(&theirs.table),
         });
-        Decision { drop: line.ours.is_some(), make: merged.is_some(), merged, rows, settled: false }
+        Decision { drop: lineage.ours.is_some(), make: merged.is_some(), merged, rows, resolved: false }
     }
 
-    fn theirs_and_ours(line: &Line, merged: Merged) -> Decision {
-        Decision { merged: Some(merged), ..Decision::theirs(line, RowsFrom::TheirsAndOurs) }
+    fn theirs_and_ours(lineage: &Lineage, merged: MergedTable) -> Decision {
+        Decision { merged: Some(merged), ..Decision::theirs(lineage, RowsFrom::TheirsAndOurs) }
     }
 
-    fn both(merged: Merged, make: bool) -> Decision {
-        Decision { drop: false, make, merged: Some(merged), rows: RowsFrom::Both, settled: false }
+    fn both(merged: MergedTable, make: bool) -> Decision {
+        Decision { drop: false, make, merged: Some(merged), rows: RowsFrom::Both, resolved: false }
     }
 }
 
@@ -99,7 +99,7 @@ pub struct Edited {
     pub columns_there: WrittenColumns,
 }
 
-/// The tables with changed rows; a virtual table has those of its shadow tables.
+/// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
 pub fn edited(changeset: &[u8], schema: &Schema, snapshot: &Snapshot) -> Result<HashSet<String>, HistoryError> {
     let version = snapshot.version();
     let mut edited = tables_of(changeset).map_err(|source| HistoryError::Changeset { version, source })?;
@@ -113,7 +113,7 @@ pub fn edited(changeset: &[u8], schema: &Schema, snapshot: &Snapshot) -> Result<
     Ok(edited)
 }
 
-/// The tables of a changeset, in lower case.
+/// Returns the lower-case names of the tables in a changeset.
 pub fn tables_of(changeset: &[u8]) -> Result<HashSet<String>, ChangesetError> {
     let mut tables = HashSet::new();
     for item in Reader::new(changeset) {
@@ -124,20 +124,20 @@ pub fn tables_of(changeset: &[u8]) -> Result<HashSet<String>, ChangesetError> {
     Ok(tables)
 }
 
-fn changed(line: &Line, side: Option<&Present>, edited: &HashSet<String>) -> bool {
-    match (&line.base, side) {
+fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>) -> bool {
+    match (&lineage.base, side) {
         (None, side) => side.is_some(),
-        (Some(base), Some(Present { table, columns: Some(_) })) => {
+        (Some(base), Some(SideTable { table, columns: Some(_) })) => {
             edited.contains(&table.name.to_ascii_lowercase()) || table.name != base.name || table.sql != base.sql
         }
         (Some(_), _) => true,
     }
 }
 
-/// Decides for every line. The tables in `theirs_first`, by their names after the merge, aren't filled with the rows that
-/// are here.
+/// Returns a decision for each lineage. `theirs_first` has the merged names of the tables that must
+/// be refilled with their rows instead of ours.
 pub fn decide(
-    lines: &[Line],
+    lineages: &[Lineage],
     edited: &Edited,
     prefer: Prefer,
     theirs_first: &HashSet<String>,
@@ -145,50 +145,50 @@ pub fn decide(
     conflicts: &mut Vec<SchemaConflict>,
 ) -> Vec<Decision> {
     let mut decisions: Vec<Decision> = Vec::new();
-    let virtual_tables = lines.iter().filter(|line| line.is_virtual());
+    let virtual_tables = lineages.iter().filter(|lineage| lineage.is_virtual());
     let owners: HashSet<String> =
-        virtual_tables.flat_map(Line::tables).map(|table| table.name.to_ascii_lowercase()).collect();
-    for line in lines {
-        let (ours, theirs) = (line.ours.as_ref(), line.theirs.as_ref());
-        let (here, there) = (changed(line, ours, &edited.here), changed(line, theirs, &edited.there));
+        virtual_tables.flat_map(Lineage::tables).map(|table| table.name.to_ascii_lowercase()).collect();
+    for lineage in lineages {
+        let (ours, theirs) = (lineage.ours.as_ref(), lineage.theirs.as_ref());
+        let (here, there) = (changed(lineage, ours, &edited.here), changed(lineage, theirs, &edited.there));
         let decided = match (here, there) {
-            (_, false) => Ok(Decision::ours(line)),
-            (false, true) => Ok(taken_over(line)),
+            (_, false) => Ok(Decision::ours(lineage)),
+            (false, true) => Ok(taken_over(lineage)),
             (true, true) => {
-                both(line, encoding).and_then(|decision| check_dropped_columns(line, edited).map(|()| decision))
+                both(lineage, encoding).and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision))
             }
         };
         if decided.is_ok() {
-            conflicts.extend(incomplete_backfill(line, edited).map(|reason| conflict(line, reason, prefer)));
+            conflicts.extend(incomplete_backfill(lineage, edited).map(|reason| conflict(lineage, reason, prefer)));
         }
         decisions.push(decided.unwrap_or_else(|reason| {
-            // Their virtual table's conflict says it all.
-            if !line.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(line) {
-                conflicts.push(conflict(line, reason, prefer));
+            // A shadow table needs no report if the conflict of its virtual table covers it.
+            if !lineage.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(lineage) {
+                conflicts.push(conflict(lineage, reason, prefer));
             }
-            settle(line, prefer)
+            resolve(lineage, prefer)
         }));
     }
-    for (line, decision) in lines.iter().zip(&mut decisions) {
-        let Decision { drop: false, make: true, rows: RowsFrom::Both, settled, merged: Some(merged) } = &decision
+    for (lineage, decision) in lineages.iter().zip(&mut decisions) {
+        let Decision { drop: false, make: true, rows: RowsFrom::Both, resolved, merged: Some(merged) } = &decision
         else {
             continue;
         };
         if theirs_first.contains(&merged.table.name) {
-            *decision = Decision { settled: *settled, ..Decision::theirs_and_ours(line, merged.clone()) };
+            *decision = Decision { resolved: *resolved, ..Decision::theirs_and_ours(lineage, merged.clone()) };
         }
     }
-    shadows(lines, &mut decisions);
+    shadows(lineages, &mut decisions);
     decisions
 }
 
 /// Describes a backfill of the other branch that has not seen the rows written on this one. A merge
 /// cannot repeat it, because the log has no statements. Either policy accepts the rows as they are.
-fn incomplete_backfill(line: &Line, edited: &Edited) -> Option<String> {
-    let (ours, theirs) = line.ours.as_ref().zip(line.theirs.as_ref())?;
+fn incomplete_backfill(lineage: &Lineage, edited: &Edited) -> Option<String> {
+    let (ours, theirs) = lineage.ours.as_ref().zip(lineage.theirs.as_ref())?;
     let column = edited
         .columns_there
-        .backfilled(line.base.as_ref()?, theirs, ours)
+        .backfilled(lineage.base.as_ref()?, theirs, ours)
         .filter(|_| edited.columns_here.has_rows_of(ours))?;
     Some(format!(
         "column \"{column}\" backfilled on the other branch, without the rows written on this one \
@@ -197,8 +197,8 @@ fn incomplete_backfill(line: &Line, edited: &Edited) -> Option<String> {
 }
 
 /// Fails if one side wrote to a column that the other side dropped.
-fn check_dropped_columns(line: &Line, edited: &Edited) -> Result<(), String> {
-    let (Some(ours), Some(theirs)) = (&line.ours, &line.theirs) else { return Ok(()) };
+fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), String> {
+    let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else { return Ok(()) };
     // With equal definitions, the columns are merged by their names.
     if same_statement(&ours.table.sql, &theirs.table.sql) {
         return Ok(());
@@ -216,161 +216,162 @@ fn check_dropped_columns(line: &Line, edited: &Edited) -> Result<(), String> {
 }
 
 /// Returns the merged names of the tables that get a definition other than the preferred side's.
-pub fn redefined_by_loser(lines: &[Line], decisions: &[Decision], prefer: Prefer) -> Vec<String> {
-    let redefined = |(line, decision): (&Line, &Decision)| {
+pub fn redefined_by_loser(lineages: &[Lineage], decisions: &[Decision], prefer: Prefer) -> Vec<String> {
+    let redefined = |(lineage, decision): (&Lineage, &Decision)| {
         let winner = match prefer {
             Prefer::Neither => return None,
-            Prefer::Ours => line.ours.as_ref()?,
-            Prefer::Theirs => line.theirs.as_ref()?,
+            Prefer::Ours => lineage.ours.as_ref()?,
+            Prefer::Theirs => lineage.theirs.as_ref()?,
         };
         let merged = &decision.merged.as_ref()?.table;
         (!same_statement(&merged.sql, &winner.table.sql)).then(|| merged.name.clone())
     };
-    lines.iter().zip(decisions).filter_map(redefined).collect()
+    lineages.iter().zip(decisions).filter_map(redefined).collect()
 }
 
-/// Only the other side changed it.
-fn taken_over(line: &Line) -> Decision {
-    match (&line.ours, &line.theirs) {
-        (Some(ours), Some(theirs)) if same_rows(line) => {
-            // A shadow table is made by its module, which writes the same text another way when it is renamed.
-            if ours.table.sql == theirs.table.sql || line.is_shadow() {
+/// Decides for a table that only their side changed.
+fn taken_over(lineage: &Lineage) -> Decision {
+    match (&lineage.ours, &lineage.theirs) {
+        (Some(ours), Some(theirs)) if same_rows(lineage) => {
+            // A rename changes the SQL text of a shadow table, but not its definition.
+            if ours.table.sql == theirs.table.sql || lineage.is_shadow() {
                 return Decision::both(kept_shape(ours, theirs), false);
             }
-            let copied = line.base.as_ref().is_some_and(|base| columns::only_names_and_columns(base, theirs));
+            let copied = lineage.base.as_ref().is_some_and(|base| columns::only_names_and_columns(base, theirs));
             if copied {
                 return Decision::both(their_shape(ours, theirs), true);
             }
-            // The rows that are here need not be what the other branch's table takes, before they are changed as there.
-            Decision::theirs(line, RowsFrom::Theirs)
+            // Our rows may violate their definition until their changes are applied.
+            Decision::theirs(lineage, RowsFrom::Theirs)
         }
-        _ => Decision::theirs(line, RowsFrom::Changes),
+        _ => Decision::theirs(lineage, RowsFrom::Changes),
     }
 }
 
-/// Whether both sides have the ancestor's rows, and tell them apart as it does. What a virtual table is follows from its
-/// whole text.
-fn same_rows(line: &Line) -> bool {
-    let text = |side: &Option<Present>| side.as_ref().map(|present| present.table.sql.clone());
-    if line.is_virtual()
-        && !matches!((text(&line.ours), text(&line.theirs)), (Some(ours), Some(theirs)) if same_statement(&ours, &theirs))
+/// Returns true if both sides still have the ancestor's table with its key. A virtual table must
+/// also have the same definition on both sides.
+fn same_rows(lineage: &Lineage) -> bool {
+    let text = |side: &Option<SideTable>| side.as_ref().map(|present| present.table.sql.clone());
+    if lineage.is_virtual()
+        && !matches!((text(&lineage.ours), text(&lineage.theirs)), (Some(ours), Some(theirs)) if same_statement(&ours, &theirs))
     {
         return false;
     }
-    let same = |side: &Option<Present>| side.as_ref().is_some_and(|present| present.columns.is_some());
-    line.base.is_some() && same(&line.ours) && same(&line.theirs)
+    let same = |side: &Option<SideTable>| side.as_ref().is_some_and(|present| present.columns.is_some());
+    lineage.base.is_some() && same(&lineage.ours) && same(&lineage.theirs)
 }
 
-/// Both sides changed it.
-fn both(line: &Line, encoding: Encoding) -> Result<Decision, String> {
-    let (ours, theirs) = match (&line.ours, &line.theirs) {
-        (None, None) => return Ok(Decision::ours(line)),
+/// Decides for a table that both sides changed. The error describes the conflict.
+fn both(lineage: &Lineage, encoding: Encoding) -> Result<Decision, String> {
+    let (ours, theirs) = match (&lineage.ours, &lineage.theirs) {
+        (None, None) => return Ok(Decision::ours(lineage)),
         (Some(ours), Some(theirs)) => (ours, theirs),
-        (None, Some(_)) if line.base.is_some() => return Err("dropped on this branch, changed on the other".into()),
-        (Some(_), None) if line.base.is_some() => return Err("changed on this branch, dropped on the other".into()),
-        _ => return Ok(taken_over(line)),
+        (None, Some(_)) if lineage.base.is_some() => return Err("dropped on this branch, changed on the other".into()),
+        (Some(_), None) if lineage.base.is_some() => return Err("changed on this branch, dropped on the other".into()),
+        _ => return Ok(taken_over(lineage)),
     };
     let alike = same_statement(&ours.table.sql, &theirs.table.sql);
-    if !same_rows(line) {
-        return match (&line.base, alike) {
+    if !same_rows(lineage) {
+        return match (&lineage.base, alike) {
             (_, true) if ours.columns.is_none() && theirs.columns.is_none() => {
                 Ok(Decision::both(side_by_side(ours), false))
             }
             (None, _) => Err("created differently on both branches".into()),
-            (Some(_), _) if line.is_virtual() => Err("changed on both branches, and its definition on one".into()),
+            (Some(_), _) if lineage.is_virtual() => Err("changed on both branches, and its definition on one".into()),
             (Some(_), _) => Err("changed on both branches, and its key on one".into()),
         };
     }
-    let Some(base) = &line.base else { return Ok(Decision::ours(line)) };
+    let Some(base) = &lineage.base else { return Ok(Decision::ours(lineage)) };
     if alike {
         return Ok(Decision::both(side_by_side(ours), false));
     }
     let (here, there) = (&ours.table.sql, &theirs.table.sql);
-    if *there == base.sql || (same_statement(there, &base.sql) && *here != base.sql) || line.is_shadow() {
+    if *there == base.sql || (same_statement(there, &base.sql) && *here != base.sql) || lineage.is_shadow() {
         return Ok(Decision::both(kept_shape(ours, theirs), false));
     }
     if same_statement(here, &base.sql) {
         return Ok(Decision::both(their_shape(ours, theirs), true));
     }
-    if line.is_virtual() {
+    if lineage.is_virtual() {
         return Err("changed differently on both branches".into());
     }
     let merged = columns::merge(base, ours, theirs, encoding)?;
     if same_statement(&merged.table.sql, here) {
-        return Ok(Decision::both(Merged { table: ours.table.clone(), ..merged }, false));
+        return Ok(Decision::both(MergedTable { table: ours.table.clone(), ..merged }, false));
     }
     Ok(Decision::both(merged, true))
 }
 
-/// Both sides have columns in the same order.
-fn side_by_side(ours: &Present) -> Merged {
+/// Returns the identity mapping, for sides that have the same columns in the same order.
+fn side_by_side(ours: &SideTable) -> MergedTable {
     let same = identity(&ours.table);
-    Merged { table: ours.table.clone(), from_ours: same.clone(), from_theirs: same }
+    MergedTable { table: ours.table.clone(), from_ours: same.clone(), from_theirs: same }
 }
 
-fn kept_shape(ours: &Present, theirs: &Present) -> Merged {
-    Merged { table: ours.table.clone(), from_ours: identity(&ours.table), from_theirs: across(ours, theirs) }
+fn kept_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
+    MergedTable { table: ours.table.clone(), from_ours: identity(&ours.table), from_theirs: across(ours, theirs) }
 }
 
-fn their_shape(ours: &Present, theirs: &Present) -> Merged {
-    Merged { table: theirs.table.clone(), from_ours: across(theirs, ours), from_theirs: identity(&theirs.table) }
+fn their_shape(ours: &SideTable, theirs: &SideTable) -> MergedTable {
+    MergedTable { table: theirs.table.clone(), from_ours: across(theirs, ours), from_theirs: identity(&theirs.table) }
 }
 
-/// For each column of one side, the other side's column that is the same one in the ancestor.
-fn across(one: &Present, other: &Present) -> Vec<Option<usize>> {
+/// Maps each column of `one` to the column of `other` that has the same ancestor.
+fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
     let (Some(one), Some(other)) = (&one.columns, &other.columns) else { return vec![None; one.table.columns.len()] };
     one.iter().map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base)))).collect()
 }
 
-fn conflict(line: &Line, reason: String, prefer: Prefer) -> SchemaConflict {
-    let sql = |present: &Option<Present>| present.as_ref().map(|present| present.table.sql.clone());
+fn conflict(lineage: &Lineage, reason: String, prefer: Prefer) -> SchemaConflict {
+    let sql = |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
     SchemaConflict {
         kind: "table".into(),
-        name: line.name().to_owned(),
+        name: lineage.name().to_owned(),
         reason,
-        base: line.base.as_ref().map(|table| table.sql.clone()),
-        ours: sql(&line.ours),
-        theirs: sql(&line.theirs),
-        can_be_settled: true,
-        settled: prefer != Prefer::Neither,
+        base: lineage.base.as_ref().map(|table| table.sql.clone()),
+        ours: sql(&lineage.ours),
+        theirs: sql(&lineage.theirs),
+        is_resolvable: true,
+        resolved: prefer != Prefer::Neither,
     }
 }
 
-/// A table that both sides changed in ways that do not go together becomes what it is on the side that is preferred. Where
-/// it is one table still that is its shape, and its rows are merged as ever; otherwise it is the table with its rows.
-fn settle(line: &Line, prefer: Prefer) -> Decision {
-    let decision = match (prefer, &line.ours, &line.theirs) {
-        (Prefer::Theirs, Some(ours), Some(theirs)) if same_rows(line) => {
+/// Resolves a table's conflict in favour of the preferred side. If both sides still have the
+/// ancestor's table, only the definition is chosen and the rows are merged. Otherwise the preferred
+/// table is taken with its rows.
+fn resolve(lineage: &Lineage, prefer: Prefer) -> Decision {
+    let decision = match (prefer, &lineage.ours, &lineage.theirs) {
+        (Prefer::Theirs, Some(ours), Some(theirs)) if same_rows(lineage) => {
             let merged = their_shape(ours, theirs);
-            // What was in a column that was dropped here, their rows alone can tell.
+            // Only their rows have the values of a column that we dropped.
             let lost = |(n, base): (usize, &Option<usize>)| base.is_some() && merged.from_ours[n].is_none();
             match theirs.columns.iter().flatten().enumerate().any(lost) {
-                true => Decision::theirs_and_ours(line, merged),
+                true => Decision::theirs_and_ours(lineage, merged),
                 false => Decision::both(merged, true),
             }
         }
-        (Prefer::Theirs, ..) => Decision::theirs(line, RowsFrom::Theirs),
-        (_, Some(ours), Some(theirs)) if same_rows(line) => Decision::both(kept_shape(ours, theirs), false),
-        _ => Decision::ours(line),
+        (Prefer::Theirs, ..) => Decision::theirs(lineage, RowsFrom::Theirs),
+        (_, Some(ours), Some(theirs)) if same_rows(lineage) => Decision::both(kept_shape(ours, theirs), false),
+        _ => Decision::ours(lineage),
     };
-    Decision { settled: true, ..decision }
+    Decision { resolved: true, ..decision }
 }
 
-/// Shadow tables share the fate of their virtual table where that was made, dropped or settled.
-fn shadows(lines: &[Line], decisions: &mut [Decision]) {
+/// Makes shadow tables follow their virtual table if it is created, dropped or in conflict.
+fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
     let mut owners: HashMap<String, Decision> = HashMap::new();
-    for (line, decision) in lines.iter().zip(&*decisions) {
-        if line.is_virtual() && (decision.drop || decision.make || decision.settled) {
-            owners.extend(line.called().map(|name| (name, decision.clone())));
+    for (lineage, decision) in lineages.iter().zip(&*decisions) {
+        if lineage.is_virtual() && (decision.drop || decision.make || decision.resolved) {
+            owners.extend(lineage.lowercase_name().map(|name| (name, decision.clone())));
         }
     }
-    for (line, decision) in lines.iter().zip(decisions) {
-        let Some(owner) = line.owner().and_then(|owner| owners.get(&owner)) else { continue };
+    for (lineage, decision) in lineages.iter().zip(decisions) {
+        let Some(owner) = lineage.owner().and_then(|owner| owners.get(&owner)) else { continue };
         *decision = if owner.drop || owner.make {
-            let drop = owner.drop && line.ours.is_some();
-            Decision { drop, settled: owner.settled, ..Decision::theirs(line, owner.rows) }
+            let drop = owner.drop && lineage.ours.is_some();
+            Decision { drop, resolved: owner.resolved, ..Decision::theirs(lineage, owner.rows) }
         } else {
-            Decision { settled: true, ..Decision::ours(line) }
+            Decision { resolved: true, ..Decision::ours(lineage) }
         };
     }
 }

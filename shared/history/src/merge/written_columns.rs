@@ -1,11 +1,11 @@
-//! Finds writes of one branch that another branch's dropped or backfilled columns do not account for.
+//! Finds a branch's writes that conflict with the other branch's dropped or backfilled columns.
 
 use std::collections::HashMap;
 
 use maniac_changeset::{ChangesetError, Item, Op, Reader, Target, push_value};
 use maniac_sqlite_format::{Schema, Table};
 
-use super::lines::Present;
+use super::lineages::SideTable;
 
 /// The columns that a branch has written to, by the name of their table.
 pub struct WrittenColumns(HashMap<String, Writes>);
@@ -48,13 +48,14 @@ impl WrittenColumns {
     }
 
     /// Returns true if `writer` has inserted or updated rows.
-    pub fn has_rows_of(&self, writer: &Present) -> bool {
+    pub fn has_rows_of(&self, writer: &SideTable) -> bool {
         self.0.get(&writer.table.name).is_some_and(|writes| !writes.is_empty())
     }
 
-    /// Returns a column that `writer` has set in several existing rows, after it has added that column
-    /// alone, changed its affinity, or moved it to the end, as replacing it under its old name does.
-    pub fn backfilled<'p>(&self, base: &Table, writer: &'p Present, other: &Present) -> Option<&'p str> {
+    /// Returns a column that `writer` has backfilled, that is, updated in several existing rows.
+    /// The column must be new on that side only, have a new affinity, or have moved towards the
+    /// end, as happens when it is replaced under its old name.
+    pub fn backfilled<'p>(&self, base: &Table, writer: &'p SideTable, other: &SideTable) -> Option<&'p str> {
         let (writes, origins) = (self.0.get(&writer.table.name)?, writer.columns.as_ref()?);
         let mut filled = writer.table.columns.iter().enumerate().filter(|(index, _)| writes.get(index) > Some(&1));
         let found = filled.find(|(index, column)| match origins[*index] {
@@ -67,8 +68,8 @@ impl WrittenColumns {
         found.map(|(_, column)| column.name.as_str())
     }
 
-    /// Returns the quoted names of the columns that `writer` has written to and `other` has dropped.
-    pub fn dropped_by(&self, writer: &Present, other: &Present) -> Option<String> {
+    /// Returns the quoted names of the columns that `writer` has written and `other` has dropped.
+    pub fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
         let (written, kept) = (self.0.get(&writer.table.name)?, other.columns.as_ref()?);
         let origins = writer.columns.as_ref()?.iter().enumerate();
         let dropped = origins

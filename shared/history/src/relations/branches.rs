@@ -7,21 +7,27 @@ use maniac_store::Store;
 use super::{Field, Relation, Rows, Type};
 use crate::HistoryError;
 
+/// The declaration of `maniac_branches`.
 pub const BRANCHES: Relation = Relation {
     name: "maniac_branches",
+    description: "Lists the branches in order of creation.",
     columns: &[
         ("name", Type::Text),
         ("parent", Type::Text),
-        ("fork", Type::Integer),
-        ("head", Type::Integer),
-        ("created", Type::Time),
+        ("fork_version", Type::Integer),
+        ("head_version", Type::Integer),
+        ("created_at", Type::Time),
         ("pages", Type::Integer),
         ("commits", Type::Integer),
     ],
 };
 
+/// Returns the rows of `maniac_branches`.
+///
+/// # Errors
+/// `Store` if the log cannot be read.
 pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let branches = store.branches()?;
+    let branches = store.refs().branches()?;
     let name_of = |id| branches.iter().find(|branch| branch.id == id).map(|branch| branch.name.clone());
     let row = |branch: &maniac_store::Branch| {
         Ok(vec![
@@ -29,7 +35,7 @@ pub fn branches(store: &Arc<Store>) -> Result<Rows, HistoryError> {
             branch.parent.and_then(name_of).into(),
             Field::count(branch.fork.0),
             Field::count(branch.head.0),
-            // `main` is as old as the store.
+            // `main` has no creation time of its own.
             if branch.created_ms == 0 { Field::Null } else { Field::Time(branch.created_ms) },
             Field::count(branch.pages),
             Field::count(branch.commits),

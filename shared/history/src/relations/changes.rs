@@ -4,17 +4,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Entry, Moment, Store, Unreadable};
+use maniac_store::{Entry, Store, Unreadable, VersionRef};
 
-use super::{Field, Relation, Row, Rows, Type};
+use super::{Field, Point, Relation, Row, Rows, Type};
 use crate::{Follower, HistoryError, Stream, TableRow, TableRows, unreadable_reason};
 
+/// The declaration of `maniac_changes`.
 pub const CHANGES: Relation = Relation {
     name: "maniac_changes",
+    description: "Lists the row changes after from_version, up to and including to_version.",
     columns: &[
         ("version", Type::Integer),
         ("time", Type::Time),
-        ("table", Type::Text),
+        ("table_name", Type::Text),
         ("op", Type::Text),
         ("key", Type::Text),
         ("old", Type::Text),
@@ -23,24 +25,27 @@ pub const CHANGES: Relation = Relation {
     ],
 };
 
-/// Which changes: those of the versions after `from`, up to and including `to`. Negative numbers count as 0.
+/// Selects the changes after `from`, up to and including `to`. Negative versions count as 0.
 #[derive(Clone, Debug, Default)]
 pub struct ChangesOf {
-    /// Default: the beginning.
-    pub from: Option<i64>,
-    /// Default: the head. A version of the future is an error.
-    pub to: Option<i64>,
-    /// Of these versions only those after this one, up to and including that one.
+    /// The exclusive lower bound. The default is the start of the history.
+    pub from: Option<Point>,
+    /// The inclusive upper bound. The default is the head, and a later version is an error.
+    pub to: Option<Point>,
+    /// Further bounds on the versions: the first is exclusive, and the second inclusive.
     pub within: (Option<Version>, Option<Version>),
-    /// Of one table only.
+    /// If set, only this table's changes are returned.
     pub table: Option<String>,
 }
 
-/// The changes of a branch's line, row by row, with the names that the columns had at the time.
+/// Returns the row changes of a branch, with the column names that applied at each version.
+///
+/// # Errors
+/// Fails if a bound is invalid or the log cannot be read.
 pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Rows, HistoryError> {
-    let version = |number: i64| Version(number.max(0) as u64);
-    let (from, to) = (of.from.map_or(Version(0), version), of.to.map_or_else(|| store.head(), version));
-    store.resolve(branch, Moment::Version(to))?;
+    let from = of.from.map_or(Ok(Version(0)), |point| point.version(store, branch))?;
+    let to = of.to.map_or_else(|| Ok(store.head()), |point| point.version(store, branch))?;
+    store.refs().resolve(branch, VersionRef::Version(to))?;
     let (after, up_to) = of.within;
     let follower = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));
@@ -51,9 +56,9 @@ struct Changes {
     follower: Follower,
     to: Version,
     table: Option<String>,
-    /// The transaction at hand: its version, its time, and the rows that are left of it.
+    /// The version, the time and the remaining rows of the current transaction.
     at: Option<(Version, i64, TableRows)>,
-    /// Tables of the transaction at hand that can't be read.
+    /// The pending reports of the current transaction's unreadable tables.
     unreadable: VecDeque<Row>,
 }
 
@@ -111,7 +116,7 @@ fn is_asked(asked: &Option<String>, unreadable: &Unreadable) -> bool {
     }
 }
 
-/// Nobody can tell what the version changed in a table, or in any if there is none: `new` has the reason.
+/// Returns the row that reports an unreadable table or database, with the reason as its new values.
 fn unreadable(entry: &Entry, unreadable: &Unreadable) -> Row {
     vec![
         Field::count(entry.version.0),

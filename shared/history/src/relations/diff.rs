@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
-use maniac_base::BranchId;
-use maniac_store::{Moment, Snapshot, Store};
+use maniac_base::{BranchId, Version};
+use maniac_store::{Snapshot, Store, VersionRef};
 
 use super::{Field, Relation, Rows, Type};
 use crate::{HistoryError, TableRow, difference_rows};
 
+/// The declaration of `maniac_diff`.
 pub const DIFF: Relation = Relation {
     name: "maniac_diff",
+    description: "Lists the rows that differ between two branches, versions, times or tags.",
     columns: &[
-        ("table", Type::Text),
+        ("table_name", Type::Text),
         ("op", Type::Text),
         ("key", Type::Text),
         ("old", Type::Text),
@@ -20,24 +22,43 @@ pub const DIFF: Relation = Relation {
     ],
 };
 
-/// Something to compare.
+/// An SQL argument that identifies a state of the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Point {
-    /// As the caller's branch shows it.
+    /// A version of the caller's branch.
     Version(i64),
-    /// The name of a branch, at its head, if there is one of that name; else that of a tag; else a version or a time of the
-    /// caller's branch.
+    /// In order of precedence: a branch at its head, a tag, or a version or time of the caller's
+    /// branch.
     Text(String),
 }
 
 impl Point {
+    /// Resolves a number, time or tag to a version of `branch`. A number is not checked
+    /// against the history, because it may be the bound of a range; a negative one counts as 0.
+    ///
+    /// # Errors
+    /// Fails if the branch has no such tag, or no version at that time.
+    pub fn version(&self, store: &Arc<Store>, branch: BranchId) -> Result<Version, HistoryError> {
+        match self {
+            Point::Version(number) => Ok(Version((*number).max(0) as u64)),
+            Point::Text(text) => match text.trim().parse() {
+                Ok(number) => Point::Version(number).version(store, branch),
+                Err(_) => Ok(store.refs().resolve(branch, VersionRef::parse(text)?)?),
+            },
+        }
+    }
+
+    /// Returns the snapshot that the argument refers to. `branch` is the caller's branch.
+    ///
+    /// # Errors
+    /// `BadPoint` if the text cannot be interpreted. `Store` if the version is unavailable.
     pub fn snapshot(&self, store: &Arc<Store>, branch: BranchId) -> Result<Snapshot, HistoryError> {
         let moment = match self {
-            Point::Version(version) => Moment::parse(&version.to_string())?,
-            Point::Text(text) => match store.branches()?.into_iter().find(|branch| branch.name == *text) {
+            Point::Version(version) => VersionRef::parse(&version.to_string())?,
+            Point::Text(text) => match store.refs().branches()?.into_iter().find(|branch| branch.name == *text) {
                 Some(branch) => return Ok(store.newest_snapshot(branch.id)?.1),
-                None => match Moment::parse(text) {
-                    Ok(Moment::Tag(name)) => match store.tags()?.into_iter().find(|tag| tag.name == name) {
+                None => match VersionRef::parse(text) {
+                    Ok(VersionRef::Tag(name)) => match store.refs().tags()?.into_iter().find(|tag| tag.name == name) {
                         Some(tag) => return Ok(store.snapshot(tag.branch, tag.version)?),
                         None => return Err(HistoryError::BadPoint { asked: name }),
                     },
@@ -45,12 +66,15 @@ impl Point {
                 },
             },
         };
-        let version = store.resolve(branch, moment)?;
+        let version = store.refs().resolve(branch, moment)?;
         Ok(store.snapshot(branch, version)?)
     }
 }
 
-/// What leads from one to the other; of one table, if asked for.
+/// Returns the rows that differ between two snapshots, for all tables or `only` for one.
+///
+/// # Errors
+/// Fails if a snapshot is unreadable.
 pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows, HistoryError> {
     let version = to.version();
     let rows = difference_rows(from, to, only)?;

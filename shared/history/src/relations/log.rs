@@ -1,4 +1,4 @@
-//! `maniac_log`: a row per entry of a branch's line, oldest first.
+//! `maniac_log`: a row per log entry in a branch's history, oldest first.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,8 +10,10 @@ use maniac_store::{Entry, EntryKind, Store, StoreError};
 use super::{Field, Relation, Row, Rows, Type};
 use crate::{HistoryError, JsonObject, entries};
 
+/// The declaration of `maniac_log`.
 pub const LOG: Relation = Relation {
     name: "maniac_log",
+    description: "Lists the versions of a branch, oldest first.",
     columns: &[
         ("version", Type::Integer),
         ("time", Type::Time),
@@ -23,7 +25,10 @@ pub const LOG: Relation = Relation {
     ],
 };
 
-/// The entries after a version and up to another one, where these are given, as far as they are kept.
+/// Returns the retained entries between an exclusive and an inclusive bound, both optional.
+///
+/// # Errors
+/// `Store` if the branch does not exist or its log cannot be read.
 pub fn log(
     store: &Arc<Store>,
     branch: BranchId,
@@ -36,7 +41,9 @@ pub fn log(
             entries = entries.up_to(up_to);
         }
         match entries.next() {
-            Some(Err(HistoryError::Store(StoreError::Forgotten { oldest, .. }))) if oldest > after => after = oldest,
+            Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. }))) if oldest > after => {
+                after = oldest
+            }
             first => break (first, entries),
         }
     };
@@ -54,7 +61,7 @@ fn row(entry: &Entry) -> Result<Row, ChangesetError> {
         (EntryKind::BranchCreated, _) => "branch created",
         (EntryKind::BranchDropped, _) => "branch dropped",
         (EntryKind::BranchRenamed, _) => "branch renamed",
-        // They are about the store, and no branch has them.
+        // These entries concern the whole store, and belong to no branch.
         (EntryKind::Retention, _) => "retention",
         (EntryKind::Compression, _) => "compression",
         (EntryKind::Tagged, _) => "tagged",
@@ -66,7 +73,7 @@ fn row(entry: &Entry) -> Result<Row, ChangesetError> {
     let rows = counts.iter().map(|(_, rows)| rows).sum();
     let mut tables = JsonObject::default();
     counts.iter().for_each(|(table, rows)| tables.add(table, &Value::Integer(*rows)));
-    // Of what can't be read nobody knows.
+    // The number of changed rows is unknown for an unreadable table.
     let unreadable = || entry.unreadable.iter();
     unreadable().filter_map(|unreadable| unreadable.table.as_ref()).for_each(|table| tables.add(table, &Value::Null));
     let none = unreadable().any(|unreadable| unreadable.table.is_none());
@@ -81,7 +88,7 @@ fn row(entry: &Entry) -> Result<Row, ChangesetError> {
     ])
 }
 
-/// How many rows of each table were changed.
+/// Counts the changed rows of each table.
 fn count(changeset: &[u8]) -> Result<Vec<(String, i64)>, ChangesetError> {
     let mut tables: Vec<(String, i64)> = Vec::new();
     let mut places = HashMap::new();

@@ -1,5 +1,5 @@
-//! What a store tells about itself, as tables. A relation's columns and rows are made here, once, so that it is the same
-//! in SQLite and in DuckDB:
+//! The system tables, such as `maniac_log`. Their columns and rows are defined once, so that they
+//! are the same in SQLite and in DuckDB:
 //!
 //! ```text
 //!   relations    columns, rows of `Field`s
@@ -7,12 +7,13 @@
 //!      '--> duckdb-ext   result columns, a TIMESTAMP for a time
 //! ```
 //!
-//! What only one host knows, its relation has behind the columns that it shares.
+//! A host may append columns of its own.
 
 mod branches;
 mod changes;
 mod diff;
 mod fsck;
+mod functions;
 mod log;
 mod relation;
 mod remote;
@@ -24,9 +25,10 @@ pub use branches::{BRANCHES, branches};
 pub use changes::{CHANGES, ChangesOf, changes};
 pub use diff::{DIFF, Point, diff};
 pub use fsck::{FSCK, fsck};
+pub use functions::{FUNCTIONS, FunctionInfo, functions};
 pub use log::{LOG, log};
 pub use relation::{Field, Relation, Row, Rows, Type};
 pub use remote::{REMOTE, remote};
 pub use store::{STORE, store};
-pub use tables::{GENERATED, TABLES, declared, tables};
+pub use tables::{TABLES, declared, tables};
 pub use tags::{TAGS, tags};

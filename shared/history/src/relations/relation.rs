@@ -1,11 +1,13 @@
-//! What a relation is made of: columns with types, and rows of fields.
+//! The host-independent types of relations, columns and rows.
 
 use crate::HistoryError;
 
 /// The type of a column. JSON is text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
+    /// A signed 64-bit integer.
     Integer,
+    /// UTF-8 text.
     Text,
     /// A point in time: a TIMESTAMP, or ISO-8601 text in UTC where there is no such type.
     Time,
@@ -14,14 +16,18 @@ pub enum Type {
 /// A value of a row. NULL fits every column.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Field {
+    /// SQL's NULL.
     Null,
+    /// A value of [`Type::Integer`].
     Integer(i64),
+    /// A value of [`Type::Text`].
     Text(String),
     /// Milliseconds since 1970-01-01 UTC.
     Time(i64),
 }
 
 impl Field {
+    /// Creates a text value.
     pub fn text(text: impl Into<String>) -> Field {
         Field::Text(text.into())
     }
@@ -39,11 +45,16 @@ impl From<Option<String>> for Field {
 
 /// A table's name and columns.
 pub struct Relation {
+    /// The SQL name.
     pub name: &'static str,
+    /// The summary that `maniac_functions` shows.
+    pub description: &'static str,
+    /// The names and types of the columns.
     pub columns: &'static [(&'static str, Type)],
 }
 
+/// The values of a row, in the order of the relation's columns.
 pub type Row = Vec<Field>;
 
-/// Rows as they are asked for.
+/// A lazy sequence of rows.
 pub type Rows = Box<dyn Iterator<Item = Result<Row, HistoryError>> + Send>;

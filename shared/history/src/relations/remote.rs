@@ -1,4 +1,4 @@
-//! `maniac_remote`: where a store is copied to, and how far that has come. No row if it isn't.
+//! `maniac_remote`: the store's bucket and upload progress. It is empty if there is no bucket.
 
 use std::sync::Arc;
 
@@ -7,17 +7,19 @@ use maniac_store::{Store, Task, TaskLock};
 use super::{Field, Relation, Rows, Type};
 use crate::HistoryError;
 
+/// The declaration of `maniac_remote`.
 pub const REMOTE: Relation = Relation {
     name: "maniac_remote",
+    description: "Reports the progress of uploads to object storage.",
     columns: &[
         ("url", Type::Text),
         ("version", Type::Integer),
-        ("committed", Type::Time),
-        ("versions_behind", Type::Integer),
-        ("bytes_behind", Type::Integer),
-        ("ms_behind", Type::Integer),
+        ("committed_at", Type::Time),
+        ("lag_versions", Type::Integer),
+        ("lag_bytes", Type::Integer),
+        ("lag_ms", Type::Integer),
         ("requests", Type::Integer),
-        ("bytes_sent", Type::Integer),
+        ("sent_bytes", Type::Integer),
         ("failures", Type::Integer),
         ("last_error", Type::Text),
     ],
@@ -26,17 +28,21 @@ pub const REMOTE: Relation = Relation {
 /// A commit is overdue if it is not in the bucket this long after the flush interval.
 const OVERDUE_MS: i64 = 60_000;
 
+/// Returns the row of `maniac_remote` from local files, without contacting the bucket.
+///
+/// # Errors
+/// `Store` if these files cannot be read.
 pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let Some(remote) = store.remote()? else { return Ok(Box::new(std::iter::empty())) };
-    let (head, shipped) = (store.refresh()?, store.shipped()?);
+    let Some(remote) = store.upload_state().remote()? else { return Ok(Box::new(std::iter::empty())) };
+    let (head, shipped) = (store.refresh()?, store.upload_state().progress()?);
     let versions = head.0.saturating_sub(shipped.version.0);
-    // The age of the oldest commit that is not there, or what that can be at most.
-    let oldest = store.end_of(shipped.version.next()).ok().flatten();
+    // The lag is the age of the oldest commit not yet uploaded, or else an upper bound of it.
+    let oldest = store.replication_source().end_of(shipped.version.next()).ok().flatten();
     let oldest_ms = oldest.map_or(shipped.time_ms.max(store.created_ms()), |(_, time_ms)| time_ms);
     let ms = if versions == 0 { 0 } else { store.now_ms() - oldest_ms };
-    let is_idle = || !TaskLock::is_taken(&**store.log().disk(), store.path(), Task::Upload).unwrap_or(false);
+    let is_idle = || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
     let stopped = (ms > OVERDUE_MS + shipped.interval_ms as i64 && is_idle()).then(|| {
-        let advice = match store.log().is_replica() {
+        let advice = match store.is_replica() {
             true => "See maniac_remote on the leader",
             false => "No process is uploading: open the store in SQLite and call maniac_wait_remote()",
         };
@@ -47,7 +53,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         Field::count(shipped.version.0),
         if shipped.time_ms == 0 { Field::Null } else { Field::Time(shipped.time_ms) },
         Field::count(versions),
-        Field::count(store.bytes_behind(&shipped)?),
+        Field::count(store.upload_state().bytes_behind(&shipped)?),
         Field::Integer(ms.max(0)),
         Field::count(shipped.requests),
         Field::count(shipped.bytes),

@@ -8,21 +8,23 @@ use maniac_store::{FORMAT, Store};
 use super::{Field, Relation, Rows, Type};
 use crate::HistoryError;
 
+/// The declaration of `maniac_store`.
 pub const STORE: Relation = Relation {
     name: "maniac_store",
+    description: "Reports the store's versions, sizes and settings.",
     columns: &[
         ("path", Type::Text),
         ("format", Type::Integer),
         ("branch", Type::Text),
         ("version", Type::Integer),
-        ("head", Type::Integer),
-        ("durable", Type::Integer),
+        ("latest_version", Type::Integer),
+        ("durable_version", Type::Integer),
         ("page_size", Type::Integer),
         ("log_bytes", Type::Integer),
         ("segments", Type::Integer),
         ("index_bytes", Type::Integer),
         ("page_images", Type::Integer),
-        ("checkpoint", Type::Integer),
+        ("checkpoint_version", Type::Integer),
         ("pack_bytes", Type::Integer),
         ("plain_bytes", Type::Integer),
         ("packs", Type::Integer),
@@ -33,13 +35,16 @@ pub const STORE: Relation = Relation {
     ],
 };
 
-/// `version`: the one that the caller sees of the branch.
+/// Returns the row of `maniac_store`, for a caller that reads `branch` at `version`.
+///
+/// # Errors
+/// `Store` if the branch does not exist or the store cannot be read.
 pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<Rows, HistoryError> {
     let status = store.status()?;
     let row = vec![
         Field::text(store.path().display().to_string()),
         Field::count(FORMAT),
-        Field::text(store.branch_by_id(branch)?.name),
+        Field::text(store.refs().branch_by_id(branch)?.name),
         Field::count(version.0),
         Field::count(status.head.0),
         Field::count(status.durable.0),

@@ -1,33 +1,36 @@
-//! `maniac_tables`: a row per column of a branch's ordinary tables, as their rows are in changesets and mirrors.
+//! `maniac_tables`: a row per column of a branch's ordinary tables.
 
 use maniac_changeset::ROWID_COLUMN;
 use maniac_sqlite_format::{Column, Generated, KeyForm, Schema, Selection, Table, TableKind};
 
 use super::{Field, Relation, Row, Rows, Type};
 
+/// The declaration of `maniac_tables`.
 pub const TABLES: Relation = Relation {
     name: "maniac_tables",
+    description: "Lists the columns of a branch's tables.",
     columns: &[
-        ("table", Type::Text),
-        ("column", Type::Text),
+        ("table_name", Type::Text),
+        ("column_name", Type::Text),
         ("position", Type::Integer),
         ("declared_type", Type::Text),
         ("key_position", Type::Integer),
     ],
 };
 
-/// What stands behind the declared type of a generated column.
-pub const GENERATED: &str = "GENERATED ALWAYS";
-
-/// A generated column of the same name and type as an ordinary one is another column.
+/// Returns a column's declared type, marked if it is generated so that it differs from an ordinary
+/// one.
 pub fn declared(column: &Column) -> String {
     match column.generated {
         Generated::No => column.declared_type.clone(),
-        Generated::Stored | Generated::Virtual => format!("{} {GENERATED}", column.declared_type).trim().to_string(),
+        Generated::Stored | Generated::Virtual => {
+            format!("{} {}", column.declared_type, Generated::SUFFIX).trim().to_string()
+        }
     }
 }
 
-/// VIRTUAL columns, which have no values in a store, come last in their table and have no position.
+/// Returns the rows of `maniac_tables`. VIRTUAL columns come last and have no position, since their
+/// values are not stored.
 pub fn tables(schema: &Schema) -> Rows {
     let tables = schema.tables.iter().filter(|table| matches!(table.kind, TableKind::Ordinary));
     let rows: Vec<Row> = tables.flat_map(|table| columns(table)).collect();

@@ -1,4 +1,4 @@
-//! Checking an entry that may not be whole, through reads: what may still change is not looked at in mapped memory.
+//! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
 
 use maniac_base::{Checksum, checksum};
 
@@ -12,32 +12,30 @@ pub type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), LogError> + 'a;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checked {
-    /// Every byte is right.
-    Whole(Header),
-    /// The file ends inside it.
-    Cut,
-    /// The first part that does not match its checksum has none: it was not written when it was read. Parts are written
-    /// in order.
+    /// All checksums match.
+    Valid(Header),
+    /// The file ends inside the entry.
+    Truncated,
+    /// The first mismatching checksum is zero, so that part was not yet written when it was read.
     Unwritten,
-    /// It is none, or not what was written.
-    Changed,
-    /// A newer build wrote it, and it can't be passed over.
+    /// The bytes are not an entry, or do not match their checksum.
+    Corrupt,
+    /// A newer build wrote the entry, and it cannot be skipped.
     Newer(Defect),
 }
 
-/// Bytes that are read at a time.
-const PIECE: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
-/// Checks an entry of which `available` bytes are there.
+/// Verifies an entry that starts `available` bytes before the end of the file.
 pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError> {
     if available < HEADER as u64 {
-        return Ok(Checked::Cut);
+        return Ok(Checked::Truncated);
     }
     let mut head = vec![0; HEADER];
     read(0, &mut head)?;
-    let Ok(header) = Header::decode(&head) else { return Ok(Checked::Changed) };
+    let Ok(header) = Header::decode(&head) else { return Ok(Checked::Corrupt) };
     if header.length > available {
-        return Ok(Checked::Cut);
+        return Ok(Checked::Truncated);
     }
     head.resize(header.frames_start() as usize, 0);
     read(0, &mut head)?;
@@ -55,12 +53,12 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
         let stored = Stored::from_item(item, header.forms, header.page_size);
         match stored.check(header.page_size) {
             Err(newer @ Defect::Newer(..)) if header.kind.is_some() => return Ok(Checked::Newer(newer)),
-            Err(Defect::Damaged(_)) if header.kind.is_some() => return Ok(Checked::Changed),
+            Err(Defect::Corrupt(_)) if header.kind.is_some() => return Ok(Checked::Corrupt),
             _ => (),
         }
         frame.resize(frame_bytes(stored) as usize, 0);
         if offset + frame.len() as u64 > header.parts_start() {
-            return Ok(Checked::Changed);
+            return Ok(Checked::Corrupt);
         }
         read(offset, &mut frame)?;
         let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
@@ -71,21 +69,21 @@ pub fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, LogError>
         offset += frame.len() as u64;
     }
     if offset != header.parts_start() {
-        return Ok(Checked::Changed);
+        return Ok(Checked::Corrupt);
     }
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; BUFFER_BYTES];
     while offset < header.body_end() {
-        let piece = &mut piece[..(header.body_end() - offset).min(PIECE as u64) as usize];
+        let piece = &mut piece[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
         read(offset, piece)?;
         body.with(piece);
         offset += piece.len() as u64;
     }
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;
-    Ok(if body.value() == u64::from_le_bytes(sum) { Checked::Whole(header) } else { broken(&sum) })
+    Ok(if body.value() == u64::from_le_bytes(sum) { Checked::Valid(header) } else { broken(&sum) })
 }
 
-/// A part that does not match its checksum.
+/// Classifies a checksum mismatch by the stored checksum.
 fn broken(sum: &[u8]) -> Checked {
-    if read_u64(sum) == 0 { Checked::Unwritten } else { Checked::Changed }
+    if read_u64(sum) == 0 { Checked::Unwritten } else { Checked::Corrupt }
 }

@@ -1,80 +1,83 @@
-//! One page in an entry: the form in which it is stored, and its bytes.
+//! Frames, each of which stores one page of an entry.
 
 use maniac_base::{PageNo, checksum};
-use maniac_seal::TAG;
+use maniac_crypto::TAG;
 
 use super::layout::{CHECKSUM, Defect, pad8, read_u64};
 
-/// Bytes of an item of the frame list.
+/// The size of an item of the frame list in bytes.
 pub(super) const ITEM: usize = 8;
 
-/// What the stored bytes of a page are.
+/// The encoding of a page in a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Form {
-    /// The page.
+    /// The full page.
     Image = 0,
-    /// The difference to the same branch's page before; see `delta`.
+    /// A delta against the previous version of the page on the same branch.
     Difference = 1,
-    /// An image, sealed.
-    SealedImage = 2,
-    /// A difference, sealed.
-    SealedDifference = 3,
+    /// An encrypted `Image`.
+    EncryptedImage = 2,
+    /// An encrypted `Difference`.
+    EncryptedDifference = 3,
 }
 
-/// How a page is stored, and in how many bytes: the form in the high byte, as in the frame list.
+/// A frame's [`Form`] (high byte) and length (low 24 bits), as in the frame list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Stored(u32);
 
 const BYTES: u32 = 0x00FF_FFFF;
 
 impl Stored {
+    /// Combines a form and a length in bytes, which must be below 16 MiB.
     pub fn new(form: Form, bytes: usize) -> Stored {
         assert!(bytes <= BYTES as usize, "{bytes} bytes of one page");
         Stored((form as u32) << 24 | bytes as u32)
     }
 
+    /// Returns the stored length in bytes, including any authentication tag.
     pub fn bytes(self) -> u32 {
         self.0 & BYTES
     }
 
-    /// The page follows from these bytes alone.
+    /// Returns true if the frame holds a full page, not a delta.
     pub fn is_image(self) -> bool {
-        self.0 >> 24 == Form::Image as u32 || self.0 >> 24 == Form::SealedImage as u32
+        self.0 >> 24 == Form::Image as u32 || self.0 >> 24 == Form::EncryptedImage as u32
     }
 
-    pub fn is_sealed(self) -> bool {
-        self.0 >> 24 == Form::SealedImage as u32 || self.0 >> 24 == Form::SealedDifference as u32
+    /// Returns true if the frame is encrypted.
+    pub fn is_encrypted(self) -> bool {
+        self.0 >> 24 == Form::EncryptedImage as u32 || self.0 >> 24 == Form::EncryptedDifference as u32
     }
 
-    /// How a page that is stored so is stored in an encrypted store.
-    pub(crate) fn sealed(self) -> Stored {
-        let form = if self.is_image() { Form::SealedImage } else { Form::SealedDifference };
+    /// Returns the form and length after encryption.
+    pub(crate) fn encrypted(self) -> Stored {
+        let form = if self.is_image() { Form::EncryptedImage } else { Form::EncryptedDifference };
         Stored::new(form, self.bytes() as usize + TAG)
     }
 
-    /// How a page that is sealed is stored in a plain store.
-    pub(crate) fn opened(self) -> Stored {
+    /// Returns the form and length after decryption.
+    pub(crate) fn decrypted(self) -> Stored {
         let form = if self.is_image() { Form::Image } else { Form::Difference };
-        Stored::new(form, self.bytes() as usize - if self.is_sealed() { TAG } else { 0 })
+        Stored::new(form, self.bytes() as usize - if self.is_encrypted() { TAG } else { 0 })
     }
 
-    /// Whether such a page can be; an error says why not.
+    /// Checks that the form is known, and that the length is valid for it.
     pub(super) fn check(self, page_size: u32) -> Result<(), Defect> {
         let form = (self.0 >> 24) as u8;
         let fits = match form {
             _ if form == Form::Image as u8 => self.bytes() == page_size,
             _ if form == Form::Difference as u8 => (1..=page_size).contains(&self.bytes()),
-            _ if form == Form::SealedImage as u8 => self.bytes() == page_size + TAG as u32,
-            _ if form == Form::SealedDifference as u8 => {
+            _ if form == Form::EncryptedImage as u8 => self.bytes() == page_size + TAG as u32,
+            _ if form == Form::EncryptedDifference as u8 => {
                 (1..=page_size).contains(&self.bytes().wrapping_sub(TAG as u32))
             }
             _ => return Err(Defect::Newer("a page of form", form)),
         };
-        if fits { Ok(()) } else { Err(Defect::Damaged("a page is stored in more or fewer bytes than it has")) }
+        if fits { Ok(()) } else { Err(Defect::Corrupt("a page has an invalid stored length")) }
     }
 
-    /// An item of the frame list. In format 1 the length alone said what it was.
+    /// Decodes an item of the frame list. In format 1, the length implied the form.
     pub(super) fn from_item(item: &[u8], forms: bool, page_size: u32) -> Stored {
         let item = u32::from_le_bytes(item[4..8].try_into().expect("four bytes"));
         match forms || item == page_size || item > BYTES {
@@ -88,32 +91,33 @@ impl Stored {
     }
 }
 
-/// One page in an entry.
+/// Locates one page in an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameRef {
+    /// The page number.
     pub page: PageNo,
+    /// The form and length.
     pub stored: Stored,
-    /// Where the stored bytes start in the entry; a multiple of 8.
+    /// The byte offset from the start of the entry; a multiple of 8.
     pub offset: u64,
 }
 
 impl FrameRef {
-    /// Bytes that a frame takes in the entry.
     pub(super) fn bytes(&self) -> u64 {
         frame_bytes(self.stored)
     }
 }
 
-/// Bytes that a frame takes in an entry, with padding and checksum.
+/// Returns the size of a frame in bytes, including padding and checksum.
 pub fn frame_bytes(stored: Stored) -> u64 {
     pad8(u64::from(stored.bytes())) + CHECKSUM as u64
 }
 
-/// Checks a frame against the checksum at its end, and gives the stored bytes.
+/// Verifies a frame's checksum, and returns its stored bytes.
 pub fn check_frame(frame: &[u8], stored: Stored) -> Result<&[u8], Defect> {
     let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
     if checksum(bytes) != read_u64(sum) {
-        return Err(Defect::Damaged("a page does not match its checksum"));
+        return Err(Defect::Corrupt("a page does not match its checksum"));
     }
     Ok(&bytes[..stored.bytes() as usize])
 }

@@ -1,39 +1,39 @@
-//! Kinds of entries, and what becomes of those that this build doesn't know.
+//! The kinds of entries, and the handling of unknown kinds.
 //!
-//! A new kind needs
-//!
-//! - a number here, from 128 on if what follows means something else to those who don't know it, and its place in `ALL`;
-//! - what it does, in `Index::apply` (`shared/store/src/index/mod.rs`);
-//! - a place in the manifest if it is to outlive a checkpoint (`shared/store/src/manifests/manifest.rs`, `checkpoint/write.rs`);
-//! - `oldest_referred` in `shared/store/src/checkpoint/prune.rs`, if it refers to an older version;
-//! - a name in `maniac_log` (`shared/history/src/relations/log.rs`), and a row in `docs/format.md`.
+//! To add a kind:
+//! - Give it a number here, and add it to `ALL`. Use 128 or more if older builds must not skip it.
+//! - Apply it in the store's index (`shared/store/src/index/`).
+//! - If its effect must survive a checkpoint, add that to the manifest.
+//! - If it refers to an older version, handle it in `shared/store/src/checkpoint/pruner.rs`.
+//! - Name it in `maniac_log` (`shared/history/src/relations/log.rs`) and in `docs/format.md`.
 
+/// The operation that an entry records. The numbers are part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EntryKind {
     /// Pages that one SQLite transaction wrote, and the rows that it changed.
     Transaction = 1,
-    /// A branch; the note holds its parent, fork version and name.
+    /// Creates a branch. The note is a `BranchNote`.
     BranchCreated = 2,
-    /// The end of a branch.
+    /// Drops a branch.
     BranchDropped = 3,
     /// A new name for a branch; the note is the name.
     BranchRenamed = 4,
-    /// How much of the past is kept from now on.
+    /// Sets the retention policy.
     Retention = 5,
-    /// A name for a version of the entry's branch.
+    /// Creates a tag. The note is a `TagNote`.
     Tagged = 6,
-    /// The end of such a name, which is the note.
+    /// Removes the tag whose name is the note.
     Untagged = 7,
-    /// How pages that are put to rest are compressed from now on.
+    /// Sets the compression for later checkpoints.
     Compression = 8,
-    /// The nodes of a cluster, which are the note.
+    /// Changes the cluster's membership, which is the note.
     Membership = 128,
-    /// Nothing, in a cluster. By a leader's first one, all in front of it is committed.
+    /// Raft's no-op entry. A new leader appends one to commit all earlier entries.
     Blank = 129,
 }
 
-/// Kinds from here on must be understood: without them, what follows means something else.
+/// An unknown kind from this number on cannot be skipped, because it affects later entries.
 const MUST_BE_UNDERSTOOD: u8 = 128;
 
 impl EntryKind {
@@ -50,7 +50,7 @@ impl EntryKind {
         EntryKind::Blank,
     ];
 
-    /// The kind; nothing for one that is passed over; an error for one that can't be.
+    /// Decodes a kind. An unknown one is `None` if it may be skipped, and otherwise an error.
     pub(super) fn from_byte(byte: u8) -> Result<Option<EntryKind>, u8> {
         match EntryKind::ALL.into_iter().find(|kind| *kind as u8 == byte) {
             None if byte >= MUST_BE_UNDERSTOOD => Err(byte),

@@ -1,4 +1,4 @@
-//! What all parts of an entry's layout are made of.
+//! Constants and helpers that the parts of the entry format share.
 
 use std::path::Path;
 
@@ -8,24 +8,26 @@ use crate::error::LogError;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"MENT");
 pub const CHECKSUM: usize = 8;
 
-/// What is wrong with stored bytes; the caller knows where they lie.
+/// A decoding error that has no file and offset yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    Damaged(&'static str),
-    /// A newer build wrote it: what it is, and of which kind.
+    /// The bytes are invalid, for the given reason.
+    Corrupt(&'static str),
+    /// A newer build wrote the entry. Holds a description of the field, and its unknown value.
     Newer(&'static str, u8),
 }
 
 impl Defect {
+    /// Converts the defect to an error at a byte offset of a file.
     pub fn at(self, path: &Path, offset: u64) -> LogError {
         match self {
-            Defect::Damaged(reason) => LogError::corrupt(path, offset, reason),
+            Defect::Corrupt(reason) => LogError::corrupt(path, offset, reason),
             Defect::Newer(what, kind) => LogError::NewerEntry { path: path.to_owned(), offset, what, kind },
         }
     }
 }
 
-/// What an entry holds besides pages.
+/// The sections of an entry that follow its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Part {

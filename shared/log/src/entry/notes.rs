@@ -1,19 +1,21 @@
-//! What the notes of entries say.
+//! Encodes notes: the metadata that is specific to each kind of entry.
 
 use maniac_base::{BranchId, Version};
 
-/// What a transaction carries: the branch (u32) and the version (u64) of it that it merges, if it does, and in a cluster 16
-/// random bytes, by which whoever proposed it knows it again.
+/// The note of a `Transaction` entry. Absent fields take no space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransactionNote {
+    /// The source branch (u32) and its version (u64), if the transaction is a merge.
     pub merged: Option<(BranchId, Version)>,
+    /// In a cluster, a random id by which the proposer recognises its transaction.
     pub identity: Option<u128>,
 }
 
 impl TransactionNote {
-    /// Bytes of an identity.
+    /// The length of `identity` in bytes.
     pub const IDENTITY: usize = 16;
 
+    /// Returns the stored encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some((branch, version)) = self.merged {
@@ -24,6 +26,7 @@ impl TransactionNote {
         out
     }
 
+    /// Decodes a note. Returns `None` if it is malformed.
     pub fn decode(note: &[u8]) -> Option<TransactionNote> {
         let (merged, identity) = match note.len() {
             0 | 12 => (note, None),
@@ -39,14 +42,18 @@ impl TransactionNote {
     }
 }
 
-/// What a BranchCreated entry carries: parent (u32), fork version (u64), name (UTF-8).
+/// The note of a `BranchCreated` entry: parent (u32), fork version (u64), name (UTF-8).
 pub struct BranchNote {
+    /// The branch that was forked.
     pub parent: BranchId,
+    /// The version at which it was forked.
     pub fork: Version,
+    /// The name of the new branch.
     pub name: String,
 }
 
 impl BranchNote {
+    /// Returns the stored encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.parent.0.to_le_bytes().to_vec();
         out.extend_from_slice(&self.fork.0.to_le_bytes());
@@ -54,6 +61,7 @@ impl BranchNote {
         out
     }
 
+    /// Decodes a note. Returns `None` if it is malformed.
     pub fn decode(note: &[u8]) -> Option<BranchNote> {
         let (parent, rest) = note.split_first_chunk::<4>()?;
         let (fork, name) = rest.split_first_chunk::<8>()?;
@@ -65,17 +73,21 @@ impl BranchNote {
     }
 }
 
-/// What a Tagged entry carries: the version (u64) and its name (UTF-8).
+/// The note of a `Tagged` entry: version (u64), name (UTF-8).
 pub struct TagNote {
+    /// The tagged version.
     pub version: Version,
+    /// The name of the tag.
     pub name: String,
 }
 
 impl TagNote {
+    /// Returns the stored encoding.
     pub fn encode(&self) -> Vec<u8> {
         [&self.version.0.to_le_bytes(), self.name.as_bytes()].concat()
     }
 
+    /// Decodes a note. Returns `None` if it is malformed.
     pub fn decode(note: &[u8]) -> Option<TagNote> {
         let (version, name) = note.split_first_chunk::<8>()?;
         let name = String::from_utf8(name.to_vec()).ok()?;

@@ -1,27 +1,28 @@
-//! Writing what comes behind an entry's head.
+//! Writes the body of an entry.
 
 use maniac_base::{Checksum, checksum};
 
 use super::header::Header;
 use super::layout::{CHECKSUM, Part};
-use crate::seal::{EntrySeal, Piece};
+use crate::cipher::{EntryCipher, Piece};
 
-/// Bytes that are written at a time. Linux caches what one write brings as one folio where it can, and large folios come from
-/// memory that was not used of late: with 1 MiB the commit of 90 MB took 80 to 260 ms of processor time, so 61.
+/// The size of each write. Linux caches a write as one folio if it can, and large folios come from
+/// cold memory: a 90 MB commit took 80 to 260 ms of CPU time with 1 MiB writes, and 61 ms with
+/// these.
 const WRITE_BYTES: usize = 64 << 10;
 
-/// Puts an entry together in a buffer, where its pieces are sealed and summed up. That goes to `sink` whenever it is full, so
-/// that a transaction larger than memory can pass through.
+/// Encrypts and checksums an entry in a buffer. A full buffer is passed to `sink`, so a transaction
+/// can be larger than memory.
 pub struct BodyWriter<'a, E> {
     sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>,
     buffer: Vec<u8>,
-    /// Of the frames' checksums, but for the last one: that is summed up with the parts, which lie behind it.
+    /// Covers the checksums of all frames except the last, which is added together with the parts.
     sum: Checksum,
     last: usize,
 }
 
 impl<'a, E> BodyWriter<'a, E> {
-    /// `head` goes in front.
+    /// Starts with `head` in the buffer.
     pub fn new(head: Vec<u8>, sink: &'a mut dyn FnMut(&[u8]) -> Result<(), E>) -> Self {
         BodyWriter { sink, last: head.len(), buffer: head, sum: Checksum::default() }
     }
@@ -44,11 +45,11 @@ impl<'a, E> BodyWriter<'a, E> {
         Ok(())
     }
 
-    /// Ends with the schema changeset, the row changeset and the note, which are sealed with `seal`.
-    pub fn finish(mut self, header: &Header, parts: [&[u8]; 3], seal: Option<EntrySeal<'_>>) -> Result<(), E> {
+    /// Appends the two changesets, the note and the body checksum, and flushes the buffer.
+    pub fn finish(mut self, header: &Header, parts: [&[u8]; 3], cipher: Option<EntryCipher<'_>>) -> Result<(), E> {
         for (part, bytes) in [Part::Schema, Part::Changeset, Part::Note].into_iter().zip(parts) {
-            match seal.filter(|_| !bytes.is_empty()) {
-                Some(seal) => seal.append(&mut self.buffer, Piece::Part(part as usize), header.part(part).0, bytes),
+            match cipher.filter(|_| !bytes.is_empty()) {
+                Some(cipher) => cipher.append(&mut self.buffer, Piece::Part(part as usize), header.part(part).0, bytes),
                 None => self.buffer.extend_from_slice(bytes),
             }
         }

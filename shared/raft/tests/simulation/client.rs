@@ -1,39 +1,41 @@
-//! Transactions, and their way to the leader.
+//! Simulated clients that commit transactions through the leader.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageErrorKind, PageNo, PageSource, Term, Version};
 use maniac_log::EntryCopy;
-use maniac_store::{Base, Commit, Durability, Losses, Payload, Store, StoreError, Transaction, WriteLock};
+use maniac_store::{
+    BaseState, Commit, Durability, Payload, Store, StoreError, Transaction, TruncationCount, WriteLock,
+};
 
-use super::ledger::{Ledger, Told};
+use super::ledger::{Ledger, Reported};
 use super::network::{Links, Running};
 use super::runtime::{below, sleep, spawn_on};
 
 const PAGES: u64 = 6;
-/// Each transaction writes its number there.
+/// The page to which every transaction writes its id.
 const CHAIN: PageNo = PageNo(7);
 
-/// What a client has written, and which pages of it.
-pub struct Written {
+/// A transaction that is ready to commit.
+pub struct Prepared {
     pub pages: Transaction,
     pub changed: Vec<PageNo>,
-    /// Its number, and that of the transaction that it builds on.
+    /// The transaction's id, and the id of the transaction that it builds on.
     pub payload: Payload,
 }
 
-/// A transaction on what the store shows; nothing if another client of it is writing.
-pub fn begin(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, Written)>, StoreError> {
+/// Starts a transaction. Returns `None` if another client of the store is writing.
+pub fn begin(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, Prepared)>, StoreError> {
     let mut lock = store.write_lock(BranchId::MAIN)?;
     if !lock.try_acquire()? {
         return Ok(None);
     }
-    let mut pages = Transaction::new(store.snapshot_to_write(BranchId::MAIN)?);
+    let mut pages = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN)?);
     let before = match pages.page(CHAIN) {
         Ok(page) => number(&page),
         Err(error) if error.kind == PageErrorKind::OutOfRange => 0,
-        // What it would have built on is gone.
+        // The base version has been truncated.
         Err(error) if error.kind == PageErrorKind::Gone => return Ok(None),
         Err(error) => panic!("{error}"),
     };
@@ -50,16 +52,16 @@ pub fn begin(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, Written)>
     }
     let changed = pages.changed()?;
     let payload = Payload { changeset: [id, before].map(u64::to_le_bytes).concat(), ..Payload::default() };
-    Ok(Some((lock, Written { pages, changed, payload })))
+    Ok(Some((lock, Prepared { pages, changed, payload })))
 }
 
 fn number(page: &[u8]) -> u64 {
     u64::from_le_bytes(page[..8].try_into().unwrap())
 }
 
-/// One for the leader.
+/// Builds a transaction as an entry to propose.
 fn proposal(store: &Arc<Store>, id: u64) -> Result<Option<(WriteLock, EntryCopy)>, StoreError> {
-    let Some((lock, Written { pages, changed, payload })) = begin(store, id)? else { return Ok(None) };
+    let Some((lock, Prepared { pages, changed, payload })) = begin(store, id)? else { return Ok(None) };
     let commit = Commit { transaction: &pages, lock: &lock, changed: &changed, payload: &payload };
     let copy = store.proposal(&commit)?;
     Ok(Some((lock, copy)))
@@ -77,47 +79,48 @@ pub struct Client {
 
 impl Client {
     pub async fn write(self) {
-        let losses = self.running.store.losses();
+        let truncations = self.running.store.truncations();
         let (mut lock, copy) = match proposal(&self.running.store, self.id) {
             Ok(Some(proposal)) => proposal,
             Ok(None) => return,
-            // What it builds on may have gone meanwhile.
+            // The base version may have been truncated in the meantime.
             Err(error) if error.kind() == Kind::Stale => return,
             Err(error) => panic!("{error}"),
         };
-        self.ledger.lock().unwrap().transactions.insert(self.id, Told::Nothing);
-        // Others build on it long before it is committed, or on what is in front of it if that comes too early.
+        self.ledger.lock().unwrap().transactions.insert(self.id, Reported::InDoubt);
+        // Release the lock at a random time, so that the next writer builds either on this
+        // uncommitted transaction or on its base.
         drop(spawn_on(Some(self.from as usize), async move {
             sleep(Duration::from_micros(below(10_000))).await;
             lock.release();
         }));
-        let told = self.commit(copy, losses).await;
-        self.ledger.lock().unwrap().transactions.insert(self.id, told);
+        let reported = self.commit(copy, truncations).await;
+        self.ledger.lock().unwrap().transactions.insert(self.id, reported);
     }
 
-    /// Has the leader commit a transaction, if the node knows one. One that builds on what is not committed goes to another
-    /// leader when that is.
-    async fn commit(&self, mut copy: EntryCopy, losses: Losses) -> Told {
-        let mut is_open = false;
+    /// Commits through the leader. A transaction with an uncommitted base can be retried with a new
+    /// leader once that base is committed.
+    async fn commit(&self, mut copy: EntryCopy, truncations: TruncationCount) -> Reported {
+        let mut is_in_doubt = false;
         for _ in 0..100 {
             match self.ask_leader(copy.clone()).await {
-                Ok(Some(version)) => return Told::Committed { version, once: !is_open },
+                Ok(Some(version)) => return Reported::Committed { version, once: !is_in_doubt },
                 Ok(None) => (),
-                Err(()) => is_open = true,
+                Err(()) => is_in_doubt = true,
             }
             if copy.header().term == Term(0) {
                 break;
             }
-            match self.running.store.base_of(&copy, losses) {
-                Base::Gone => break,
-                Base::Committed => copy = copy.in_term(Term(0)).unwrap(),
-                Base::Open => sleep(Duration::from_millis(20)).await,
+            match self.running.store.cluster_node().base_state(&copy, truncations) {
+                BaseState::Lost => break,
+                BaseState::Committed => copy = copy.in_term(Term(0)).unwrap(),
+                BaseState::InDoubt => sleep(Duration::from_millis(20)).await,
             }
         }
-        if is_open { Told::Nothing } else { Told::Refused("no leader has taken it".into()) }
+        if is_in_doubt { Reported::InDoubt } else { Reported::Refused("no leader has taken it".into()) }
     }
 
-    /// What has become of an entry; nothing if it was not taken. An error if there was no answer.
+    /// Returns the entry's version, `None` if it was rejected, or an error if it is in doubt.
     async fn ask_leader(&self, copy: EntryCopy) -> Result<Option<Version>, ()> {
         let Some(leader) = self.running.raft.current_leader().await else { return Ok(None) };
         let is_cut = |way| self.from != leader && self.links.lock().unwrap().cut.contains(&way);
@@ -127,7 +130,7 @@ impl Client {
         let Some(target) = target.filter(|_| !cut.0) else { return Ok(None) };
         let (id, durability, ledger) = (self.id, self.durability, self.ledger.clone());
         if durability == Durability::Normal {
-            drop(spawn_on(Some(leader as usize), bring_receipts(self.links.clone(), leader)));
+            drop(spawn_on(Some(leader as usize), deliver_receipts(self.links.clone(), leader)));
         }
         let held = move |version| {
             if durability == Durability::Normal {
@@ -141,15 +144,15 @@ impl Client {
     }
 }
 
-/// Tells a leader for a while what the others have received, long before it is on their disks.
-async fn bring_receipts(links: Arc<Mutex<Links>>, leader: u64) {
+/// Delivers the followers' receipts to the leader for a while, before the entries are synced.
+async fn deliver_receipts(links: Arc<Mutex<Links>>, leader: u64) {
     for _ in 0..20 {
         sleep(Duration::from_micros(below(1_000))).await;
         let links = links.lock().unwrap();
         let Some(here) = links.nodes.get(&leader) else { return };
         for (id, other) in links.nodes.iter().filter(|(id, _)| **id != leader && !links.cut.contains(&(**id, leader))) {
-            let received = *other.node.intake.received.borrow();
-            received.into_iter().for_each(|at| here.node.intake.note_receipt(*id, at));
+            let received = *other.node.appender.received.borrow();
+            received.into_iter().for_each(|at| here.node.appender.record_receipt(*id, at));
         }
     }
 }

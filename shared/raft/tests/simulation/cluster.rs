@@ -1,4 +1,4 @@
-//! Nodes that start, stop, write and agree.
+//! A simulated cluster with fault injection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::sim::{Chances, Sim, World};
-use maniac_raft::{Address, Job, LogStore, Machine, Node, Proposals, Worker, safe_settings, stand_again};
+use maniac_raft::{Address, Job, LogStore, Node, Proposals, StateMachine, Worker, base_config, seek_reelection};
 use maniac_store::{Commit, Durability, Limits, OpenOptions, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Config as Settings, ServerState, SnapshotPolicy};
 
-use super::client::{Client, Written, begin};
-use super::ledger::{Ledger, Told};
+use super::client::{Client, Prepared, begin};
+use super::ledger::{Ledger, Reported};
 use super::network::{Links, Network, Raft, Running};
 use super::runtime::{self, below, sleep, spawn_on};
 
@@ -22,33 +22,33 @@ const PATH: &str = "/s.maniac";
 
 struct Host {
     world: Arc<World>,
-    /// Its process has begun, and not ended.
+    /// The host's process is running.
     up: bool,
     running: Arc<Mutex<Option<Running>>>,
-    /// How far what it shows has been compared.
+    /// The last visible version that the ledger has checked.
     compared: Version,
 }
 
 pub struct Cluster {
     hosts: Vec<Host>,
     links: Arc<Mutex<Links>>,
-    /// Nodes that can't go on, because their disk failed.
+    /// Nodes that have stopped because of a disk failure.
     failed: Arc<Mutex<BTreeSet<usize>>>,
     ledger: Arc<Mutex<Ledger>>,
     settings: Arc<Settings>,
     last: u64,
-    /// The first node had a history before there was a cluster, and the others come to it.
+    /// The first node starts with existing data, and the others are added to it.
     grows: bool,
-    /// Only processes die: no machine stops, and no disk fails. So what a majority has written is safe.
-    is_gentle: bool,
+    /// Only processes crash, not machines or disks, so unsynced writes on a quorum survive.
+    process_crashes_only: bool,
 }
 
-/// Does a node's writing to the disk a while later, one job after the other.
+/// A disk worker that runs its jobs in order, after a random delay.
 #[derive(Default)]
-struct Later(Arc<Mutex<VecDeque<Job>>>, usize);
+struct DelayedWorker(Arc<Mutex<VecDeque<Job>>>, usize);
 
-impl Worker for Later {
-    fn begin(&self, job: Job) {
+impl Worker for DelayedWorker {
+    fn submit(&self, job: Job) {
         self.0.lock().unwrap().push_back(job);
         let jobs = self.0.clone();
         // Now and then an fsync takes long.
@@ -62,8 +62,8 @@ impl Worker for Later {
 }
 
 fn open(world: &Arc<World>) -> Result<Arc<Store>, StoreError> {
-    // So that some of the log can go.
-    let limits = Limits { segment: 2_000, ..Limits::default() };
+    // Small segments allow parts of the log to be purged.
+    let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
     Store::open_on(
         Sim::process(world, 0),
         Path::new(PATH),
@@ -74,7 +74,7 @@ fn open(world: &Arc<World>) -> Result<Arc<Store>, StoreError> {
 impl Cluster {
     pub fn new(seed: u64, nodes: usize) -> Cluster {
         let host = |n: usize| {
-            // The same numbers first, so that all copies of the store have one identity.
+            // Use the same seed on every host, so that all stores get the same id.
             let world = World::new(seed);
             drop(open(&world).unwrap());
             (0..1_000 * n).for_each(|_| _ = world.below(2));
@@ -89,7 +89,7 @@ impl Cluster {
             snapshot_policy: snapshots,
             max_in_snapshot_log_to_keep: below(20),
             purge_batch_size: 1,
-            ..safe_settings()
+            ..base_config()
         };
         let mut cluster = Cluster {
             hosts: (0..nodes).map(host).collect(),
@@ -98,12 +98,12 @@ impl Cluster {
             ledger: Arc::default(),
             settings: Arc::new(settings.validate().unwrap()),
             last: 0,
-            // openraft's way to begin is no use to one node that is killed on the way.
+            // `Raft::initialize` cannot recover if a single node is killed partway through.
             grows: nodes == 1 || seed.is_multiple_of(3),
-            is_gentle: seed % 7 < 2,
+            process_crashes_only: seed % 7 < 2,
         };
         if cluster.grows {
-            cluster.write_before();
+            cluster.write_standalone();
         }
         (0..nodes).for_each(|n| cluster.start(n));
         if cluster.grows {
@@ -123,7 +123,7 @@ impl Cluster {
             clock_jumps: [0, 5_000][below(2) as usize],
             ..Chances::default()
         };
-        if self.is_gentle {
+        if self.process_crashes_only {
             (chances.stop, chances.sync_fails) = (0, 0);
         }
         host.world.begin(chances);
@@ -133,22 +133,22 @@ impl Cluster {
         drop(spawn_on(Some(n), async move {
             let begin = async {
                 let store = open(&world).map_err(io::Error::other)?;
-                let node = Node::open(store.clone(), Arc::new(Later(Arc::default(), n)))?;
+                let node = Node::open(store.clone(), Arc::new(DelayedWorker(Arc::default(), n)))?;
                 if grows && n == 0 {
-                    node.found(0, address(0).1)?;
+                    node.bootstrap(0, address(0).1)?;
                 }
-                let (log, machine) = (LogStore::new(node.clone())?, Machine::new(node.clone()));
+                let (log, machine) = (LogStore::new(node.clone())?, StateMachine::new(node.clone()));
                 let network = Network { links: links.clone(), from: n as u64 };
                 let raft = Raft::new(n as u64, settings, network, log, machine).await.map_err(io::Error::other)?;
                 // It fails if the node has stopped already, which is seen later.
-                drop(stand_again(&node, &raft).await);
+                drop(seek_reelection(&node, &raft).await);
                 let proposals = Proposals::new(node.clone(), raft.clone());
                 Ok::<_, io::Error>(Running { store, node, raft, proposals })
             };
             let begun = match begin.await {
                 Ok(begun) => begun,
                 Err(error) => {
-                    // The disk has failed. Whoever runs a node starts it again.
+                    // The disk has failed. The simulation restarts the node later.
                     assert!(error.to_string().contains("the disk failed"), "{error}");
                     failed.lock().unwrap().insert(n);
                     return;
@@ -158,27 +158,27 @@ impl Cluster {
             links.lock().unwrap().nodes.insert(n as u64, begun.clone());
             *running.lock().unwrap() = Some(begun);
             if !grows && !raft.is_initialized().await.unwrap_or(true) {
-                // Another may have been first.
+                // Another node may have initialized the cluster first.
                 let _ = raft.initialize((0..members as u64).map(address).collect::<BTreeMap<_, _>>()).await;
             }
         }));
     }
 
-    /// Commits something on the first node as long as it is none.
-    fn write_before(&mut self) {
+    /// Commits to the first store before it becomes a cluster node.
+    fn write_standalone(&mut self) {
         let store = open(&self.hosts[0].world).unwrap();
         let mut ledger = self.ledger.lock().unwrap();
         for id in 1..=1 + below(10) {
-            let (mut lock, Written { pages, changed, payload }) = begin(&store, id).unwrap().unwrap();
+            let (mut lock, Prepared { pages, changed, payload }) = begin(&store, id).unwrap().unwrap();
             let commit = Commit { transaction: &pages, lock: &lock, changed: &changed, payload: &payload };
             let versions = store.commit(&[commit], Durability::Full, &mut |_, _| ()).unwrap();
             lock.release();
-            ledger.transactions.insert(id, Told::Committed { version: versions[0], once: true });
+            ledger.transactions.insert(id, Reported::Committed { version: versions[0], once: true });
             self.last = id;
         }
     }
 
-    /// Has the leader take in all nodes, however often it takes.
+    /// Adds all nodes as voters, retrying until that succeeds.
     fn grow(&self) {
         let (links, all) = (self.links.clone(), (0..self.hosts.len() as u64).collect::<BTreeSet<_>>());
         drop(spawn_on(None, async move {
@@ -203,7 +203,7 @@ impl Cluster {
         }));
     }
 
-    /// Has the leader take out a node, which may be itself. It may stay as a learner.
+    /// Removes a voter, possibly the leader. It may remain as a learner.
     fn shrink(&self, n: u64) {
         let (links, stays) = (self.links.clone(), below(2) == 0);
         let remove = move |leader: Raft| async move {
@@ -212,17 +212,17 @@ impl Cluster {
         drop(spawn_on(None, async move { change(&links, remove).await }));
     }
 
-    /// Ends a machine's process, or the machine.
+    /// Kills a host's process, or with `stop` the whole machine.
     fn end(&mut self, n: usize, stop: bool) {
         let host = &mut self.hosts[n];
         host.up = false;
         let had = (self.links.lock().unwrap().nodes.remove(&(n as u64)), host.running.lock().unwrap().take());
         host.world.end(stop, (had, runtime::tasks_of(n)));
-        // What was not committed by then it may show again.
+        // Check the whole log again after the restart.
         host.compared = Version(0);
     }
 
-    /// Lets time pass.
+    /// Advances the simulated time.
     pub fn run(&mut self, duration: Duration) {
         let end = runtime::now() + duration;
         while runtime::now() < end {
@@ -235,48 +235,48 @@ impl Cluster {
             });
             let failed = std::mem::take(&mut *self.failed.lock().unwrap());
             (0..killed.len()).filter(|n| killed[*n] || failed.contains(n)).for_each(|n| self.end(n, false));
-            self.look();
+            self.check_nodes();
         }
     }
 
-    /// Compares what the nodes say now.
-    fn look(&mut self) {
+    /// Checks the current state of every node against the ledger.
+    fn check_nodes(&mut self) {
         let mut ledger = self.ledger.lock().unwrap();
         for (n, host) in self.hosts.iter_mut().enumerate() {
             let running = host.running.lock().unwrap();
             let Some(Running { store, raft, .. }) = running.as_ref() else { continue };
             let metrics = raft.metrics().borrow_watched().clone();
             if let Err(error) = &metrics.running_state {
-                assert!(!self.is_gentle, "node {n} has failed though its disk has not: {error}");
+                assert!(!self.process_crashes_only, "node {n} has failed though its disk has not: {error}");
                 // It has failed for good, and has to be started again.
                 self.failed.lock().unwrap().insert(n);
                 continue;
             }
             if metrics.state == ServerState::Leader {
-                ledger.led(metrics.current_term, n as u64);
+                ledger.record_leader(metrics.current_term, n as u64);
             }
             if store.head() > host.compared {
-                host.compared = host.world.calmly(|| ledger.shows(n, store, host.compared));
+                host.compared = host.world.calmly(|| ledger.check_visible(n, store, host.compared));
             }
         }
     }
 
-    pub fn something_happens(&mut self) {
+    pub fn inject_random_event(&mut self) {
         let n = below(self.hosts.len() as u64) as usize;
         let other = below(self.hosts.len() as u64);
         match below(15) {
             0 if self.hosts[n].up => self.end(n, false),
-            1 if self.hosts[n].up => self.end(n, !self.is_gentle),
+            1 if self.hosts[n].up => self.end(n, !self.process_crashes_only),
             2 => drop(self.links.lock().unwrap().cut.insert((n as u64, other))),
             3 => {
-                // One is alone.
+                // Partition one node from all others.
                 let others = (0..self.hosts.len() as u64).filter(|other| *other != n as u64);
                 let cut = others.flat_map(|other| [(n as u64, other), (other, n as u64)]);
                 self.links.lock().unwrap().cut.extend(cut);
             }
             4 => self.links.lock().unwrap().cut.clear(),
             5 => self.links.lock().unwrap().lost = [0, 50, 300][below(3) as usize],
-            6 => self.hand_lead(n, other),
+            6 => self.transfer_leadership(n, other),
             7 if below(2) == 0 => self.shrink(other),
             7 => self.grow(),
             _ if !self.hosts[n].up => self.start(n),
@@ -289,8 +289,8 @@ impl Cluster {
         }
     }
 
-    /// Has a node hand the lead to another one, if it has it and that one votes.
-    fn hand_lead(&mut self, n: usize, to: u64) {
+    /// Transfers leadership from node `n` to node `to`, if that is a voter.
+    fn transfer_leadership(&mut self, n: usize, to: u64) {
         let running = self.hosts[n].running.lock().unwrap();
         let Some(raft) = running.as_ref().map(|running| running.raft.clone()) else { return };
         if to != n as u64 && raft.voter_ids().any(|voter| voter == to) {
@@ -298,11 +298,11 @@ impl Cluster {
         }
     }
 
-    /// Has a client of a node write something.
+    /// Starts a client transaction on node `n`.
     fn write(&mut self, n: usize) {
         let Some(running) = self.hosts[n].running.lock().unwrap().clone() else { return };
         self.last += 1;
-        let weaker = if self.is_gentle { Durability::Normal } else { Durability::Off };
+        let weaker = if self.process_crashes_only { Durability::Normal } else { Durability::Off };
         let durability = if below(2) == 0 { weaker } else { Durability::Full };
         let (links, ledger) = (self.links.clone(), self.ledger.clone());
         let client = Client { id: self.last, from: n as u64, durability, running, links, ledger };
@@ -313,7 +313,7 @@ impl Cluster {
         }));
     }
 
-    /// Nothing goes wrong any more, and all nodes run.
+    /// Stops injecting faults and restarts all stopped nodes.
     pub fn heal(&mut self) {
         {
             let mut links = self.links.lock().unwrap();
@@ -330,44 +330,44 @@ impl Cluster {
         self.hosts[n].world.calm();
     }
 
-    fn has_settled_leader(&self) -> bool {
-        let is_settled = |raft: &Raft| raft.metrics().borrow_watched().membership_config.get_joint_config().len() == 1;
+    fn has_stable_leader(&self) -> bool {
+        let is_stable = |raft: &Raft| raft.metrics().borrow_watched().membership_config.get_joint_config().len() == 1;
         let links = self.links.lock().unwrap();
-        links.nodes.values().any(|running| running.raft.is_leader() && is_settled(&running.raft))
+        links.nodes.values().any(|running| running.raft.is_leader() && is_stable(&running.raft))
     }
 
-    /// Waits until all nodes show the same, and looks whether that is right. Gives a number that tells one run from another.
-    pub fn agree(&mut self) -> u64 {
+    /// Waits until all nodes converge and verifies the result. Returns a fingerprint of the run.
+    pub fn converge(&mut self) -> u64 {
         let end = runtime::now() + Duration::from_secs(60);
-        while !self.has_settled_leader() {
+        while !self.has_stable_leader() {
             self.run(Duration::from_millis(100));
             (0..self.hosts.len()).for_each(|n| self.revive(n));
             assert!(runtime::now() < end, "nobody leads, or a change of the voters stays half done");
         }
         let before = self.ledger.lock().unwrap().committed();
-        let shown = loop {
+        let visible = loop {
             self.grow();
             (0..self.hosts.len()).for_each(|n| self.write(n));
             self.run(Duration::from_secs(1));
             (0..self.hosts.len()).for_each(|n| self.revive(n));
-            let shown: Vec<_> = self.hosts.iter().map(|host| host.compared).collect();
+            let visible: Vec<_> = self.hosts.iter().map(|host| host.compared).collect();
             let committed = self.ledger.lock().unwrap().committed();
-            if committed > before && shown.iter().all(|version| *version == shown[0]) {
-                break shown[0];
+            if committed > before && visible.iter().all(|version| *version == visible[0]) {
+                break visible[0];
             }
-            assert!(runtime::now() < end, "the nodes don't agree: they show {shown:?}, {committed} commits");
+            assert!(runtime::now() < end, "the nodes don't agree: they show {visible:?}, {committed} commits");
         };
         let stores: Vec<Arc<Store>> =
             self.hosts.iter().map(|host| host.running.lock().unwrap().as_ref().unwrap().store.clone()).collect();
-        self.ledger.lock().unwrap().settle();
+        self.ledger.lock().unwrap().check_outcomes();
         let pages = |store: &Arc<Store>| {
-            let snapshot = store.snapshot(BranchId::MAIN, shown).unwrap();
+            let snapshot = store.snapshot(BranchId::MAIN, visible).unwrap();
             let page = |no| snapshot.page(PageNo(no)).unwrap().into_owned();
             (1..=snapshot.page_count()).map(page).collect::<Vec<_>>()
         };
         let first = pages(&stores[0]);
         assert!(stores.iter().all(|store| pages(store) == first), "the nodes show other pages");
-        shown.0 << 32 | self.hosts.iter().map(|host| host.world.calls()).sum::<u64>()
+        visible.0 << 32 | self.hosts.iter().map(|host| host.world.calls()).sum::<u64>()
     }
 }
 
@@ -385,7 +385,7 @@ fn address(n: u64) -> (u64, Address) {
     (n, Address(format!("node-{n}")))
 }
 
-/// Has a node that leads change the cluster. Nothing if that fails, or takes long: it may wait for ever for a majority.
+/// Runs a membership change on the leader. Returns `None` if it fails or times out.
 async fn change<F>(links: &Mutex<Links>, change: impl FnOnce(Raft) -> F + Send + 'static) -> Option<()>
 where
     F: Future<Output = Option<()>> + Send,

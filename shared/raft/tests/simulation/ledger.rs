@@ -1,4 +1,4 @@
-//! What must hold of a cluster, whatever happens to it.
+//! The invariants that the simulation checks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,64 +7,65 @@ use maniac_base::{BranchId, Checksum, PageNo, PageSource, Version};
 use maniac_log::EntryKind;
 use maniac_store::{Store, StoreError};
 
-/// What a client was told of a transaction.
+/// The outcome of a transaction as reported to its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
-    /// Nothing: it may count, or not.
-    Nothing,
-    /// It is committed as this version, and counts if its branch had not moved on by then. `once`: that was the only attempt.
+pub enum Reported {
+    /// The transaction may or may not take effect.
+    InDoubt,
+    /// The entry is committed, and takes effect unless it conflicts. `once` means that no earlier
+    /// attempt is in doubt.
     Committed { version: Version, once: bool },
-    /// It does not count, and never will.
+    /// The transaction will never take effect.
     Refused(String),
 }
 
 #[derive(Default)]
 pub struct Ledger {
-    /// By the number that each transaction has as its changeset.
-    pub transactions: BTreeMap<u64, Told>,
-    /// Those that a majority was said to have written, and their versions.
+    /// The reported outcomes by transaction id.
+    pub transactions: BTreeMap<u64, Reported>,
+    /// The ids and versions of transactions that were acknowledged as written by a quorum.
     pub held: Vec<(u64, Version)>,
-    /// Checksums of the entries that any node has shown, by version.
-    shown: BTreeMap<Version, u64>,
+    /// The checksums of all entries that were visible on any node.
+    entry_checksums: BTreeMap<Version, u64>,
     /// Checksums of the pages that any node has had at these versions.
     pages: BTreeMap<Version, u64>,
-    /// The transactions among them, by version: their numbers, those of the ones that they were built on, and whether they
-    /// have an effect.
+    /// The visible transactions by version: the id, the base's id, and whether it took effect.
     found: BTreeMap<Version, (u64, u64, bool)>,
-    /// Who led, by term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// A mirror that follows whichever node is ahead of it: its version, and the last transaction that it has applied.
+    /// A mirror that follows whichever node is ahead of it: its version, and the last transaction
+    /// that it has applied.
     mirror: (Version, Option<u64>),
 }
 
 impl Ledger {
     /// A term has one leader.
-    pub fn led(&mut self, term: u64, leader: u64) {
+    pub fn record_leader(&mut self, term: u64, leader: u64) {
         let known = *self.leaders.entry(term).or_insert(leader);
         assert_eq!(known, leader, "two leaders in term {term}");
     }
 
-    /// What a node shows is what every other one shows, byte for byte. Gives how far it goes.
-    pub fn shows(&mut self, node: usize, store: &Arc<Store>, after: Version) -> Version {
+    /// Checks that a node's visible entries match those of all others. Returns its visible version.
+    pub fn check_visible(&mut self, node: usize, store: &Arc<Store>, after: Version) -> Version {
         let (log, visible) = (store.log(), store.head());
-        let (stretch, mut cursor) = log.stretch().unwrap();
+        let (log_reader, mut cursor) = log.reader().unwrap();
         let mut last = log.start().unwrap();
         while last < visible {
-            let entry = stretch.read(last, &mut cursor).unwrap();
+            let entry = log_reader.read(last, &mut cursor).unwrap();
             (last, cursor.offset) = (entry.header.version, cursor.offset + entry.header.length);
             if last <= after {
                 continue;
             }
             entry.check_all().unwrap();
             let sum = Checksum::default().with(entry.bytes()).value();
-            let known = *self.shown.entry(last).or_insert(sum);
+            let known = *self.entry_checksums.entry(last).or_insert(sum);
             assert_eq!(known, sum, "node {node} shows another version {last}: {:?}", entry.header);
             if entry.header.kind == Some(EntryKind::Transaction) {
                 let numbers = entry.changeset().unwrap();
                 let number = |n: usize| u64::from_le_bytes(numbers[8 * n..][..8].try_into().unwrap());
                 let (id, before) = (number(0), number(1));
-                // A checkpoint may have come meanwhile, and what was in front of it may be gone.
-                if let Ok(counts) = store.has_counted(last) {
+                // A checkpoint may have pruned this version in the meantime.
+                if let Ok(counts) = store.cluster_node().took_effect(last) {
                     let known = *self.found.entry(last).or_insert((id, before, counts));
                     assert_eq!(
                         known,
@@ -75,14 +76,14 @@ impl Ledger {
             }
         }
         self.follow(node, store);
-        (after.0 + 1..=visible.0).for_each(|version| self.has_pages(node, store, Version(version)));
+        (after.0 + 1..=visible.0).for_each(|version| self.check_pages(node, store, Version(version)));
         visible
     }
 
     /// A node reads the same pages as all others, from its log or from a checkpoint.
-    fn has_pages(&mut self, node: usize, store: &Arc<Store>, version: Version) {
+    fn check_pages(&mut self, node: usize, store: &Arc<Store>, version: Version) {
         let snapshot = match store.snapshot(BranchId::MAIN, version) {
-            Err(StoreError::Forgotten { .. }) => return,
+            Err(StoreError::HistoryPruned { .. }) => return,
             snapshot => snapshot.unwrap(),
         };
         let pages: Vec<_> = (1..=snapshot.page_count()).map(|no| snapshot.page(PageNo(no)).unwrap()).collect();
@@ -90,15 +91,15 @@ impl Ledger {
         assert_eq!(*self.pages.entry(version).or_insert(sum), sum, "node {node} has other pages at version {version}");
     }
 
-    /// The mirror goes on by its version, and misses no transaction, nor gets one twice.
+    /// Checks that a mirror that resumes by version sees each transaction exactly once.
     fn follow(&mut self, node: usize, store: &Arc<Store>) {
         if store.head() <= self.mirror.0 {
             return;
         }
         let entries =
             match store.entries(BranchId::MAIN, self.mirror.0).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-                // It begins anew with a copy.
-                Err(StoreError::Forgotten { oldest, .. }) => return self.mirror = (oldest, None),
+                // A real mirror would reload its tables here.
+                Err(StoreError::HistoryPruned { oldest, .. }) => return self.mirror = (oldest, None),
                 entries => entries.unwrap(),
             };
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Transaction) {
@@ -113,15 +114,15 @@ impl Ledger {
         self.found.values().filter(|(_, _, counts)| *counts).count()
     }
 
-    /// Compares what clients were told with what the nodes show when all is well again.
-    pub fn settle(&self) {
+    /// Compares the reported outcomes with the final state of the cluster.
+    pub fn check_outcomes(&self) {
         let mut effective: BTreeMap<u64, Version> = BTreeMap::new();
         let mut last = None;
         for (version, (id, before, counts)) in &self.found {
             if *counts {
                 let twice = effective.insert(*id, *version);
                 assert_eq!(twice, None, "transaction {id} counts twice, at {version} too");
-                // Of the first ones nobody may have seen what was in front of them.
+                // The predecessor of the first observed transaction may be unknown.
                 let last = last.replace(*id).unwrap_or(*before);
                 assert_eq!(last, *before, "transaction {id} was built on {before}, and counts behind {last}");
             } else {
@@ -132,9 +133,9 @@ impl Ledger {
         for (id, version) in &self.held {
             assert_eq!(self.found.get(version).map(|(found, _, _)| found), Some(id), "what a majority held is gone");
         }
-        for (id, told) in &self.transactions {
-            match told {
-                Told::Committed { version, once } => {
+        for (id, reported) in &self.transactions {
+            match reported {
+                Reported::Committed { version, once } => {
                     let found = self.found.get(version).filter(|(found, _, _)| found == id);
                     let (_, _, counts) =
                         found.unwrap_or_else(|| panic!("transaction {id} was acknowledged and is gone"));
@@ -143,10 +144,10 @@ impl Ledger {
                         "transaction {id} counts as another version"
                     );
                 }
-                Told::Refused(reason) => {
+                Reported::Refused(reason) => {
                     assert_eq!(effective.get(id), None, "transaction {id} was refused and counts: {reason}");
                 }
-                Told::Nothing => (),
+                Reported::InDoubt => (),
             }
         }
     }

@@ -1,6 +1,6 @@
-//! Nodes, their disks and their network on one thread, in an order that a seed decides: messages are late, lost or come
-//! twice, links are cut, processes are killed at any call of the disk, machines stop and lose what was not synced, and
-//! nodes are taken out of the cluster and in again.
+//! A deterministic, single-threaded simulation of nodes, disks and the network. Messages are
+//! delayed, lost or duplicated, links are cut, processes are killed at any disk call, machines lose
+//! unsynced data, and nodes are removed and added again.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are. A failure prints its seed.
 
@@ -16,17 +16,17 @@ use cluster::Cluster;
 use maniac_disk::sim::each_seed;
 use runtime::below;
 
-/// A cluster to which things happen for some seconds, and which then has to agree.
+/// Injects random events for some seconds, then checks that the cluster converges.
 fn case(seed: u64) -> u64 {
     runtime::begin(seed);
     let nodes = [1, 3, 3, 3, 5][seed as usize % 5];
     let mut cluster = Cluster::new(seed, nodes);
     for _ in 0..10 + below(20) {
-        cluster.something_happens();
+        cluster.inject_random_event();
         cluster.run(Duration::from_millis(below(800)));
     }
     cluster.heal();
-    let calls = cluster.agree();
+    let calls = cluster.converge();
     drop(cluster);
     runtime::end();
     calls

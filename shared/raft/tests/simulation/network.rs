@@ -1,4 +1,4 @@
-//! What nodes send to each other: late, twice, or not at all.
+//! A simulated network that delays, duplicates and drops messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use maniac_raft::{Address, Checkpointed, Machine, Node, Proposals, Types, vote};
+use maniac_raft::{Address, Node, Proposals, SnapshotData, StateMachine, TypeConfig, vote};
 use maniac_store::Store;
 use openraft::error::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -18,10 +18,10 @@ use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use super::runtime::{Simulated, below, sleep, spawn_on};
 
-pub type Config = Types<Simulated>;
-pub type Raft = openraft::Raft<Config, Machine<Simulated>>;
+pub type Config = TypeConfig<Simulated>;
+pub type Raft = openraft::Raft<Config, StateMachine<Simulated>>;
 
-/// What a machine runs.
+/// The components of a running node.
 #[derive(Clone)]
 pub struct Running {
     pub store: Arc<Store>,
@@ -33,9 +33,9 @@ pub struct Running {
 #[derive(Default)]
 pub struct Links {
     pub nodes: BTreeMap<u64, Running>,
-    /// From whom to whom nothing comes through.
+    /// The `(from, to)` links that drop all messages.
     pub cut: BTreeSet<(u64, u64)>,
-    /// Of a thousand messages, so many are lost.
+    /// The number of lost messages per thousand.
     pub lost: u64,
 }
 
@@ -60,12 +60,12 @@ impl RaftNetworkFactory<Config> for Network {
 }
 
 impl Link {
-    fn comes_through(&self, from: u64, to: u64) -> bool {
+    fn is_delivered(&self, from: u64, to: u64) -> bool {
         let links = self.network.links.lock().unwrap();
         !links.cut.contains(&(from, to)) && below(1000) >= links.lost
     }
 
-    /// Has the other node do something, if it is told of it, and gives its answer, if that comes back.
+    /// Runs a request on the other node. The request or its response may be lost.
     async fn ask<Q, T, F>(
         &self,
         request: Q,
@@ -78,7 +78,7 @@ impl Link {
         F: Future<Output = Result<T, RaftError<Config>>> + Send + 'static,
     {
         let (from, to) = (self.network.from, self.to);
-        // Most come at once, some late, and so out of order.
+        // A few messages are delayed long enough to be reordered.
         let delay = || Duration::from_micros(if below(20) == 0 { below(300_000) } else { 100 + below(2_000) });
         let failed = |reason: &'static str| RPCError::Network(NetworkError::new(&io::Error::other(reason)));
         sleep(delay()).await;
@@ -86,7 +86,7 @@ impl Link {
         let Some(raft) = target else {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("the node is down"))));
         };
-        if !self.comes_through(from, to) {
+        if !self.is_delivered(from, to) {
             sleep(option.hard_ttl()).await;
             return Err(failed("the message is lost"));
         }
@@ -100,7 +100,7 @@ impl Link {
         }
         let answer = spawn_on(Some(to as usize), ask(raft, request)).await;
         sleep(delay()).await;
-        if !self.comes_through(to, from) {
+        if !self.is_delivered(to, from) {
             sleep(option.hard_ttl()).await;
             return Err(failed("the answer is lost"));
         }
@@ -113,7 +113,7 @@ impl Link {
 }
 
 impl RaftNetworkV2<Config> for Link {
-    type SnapshotData = Checkpointed;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
@@ -142,7 +142,7 @@ impl RaftNetworkV2<Config> for Link {
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<Config>,
-        snapshot: SnapshotOf<Config, Checkpointed>,
+        snapshot: SnapshotOf<Config, SnapshotData>,
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {

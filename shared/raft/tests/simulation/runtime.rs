@@ -1,4 +1,4 @@
-//! Runs the tasks of all nodes on one thread, in an order that a seed decides. Time passes when nobody can run.
+//! A single-threaded runtime with a seeded scheduler. Time advances only when no task is runnable.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioWatch};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// Whose a task is. What is nobody's runs on no machine.
+/// The machine that a task runs on, or `None` for a task of the test itself.
 pub type Owner = Option<usize>;
 
 pub struct Task {
@@ -37,7 +37,7 @@ struct Schedule {
 thread_local! {
     static SCHEDULE: RefCell<Option<Schedule>> = const { RefCell::new(None) };
     static OWNER: Cell<Owner> = const { Cell::new(None) };
-    /// In the order of their numbers: in which order they are woken is up to the channels.
+    /// Runnable tasks, sorted by id because the order of wake-ups is not deterministic.
     static READY: RefCell<Arc<Mutex<BTreeSet<u64>>>> = RefCell::default();
 }
 
@@ -45,7 +45,7 @@ fn with<T>(run: impl FnOnce(&mut Schedule) -> T) -> T {
     SCHEDULE.with_borrow_mut(|schedule| run(schedule.as_mut().expect("inside of a simulation")))
 }
 
-/// Begins a simulation on this thread, where none of an earlier one is left.
+/// Starts a new simulation on this thread.
 pub fn begin(seed: u64) {
     let schedule = Schedule {
         now: 1,
@@ -59,7 +59,7 @@ pub fn begin(seed: u64) {
     drop(before);
 }
 
-/// Takes what is left of a simulation.
+/// Drops the remaining tasks and ends the simulation.
 pub fn end() {
     while let Some((_, task)) = with(|schedule| schedule.tasks.pop_first()) {
         drop(task);
@@ -71,7 +71,7 @@ pub fn now() -> Duration {
     Duration::from_nanos(with(|schedule| schedule.now))
 }
 
-/// A number below `bound`, by the seed.
+/// Returns a seeded random number below `bound`.
 pub fn below(bound: u64) -> u64 {
     with(|schedule| schedule.random.random_range(0..bound))
 }
@@ -91,7 +91,7 @@ fn waker(task: u64) -> Waker {
     READY.with_borrow(|ready| Waker::from(Arc::new(Ready { task, ready: ready.clone() })))
 }
 
-/// Begins a task of a machine.
+/// Spawns a task on a machine.
 pub fn spawn_on<T: Send + 'static>(owner: Owner, future: impl Future<Output = T> + Send + 'static) -> Join<T> {
     let (sender, outcome) = oneshot::channel();
     let future = Box::pin(async move {
@@ -115,7 +115,8 @@ pub fn tasks_of(owner: usize) -> Vec<Task> {
     })
 }
 
-/// Runs tasks for so long. `enter` is given each step of a machine's task, and takes it unless the machine has stopped.
+/// Runs tasks for `duration`. Each poll of a machine's task is passed to `enter`, which skips it if
+/// the machine has stopped.
 pub fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut())) {
     let until = with(|schedule| schedule.now) + duration.as_nanos() as u64;
     let ready = READY.with_borrow(Clone::clone);
@@ -134,7 +135,7 @@ pub fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn FnMut()
         let chosen = below(able) as usize;
         let number = *ready.lock().unwrap().iter().nth(chosen).expect("there are as many");
         ready.lock().unwrap().remove(&number);
-        // It may be over, or gone with its machine.
+        // The task may have finished, or its machine may have stopped.
         let Some(mut task) = with(|schedule| schedule.tasks.remove(&number)) else { continue };
         let waker = waker(number);
         let mut done = false;
@@ -164,7 +165,7 @@ impl<T> Future for Join<T> {
     }
 }
 
-/// A task has gone with its machine.
+/// The error of a task whose machine has stopped.
 #[derive(Debug)]
 pub struct Gone;
 
@@ -177,52 +178,52 @@ impl fmt::Display for Gone {
 impl std::error::Error for Gone {}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(u64);
+pub struct SimInstant(u64);
 
-impl Add<Duration> for Moment {
-    type Output = Moment;
+impl Add<Duration> for SimInstant {
+    type Output = SimInstant;
 
-    fn add(self, duration: Duration) -> Moment {
-        Moment(self.0.saturating_add(duration.as_nanos() as u64))
+    fn add(self, duration: Duration) -> SimInstant {
+        SimInstant(self.0.saturating_add(duration.as_nanos() as u64))
     }
 }
 
-impl Sub<Duration> for Moment {
-    type Output = Moment;
+impl Sub<Duration> for SimInstant {
+    type Output = SimInstant;
 
-    fn sub(self, duration: Duration) -> Moment {
-        Moment(self.0.saturating_sub(duration.as_nanos() as u64))
+    fn sub(self, duration: Duration) -> SimInstant {
+        SimInstant(self.0.saturating_sub(duration.as_nanos() as u64))
     }
 }
 
-impl Sub for Moment {
+impl Sub for SimInstant {
     type Output = Duration;
 
-    fn sub(self, other: Moment) -> Duration {
+    fn sub(self, other: SimInstant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(other.0))
     }
 }
 
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for SimInstant {
     fn add_assign(&mut self, duration: Duration) {
         *self = *self + duration;
     }
 }
 
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for SimInstant {
     fn sub_assign(&mut self, duration: Duration) {
         *self = *self - duration;
     }
 }
 
-impl openraft_rt::Instant for Moment {
-    fn now() -> Moment {
-        Moment(with(|schedule| schedule.now))
+impl openraft_rt::Instant for SimInstant {
+    fn now() -> SimInstant {
+        SimInstant(with(|schedule| schedule.now))
     }
 }
 
 pub struct Sleep {
-    until: Moment,
+    until: SimInstant,
     timer: Option<(u64, u64)>,
 }
 
@@ -247,7 +248,7 @@ impl Future for Sleep {
 }
 
 pub fn sleep(duration: Duration) -> Sleep {
-    Sleep { until: <Moment as openraft_rt::Instant>::now() + duration, timer: None }
+    Sleep { until: <SimInstant as openraft_rt::Instant>::now() + duration, timer: None }
 }
 
 pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
@@ -279,7 +280,7 @@ impl fmt::Display for Elapsed {
     }
 }
 
-/// What openraft runs on.
+/// The simulated runtime for openraft.
 #[derive(Debug)]
 pub struct Simulated;
 
@@ -287,7 +288,7 @@ impl AsyncRuntime for Simulated {
     type JoinError = Gone;
     type JoinHandle<T: Send + 'static> = Join<T>;
     type Sleep = Sleep;
-    type Instant = Moment;
+    type Instant = SimInstant;
     type TimeoutError = Elapsed;
     type Timeout<R, F: Future<Output = R> + Send> = Timeout<F>;
     type ThreadLocalRng = SmallRng;
@@ -308,7 +309,7 @@ impl AsyncRuntime for Simulated {
         sleep(duration)
     }
 
-    fn sleep_until(until: Moment) -> Sleep {
+    fn sleep_until(until: SimInstant) -> Sleep {
         Sleep { until, timer: None }
     }
 
@@ -316,7 +317,7 @@ impl AsyncRuntime for Simulated {
         timeout(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + Send>(until: Moment, future: F) -> Timeout<F> {
+    fn timeout_at<R, F: Future<Output = R> + Send>(until: SimInstant, future: F) -> Timeout<F> {
         Timeout { future: Box::pin(future), sleep: Sleep { until, timer: None } }
     }
 

@@ -1,4 +1,4 @@
-//! Column types and their affinity, and what an affinity does to a value.
+//! Type affinity: derives it from a declared type and applies it to values.
 
 use std::borrow::Cow;
 
@@ -6,17 +6,23 @@ use maniac_base::Value;
 
 use super::lexer::unquote;
 
+/// The preferred storage class of a column (datatype3.html, section 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Affinity {
+    /// Values are stored unchanged.
     Blob,
+    /// Numbers are converted to text.
     Text,
+    /// Numeric text is converted to a number, and whole reals to integers.
     Numeric,
+    /// Behaves like `Numeric`, except in a CAST.
     Integer,
+    /// Numeric text and integers are converted to reals.
     Real,
 }
 
-/// A column's type as declared, without the words that start a generated column's expression: SQLite takes them for
-/// part of the type at first, since they may be names too.
+/// Returns a column's declared type without a trailing GENERATED ALWAYS. These words are also valid
+/// identifiers, so SQLite first parses them as part of the type.
 pub(super) fn declared_type(text: &str) -> String {
     let strip = |text: &'_ str, word: &str| -> Option<String> {
         let head = text.len().checked_sub(word.len())?;
@@ -32,7 +38,7 @@ pub(super) fn declared_type(text: &str) -> String {
     unquote(&text)
 }
 
-/// Section 3.1 of datatype3.html, in the order in which SQLite looks: INT anywhere wins.
+/// Returns the affinity of a declared type (datatype3.html, section 3.1).
 pub(super) fn affinity_of(declared: &str) -> Affinity {
     if declared.is_empty() {
         return Affinity::Blob;
@@ -58,7 +64,7 @@ pub(super) fn affinity_of(declared: &str) -> Affinity {
 }
 
 impl Affinity {
-    /// What a column of this affinity stores for a value.
+    /// Converts a value as a column of this affinity would when storing it.
     pub fn apply(self, value: Value<'static>) -> Value<'static> {
         match (self, value) {
             (Affinity::Blob, value) => value,
@@ -79,7 +85,7 @@ impl Affinity {
     }
 }
 
-/// An integer where the real is one exactly.
+/// Converts a real to an integer if that is lossless.
 fn numeric(value: f64) -> Value<'static> {
     let integer = value as i64;
     if integer as f64 == value && integer > i64::MIN && integer < i64::MAX {
@@ -89,7 +95,7 @@ fn numeric(value: f64) -> Value<'static> {
     }
 }
 
-/// A number that fills the whole text but for surrounding space.
+/// Parses text that consists of one number and optional surrounding white space.
 pub(super) fn parse_number(text: &str) -> Option<Value<'static>> {
     let text = text.trim_matches(|c: char| matches!(c, ' ' | '\t'..='\r'));
     let digits = text.trim_start_matches(['+', '-']);
@@ -110,7 +116,7 @@ pub(super) fn owned_text(text: String) -> Value<'static> {
     Value::Text(Cow::Owned(text.into_bytes()))
 }
 
-/// A real as text the way SQLite's `%!.15g` gives it: 15 digits, always with a decimal point.
+/// Formats a real like SQLite's `%!.15g`: 15 digits, always with a decimal point.
 fn real_text(value: f64) -> String {
     if value == 0.0 {
         return "0.0".into();

@@ -1,4 +1,4 @@
-//! What a transaction did to a schema, at a cost that follows what it changed and not what there is.
+//! Updates a schema incrementally, parsing only the objects that a transaction changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,37 +7,44 @@ use super::read::{Module, Modules, row_at, table};
 use super::{Schema, SchemaRow, Table, TableKind};
 use crate::{Database, FormatError};
 
-/// A row of `sqlite_schema`, or a table, that is not what it was.
+/// A changed row of `sqlite_schema`, or a changed table. At least one side is present.
 #[derive(Clone, Debug)]
 pub struct Changed<T> {
+    /// The object's rowid in `sqlite_schema`.
     pub rowid: i64,
-    /// One of the two at least is there.
+    /// The old object, or `None` if it was created.
     pub old: Option<Arc<T>>,
+    /// The new object, or `None` if it was dropped.
     pub new: Option<Arc<T>>,
 }
 
-/// Both in the order of the rowids.
+/// The difference between two schemas.
 #[derive(Clone, Debug, Default)]
 pub struct SchemaChanges {
+    /// The changed rows of `sqlite_schema`, in rowid order.
     pub rows: Vec<Changed<SchemaRow>>,
+    /// The changed tables, in rowid order.
     pub tables: Vec<Changed<Table>>,
 }
 
 impl SchemaChanges {
-    /// The names and modules of the virtual tables that there were, or are.
+    /// Returns the virtual tables on the old or the new side of the changes.
     fn virtual_tables(&self, side: fn(&Changed<SchemaRow>) -> Option<&Arc<SchemaRow>>) -> Modules {
         self.rows.iter().filter_map(|changed| Module::of(side(changed)?)).collect()
     }
 }
 
 impl Schema {
-    /// What leads from this schema to that of `db`, if no rows of `sqlite_schema` differ but those of some rowids. What
-    /// stayed is neither read nor understood again.
+    /// Returns the changes from this schema to that of `db`, which must differ only in the
+    /// `sqlite_schema` rows with the given rowids.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn changes(&self, db: &Database<'_>, rowids: &[i64]) -> Result<SchemaChanges, FormatError> {
         let mut changes = SchemaChanges::default();
         for &rowid in rowids {
             let old =
-                self.rows.binary_search_by_key(&rowid, |row| row.rowid).ok().map(|place| self.rows[place].clone());
+                self.rows.binary_search_by_key(&rowid, |row| row.rowid).ok().map(|index| self.rows[index].clone());
             let new = row_at(db, rowid)?.map(Arc::new);
             if old != new {
                 changes.rows.push(Changed { rowid, old, new });
@@ -45,27 +52,27 @@ impl Schema {
         }
         changes.rows.sort_unstable_by_key(|row| row.rowid);
         changes.rows.dedup_by_key(|row| row.rowid);
-        // The tables that are to be understood anew, with their rows as they are now.
-        let mut concerned = BTreeMap::new();
+        // The tables that must be parsed again, with their new rows.
+        let mut affected = BTreeMap::new();
         for Changed { rowid, old, new } in &changes.rows {
             if [old, new].into_iter().flatten().any(|row| row.is_table()) {
-                concerned.insert(*rowid, new.clone());
+                affected.insert(*rowid, new.clone());
             }
         }
-        let mut modules = if concerned.is_empty() { Modules::new() } else { self.modules() };
-        let gone = changes.virtual_tables(|row| row.old.as_ref());
-        let come = changes.virtual_tables(|row| row.new.as_ref());
-        modules.retain(|name, _| !gone.contains_key(name));
-        for name in gone.keys().chain(come.keys()) {
-            // It may make other tables its shadows, or leave them.
+        let mut modules = if affected.is_empty() { Modules::new() } else { self.modules() };
+        let dropped = changes.virtual_tables(|row| row.old.as_ref());
+        let created = changes.virtual_tables(|row| row.new.as_ref());
+        modules.retain(|name, _| !dropped.contains_key(name));
+        for name in dropped.keys().chain(created.keys()) {
+            // Creating or dropping a virtual table changes which tables are shadow tables.
             for row in self.rows.iter().filter(|row| row.is_table() && may_be_shadow(&row.name, name)) {
-                concerned.entry(row.rowid).or_insert_with(|| Some(row.clone()));
+                affected.entry(row.rowid).or_insert_with(|| Some(row.clone()));
             }
         }
-        modules.extend(come);
-        for (rowid, row) in concerned {
+        modules.extend(created);
+        for (rowid, row) in affected {
             let old = self.tables.binary_search_by_key(&rowid, |table| table.schema_rowid);
-            let old = old.ok().map(|place| self.tables[place].clone());
+            let old = old.ok().map(|index| self.tables[index].clone());
             let new = row.filter(|row| row.is_table()).map(|row| table(&row, &modules, db.header().encoding));
             let new = new.transpose()?;
             if old != new {
@@ -75,13 +82,16 @@ impl Schema {
         Ok(changes)
     }
 
-    /// Makes this the schema that the changes lead to.
+    /// Applies the changes to this schema.
     pub fn apply(&mut self, changes: &SchemaChanges) {
         put(&mut self.rows, &changes.rows, |row| row.rowid);
         put(&mut self.tables, &changes.tables, |table| table.schema_rowid);
     }
 
-    /// The schema that `db` has; see [`Schema::changes`].
+    /// Returns the schema of `db`, sharing unchanged objects with `self`. See [`Schema::changes`].
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn with_changes(&self, db: &Database<'_>, rowids: &[i64]) -> Result<Schema, FormatError> {
         let mut schema = self.clone();
         schema.apply(&self.changes(db, rowids)?);
@@ -99,7 +109,7 @@ impl Schema {
     }
 }
 
-/// Whether a table's name is that of a virtual table and more.
+/// Returns true if `name` starts with the virtual table name `of` and an underscore.
 fn may_be_shadow(name: &str, of: &str) -> bool {
     name.split_at_checked(of.len()).is_some_and(|(start, end)| start.eq_ignore_ascii_case(of) && end.starts_with('_'))
 }
@@ -107,9 +117,9 @@ fn may_be_shadow(name: &str, of: &str) -> bool {
 fn put<T>(list: &mut Vec<Arc<T>>, changes: &[Changed<T>], rowid_of: fn(&T) -> i64) {
     for Changed { rowid, new, .. } in changes {
         match (list.binary_search_by_key(rowid, |one| rowid_of(one)), new) {
-            (Ok(place), Some(new)) => list[place] = new.clone(),
-            (Ok(place), None) => drop(list.remove(place)),
-            (Err(place), Some(new)) => list.insert(place, new.clone()),
+            (Ok(index), Some(new)) => list[index] = new.clone(),
+            (Ok(index), None) => drop(list.remove(index)),
+            (Err(index), Some(new)) => list.insert(index, new.clone()),
             (Err(_), None) => {}
         }
     }

@@ -4,24 +4,34 @@ use maniac_base::Value;
 
 use super::affinity::Affinity;
 
+/// Whether and how a column is generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Generated {
+    /// An ordinary column.
     No,
-    /// In the record, like any column.
+    /// Computed on write and stored in the record.
     Stored,
-    /// Computed when read: not in the record.
+    /// Computed on read and not stored.
     Virtual,
 }
 
-/// How text compares in a key.
+impl Generated {
+    /// The words that follow a generated column's declared type in `maniac_tables` and in mirrors.
+    pub const SUFFIX: &str = "GENERATED ALWAYS";
+}
+
+/// A collating sequence for text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Collation {
-    /// As the column says.
+    /// The key names no collation, so the column's applies.
     Unset,
+    /// Compares bytes.
     Binary,
+    /// Ignores the case of ASCII letters.
     NoCase,
+    /// Ignores trailing spaces.
     Rtrim,
-    /// One that the application brings.
+    /// An application-defined collation with this name.
     Other(String),
 }
 
@@ -37,23 +47,29 @@ impl Collation {
     }
 }
 
+/// The definition of a table column.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Column {
+    /// The name, without quotes.
     pub name: String,
-    /// As written, without quotes; empty where there is none.
+    /// The type as written, without quotes. It is empty if none was declared.
     pub declared_type: String,
+    /// The type affinity.
     pub affinity: Affinity,
+    /// The column is NOT NULL, explicitly or as part of a STRICT or WITHOUT ROWID table's key.
     pub not_null: bool,
     /// The value of a constant default, as the column stores it.
     pub default: Option<Value<'static>>,
     /// The default as written.
     pub default_sql: Option<String>,
+    /// The declared collation, BINARY by default.
     pub collation: Collation,
+    /// Whether the column is generated.
     pub generated: Generated,
 }
 
 impl Column {
-    /// What a row has that was written before the column was added.
+    /// Returns the column's value in rows that were written before it was added.
     pub fn default_value(&self) -> Value<'static> {
         self.default.clone().unwrap_or_default()
     }
@@ -64,21 +80,24 @@ impl Column {
 pub struct KeyPart {
     /// Index into the table's columns.
     pub column: usize,
+    /// The collation that the key uses for the column.
     pub collation: Collation,
+    /// The column is declared DESC.
     pub descending: bool,
 }
 
 /// Which columns of a table to read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Selection {
-    /// Those that a changeset has: all but generated ones.
+    /// The columns of a changeset: all except generated columns.
     #[default]
     Changeset,
-    /// Those that a record has: stored generated ones too, virtual ones not.
+    /// The columns of a record: all except virtual generated columns.
     Stored,
 }
 
 impl Selection {
+    /// Returns true if the selection includes the column.
     pub fn has(self, column: &Column) -> bool {
         match self {
             Selection::Changeset => column.generated == Generated::No,

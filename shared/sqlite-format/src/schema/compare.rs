@@ -1,9 +1,9 @@
-//! Whether two texts of `sqlite_schema` say the same.
+//! Compares and merges schema statements token by token.
 
 use super::lexer::{Kind, Token, tokens};
 
-/// Whether two statements differ in white space, comments and the letter case of bare words alone. Texts that cannot be
-/// split into tokens are the same only if they are equal.
+/// Returns true if two statements differ only in white space, comments, quoting style and the case
+/// of unquoted words. Statements that cannot be tokenized must be identical.
 pub fn same_statement(one: &str, other: &str) -> bool {
     if one == other {
         return true;
@@ -20,8 +20,8 @@ fn same_token(one: &Token<'_>, other: &Token<'_>) -> bool {
     }
 }
 
-/// The three-way merge of a statement in which both sides have put other tokens in the place of some, as ALTER TABLE does
-/// where it renames something. Nothing where either did more, or both did it in one place.
+/// Performs a three-way merge of statements in which each side only replaced tokens, as ALTER TABLE
+/// RENAME does. Returns `None` if the token counts differ or the replacements conflict.
 pub fn merged_statement(base: &str, ours: &str, theirs: &str) -> Option<String> {
     let (base, here, there) = (tokens(base)?, tokens(ours)?, tokens(theirs)?);
     if base.len() != here.len() || base.len() != there.len() {
@@ -44,7 +44,7 @@ pub fn merged_statement(base: &str, ours: &str, theirs: &str) -> Option<String> 
     Some(merged)
 }
 
-/// Whether a statement has this word in it, not as a part of a text or of a name in quotes.
+/// Returns true if a statement contains `keyword` outside strings, quoted names and comments.
 pub fn has_keyword(statement: &str, keyword: &str) -> bool {
     tokens(statement).is_some_and(|tokens| tokens.iter().any(|token| token.is(keyword)))
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::{has_keyword, merged_statement, same_statement};
 
     #[test]
-    fn names_that_both_have_replaced_come_together() {
+    fn renames_from_both_sides_are_merged() {
         let base = "CREATE VIEW v AS SELECT t.a, u.b FROM t, u";
         let ours = "CREATE VIEW v AS SELECT t.\"x\", u.b /* mine */ FROM t, u";
         let merged = merged_statement(base, ours, "CREATE VIEW v AS SELECT t.a, u.y FROM t, u");
@@ -70,13 +70,13 @@ mod tests {
     }
 
     #[test]
-    fn space_comments_and_case_say_nothing() {
+    fn space_comments_and_case_are_ignored() {
         assert!(same_statement("CREATE TABLE t(a INT, b)", "create table T ( a int -- one\n, /* two */ b )"));
         assert!(same_statement("CREATE TABLE \"t\"(a)", "CREATE TABLE [t](a)"));
     }
 
     #[test]
-    fn texts_and_names_in_quotes_do() {
+    fn strings_and_quoted_names_are_significant() {
         assert!(!same_statement("CREATE TABLE t(a DEFAULT 'x')", "CREATE TABLE t(a DEFAULT 'X')"));
         assert!(!same_statement("CREATE VIEW v AS SELECT \"x\"", "CREATE VIEW v AS SELECT x"));
         assert!(!same_statement("CREATE TABLE t(a)", "CREATE TABLE t(a, b)"));

@@ -1,22 +1,22 @@
-//! Reads the text of a CREATE TABLE statement as `sqlite_schema` keeps it.
+//! Parses a CREATE TABLE statement from `sqlite_schema`.
 //!
-//! SQLite wrote that text only after parsing it, and may be newer than this code, so what isn't about a column's storage
-//! or its key is skipped over rather than judged: checks, foreign keys, conflict clauses, whatever comes next. Quirks
-//! that decide how rows are stored are followed to the letter; they are named where they are.
+//! SQLite has already validated the statement and may support newer syntax. The parser therefore
+//! skips what does not affect storage or keys, such as checks, foreign keys and conflict clauses.
+//! It reproduces the quirks of SQLite that do affect storage.
 
 use super::affinity::{Affinity, affinity_of, declared_type};
 use super::column::{Collation, Column, Generated, KeyPart};
 use super::lexer::{Token, tokens};
 
-/// What the text says, before the parts are put together.
+/// A parsed statement, before collations, defaults and the record layout are resolved.
 pub(super) struct Definition {
     pub columns: Vec<Column>,
     /// Declared primary key, in its order.
     pub key: Vec<KeyPart>,
     pub has_key: bool,
-    /// What constraints SQLite has made indexes for, in their order, were this a rowid table.
+    /// The constraints that get an automatic index in a rowid table, in declaration order.
     pub unique: Vec<Vec<KeyPart>>,
-    /// The column that is another name of the rowid, were this a rowid table.
+    /// The column that aliases the rowid, unless the table is WITHOUT ROWID.
     pub rowid_alias: Option<usize>,
     pub without_rowid: bool,
     pub strict: bool,
@@ -34,7 +34,7 @@ struct Parser<'t> {
     definition: Definition,
 }
 
-/// Reads a CREATE TABLE statement, or says what stood in the way.
+/// Parses a CREATE TABLE statement.
 pub(super) fn parse(text: &str) -> Result<Definition, String> {
     let tokens = tokens(text).ok_or("a quote is not closed")?;
     let definition = Definition {
@@ -51,7 +51,7 @@ pub(super) fn parse(text: &str) -> Result<Definition, String> {
     Ok(parser.definition)
 }
 
-/// The module of a CREATE VIRTUAL TABLE statement.
+/// Returns the module name of a CREATE VIRTUAL TABLE statement.
 pub(super) fn virtual_module(text: &str) -> Option<String> {
     let tokens = tokens(text)?;
     let is_virtual = tokens.first()?.is("create") && tokens.get(1)?.is("virtual");
@@ -82,7 +82,7 @@ impl<'t> Parser<'t> {
         Ok(token)
     }
 
-    /// Steps behind the parenthesis that closes the one at the current token.
+    /// Advances past the parenthesis that closes the current one.
     fn skip_parentheses(&mut self) -> Result<(), String> {
         let mut depth = 0usize;
         while let Some(token) = self.peek() {
@@ -187,7 +187,7 @@ impl<'t> Parser<'t> {
             if token.is_sign(",") || token.is_sign(")") {
                 return Ok(());
             }
-            // What may follow a column without a comma belongs to the table.
+            // FOREIGN starts a table constraint, even without a preceding comma.
             if token.is("foreign") {
                 return Ok(());
             }
@@ -199,7 +199,7 @@ impl<'t> Parser<'t> {
             if token.is("constraint") {
                 self.name()?;
             } else if token.is("set") {
-                // ON DELETE SET NULL, SET DEFAULT: not the column's own.
+                // Skip the NULL or DEFAULT of a foreign key's SET action.
                 self.at += 1;
             } else if token.is("not") {
                 if self.accept("null") {
@@ -213,7 +213,8 @@ impl<'t> Parser<'t> {
                 let descending = self.accept("desc");
                 self.definition.has_key = true;
                 let column = &self.definition.columns[index];
-                // A column's own DESC keeps it from being the rowid: a mistake of early SQLite that files depend on.
+                // INTEGER PRIMARY KEY DESC is not a rowid alias: an early SQLite bug that is kept
+                // for compatibility.
                 if is_integer(column) && !descending {
                     self.definition.rowid_alias = Some(index);
                 }
@@ -279,7 +280,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// The columns of `PRIMARY KEY (...)`.
+    /// Parses the columns of `PRIMARY KEY (...)`.
     fn table_key(&mut self) -> Result<(), String> {
         self.definition.has_key = true;
         self.definition.key = self.key_parts()?;
@@ -293,7 +294,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// The columns in the parentheses of a key.
+    /// Parses the parenthesized column list of a key.
     fn key_parts(&mut self) -> Result<Vec<KeyPart>, String> {
         let open = self.at;
         self.skip_parentheses()?;
@@ -307,7 +308,7 @@ impl<'t> Parser<'t> {
             };
             let name = name.unquoted();
             let column = self.definition.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&name));
-            let column = column.ok_or_else(|| format!("the key names {name}, which is no column"))?;
+            let column = column.ok_or_else(|| format!("the key names {name}, which is not a column"))?;
             let mut part = KeyPart { column, collation: Collation::Unset, descending: false };
             while let Some(word) = words.next() {
                 if word.is("collate") {
@@ -323,12 +324,12 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// Only the very word makes a rowid: INT, BIGINT and the like don't.
+/// Returns true if the type is exactly INTEGER. INT or BIGINT does not make a rowid alias.
 fn is_integer(column: &Column) -> bool {
     column.declared_type.eq_ignore_ascii_case("integer")
 }
 
-/// The affinity of a column of a STRICT table, where ANY means that a value stays as it is.
+/// Returns a column's affinity in a STRICT table, where ANY leaves values unchanged.
 pub(super) fn strict_affinity(column: &Column) -> Affinity {
     if column.declared_type.eq_ignore_ascii_case("any") { Affinity::Blob } else { column.affinity }
 }

@@ -1,12 +1,12 @@
-//! The value that a DEFAULT clause stands for in rows that were written before their column was added.
+//! Evaluates DEFAULT clauses for rows that were written before their column was added.
 //!
-//! SQLite only lets a column be added to a table with rows if its default is a constant: a literal, with signs,
-//! parentheses and casts around it. Any other default has no value here, and no row needs it.
+//! SQLite adds a column to a non-empty table only if its default is a literal, optionally with
+//! signs, parentheses and casts. Other defaults are never needed and are not evaluated.
 //!
-//! What SQLite puts into such rows is not always what a statement would compute, or an INSERT stores. In a database of
-//! UTF-16, where a statement takes the bytes of a blob that is cast to text for UTF-16, these rows have them read as
-//! UTF-8, without the last one where their number is odd (`sqlite3VdbeMemCast` as of 3.40 and 3.53). A text that is cast
-//! to a blob has its bytes in the database's encoding in both.
+//! The result can differ from what an INSERT would store. In a UTF-16 database, a statement
+//! interprets a blob that is cast to text as UTF-16. For these rows SQLite interprets it as UTF-8
+//! and drops an odd last byte (`sqlite3VdbeMemCast` in 3.40 and 3.53). Text that is cast to a blob
+//! has the database's encoding in both cases.
 
 use std::borrow::Cow;
 
@@ -17,10 +17,10 @@ use super::lexer::{Kind, Token, tokens};
 use crate::Encoding;
 use crate::text::{utf8_to_utf16, utf16_to_utf8};
 
-/// Casts may nest; a default that needs more is not one that anybody wrote by hand.
+/// Limits the nesting of an expression, and thereby the recursion.
 const MAX_DEPTH: usize = 50;
 
-/// The constant that the text of a DEFAULT clause stands for, as a column of that affinity stores it.
+/// Evaluates a DEFAULT clause and applies `affinity`. Returns `None` if it is not a constant.
 pub(super) fn constant(sql: &str, affinity: Affinity, encoding: Encoding) -> Option<Value<'static>> {
     let tokens = tokens(sql)?;
     let bare = !tokens.first()?.is_sign("(");
@@ -35,10 +35,10 @@ struct Expression<'t> {
     encoding: Encoding,
 }
 
-/// What a part of the expression is.
+/// The value of a subexpression.
 enum Term {
     Value(Value<'static>),
-    /// A blob that a text was cast to, as this text: it may be cast back.
+    /// Text that was cast to a blob. It stays in UTF-8 because it may be cast back.
     BytesOf(Cow<'static, [u8]>),
 }
 
@@ -58,7 +58,7 @@ impl Term {
         }
     }
 
-    /// As CAST reads it.
+    /// Applies CAST.
     fn cast_to(self, target: Affinity, encoding: Encoding) -> Term {
         let (value, text) = match self {
             Term::BytesOf(text) => (None, text),
@@ -100,7 +100,7 @@ impl Term {
     }
 }
 
-/// The text that a blob becomes.
+/// Casts a blob to text, as described in the module comment.
 fn text_of_blob(bytes: Cow<'static, [u8]>, encoding: Encoding) -> Cow<'static, [u8]> {
     if encoding == Encoding::Utf8 {
         return bytes;
@@ -151,12 +151,12 @@ impl<'t> Expression<'t> {
         value.map(Term::Value)
     }
 
-    /// The first such token that is not between parentheses which start from there on.
+    /// Returns the index of the first matching token from `from` on, outside nested parentheses.
     fn outermost(&self, from: usize, is: impl Fn(&Token<'t>) -> bool) -> Option<usize> {
         let mut open = 0;
-        self.tokens.iter().enumerate().skip(from).find_map(|(place, token)| {
+        self.tokens.iter().enumerate().skip(from).find_map(|(index, token)| {
             if open == 0 && is(token) {
-                return Some(place);
+                return Some(index);
             }
             open += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
             None
@@ -209,7 +209,7 @@ fn blob_literal(text: &str) -> Option<Value<'static>> {
     Some(Value::Blob(Cow::Owned(pairs.collect::<Option<Vec<u8>>>()?)))
 }
 
-/// The longest number that text starts with; 0 without one.
+/// Parses the longest numeric prefix of `text`, or returns 0.
 fn number_prefix(text: &[u8]) -> Value<'static> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim_start_matches(|c: char| c.is_ascii_whitespace());
@@ -217,7 +217,7 @@ fn number_prefix(text: &[u8]) -> Value<'static> {
     ends.filter_map(|end| parse_number(&text[..end])).next().unwrap_or(Value::Integer(0))
 }
 
-/// The digits that text starts with, with their sign; the nearest integer where they are too many.
+/// Parses the signed integer prefix of `text`, saturating on overflow.
 fn integer_prefix(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let (negative, digits) = match text {

@@ -1,28 +1,30 @@
-//! The parts of a CREATE TABLE statement as they are written.
+//! Splits a CREATE TABLE statement into slices of its source text.
 
 use super::create_table::TABLE_CONSTRAINTS;
 use super::lexer::{Token, tokens};
 
-/// A CREATE TABLE statement, taken apart.
+/// The source text of each part of a CREATE TABLE statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableText<'t> {
+    /// The column definitions, in order.
     pub columns: Vec<ColumnText<'t>>,
     /// Constraints of the table.
     pub constraints: Vec<&'t str>,
-    /// What stands behind the closing parenthesis.
+    /// The text after the closing parenthesis, such as `WITHOUT ROWID`.
     pub options: &'t str,
 }
 
+/// The source text of a column definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnText<'t> {
-    /// As written, with its quotes.
+    /// The name, including any quotes.
     pub name: &'t str,
-    /// Its type and constraints.
+    /// The type and the column constraints.
     pub definition: &'t str,
 }
 
 impl<'t> TableText<'t> {
-    /// Nothing where the statement is of another kind, or cannot be read.
+    /// Splits a statement. Returns `None` if it is not a well-formed CREATE TABLE.
     pub fn read(sql: &'t str) -> Option<TableText<'t>> {
         let tokens = tokens(sql)?;
         let open = tokens.iter().position(|token| token.is_sign("("))?;
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn other_statements_are_none() {
+    fn other_statements_are_rejected() {
         assert!(TableText::read("CREATE VIEW v(a) AS SELECT 1").is_none());
         assert!(TableText::read("CREATE VIRTUAL TABLE v USING fts5(a").is_none());
         assert!(TableText::read("CREATE TABLE t(a, b").is_none());

@@ -1,4 +1,4 @@
-//! The tokens of SQL text, as far as a CREATE TABLE statement needs them told apart.
+//! Tokenizes schema statements, and quotes and unquotes identifiers.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -19,12 +19,12 @@ pub(super) enum Kind {
 pub(super) struct Token<'t> {
     pub kind: Kind,
     pub text: &'t str,
-    /// Where it starts in the whole text.
+    /// The token's byte offset in the statement.
     pub start: usize,
 }
 
 impl<'t> Token<'t> {
-    /// Whether it is this keyword. A quoted word never is.
+    /// Returns true if the token is this keyword, unquoted.
     pub fn is(&self, keyword: &str) -> bool {
         self.kind == Kind::Word && self.text.eq_ignore_ascii_case(keyword)
     }
@@ -41,7 +41,7 @@ impl<'t> Token<'t> {
         self.start + self.text.len()
     }
 
-    /// Whether SQLite takes it where it expects a name.
+    /// Returns true if SQLite accepts the token as an identifier.
     pub fn can_be_name(&self) -> bool {
         matches!(self.kind, Kind::Word | Kind::Name | Kind::String)
     }
@@ -52,7 +52,12 @@ impl<'t> Token<'t> {
     }
 }
 
-/// Takes off the quotes of a name or string; a doubled quote inside stands for one.
+/// Returns `name` as a double-quoted SQL identifier.
+pub fn quote_identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Removes the quotes from a name or string and unescapes doubled quotes.
 pub(super) fn unquote(text: &str) -> String {
     let close = match text.as_bytes().first() {
         Some(b'[') => ']',
@@ -72,7 +77,7 @@ pub(super) fn unquote(text: &str) -> String {
     out
 }
 
-/// Splits SQL text into tokens; white space and comments go. Nothing where a quote or comment isn't closed.
+/// Tokenizes SQL, dropping white space and comments. Returns `None` if a quote is not closed.
 pub(super) fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
     let bytes = text.as_bytes();
     let mut tokens = Vec::new();
@@ -166,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_space_go() {
+    fn comments_and_space_are_dropped() {
         assert_eq!(texts("a -- b\n/* c */ d/* e"), ["a", "d"]);
     }
 
@@ -176,6 +181,14 @@ mod tests {
         let names: Vec<String> = tokens(sql).unwrap().iter().map(Token::unquoted).collect();
         assert_eq!(names, ["a\"b", "c`d", "e f", "g'h", "x'00'"]);
         assert!(tokens("'open").is_none() && tokens("[open").is_none());
+    }
+
+    #[test]
+    fn a_quoted_identifier_is_one_token() {
+        for name in ["", "select", "a\"; DROP TABLE t; --"] {
+            let names: Vec<_> = tokens(&quote_identifier(name)).unwrap().iter().map(Token::unquoted).collect();
+            assert_eq!(names, [name]);
+        }
     }
 
     #[test]

@@ -18,9 +18,10 @@ pub use changes::{Changed, SchemaChanges};
 pub use column::{Collation, Column, Generated, KeyPart, Selection};
 pub use compare::{has_keyword, merged_statement, same_statement};
 pub use elements::{ColumnText, TableText};
+pub use lexer::quote_identifier;
 pub use module::{ModuleArgument, ModuleCall};
 pub use read::Schema;
-pub use row::{SchemaRow, UnsoundRow};
+pub use row::{InvalidSchemaRow, SchemaRow};
 pub use table::{KeyForm, Table, TableKind};
 
 #[cfg(test)]

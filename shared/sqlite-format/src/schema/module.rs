@@ -1,27 +1,29 @@
-//! The arguments of CREATE VIRTUAL TABLE, as SQLite hands them to a module: text between commas.
+//! Parses the module arguments of CREATE VIRTUAL TABLE.
 
 use super::lexer::{Kind, Token, tokens};
 
-/// What CREATE VIRTUAL TABLE says after USING.
+/// The USING clause of a CREATE VIRTUAL TABLE statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleCall {
-    /// In lower case.
+    /// The module name, in lower case.
     pub module: String,
+    /// The comma-separated arguments.
     pub arguments: Vec<ModuleArgument>,
 }
 
-/// One argument, as FTS and R-Tree read theirs.
+/// A module argument, interpreted by the conventions of FTS and R-Tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleArgument {
     /// The first word or string, without its quotes; empty where there is none.
     pub name: String,
-    /// What follows `name =`, without its quotes if it is one string.
+    /// The text after `name =`, unquoted if it is a single token.
     pub value: Option<String>,
-    /// As written.
+    /// The source text of the whole argument.
     pub text: String,
 }
 
 impl ModuleCall {
+    /// Parses a statement. Returns `None` if it is not a CREATE VIRTUAL TABLE.
     pub fn parse(sql: &str) -> Option<ModuleCall> {
         let tokens = tokens(sql)?;
         let is_virtual = tokens.first()?.is("create") && tokens.get(1)?.is("virtual");
@@ -46,7 +48,7 @@ impl ModuleCall {
         Some(ModuleCall { module, arguments })
     }
 
-    /// The value of `name = value`, whatever the case of the name.
+    /// Returns the value of the argument `name = value`. The name is case-insensitive.
     pub fn option(&self, name: &str) -> Option<&str> {
         let found = self.arguments.iter().find(|argument| argument.name.eq_ignore_ascii_case(name));
         found.and_then(|argument| argument.value.as_deref())
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_what_lies_between_commas() {
+    fn arguments_are_split_at_top_level_commas() {
         let call = ModuleCall::parse(
             "CREATE VIRTUAL TABLE \"x, y\" USING FTS5(title, \"a \"\"b\", c UNINDEXED, content='', prefix = '2 3', \
              tokenize = \"unicode61 remove_diacritics 2\", content_rowid=id)",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use maniac_base::{PageNo, PageSource, Value};
 
 use super::module::ModuleCall;
-use super::row::{SchemaRow, UnsoundRow};
+use super::row::{InvalidSchemaRow, SchemaRow};
 use super::table::{Table, TableKind};
 use crate::{
     Cell, Database, Encoding, FieldSource, FormatError, RecordFields, RowLayout, TreePage, TreeWalk, full_payload,
@@ -20,20 +20,20 @@ pub(super) type Modules = HashMap<String, Module>;
 
 pub(super) struct Module {
     name: String,
-    /// With the option `content`, a table `_content` beside an index of FTS4 or FTS5 is the application's.
+    /// The FTS table has the `content` option, so a `_content` table is not its shadow table.
     has_no_content: bool,
 }
 
 impl Module {
-    /// `sql` makes the virtual table.
+    /// `sql` is the CREATE VIRTUAL TABLE statement.
     pub fn new(name: String, sql: &str) -> Module {
-        // An index without content may keep its UNINDEXED columns there.
+        // A contentless FTS5 table can still keep its UNINDEXED columns in `_content`.
         let has_option = ModuleCall::parse(sql)
             .is_some_and(|call| call.option("content").is_some() && call.option("contentless_unindexed") != Some("1"));
         Module { has_no_content: has_option && !name.eq_ignore_ascii_case("fts3"), name }
     }
 
-    /// That of a virtual table's row, with the table's name in lower case.
+    /// Returns the lower-case table name and the module, if the row defines a virtual table.
     pub fn of(row: &SchemaRow) -> Option<(String, Module)> {
         let module = Module::new(row.module()?, row.sql.as_deref()?);
         Some((row.name.to_ascii_lowercase(), module))
@@ -54,15 +54,16 @@ fn modules_of(rows: &[Arc<SchemaRow>]) -> Modules {
     rows.iter().filter_map(|row| Module::of(row)).collect()
 }
 
+/// The parsed contents of `sqlite_schema`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Schema {
-    /// Everything in `sqlite_schema`, in its order, which is that of the rowids.
+    /// All rows, in rowid order.
     pub rows: Vec<Arc<SchemaRow>>,
-    /// The tables among them.
+    /// The parsed tables, in the same order.
     pub tables: Vec<Arc<Table>>,
 }
 
-/// The names that the modules of SQLite give to their shadow tables, after the virtual table's own name.
+/// Returns the suffixes of a module's shadow table names.
 fn shadow_names(module: &str) -> &'static [&'static str] {
     match module.to_ascii_lowercase().as_str() {
         "fts3" | "fts4" => &["content", "segments", "segdir", "docsize", "stat"],
@@ -75,7 +76,10 @@ fn shadow_names(module: &str) -> &'static [&'static str] {
 }
 
 impl Schema {
-    /// Reads the schema of a database; an empty database has an empty one.
+    /// Reads the schema of a database, which may be empty.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn read(source: &dyn PageSource) -> Result<Schema, FormatError> {
         match Database::open(source)? {
             Some(db) => Schema::read_from(&db),
@@ -83,6 +87,10 @@ impl Schema {
         }
     }
 
+    /// Reads the schema of an open database.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn read_from(db: &Database<'_>) -> Result<Schema, FormatError> {
         let layout = schema_layout(db);
         let mut fields = RecordFields::default();
@@ -94,10 +102,14 @@ impl Schema {
         Schema::of(rows, layout.encoding)
     }
 
-    /// The part of the schema that bears on some tables, by their names without case, and on those that some rows of
-    /// `sqlite_schema` belong to: what the whole schema has of them, their indexes and triggers. With it come the tables
-    /// that SQLite keeps for itself, and virtual ones, which say whose shadows others are. No other statement is parsed, so
-    /// that this costs little in a database of many tables.
+    /// Reads only part of the schema, which is cheap even if there are many tables.
+    ///
+    /// The result has the tables in `names` (case-insensitive) and the tables that the rows in
+    /// `rowids` belong to, with their indexes and triggers. It also has SQLite's internal tables
+    /// and all virtual tables, which are needed to recognize shadow tables.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn read_part<'n>(
         db: &Database<'_>,
         rowids: &[i64],
@@ -129,16 +141,19 @@ impl Schema {
         Schema::of(rows, layout.encoding)
     }
 
-    /// The part of a database's schema that can be understood, and the rows of `sqlite_schema` that can't be.
-    pub fn read_sound(db: &Database<'_>) -> Result<(Schema, Vec<UnsoundRow>), FormatError> {
+    /// Reads the valid part of the schema, and returns the invalid rows separately.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
+    pub fn read_valid(db: &Database<'_>) -> Result<(Schema, Vec<InvalidSchemaRow>), FormatError> {
         let layout = schema_layout(db);
         let mut fields = RecordFields::default();
-        let (mut rows, mut unsound) = (Vec::new(), Vec::new());
+        let (mut rows, mut invalid) = (Vec::new(), Vec::new());
         let mut walk = TreeWalk::new(db, ROOT)?;
         while let Some(cell) = walk.next()? {
             match read_row(db, &layout, &cell, &mut fields)? {
                 Ok(row) => rows.push(Arc::new(row)),
-                Err(row) => unsound.push(row),
+                Err(row) => invalid.push(row),
             }
         }
         let modules = modules_of(&rows);
@@ -149,16 +164,23 @@ impl Schema {
                 Ok(read) => tables.extend(read),
                 Err(error) => {
                     let (name, is_table, root) = (row.name.clone(), true, row.root);
-                    unsound.push(UnsoundRow { rowid: row.rowid, name, is_table, root, reason: error.to_string() });
+                    invalid.push(InvalidSchemaRow {
+                        rowid: row.rowid,
+                        name,
+                        is_table,
+                        root,
+                        reason: error.to_string(),
+                    });
                     return false;
                 }
             }
             true
         });
-        Ok((Schema { rows, tables }, unsound))
+        Ok((Schema { rows, tables }, invalid))
     }
 
-    /// Has in common with another schema what is the same in both, which tells the two apart at the cost of what differs.
+    /// Reuses the `Arc`s of `other` for equal objects, so that the schemas can be compared by
+    /// pointer.
     pub fn share(&mut self, other: &Schema) {
         fn share<T: PartialEq>(list: &mut [Arc<T>], other: &[Arc<T>], number: fn(&T) -> i64) {
             let others: HashMap<i64, &Arc<T>> = other.iter().map(|one| (number(one), one)).collect();
@@ -172,7 +194,10 @@ impl Schema {
         share(&mut self.tables, &other.tables, |table| table.schema_rowid);
     }
 
-    /// Understands rows of `sqlite_schema`, wherever they were read. The database's encoding is in what some defaults are.
+    /// Parses rows of `sqlite_schema`. `encoding` affects the values of some defaults.
+    ///
+    /// # Errors
+    /// [`FormatError::Schema`] if a table definition is invalid.
     pub fn from_rows(rows: Vec<SchemaRow>, encoding: Encoding) -> Result<Schema, FormatError> {
         Schema::of(rows.into_iter().map(Arc::new).collect(), encoding)
     }
@@ -183,19 +208,19 @@ impl Schema {
         Ok(Schema { tables: tables.collect::<Result<_, _>>()?, rows })
     }
 
-    /// A table by its name, which SQLite compares without case.
+    /// Finds a table by its case-insensitive name.
     pub fn table(&self, name: &str) -> Option<&Arc<Table>> {
         self.tables.iter().find(|table| table.name.eq_ignore_ascii_case(name))
     }
 
-    /// The index of a declared key, in a rowid table whose key is not the rowid.
+    /// Returns the root page of the table's primary key index, if it has a separate one.
     pub fn key_index(&self, table: &Table) -> Option<PageNo> {
         let name = format!("sqlite_autoindex_{}_{}", table.name, table.key_index?);
         let found = self.rows.iter().find(|row| row.kind == "index" && row.name.eq_ignore_ascii_case(&name));
         found.map(|row| PageNo(row.root))
     }
 
-    /// The root pages of all b-trees but that of `sqlite_schema` itself.
+    /// Iterates over the root pages of all b-trees except `sqlite_schema`.
     pub fn roots(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.rows.iter().filter(|row| row.root != 0).map(|row| PageNo(row.root))
     }
@@ -222,7 +247,7 @@ fn table_kind(name: &str, modules: &Modules) -> TableKind {
     owner.map_or(TableKind::Ordinary, |of| TableKind::Shadow { of })
 }
 
-/// A text in lower case, for which the buffer is used again and again.
+/// Returns a text value in lower case, using `buffer` to avoid allocation.
 fn lower_case<'b>(value: Value<'_>, buffer: &'b mut String) -> &'b str {
     buffer.clear();
     if let Value::Text(text) = value {
@@ -238,11 +263,11 @@ fn schema_layout(db: &Database<'_>) -> RowLayout {
     RowLayout { encoding: db.header().encoding, sources: (0..5).map(field).collect() }
 }
 
-/// The row of `sqlite_schema` with a rowid, if there is one.
+/// Reads the row of `sqlite_schema` with the given rowid, if it exists.
 pub(super) fn row_at(db: &Database<'_>, rowid: i64) -> Result<Option<SchemaRow>, FormatError> {
     let found = db.seek(ROOT, rowid)?;
-    let read = |(page, place): (TreePage<'_>, usize)| {
-        schema_row(db, &schema_layout(db), &page.cell(place)?, &mut RecordFields::default())
+    let read = |(page, index): (TreePage<'_>, usize)| {
+        schema_row(db, &schema_layout(db), &page.cell(index)?, &mut RecordFields::default())
     };
     found.map(read).transpose()
 }
@@ -256,13 +281,13 @@ fn schema_row(
     read_row(db, layout, cell, fields)?.map_err(|row| FormatError::Schema { table: row.name, reason: row.reason })
 }
 
-/// Fails where the page is damaged; what SQL can have written is a row, sound or not.
+/// Reads a schema row. The outer error means a corrupt page, the inner one invalid column values.
 fn read_row(
     db: &Database<'_>,
     layout: &RowLayout,
     cell: &Cell<'_>,
     fields: &mut RecordFields,
-) -> Result<Result<SchemaRow, UnsoundRow>, FormatError> {
+) -> Result<Result<SchemaRow, InvalidSchemaRow>, FormatError> {
     let payload = full_payload(db, cell)?;
     fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
     let text = |i| match layout.value(i, cell.rowid, &payload, fields) {
@@ -283,7 +308,7 @@ fn read_row(
     if let Some(reason) = reason {
         let is_table = !["index", "view", "trigger"].contains(&kind.as_deref().unwrap_or_default());
         let (rowid, name, reason) = (cell.rowid, name.unwrap_or_default(), reason.to_owned());
-        return Ok(Err(UnsoundRow { rowid, name, is_table, root, reason }));
+        return Ok(Err(InvalidSchemaRow { rowid, name, is_table, root, reason }));
     }
     let named = |text: Option<String>| text.unwrap_or_default();
     let (kind, name, table_name) = (named(kind), named(name), named(table_name));

@@ -5,15 +5,17 @@ use super::create_table::virtual_module;
 /// A row of `sqlite_schema`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaRow {
+    /// The rowid in `sqlite_schema`.
     pub rowid: i64,
     /// `table`, `index`, `view` or `trigger`.
     pub kind: String,
+    /// The name of the object.
     pub name: String,
     /// The table that an index or trigger belongs to; the name itself for the others.
     pub table_name: String,
     /// The root page, 0 for views, triggers and virtual tables.
     pub root: u32,
-    /// Nothing for the indexes that SQLite makes for constraints.
+    /// The CREATE statement, or `None` for an automatic index.
     pub sql: Option<String>,
 }
 
@@ -28,15 +30,17 @@ impl SchemaRow {
     }
 }
 
-/// A row of `sqlite_schema` that makes no sense.
+/// A row of `sqlite_schema` that cannot be interpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnsoundRow {
+pub struct InvalidSchemaRow {
+    /// The rowid in `sqlite_schema`.
     pub rowid: i64,
-    /// Empty where there is none.
+    /// The name of the object, or empty if it is missing.
     pub name: String,
-    /// It is a table, or may be one.
+    /// The object is a table, or its type is unknown.
     pub is_table: bool,
-    /// 0 where it names no page.
+    /// The root page, or 0 if it is missing or invalid.
     pub root: u32,
+    /// A message that describes the problem.
     pub reason: String,
 }

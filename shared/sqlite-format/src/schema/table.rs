@@ -1,4 +1,4 @@
-//! A table, as its CREATE TABLE statement makes it.
+//! Table definitions and their record layout.
 
 use maniac_base::PageNo;
 
@@ -8,57 +8,72 @@ use super::default::constant;
 use super::row::SchemaRow;
 use crate::Encoding;
 
+/// The role of a table in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableKind {
+    /// A table created by the application.
     Ordinary,
-    /// A table that a virtual table keeps its content in; changes of it are rows like any other.
+    /// A table that stores the content of a virtual table. Its changes are captured as usual.
     Shadow {
+        /// The name of the virtual table.
         of: String,
     },
-    /// One of SQLite's own: `sqlite_sequence`, `sqlite_stat1` and the like. Its rows stay out of the row stream.
+    /// One of SQLite's own tables, such as `sqlite_sequence`. Its changes are not captured.
     Internal,
-    /// No b-tree of its own.
+    /// A virtual table, which has no b-tree.
     Virtual {
+        /// The name of its module.
         module: String,
     },
 }
 
-/// What tells one row of a table from another.
+/// The way a table's rows are identified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyForm {
-    /// No declared primary key: the rowid.
+    /// By rowid, because no primary key is declared.
     Rowid,
-    /// The declared primary key. `nullable` where SQLite lets it hold NULL, in rowid tables without NOT NULL; a row whose
-    /// key does is told by its rowid.
-    Declared { nullable: bool },
+    /// By the declared primary key.
+    Declared {
+        /// The key can contain NULL. A row with such a key is identified by its rowid.
+        nullable: bool,
+    },
 }
 
+/// A parsed table definition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Table {
+    /// The name, without quotes.
     pub name: String,
-    /// The rowid of its row in `sqlite_schema`, which stays when the table is renamed.
+    /// The table's rowid in `sqlite_schema`, which a rename preserves.
     pub schema_rowid: i64,
-    /// 0 for a virtual table.
+    /// The root page, or 0 for a virtual table.
     pub root: PageNo,
+    /// The table's role.
     pub kind: TableKind,
+    /// The columns in declaration order. Empty for a virtual table.
     pub columns: Vec<Column>,
     /// The declared primary key in its own order. Empty without one, and for virtual tables.
     pub key: Vec<KeyPart>,
-    /// Which of the indexes that SQLite makes for constraints is that of the key, counted from 1, in a rowid table whose key is not
-    /// the rowid.
+    /// The N in `sqlite_autoindex_TABLE_N`, if the primary key has a separate index.
     pub key_index: Option<usize>,
     /// The INTEGER PRIMARY KEY column of a rowid table.
     pub rowid_alias: Option<usize>,
+    /// The table is declared WITHOUT ROWID.
     pub without_rowid: bool,
+    /// The table is declared STRICT.
     pub strict: bool,
-    /// The column of each field of a record. A column may be there twice: a WITHOUT ROWID key can name it with two
-    /// collations.
+    /// The column index of each record field. A column appears twice if a WITHOUT ROWID key lists
+    /// it with two collations.
     pub stored: Vec<usize>,
+    /// The CREATE statement.
     pub sql: String,
 }
 
 impl Table {
-    /// Understands the CREATE TABLE text of a row of `sqlite_schema` of a database of that encoding.
+    /// Parses the definition in a row of `sqlite_schema`.
+    ///
+    /// # Errors
+    /// Returns the reason if the statement is not a valid table definition.
     pub fn from_row(row: &SchemaRow, kind: TableKind, encoding: Encoding) -> Result<Table, String> {
         let sql = row.sql.as_deref().unwrap_or_default();
         let mut table = Table {
@@ -120,13 +135,13 @@ impl Table {
         Ok(table)
     }
 
-    /// Which column each field of a record holds: in the table's order, or key first in a WITHOUT ROWID table.
+    /// Computes `stored`: declaration order, but with the key first in a WITHOUT ROWID table.
     fn lay_out(&mut self) {
         let mut parts: Vec<KeyPart> = Vec::new();
         if self.without_rowid {
             for part in &self.key {
-                let twin = |seen: &KeyPart| seen.column == part.column && seen.collation == part.collation;
-                if !parts.iter().any(twin) {
+                let is_duplicate = |seen: &KeyPart| seen.column == part.column && seen.collation == part.collation;
+                if !parts.iter().any(is_duplicate) {
                     parts.push(part.clone());
                 }
             }
@@ -142,7 +157,7 @@ impl Table {
         }
     }
 
-    /// The columns of the declared key, each once, in its order.
+    /// Returns the distinct columns of the declared key, in key order.
     pub fn key_columns(&self) -> Vec<usize> {
         let mut columns = Vec::new();
         for part in &self.key {
@@ -153,6 +168,7 @@ impl Table {
         columns
     }
 
+    /// Returns how the table's rows are identified.
     pub fn key_form(&self) -> KeyForm {
         if self.key.is_empty() {
             return KeyForm::Rowid;
@@ -162,36 +178,35 @@ impl Table {
         KeyForm::Declared { nullable }
     }
 
-    /// Whether its rows belong into the row stream.
+    /// Returns true if changes to the table's rows appear in changesets.
     pub fn is_tracked(&self) -> bool {
         matches!(self.kind, TableKind::Ordinary | TableKind::Shadow { .. })
     }
 
-    /// The columns that a changeset has of this table: all that are not generated, in order.
+    /// Iterates over the non-generated columns, with their indexes.
     pub fn changeset_columns(&self) -> impl Iterator<Item = (usize, &Column)> {
         self.selected_columns(Selection::Changeset)
     }
 
-    /// The columns of a selection, in order.
+    /// Iterates over the selected columns, with their indexes.
     pub fn selected_columns(&self, selection: Selection) -> impl Iterator<Item = (usize, &Column)> {
         self.columns.iter().enumerate().filter(move |(_, column)| selection.has(column))
     }
 
-    /// The place of a column in the declared primary key, counted from 1; 0 for the others. This is what a changeset's
-    /// table header holds.
+    /// Returns a column's 1-based position in the declared key, or 0, as in a changeset header.
     pub fn key_position(&self, column: usize) -> u8 {
         let position = self.key.iter().position(|part| part.column == column);
         position.map_or(0, |i| u8::try_from(i + 1).unwrap_or(u8::MAX))
     }
 }
 
-/// Which index of a table's constraints is that of the key, counted from 1, and its columns. SQLite makes one for those that name
-/// the same columns, sorted as the first of them says.
+/// Returns the 1-based number and the columns of the key's automatic index. Constraints with the
+/// same columns and collations share one index, which has the sort order of the first.
 fn index_of<'a>(key: &[KeyPart], unique: &'a [Vec<KeyPart>]) -> Option<(usize, &'a [KeyPart])> {
     let same = |a: &[KeyPart], b: &[KeyPart]| {
         a.iter().map(|part| (part.column, &part.collation)).eq(b.iter().map(|part| (part.column, &part.collation)))
     };
-    let is_first = |place: &usize| !unique[..*place].iter().any(|parts| same(parts, &unique[*place]));
-    let place = unique.iter().position(|parts| same(parts, key))?;
-    Some(((0..=place).filter(is_first).count(), &unique[place]))
+    let is_first = |index: &usize| !unique[..*index].iter().any(|parts| same(parts, &unique[*index]));
+    let index = unique.iter().position(|parts| same(parts, key))?;
+    Some(((0..=index).filter(is_first).count(), &unique[index]))
 }

@@ -92,7 +92,7 @@ fn a_declared_key_may_hold_null_unless_something_forbids_it() {
 }
 
 #[test]
-fn defaults_are_what_sqlite_gives_to_rows_written_before() {
+fn defaults_of_added_columns_match_sqlite() {
     for (definition, expected) in [
         ("INT DEFAULT 5", Value::Integer(5)),
         ("INT DEFAULT -5", Value::Integer(-5)),
@@ -136,9 +136,9 @@ fn defaults_are_what_sqlite_gives_to_rows_written_before() {
     }
 }
 
-/// As `sqlite3` 3.40.1 and 3.53.1 show them in rows that were there before the column.
+/// The expected values are those of `sqlite3` 3.40.1 and 3.53.1 for rows that predate the column.
 #[test]
-fn casts_of_a_default_know_the_encoding() {
+fn casts_in_defaults_depend_on_the_encoding() {
     let blob = |bytes: &[u8]| Value::Blob(bytes.to_vec().into());
     for (definition, utf8, utf16) in [
         ("DEFAULT (CAST(x'ff6100' AS TEXT))", Value::Text(b"\xffa\0".into()), Value::text("\u{fffd}a")),
@@ -200,7 +200,7 @@ fn shadow_and_internal_tables_are_marked() {
 }
 
 #[test]
-fn text_that_is_no_table_is_an_error() {
+fn invalid_definitions_are_errors() {
     for sql in [
         "",
         "CREATE",
@@ -227,7 +227,7 @@ fn text_that_is_no_table_is_an_error() {
 }
 
 #[test]
-fn the_index_of_a_key_is_known_among_those_of_constraints() {
+fn finds_the_automatic_index_of_the_key() {
     for (sql, index) in [
         ("CREATE TABLE t(a TEXT PRIMARY KEY)", Some(1)),
         ("CREATE TABLE t(a INTEGER PRIMARY KEY, b UNIQUE)", None),

@@ -1,96 +1,135 @@
-//! Collecting garbage when somebody asks for it: at once, and all of it.
+//! Explicit garbage collection.
 //!
-//! What checkpoints do by the way leaves a bit of waste in packs, and the checkpoints of the last minute.
+//! Pruning after an ordinary checkpoint tolerates some waste in packs and keeps the checkpoints of
+//! the last minute. An explicit collection removes those too.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use maniac_base::{Kind, Version};
-use maniac_log::{HEADER, LockFile, LogError};
+use maniac_log::{HEADER, Log};
 
-use crate::checkpoint::prune::Needless;
-use crate::checkpoint::uses::{Uses, compressed_otherwise};
+use crate::checkpoint::checkpointer::Checkpointer;
+use crate::checkpoint::compaction::{PackUsage, packs_to_recompress};
+use crate::checkpoint::pruner::{ObsoleteFile, Pruner};
+use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
-use crate::lock::CHECKPOINT;
+use crate::lock::with_checkpoint_lock;
 use crate::manifests::manifest::Manifest;
+use crate::replication::upload_state::UploadState;
 use crate::retention::Retention;
+use crate::settings::Settings;
 use crate::store::Store;
 
-/// Files that went, or that would go.
+/// The files that a garbage collection has removed or would remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Garbage {
-    /// In the store's directory.
+    /// Paths relative to the store's directory.
     pub files: Vec<PathBuf>,
-    /// Bytes that they have.
+    /// Their total size in bytes.
     pub bytes: u64,
 }
 
-impl From<Vec<Needless>> for Garbage {
-    fn from(needless: Vec<Needless>) -> Garbage {
-        let bytes = needless.iter().map(|needless| needless.bytes).sum();
-        Garbage { files: needless.into_iter().map(|needless| needless.file).collect(), bytes }
+impl From<Vec<ObsoleteFile>> for Garbage {
+    fn from(obsolete: Vec<ObsoleteFile>) -> Garbage {
+        let bytes = obsolete.iter().map(|obsolete| obsolete.bytes).sum();
+        Garbage { files: obsolete.into_iter().map(|obsolete| obsolete.file).collect(), bytes }
     }
 }
 
-impl Store {
-    /// Makes a checkpoint, copies what is needed out of sparse packs, and removes everything that nothing needs. Readers and
-    /// writers go on meanwhile.
-    pub fn gc(self: &Arc<Self>) -> Result<Garbage, StoreError> {
-        self.alone(|| {
-            self.clear_rebase_directory();
+/// Reclaims all disk space that retention, branches and tags do not need.
+pub struct GarbageCollector<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+    pruner: Pruner<'a>,
+}
+
+impl<'a> GarbageCollector<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        GarbageCollector {
+            store,
+            log: store.log(),
+            epochs: store.epochs(),
+            pruner: Pruner::new(store.epochs(), store.limits()),
+        }
+    }
+
+    /// Writes a checkpoint, compacts sparse packs and removes all obsolete files. Readers and
+    /// writers are not blocked.
+    ///
+    /// # Errors
+    /// `Log` if the store is read-only or a file operation fails. Some files may have been removed.
+    pub fn collect(&self) -> Result<Garbage, StoreError> {
+        with_checkpoint_lock(self.log, || {
+            UploadState::new(self.log).clear_rebase_directory();
             let mut removed = Vec::new();
-            if let Err(error) = self.checkpoint_thoroughly() {
-                // Not after other failures: what would go may be what mends a damaged checkpoint.
+            if let Err(error) = self.full_checkpoint() {
+                // Prune first only if the disk is full. After other failures, the old files may be
+                // needed to repair a corrupt checkpoint.
                 if error.kind() == Kind::Full {
-                    removed = self.prune(0).unwrap_or_default();
+                    removed = self
+                        .pruner
+                        .prune(0)
+                        .inspect_err(|error| tracing::warn!(%error, "cannot free space for a checkpoint"))
+                        .unwrap_or_default();
                 }
                 if removed.is_empty() {
                     return Err(error);
                 }
-                self.checkpoint_thoroughly()?;
+                self.full_checkpoint()?;
             }
-            removed.extend(self.prune(0)?);
+            removed.extend(self.pruner.prune(0)?);
             Ok(removed.into())
         })
     }
 
-    fn checkpoint_thoroughly(self: &Arc<Self>) -> Result<(), StoreError> {
-        if self.checkpoint_alone(true)?.is_none() && (self.newest_sparse()?.is_some() || self.holds_needless_log()?) {
-            // A checkpoint is never changed, and there is one for each version: it takes another one.
-            self.add_version()?;
-            self.checkpoint_alone(true)?;
-        }
-        Ok(())
-    }
-
-    /// What `gc` would remove. Of packs that the checkpoint would make needless, those are counted that the newest one hardly
-    /// needs.
-    pub fn garbage(self: &Arc<Self>) -> Result<Garbage, StoreError> {
-        self.alone(|| {
-            let (head, mut checkpoints) = (self.refresh()?, self.checkpoints()?);
+    /// Estimates what [`GarbageCollector::collect`] would remove. It assumes that the next
+    /// checkpoint replaces the packs that are sparse in the newest one.
+    ///
+    /// # Errors
+    /// `Log` if the store is read-only or a file cannot be read.
+    pub fn dry_run(&self) -> Result<Garbage, StoreError> {
+        with_checkpoint_lock(self.log, || {
+            let (head, mut checkpoints) = (self.epochs.refresh()?, Manifest::read_all(self.log)?);
             let sparse = self.newest_sparse()?.unwrap_or_default();
             if checkpoints.last().is_none_or(|newest| newest.version < head)
                 || !sparse.is_empty()
-                || self.holds_needless_log()?
+                || self.pins_obsolete_segment()?
             {
                 let next = self.next_checkpoint(head, checkpoints.last(), &sparse);
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
             }
-            let (retained, landmarks) = (self.base(&checkpoints, 0)?, self.landmarks(&checkpoints, 0)?);
-            let (kept, end) = self.log.while_nobody_appends(|| {
-                Ok::<_, StoreError>((self.kept(&checkpoints, retained, &landmarks)?, self.log.head().end()))
+            let (retained, intermediate) =
+                (self.pruner.base(&checkpoints, 0)?, self.pruner.intermediate_checkpoints(&checkpoints, 0)?);
+            let (kept, end) = self.log.with_appends_blocked(|| {
+                Ok::<_, StoreError>((
+                    self.pruner.retained_set(&checkpoints, retained, &intermediate)?,
+                    self.log.head().end(),
+                ))
             })?;
             let mut segments = self.log.list()?;
-            // The one that is written to ends there.
+            // The checkpoint would end the active segment.
             segments.extend((end.position > HEADER).then_some(end.version.next()));
-            Ok(self.needless(&kept, &segments)?.into())
+            Ok(self.pruner.obsolete_files(&kept, &segments)?.into())
         })
     }
 
-    /// What would have to be kept with a checkpoint that is made now.
+    fn full_checkpoint(&self) -> Result<(), StoreError> {
+        if Checkpointer::new(self.store).run_locked(true)?.is_none()
+            && (self.newest_sparse()?.is_some() || self.pins_obsolete_segment()?)
+        {
+            // A version has at most one checkpoint, which is immutable, so add a version.
+            Settings::new(self.store).append_noop()?;
+            Checkpointer::new(self.store).run_locked(true)?;
+        }
+        Ok(())
+    }
+
+    /// Returns an approximate manifest for a checkpoint that would be written now.
     fn next_checkpoint(&self, version: Version, newest: Option<&Manifest>, sparse: &[u32]) -> Manifest {
-        let epoch = self.now();
+        let epoch = self.epochs.current();
         let index = epoch.index.read();
         let packs = newest.iter().flat_map(|newest| &newest.packs).copied();
         Manifest {
@@ -110,33 +149,21 @@ impl Store {
         }
     }
 
-    /// Whether the newest checkpoint lies inside a segment, which stays for its sake though no past is to be kept. Not of a
-    /// cluster's node, which would need a majority for another version.
-    fn holds_needless_log(&self) -> Result<bool, StoreError> {
+    /// Returns true if no history is retained, but the newest checkpoint is in the middle of a
+    /// segment and keeps it alive. Always false in a cluster, where a new version would need a
+    /// quorum.
+    fn pins_obsolete_segment(&self) -> Result<bool, StoreError> {
         let keeps_nothing =
-            !self.log.is_replica() && matches!(self.retention()?, Retention::Versions(0) | Retention::Time(0));
-        Ok(keeps_nothing && self.checkpoints()?.last().is_some_and(|newest| newest.segment <= newest.version))
+            !self.log.is_replica() && matches!(self.epochs.retention()?, Retention::Versions(0) | Retention::Time(0));
+        Ok(keeps_nothing && Manifest::read_all(self.log)?.last().is_some_and(|newest| newest.segment <= newest.version))
     }
 
-    /// The packs that the newest checkpoint needs little of; nothing if there are none.
+    /// Returns the sparse packs of the newest checkpoint, if they are worth compacting.
     fn newest_sparse(&self) -> Result<Option<Vec<u32>>, StoreError> {
-        let Some(newest) = self.checkpoints()?.pop() else { return Ok(None) };
-        let packs = newest.packs(&self.log);
+        let Some(newest) = Manifest::read_all(self.log)?.pop() else { return Ok(None) };
+        let packs = newest.packs(self.log);
         let dictionary = packs.newest_dictionary()?.map_or(0, |(number, _)| number);
-        let uses = Uses::count(&newest, &packs, compressed_otherwise(&newest, &packs)?, dictionary)?;
-        Ok(uses.waste_much().then(|| uses.sparse().map(|(pack, _)| pack).collect()))
-    }
-
-    /// Does something while nobody makes a checkpoint.
-    pub(crate) fn alone<T>(&self, run: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        self.check_process()?;
-        if !self.is_writable() {
-            return Err(LogError::ReadOnly { path: self.path().to_owned() }.into());
-        }
-        let lock = LockFile::open(&**self.log.disk(), self.path())?;
-        lock.lock(CHECKPOINT)?;
-        let done = run();
-        lock.unlock(CHECKPOINT);
-        done
+        let usage = PackUsage::count(&newest, &packs, packs_to_recompress(&newest, &packs)?, dictionary)?;
+        Ok(usage.is_worth_compacting().then(|| usage.sparse().map(|(pack, _)| pack).collect()))
     }
 }

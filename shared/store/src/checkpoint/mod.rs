@@ -1,10 +1,9 @@
-//! Checkpoints: pages put to rest, and what may go for it.
+//! Writes, compacts, rebases and prunes checkpoints.
 
-pub mod auto;
-pub mod compression;
+pub mod checkpointer;
+pub mod compaction;
+pub mod dictionary;
 pub mod gc;
-pub mod prune;
+pub mod pruner;
 pub mod rebase;
 pub mod references;
-pub mod uses;
-pub mod write;

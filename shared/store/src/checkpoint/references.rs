@@ -1,5 +1,5 @@
-//! Entries that refer to an older version: a branch's fork, a tag, what was merged. A checkpoint in front of such an entry
-//! may lack that version, and the next one has it.
+//! Finds entries that reference an older version: forks, tags and merges. The checkpoint before
+//! such an entry may lack that version; the next checkpoint pins it.
 
 use std::sync::Arc;
 
@@ -7,9 +7,10 @@ use maniac_base::{BranchId, Version};
 use maniac_log::{BranchNote, Defect, EntryKind, EntryRef, HEADER, TagNote, TransactionNote};
 
 use crate::error::StoreError;
+use crate::snapshot::Snapshot;
 use crate::store::Store;
 
-pub(crate) fn referred_by(entry: &EntryRef<'_>) -> Result<Option<(BranchId, Version)>, Defect> {
+pub(crate) fn referenced_by(entry: &EntryRef<'_>) -> Result<Option<(BranchId, Version)>, Defect> {
     let note = entry.note()?;
     Ok(match entry.header.kind {
         Some(EntryKind::BranchCreated) => BranchNote::decode(&note).map(|note| (note.parent, note.fork)),
@@ -19,31 +20,25 @@ pub(crate) fn referred_by(entry: &EntryRef<'_>) -> Result<Option<(BranchId, Vers
     })
 }
 
-impl Store {
-    /// The oldest version that the log behind the newest checkpoint refers to, and that is not in that one.
-    pub fn needed_before_checkpoint(&self) -> Option<Version> {
-        self.now().index.read().referred_before().into_iter().min()
+/// Returns true if an entry after `after`, up to `to`, may reference a version that `checkpoint`
+/// lacks. The entries start at `offset` in `segment`.
+pub(crate) fn references_before(
+    store: &Arc<Store>,
+    checkpoint: Version,
+    (segment, offset): (Version, u64),
+    (after, to): (Version, Version),
+) -> Result<bool, StoreError> {
+    let (log_reader, mut cursor) = store.log().reader_at(segment, offset.max(HEADER))?;
+    let has = |(branch, at)| {
+        at >= checkpoint || Snapshot::at_version(store, branch, checkpoint).is_ok_and(|then| then.version() <= at)
+    };
+    let (mut version, mut found) = (after, false);
+    while version < to && !found {
+        let entry = log_reader.read(version, &mut cursor)?;
+        found = !referenced_by(&entry).map_err(|defect| defect.at(store.path(), cursor.offset))?.is_none_or(has);
+        version = entry.header.version;
+        cursor.offset += entry.header.length;
     }
-
-    /// Whether the entries behind `after` up to `to` may refer to a version that a checkpoint does not have. They begin in
-    /// a `segment` at an `offset`.
-    pub(crate) fn refer_before(
-        self: &Arc<Self>,
-        checkpoint: Version,
-        (segment, offset): (Version, u64),
-        (after, to): (Version, Version),
-    ) -> Result<bool, StoreError> {
-        let (stretch, mut cursor) = self.log.stretch_at(segment, offset.max(HEADER))?;
-        let has =
-            |(branch, at)| at >= checkpoint || self.snapshot(branch, checkpoint).is_ok_and(|then| then.version() <= at);
-        let (mut version, mut found) = (after, false);
-        while version < to && !found {
-            let entry = stretch.read(version, &mut cursor)?;
-            found = !referred_by(&entry).map_err(|defect| defect.at(self.path(), cursor.offset))?.is_none_or(has);
-            version = entry.header.version;
-            cursor.offset += entry.header.length;
-        }
-        stretch.release();
-        Ok(found)
-    }
+    log_reader.release();
+    Ok(found)
 }

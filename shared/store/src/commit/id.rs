@@ -1,13 +1,13 @@
-//! The name of a transaction that is proposed to a cluster.
+//! Identifies transactions that are proposed to a cluster.
 
 use std::fmt;
 
 use maniac_base::{BranchId, Version};
-use maniac_log::{EntryCopy, EntryKind, Losses, TransactionNote};
+use maniac_log::{EntryCopy, EntryKind, TransactionNote, TruncationCount};
 
 use crate::error::StoreError;
 
-/// What a proposed transaction is known by, also to somebody who was not told what has become of it.
+/// The id of a proposed transaction, with which a client can look up an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommitId {
     pub(crate) branch: BranchId,
@@ -15,16 +15,17 @@ pub struct CommitId {
     pub(crate) identity: u128,
 }
 
-/// A commit that has returned before its cluster has committed it.
+/// A commit that was acknowledged before the cluster committed it.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct PendingCommit {
+    /// The id of the transaction.
     pub id: CommitId,
-    /// What had been lost when it was written.
-    pub losses: Losses,
+    /// The log's truncation count when it was written.
+    pub truncations: TruncationCount,
 }
 
 impl CommitId {
-    /// Nothing for an entry that is no transaction.
+    /// Returns the id of an entry, or `None` if it is not a proposed transaction.
     pub fn of(entry: &EntryCopy) -> Option<CommitId> {
         let header = Some(entry.header()).filter(|header| header.kind == Some(EntryKind::Transaction))?;
         Some(CommitId {
@@ -34,11 +35,12 @@ impl CommitId {
         })
     }
 
-    /// The error of a commit whose fate is open.
-    pub fn undecided(self, reason: &str) -> StoreError {
-        StoreError::Undecided { reason: format!("{reason}; maniac_committed('{self}') will tell") }
+    /// Returns an `InDoubt` error that explains how to look up the outcome of this commit.
+    pub fn in_doubt(self, reason: &str) -> StoreError {
+        StoreError::InDoubt { reason: format!("{reason}; maniac_committed('{self}') reports the outcome") }
     }
 
+    /// Parses the text that `Display` produces.
     pub fn parse(text: &str) -> Option<CommitId> {
         let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else { return None };
         let identity = u128::from_str_radix(identity, 16).ok().filter(|_| identity.len() == 32)?;

@@ -1,9 +1,14 @@
-//! From pages that a transaction wrote to entries of the log.
+//! The commit path: write locks, transactions, conflict checks and appends.
 
-pub mod append;
-pub mod entries;
+pub mod appender;
+pub mod clock;
+pub mod cluster_appender;
+pub mod encode;
 pub mod id;
+pub mod pending;
+pub mod request;
 pub mod spill;
-pub mod tail;
+pub mod tail_reader;
 pub mod transaction;
+pub mod write_lock;
 pub mod write_queue;

@@ -1,13 +1,13 @@
-//! Whose turn it is to write on a branch: who waits first is served first, woken at once, in whatever process.
+//! A first-in, first-out queue for the writers of a branch, shared by all processes.
 //!
 //! ```text
-//!   SQLite        takes the lock ── busy ── sleeps ─────────────── tries again ── writes ── lets go
-//!   here                                     enters the queue      leaves it                wakes the next
+//!   SQLite   tries the lock ── busy ── sleeps ── retries ── writes ── unlocks
+//!   queue                              joins     leaves               wakes the next
 //! ```
 //!
-//! The queue is a table in the mapped `HEAD`. It only tells who comes next: what keeps two writers apart is the lock of
-//! the `LOCK` file. Whatever happens to a process that is in the queue, nothing can be lost by it, and the others go on
-//! once its entry is stale.
+//! The queue is a table in the mapped `HEAD` file. It provides only fairness and prompt wake-ups;
+//! the write lock provides mutual exclusion. If a queued process dies, the others skip its slot
+//! once it is stale.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -21,68 +21,75 @@ use parking_lot::Mutex;
 use crate::lock::writer;
 use crate::store::Store;
 
-/// States of a slot. The word is a futex.
+/// The slot is unused. This and the following constants are the values of its futex word.
 const FREE: u32 = 0;
-/// Being filled.
+/// A writer is initializing the slot.
 const CLAIMED: u32 = 1;
-/// In a futex wait.
+/// The writer sleeps on the futex.
 const ASLEEP: u32 = 2;
-/// Its turn has come, and it is about to take the lock.
+/// The writer is about to take the lock.
 const AWAKE: u32 = 3;
-/// Woken because it is its turn.
+/// The previous holder has woken the writer.
 const GRANTED: u32 = 4;
-/// SQLite's busy handler has it look again, or give up; nobody waits for it meanwhile.
+/// The wait has ended, and SQLite's busy handler may retry. Other writers skip the slot meanwhile.
 const OUT: u32 = 5;
 
-/// Looks again and again by other means than `xSleep`, and has done so for long: nobody can wake it, so the lock is kept
-/// free for it until it comes.
+/// The writer has long been polling without `xSleep`. It cannot be woken, so the lock is left free
+/// for its next attempt.
 const POLLING: u32 = 6;
 
-/// The first sleeper looks around at least so often, and the others less often.
-const LOOK: Duration = Duration::from_millis(5);
-const SELDOM: Duration = Duration::from_millis(20);
-/// A sleeper that has not looked around for so long is dead or stopped.
-const STALE_ASLEEP: u64 = 100_000_000;
-/// Whoever is awake for so long without taking the lock has given up.
-const STALE_AWAKE: u64 = 5_000_000;
-/// Whoever polls less often than this has given up. SQLite's busy handler sleeps up to 100 ms.
-const STALE_POLLING: u64 = 130_000_000;
+/// The poll interval of the first waiter. Later waiters use the slow one.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A sleeping writer that has not updated its slot for this long is dead or stopped.
+const STALE_ASLEEP_NS: u64 = 100_000_000;
+/// A woken writer that has not taken the lock after this long has given up.
+const STALE_AWAKE_NS: u64 = 5_000_000;
+/// A writer that polls less often has given up. SQLite's busy handler sleeps up to 100 ms.
+const STALE_POLLING_NS: u64 = 130_000_000;
 /// How long to poll before the lock is kept free.
-const POLLED_ENOUGH: u64 = 1_000_000_000;
-/// A slot that nobody has touched for so long may be taken by another.
-const ABANDONED: u64 = 10_000_000_000;
+const MAX_POLLING_NS: u64 = 1_000_000_000;
+/// A slot that has not been updated for this long can be reused.
+const ABANDONED_NS: u64 = 10_000_000_000;
 
-/// One connection's place in the queue of a branch, shared with the thread that sleeps for it.
-pub struct Turn {
+/// A connection's position in the write queue of a branch.
+pub struct QueueTicket {
     store: Arc<Store>,
     branch: BranchId,
-    /// Only to see whether the lock is free.
+    /// Used only to test whether the write lock is free.
     locks: Arc<LockFile>,
-    place: Mutex<Option<Place>>,
-    /// When the last wait ended, and when it would have at the latest, by the monotonic clock in nanoseconds.
+    reservation: Mutex<Option<Reservation>>,
+    /// The end and the deadline of the last wait, in monotonic nanoseconds.
     woken: Mutex<Option<(u64, u64)>>,
-    /// The first and the last of the refusals that came one soon after the other.
+    /// The times of the first and the last failed attempt in the current series.
     refusals: Mutex<Option<(u64, u64)>>,
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Reservation {
     slot: usize,
     ticket: u64,
 }
 
-impl Turn {
-    pub(crate) fn new(store: Arc<Store>, branch: BranchId, locks: Arc<LockFile>) -> Turn {
-        Turn { store, branch, locks, place: Mutex::default(), woken: Mutex::default(), refusals: Mutex::default() }
+impl QueueTicket {
+    pub(crate) fn new(store: Arc<Store>, branch: BranchId, locks: Arc<LockFile>) -> QueueTicket {
+        QueueTicket {
+            store,
+            branch,
+            locks,
+            reservation: Mutex::default(),
+            woken: Mutex::default(),
+            refusals: Mutex::default(),
+        }
     }
 
-    /// Sleeps until it is this connection's turn, at most for `timeout`, or until `stop` holds, which is asked now and
-    /// then. Gives the time that it has slept.
+    /// Joins the queue and sleeps until this connection is next, the timeout expires, or `stop`
+    /// returns true. `stop` is polled. Returns the time slept.
     pub fn wait(&self, timeout: Duration, stop: &dyn Fn() -> bool) -> Duration {
-        let (head, disk) = (self.store.log.head(), self.store.log.disk());
+        let (head, disk) = (self.store.log().head(), self.store.disk());
         let start = disk.monotonic_ns();
         let end = start.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
-        let place = self.enter();
+        let reservation = self.enter();
         let looks_free = || self.locks.is_held_elsewhere(writer(self.branch)).is_ok_and(|held| !held);
         let mut state = OUT;
         loop {
@@ -90,9 +97,9 @@ impl Turn {
             if left.is_zero() || stop() {
                 break;
             }
-            let Some(Place { slot: n, ticket }) = place else {
+            let Some(Reservation { slot: n, ticket }) = reservation else {
                 // All slots are taken: sleep as SQLite would.
-                disk.sleep(left.min(LOOK));
+                disk.sleep(left.min(POLL_INTERVAL));
                 if stop() || looks_free() {
                     break;
                 }
@@ -108,47 +115,47 @@ impl Turn {
                 break;
             }
             slot.state.store(ASLEEP, SeqCst);
-            // Whoever let go of the lock before this slot was asleep has woken nobody.
+            // A release just before this slot became `ASLEEP` did not wake it, so test the lock.
             let is_first = !is_anyone_ahead(&self.store, self.branch, ticket);
             if is_first && looks_free() {
                 state = AWAKE;
                 break;
             }
-            head.sleep_in(slot, ASLEEP, left.min(if is_first { LOOK } else { SELDOM }));
+            head.sleep_in(slot, ASLEEP, left.min(if is_first { POLL_INTERVAL } else { SLOW_POLL_INTERVAL }));
         }
-        if let Some(Place { slot, ticket }) = place {
+        if let Some(Reservation { slot, ticket }) = reservation {
             let slot = head.slot(slot);
             if slot.ticket.load(SeqCst) == ticket {
                 slot.since.store(self.now(), SeqCst);
-                // The turn may have come while the time ended.
+                // The grant may have raced with the timeout.
                 let granted = slot.state.swap(state, SeqCst) == GRANTED;
                 if granted && state == OUT {
                     slot.state.store(AWAKE, SeqCst);
                 }
             }
         }
-        // It sleeps here, and can be woken.
+        // This writer can be woken, so it does not count as polling.
         *self.refusals.lock() = None;
         let woken = disk.monotonic_ns();
         *self.woken.lock() = Some((woken, end));
         Duration::from_nanos(woken - start)
     }
 
-    /// What is left of the time of a wait that has ended just now, if the connection has not been here since.
-    pub fn woken_with(&self) -> Option<Duration> {
+    /// Returns the unused time of a wait that has just ended, at most once per wait.
+    pub fn remaining_wait(&self) -> Option<Duration> {
         let (woken, end) = self.woken.lock().take()?;
-        (self.now() - woken < STALE_AWAKE).then(|| Duration::from_nanos(end.saturating_sub(woken)))
+        (self.now() - woken < STALE_AWAKE_NS).then(|| Duration::from_nanos(end.saturating_sub(woken)))
     }
 
-    /// The lock was not to be had. Whoever asks often enough without ever sleeping here gets a place, too.
+    /// Records a failed attempt. A writer that keeps polling without `wait` eventually gets a slot.
     pub(crate) fn refused(&self) {
         let now = self.now();
         let mut refusals = self.refusals.lock();
-        let first = refusals.filter(|(_, last)| now - *last < STALE_POLLING).map_or(now, |(first, _)| first);
+        let first = refusals.filter(|(_, last)| now - *last < STALE_POLLING_NS).map_or(now, |(first, _)| first);
         *refusals = Some((first, now));
-        if now - first > POLLED_ENOUGH && self.store.log.head().queued() > 0 {
-            let Some(Place { slot, ticket }) = self.enter() else { return };
-            let slot = self.store.log.head().slot(slot);
+        if now - first > MAX_POLLING_NS && self.store.log().head().queued() > 0 {
+            let Some(Reservation { slot, ticket }) = self.enter() else { return };
+            let slot = self.store.log().head().slot(slot);
             if slot.ticket.load(SeqCst) == ticket && slot.state.load(SeqCst) != GRANTED {
                 slot.since.store(self.now(), SeqCst);
                 slot.state.store(POLLING, SeqCst);
@@ -156,51 +163,51 @@ impl Turn {
         }
     }
 
-    /// Whether somebody else should have the lock first.
-    pub(crate) fn is_behind(&self) -> bool {
-        let ticket = self.place.lock().map_or(u64::MAX, |place| place.ticket);
-        self.store.log.head().queued() > 0 && is_anyone_ahead(&self.store, self.branch, ticket)
+    /// Returns true if another writer is ahead in the queue.
+    pub(crate) fn must_wait(&self) -> bool {
+        let ticket = self.reservation.lock().map_or(u64::MAX, |reservation| reservation.ticket);
+        self.store.log().head().queued() > 0 && is_anyone_ahead(&self.store, self.branch, ticket)
     }
 
-    fn enter(&self) -> Option<Place> {
-        let mut place = self.place.lock();
-        let head = self.store.log.head();
-        if let Some(Place { slot, ticket }) = *place
+    fn enter(&self) -> Option<Reservation> {
+        let mut reservation = self.reservation.lock();
+        let head = self.store.log().head();
+        if let Some(Reservation { slot, ticket }) = *reservation
             && head.slot(slot).ticket.load(SeqCst) == ticket
         {
-            return *place;
+            return *reservation;
         }
         let now = self.now();
         let free = head.slots().iter().position(|slot| {
             let state = slot.state.load(SeqCst);
             let idle = now.saturating_sub(slot.since.load(SeqCst));
-            let takable = state == FREE || state != CLAIMED && idle > ABANDONED;
+            let takable = state == FREE || state != CLAIMED && idle > ABANDONED_NS;
             let taken = takable && slot.state.compare_exchange(state, CLAIMED, SeqCst, SeqCst).is_ok();
             if taken && state == FREE {
                 head.count_queued(1);
             }
             taken
         });
-        *place = free.map(|n| {
+        *reservation = free.map(|n| {
             let (slot, ticket) = (head.slot(n), head.next_ticket());
             slot.branch.store(self.branch.0, SeqCst);
             slot.since.store(now, SeqCst);
             slot.ticket.store(ticket, SeqCst);
             slot.state.store(ASLEEP, SeqCst);
-            Place { slot: n, ticket }
+            Reservation { slot: n, ticket }
         });
-        *place
+        *reservation
     }
 
     fn now(&self) -> u64 {
-        self.store.log.disk().monotonic_ns()
+        self.store.disk().monotonic_ns()
     }
 
-    /// Leaves the queue: the lock is taken, or nobody wants it any more.
+    /// Leaves the queue, after taking the lock or giving up.
     pub fn leave(&self) {
         *self.refusals.lock() = None;
-        let Some(Place { slot, ticket }) = self.place.lock().take() else { return };
-        let head = self.store.log.head();
+        let Some(Reservation { slot, ticket }) = self.reservation.lock().take() else { return };
+        let head = self.store.log().head();
         let slot = head.slot(slot);
         if slot.ticket.compare_exchange(ticket, 0, SeqCst, SeqCst).is_ok() {
             slot.state.store(FREE, SeqCst);
@@ -209,7 +216,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueueTicket {
     fn drop(&mut self) {
         if self.store.check_process().is_ok() {
             self.leave();
@@ -217,38 +224,37 @@ impl Drop for Turn {
     }
 }
 
-/// Whether the slot stands for somebody who will take the lock when it is free.
-fn counts(slot: &Slot, branch: BranchId, now: u64) -> bool {
+/// Returns true if the slot belongs to a live writer that waits for this branch.
+fn is_waiting(slot: &Slot, branch: BranchId, now: u64) -> bool {
     let idle = now.saturating_sub(slot.since.load(SeqCst));
     let fresh = match slot.state.load(SeqCst) {
-        ASLEEP => idle < STALE_ASLEEP,
-        AWAKE | GRANTED => idle < STALE_AWAKE,
-        POLLING => idle < STALE_POLLING,
+        ASLEEP => idle < STALE_ASLEEP_NS,
+        AWAKE | GRANTED => idle < STALE_AWAKE_NS,
+        POLLING => idle < STALE_POLLING_NS,
         _ => false,
     };
     fresh && slot.branch.load(SeqCst) == branch.0 && slot.ticket.load(SeqCst) != 0
 }
 
 fn is_anyone_ahead(store: &Store, branch: BranchId, ticket: u64) -> bool {
-    let now = store.log.disk().monotonic_ns();
-    store.log.head().slots().iter().any(|slot| slot.ticket.load(SeqCst) < ticket && counts(slot, branch, now))
+    let now = store.disk().monotonic_ns();
+    store.log().head().slots().iter().any(|slot| slot.ticket.load(SeqCst) < ticket && is_waiting(slot, branch, now))
 }
 
-/// Whether anyone waits for this branch.
-pub(crate) fn is_awaited(store: &Store, branch: BranchId) -> bool {
-    store.log.head().queued() > 0 && is_anyone_ahead(store, branch, u64::MAX)
+pub(crate) fn has_waiters(store: &Store, branch: BranchId) -> bool {
+    store.log().head().queued() > 0 && is_anyone_ahead(store, branch, u64::MAX)
 }
 
-/// The lock of a branch is free: wakes who comes next.
-pub(crate) fn hand_on(store: &Store, branch: BranchId) {
-    let head = store.log.head();
+/// Wakes the first waiter after the write lock of a branch has been released.
+pub(crate) fn wake_next(store: &Store, branch: BranchId) {
+    let head = store.log().head();
     if head.queued() == 0 {
         return;
     }
-    let now = store.log.disk().monotonic_ns();
-    let waiting = head.slots().iter().filter(|slot| counts(slot, branch, now));
+    let now = store.disk().monotonic_ns();
+    let waiting = head.slots().iter().filter(|slot| is_waiting(slot, branch, now));
     let Some(next) = waiting.min_by_key(|slot| slot.ticket.load(SeqCst)) else { return };
-    // One that is awake tries by itself.
+    // A waiter that is not asleep retries on its own.
     if next.state.compare_exchange(ASLEEP, GRANTED, SeqCst, SeqCst).is_ok() {
         next.since.store(now, SeqCst);
         head.wake(next);

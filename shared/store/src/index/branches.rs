@@ -1,10 +1,10 @@
-//! What the index knows of a branch.
+//! The state of a branch in the index.
 
 use maniac_base::{BranchId, Version};
 use maniac_chunk::Root;
 
 use super::frames::Heads;
-use crate::manifests::manifest::BranchAt;
+use crate::manifests::manifest::BranchRecord;
 
 pub struct BranchState {
     pub name: String,
@@ -12,18 +12,16 @@ pub struct BranchState {
     pub fork: Version,
     pub created_ms: i64,
     pub dropped: bool,
-    /// What it was at the checkpoint that the index starts with, if it was there.
+    /// Its state at the index's checkpoint, if it existed then.
     pub(super) at_checkpoint: Option<AtCheckpoint>,
     /// Versions of the transactions on this branch since, in order.
     pub(super) commits: Vec<Version>,
-    /// The transactions among them that merged another branch, and what of it.
+    /// The version of each merge commit, with the branch and version that it merged.
     pub(super) merges: Vec<(Version, BranchId, Version)>,
     pub(super) heads: Heads,
 }
 
-/// A branch at a checkpoint.
 pub(super) struct AtCheckpoint {
-    /// The version that it showed.
     pub(super) head: Version,
     commits: u64,
     pub(super) root: Root,
@@ -44,39 +42,37 @@ impl BranchState {
         }
     }
 
-    pub(super) fn at_checkpoint(branch: &BranchAt) -> BranchState {
-        let BranchAt { name, parent, fork, created_ms, dropped, head, commits, merges, root } = branch.clone();
+    pub(super) fn at_checkpoint(branch: &BranchRecord) -> BranchState {
+        let BranchRecord { name, parent, fork, created_ms, dropped, head, commits, merges, root } = branch.clone();
         let at_checkpoint = Some(AtCheckpoint { head, commits, root });
         BranchState { dropped, at_checkpoint, merges, ..BranchState::new(name, parent, fork, created_ms) }
     }
 
-    /// The newest version of this branch.
     pub fn head(&self) -> Version {
         let before = self.at_checkpoint.as_ref().map_or(self.fork, |at| at.head);
         self.commits.last().copied().unwrap_or(before)
     }
 
-    /// What it showed at the checkpoint that the index starts with, if it was there.
-    pub fn shown_before(&self) -> Option<Version> {
+    /// Returns the head at the index's checkpoint, if the branch existed then.
+    pub fn checkpoint_head(&self) -> Option<Version> {
         self.at_checkpoint.as_ref().map(|at| at.head)
     }
 
-    /// Its pages at the checkpoint that the index starts with, if it was there.
+    /// Returns the page tree at the index's checkpoint, if the branch existed then.
     pub fn root(&self) -> Option<Root> {
         self.at_checkpoint.as_ref().map(|at| at.root)
     }
 
-    /// How many transactions were committed on it.
     pub fn commit_count(&self) -> u64 {
         self.at_checkpoint.as_ref().map_or(0, |at| at.commits) + self.commits.len() as u64
     }
 
-    /// The transactions that merged another branch, and what of it.
+    /// Returns the version of each merge commit, with the branch and version that it merged.
     pub fn merges(&self) -> &[(Version, BranchId, Version)] {
         &self.merges
     }
 
-    /// The branch's newest transaction at or below `at`, if it has one of its own there.
+    /// Returns the branch's own newest indexed commit at or before `at`.
     pub(super) fn commit_at(&self, at: Version) -> Option<Version> {
         if let Some(newest) = self.commits.last().filter(|newest| **newest <= at) {
             return Some(*newest);
@@ -85,7 +81,7 @@ impl BranchState {
         n.checked_sub(1).map(|n| self.commits[n])
     }
 
-    /// The transaction that followed a version.
+    /// Returns the branch's first indexed commit after `version`.
     pub fn commit_after(&self, version: Version) -> Option<Version> {
         self.commits.get(self.commits.partition_point(|commit| *commit <= version)).copied()
     }

@@ -1,9 +1,9 @@
-//! Which entry holds which page.
+//! Maps pages to the frames that store them.
 //!
-//! Per page and branch the frames form a chain from new to old. Each frame also has a jump pointer further back, laid
-//! out as a skew-binary list (Myers 1983, "An applicative random-access stack"), so that the newest frame at or below a
-//! version is found in O(log n) steps, even for page 1, which every transaction writes. A frame costs 24 bytes, a
-//! page's head 4.
+//! The frames of a page on a branch form a chain from new to old. Each also has a jump pointer,
+//! laid out as a skew-binary list (Myers 1983, "An applicative random-access stack"). Finding the
+//! newest frame as of a version therefore takes O(log n) steps, even for page 1, which every
+//! transaction writes. A frame costs 24 bytes, and the head of a chain 4.
 
 use maniac_base::PageNo;
 use maniac_log::{FrameRef, Stored};
@@ -12,7 +12,7 @@ const NONE: u32 = u32::MAX;
 
 /// One page in one entry.
 pub struct Frame {
-    /// Which of the index's entries.
+    /// The position of the entry in the index.
     pub entry: u32,
     older: u32,
     jump: u32,
@@ -22,7 +22,7 @@ pub struct Frame {
     pub stored: Stored,
 }
 
-/// One page in one entry, as the index numbers them.
+/// The position of a frame in [`Frames`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameId(u32);
 
@@ -32,7 +32,7 @@ impl FrameId {
     }
 }
 
-/// All of them, in the order of the log.
+/// All frames of an index, in log order.
 #[derive(Default)]
 pub struct Frames(Vec<Frame>);
 
@@ -41,12 +41,12 @@ impl Frames {
         self.0.len()
     }
 
-    /// Bytes of memory that they take.
+    /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
         self.0.capacity() * size_of::<Frame>()
     }
 
-    pub fn has_room_for(&self, more: u32) -> bool {
+    pub fn has_capacity_for(&self, more: u32) -> bool {
         self.0.len() + (more as usize) < NONE as usize
     }
 
@@ -54,7 +54,7 @@ impl Frames {
         &self.0[id.0 as usize]
     }
 
-    /// Adds a page's newest frame, in front of the one that was newest so far.
+    /// Adds a frame as the new head of the chain that starts at `older`.
     pub fn push(&mut self, older: Option<FrameId>, entry: u32, offset: u32, stored: Stored) -> FrameId {
         let (frames, id) = (&self.0, self.0.len() as u32);
         let (older, jump, depth) = match older {
@@ -70,12 +70,12 @@ impl Frames {
         FrameId(id)
     }
 
-    /// The same branch's frame of the page before this one.
+    /// Returns the previous frame of the same page and branch.
     pub fn older(&self, id: FrameId) -> Option<FrameId> {
         FrameId::some(self.get(id).older)
     }
 
-    /// The newest frame of the chain that is one of the first `entries`.
+    /// Returns the newest frame of a chain that belongs to the first `entries` entries.
     pub fn newest(&self, head: FrameId, entries: u64) -> Option<FrameId> {
         let mut id = head.0;
         while id != NONE {
@@ -89,23 +89,23 @@ impl Frames {
         None
     }
 
-    /// How many differences a frame builds on, itself included.
+    /// Counts the differences since the last full image, including this frame.
     pub fn differences(&self, id: FrameId) -> usize {
         let chain = std::iter::successors(Some(id), |id| self.older(*id));
         chain.take_while(|id| !self.get(*id).stored.is_image()).count()
     }
 
-    /// The first frame that is none of the first `entries`.
-    pub fn behind(&self, entries: u64) -> FrameId {
+    /// Returns the first frame after the first `entries` entries.
+    pub fn first_after(&self, entries: u64) -> FrameId {
         FrameId(self.0.partition_point(|frame| u64::from(frame.entry) < entries) as u32)
     }
 }
 
-/// Where the bytes of a page lie.
+/// The location of a frame in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Location {
     pub segment: u32,
-    /// Where its entry starts.
+    /// The byte offset of the entry in the segment.
     pub entry: u64,
     /// Offset in the entry, in units of 8 bytes.
     pub offset: u32,
@@ -113,20 +113,20 @@ pub struct Location {
 }
 
 impl Location {
-    /// The frame of the entry, which is one of this page.
     pub fn frame(&self, page: PageNo) -> FrameRef {
         FrameRef { page, stored: self.stored, offset: 8 * u64::from(self.offset) }
     }
 }
 
-/// A page: the newest bytes that are stored of it, and, while those are differences, the older ones that they build on.
+/// The frames that make up a page, from the newest back to the last full image.
 pub type Pieces = Vec<Location>;
 
-/// The newest frame of each page, as a table of tables, because a branch may write few of many pages.
+/// The newest frame of each page, as a table of tables, because a branch may write few of many
+/// pages.
 #[derive(Default)]
 pub struct Heads(Vec<Option<Box<HeadLeaf>>>);
 
-/// The newest frames of neighbouring pages, and the newest of them all: what is unchanged since then is passed over.
+/// The newest frames of consecutive pages. `newest` lets a scan skip an unchanged leaf.
 struct HeadLeaf {
     newest: u32,
     slots: [u32; Heads::LEAF],
@@ -140,7 +140,7 @@ impl Heads {
         FrameId::some(self.0.get(at / Heads::LEAF)?.as_ref()?.slots[at % Heads::LEAF])
     }
 
-    /// `frame` is newer than all that were set before.
+    /// Sets the newest frame of a page. Frames must be set in log order.
     pub fn set(&mut self, page: PageNo, FrameId(frame): FrameId) {
         let at = page.0 as usize;
         if self.0.len() <= at / Heads::LEAF {
@@ -152,7 +152,7 @@ impl Heads {
         leaf.slots[at % Heads::LEAF] = frame;
     }
 
-    /// The pages whose newest frame is `first` or a later one.
+    /// Returns the pages whose newest frame is `first` or later.
     pub fn since(&self, FrameId(first): FrameId) -> impl Iterator<Item = PageNo> + '_ {
         let leaves = self.0.iter().enumerate().filter_map(|(n, leaf)| Some((n, leaf.as_ref()?)));
         leaves.filter(move |(_, leaf)| leaf.newest >= first).flat_map(move |(n, leaf)| {
@@ -161,12 +161,12 @@ impl Heads {
         })
     }
 
-    /// The pages that have any.
+    /// Returns all pages that have a frame.
     pub fn pages(&self) -> impl Iterator<Item = PageNo> + '_ {
         self.since(FrameId(0))
     }
 
-    /// Bytes of memory that they take.
+    /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
         self.0.iter().flatten().count() * size_of::<HeadLeaf>() + self.0.capacity() * 8
     }

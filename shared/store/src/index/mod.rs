@@ -1,8 +1,8 @@
-//! What the log says, in memory: which entry holds which page, and the branches.
+//! The in-memory index of an epoch.
 //!
-//! - `frames` finds the bytes of a page,
-//! - `branches` has what there is of each branch,
-//! - `lineage` goes from a branch to those that it was made from.
+//! - `frames` locates pages in the log.
+//! - `branches` holds the state of each branch.
+//! - `lineage` follows a branch to its ancestors.
 //!
 //! An entry costs 32 bytes, and each page in it 24.
 
@@ -18,7 +18,7 @@ use maniac_chunk::{Compression, Root};
 use maniac_log::{BranchNote, Defect, EntryKind, EntryRef, TagNote, TransactionNote};
 use rustc_hash::FxHashMap;
 
-use crate::admit;
+use crate::conflict;
 use crate::manifests::manifest::Manifest;
 use crate::retention::{Retention, Tag};
 use frames::Frames;
@@ -27,10 +27,10 @@ pub use branches::BranchState;
 pub use frames::{FrameId, Location, Pieces};
 pub use lineage::{Lineage, Origin};
 
-/// An entry's note, opened.
+/// Returns the decrypted note of an entry.
 fn note<'a>(entry: &EntryRef<'a>) -> Result<Cow<'a, [u8]>, String> {
     entry.note().map_err(|defect| match defect {
-        Defect::Damaged(reason) => reason.to_owned(),
+        Defect::Corrupt(reason) => reason.to_owned(),
         Defect::Newer(what, kind) => format!("{what} {kind}, which this build does not know"),
     })
 }
@@ -38,24 +38,25 @@ fn note<'a>(entry: &EntryRef<'a>) -> Result<Cow<'a, [u8]>, String> {
 /// One entry of the log.
 pub struct EntryMeta {
     pub branch: BranchId,
-    /// Which segment, in the order in which this process opened them.
+    /// The index of the segment in the epoch's log reader.
     pub segment: u32,
     pub offset: u64,
     pub page_count: u32,
-    /// It has an effect: it is neither stale nor of a kind that this build passes over.
-    pub counts: bool,
+    /// True if the entry changed a branch; false after a conflict, and for tags, settings and
+    /// others.
+    pub takes_effect: bool,
     pub is_transaction: bool,
     pub time_ms: i64,
 }
 
 pub struct Index {
-    /// What is in front of its first entry, which has the next version.
+    /// The version before the first entry.
     start: Version,
-    /// There is a checkpoint at its start: what was before is there.
+    /// True if there is a checkpoint at `start`.
     has_checkpoint: bool,
-    /// An entry is of a kind that this build passes over.
+    /// True if an entry of an unknown kind was skipped.
     has_unknown: bool,
-    /// The time of what is in front of its first entry.
+    /// The commit time of `start`.
     start_ms: i64,
     entries: Vec<EntryMeta>,
     frames: Frames,
@@ -65,7 +66,7 @@ pub struct Index {
     retention: Retention,
     compression: Compression,
     tags: BTreeMap<String, Tag>,
-    /// Older databases that the checkpoint has: a branch at a version, the version that it shows, and its pages.
+    /// The checkpoint's pins: from a branch and version to its newest commit then, and its pages.
     pins: FxHashMap<(BranchId, Version), (Version, Root)>,
     live_bytes: u64,
     last_pack: u32,
@@ -74,7 +75,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// The index of an empty log that goes on behind `start`, of a store made at `created_ms`.
+    /// Creates an empty index that starts after `start`, without a checkpoint.
     pub fn new(start: Version, created_ms: i64) -> Index {
         Index {
             start,
@@ -95,8 +96,7 @@ impl Index {
         }
     }
 
-    /// The index of a log that goes on behind a checkpoint.
-    pub fn behind(manifest: &Manifest) -> Index {
+    pub fn from_checkpoint(manifest: &Manifest) -> Index {
         Index {
             start: manifest.version,
             has_checkpoint: true,
@@ -116,7 +116,7 @@ impl Index {
         }
     }
 
-    /// Whether a newer build has said something here that a checkpoint of this one would leave out.
+    /// Returns true if a newer build wrote an entry that a checkpoint by this build would lose.
     pub fn has_unknown(&self) -> bool {
         self.has_unknown
     }
@@ -129,7 +129,7 @@ impl Index {
         self.compression
     }
 
-    /// In the order of their names.
+    /// Returns the tags, sorted by name.
     pub fn tags(&self) -> impl Iterator<Item = &Tag> {
         self.tags.values()
     }
@@ -138,28 +138,28 @@ impl Index {
         self.tags.get(name)
     }
 
-    /// Bytes of the checkpoint's packs that were needed when that was last counted.
+    /// Returns the live bytes of the checkpoint's packs, as last measured.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    /// The highest number that a pack had by then.
+    /// Returns the highest pack number used up to the checkpoint.
     pub fn last_pack(&self) -> u32 {
         self.last_pack
     }
 
-    /// How many entries the log has behind the checkpoint, and their bytes.
+    /// Returns the number of indexed entries and their size in bytes.
     pub fn length(&self) -> (u64, u64) {
         (self.entries.len() as u64, self.bytes)
     }
 
-    /// Whether these entries span a step of the retention, which is at least `least_ms`.
-    pub fn spans_step(&self, least_ms: u64) -> bool {
+    /// Returns true if the entries span a retention step, which is at least `min_ms`.
+    pub fn spans_step(&self, min_ms: u64) -> bool {
         let span = self.entries.first().map_or(0, |first| self.last_time_ms().abs_diff(first.time_ms));
-        span >= self.retention.step_ms(least_ms)
+        span >= self.retention.step_ms(min_ms)
     }
 
-    /// A branch at an older version, if the checkpoint has it.
+    /// Returns an older version of a branch, if the checkpoint pins it.
     pub fn pin(&self, branch: BranchId, at: Version) -> Option<(Version, Root)> {
         self.pins.get(&(branch, at)).copied()
     }
@@ -168,17 +168,17 @@ impl Index {
         Version(self.start.0 + self.entries.len() as u64)
     }
 
-    /// The version behind which the index begins: 0, unless the log's beginning is gone, or there is a checkpoint.
+    /// Returns the version before the first entry.
     pub fn start(&self) -> Version {
         self.start
     }
 
-    /// What is in front of the index is nowhere.
-    pub fn is_cut(&self) -> bool {
+    /// Returns true if the start of the log is missing and no checkpoint replaces it.
+    pub fn lacks_base(&self) -> bool {
         self.start > Version(0) && !self.has_checkpoint
     }
 
-    /// How many entries of the log have at most this version.
+    /// Returns the number of entries from the start of the index up to `version`.
     fn entries_to(&self, version: Version) -> u64 {
         version.0.saturating_sub(self.start.0)
     }
@@ -187,7 +187,7 @@ impl Index {
         self.frames.len()
     }
 
-    /// Bytes of memory that the index takes.
+    /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
         let branch = |state: &BranchState| state.heads.memory() + state.commits.capacity() * 8;
         self.entries.capacity() * size_of::<EntryMeta>()
@@ -199,7 +199,7 @@ impl Index {
         self.entries.last().map_or(self.start_ms, |entry| entry.time_ms)
     }
 
-    /// Bytes in a page; 0 until the first transaction.
+    /// Returns the page size in bytes, or 0 before the first transaction.
     pub fn page_size(&self) -> u32 {
         self.page_size
     }
@@ -216,8 +216,7 @@ impl Index {
         self.branches.get(id.0 as usize).filter(|state| !state.dropped)
     }
 
-    /// A branch that may have been dropped.
-    pub fn branch_ever(&self, id: BranchId) -> Option<&BranchState> {
+    pub fn branch_or_dropped(&self, id: BranchId) -> Option<&BranchState> {
         self.branches.get(id.0 as usize)
     }
 
@@ -225,34 +224,34 @@ impl Index {
         BranchId(self.branches.len() as u32)
     }
 
-    /// Takes in the next entry. An error says what makes it impossible.
+    /// Adds the next entry, or returns the reason why it is invalid.
     pub fn apply(&mut self, entry: &EntryRef<'_>, segment: u32, offset: u64) -> Result<(), String> {
         let header = &entry.header;
         if header.version != self.last().next() {
             return Err(format!("version {} follows version {}", header.version, self.last()));
         }
-        let counts = match header.kind {
+        let takes_effect = match header.kind {
             None => {
                 self.has_unknown = true;
                 false
             }
-            // What a cluster says to itself.
+            // These entries concern only Raft.
             Some(EntryKind::Membership | EntryKind::Blank) => false,
             Some(EntryKind::Transaction) => self.apply_transaction(entry)?,
             Some(EntryKind::BranchCreated) => {
                 let note = BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
-                self.know_branches_before(header.branch);
+                self.add_placeholder_branches(header.branch);
                 if header.branch > self.next_branch() || note.parent.0 >= header.branch.0 {
                     return Err(format!("branch {} cannot be created from branch {}", header.branch, note.parent));
                 }
                 // In a cluster, another node's entry may have come between its draft and it.
-                let counts = header.branch == self.next_branch()
+                let takes_effect = header.branch == self.next_branch()
                     && self.branch(note.parent).is_some()
                     && !self.is_taken(&note.name, header.branch);
-                if counts {
+                if takes_effect {
                     self.branches.push(BranchState::new(note.name, Some(note.parent), note.fork, header.time_ms));
                 }
-                counts
+                takes_effect
             }
             Some(EntryKind::BranchDropped) => {
                 let has_child = self.branches().any(|(_, child)| child.parent == Some(header.branch));
@@ -273,7 +272,7 @@ impl Index {
             segment,
             offset,
             page_count: header.page_count,
-            counts,
+            takes_effect,
             is_transaction: header.kind == Some(EntryKind::Transaction),
             time_ms: header.time_ms,
         });
@@ -281,9 +280,9 @@ impl Index {
         Ok(())
     }
 
-    /// What says something of the store, and is not a part of any branch.
+    /// Applies a change to the retention, the compression or the tags.
     fn apply_setting(&mut self, entry: &EntryRef<'_>) -> Result<(), String> {
-        // A note is hearsay until the whole entry has been checked.
+        // The note cannot be trusted until the body is verified.
         entry.check_body().map_err(|_| "a setting does not match its checksum")?;
         let header = &entry.header;
         match header.kind {
@@ -295,13 +294,13 @@ impl Index {
             }
             Some(EntryKind::Tagged) => {
                 let note = TagNote::decode(&note(entry)?).ok_or("a tag's note is malformed")?;
-                self.know_branches_before(BranchId(header.branch.0 + 1));
+                self.add_placeholder_branches(BranchId(header.branch.0 + 1));
                 if header.branch >= self.next_branch() || note.version >= header.version {
-                    return Err(format!("tag \"{}\" is of what is not there", note.name));
+                    return Err(format!("tag \"{}\" refers to a branch or version that does not exist", note.name));
                 }
                 let TagNote { version, name } = note;
                 let tag = Tag { name: name.clone(), branch: header.branch, version, created_ms: header.time_ms };
-                // Of two that come at the same time, the first counts. Another node may have dropped the branch.
+                // The first of two concurrent tags wins. Another node may have dropped the branch.
                 if self.branch(header.branch).is_some() {
                     self.tags.entry(name).or_insert(tag);
                 }
@@ -314,14 +313,14 @@ impl Index {
         Ok(())
     }
 
-    /// Whether another branch than this one has a name.
+    /// Returns true if a branch other than `beside` has this name.
     pub fn is_taken(&self, name: &str, beside: BranchId) -> bool {
         self.branches().any(|(id, state)| state.name == name && id != beside)
     }
 
-    /// False if the branch has been dropped.
+    /// Applies `change`, or returns false if the branch has been dropped.
     fn change_branch(&mut self, id: BranchId, change: impl FnOnce(&mut BranchState)) -> Result<bool, String> {
-        self.know_branches_before(BranchId(id.0 + 1));
+        self.add_placeholder_branches(BranchId(id.0 + 1));
         let branch = self.branches.get_mut(id.0 as usize).ok_or(format!("there is no branch {id}"))?;
         let there = !branch.dropped;
         if there {
@@ -330,31 +329,31 @@ impl Index {
         Ok(there)
     }
 
-    /// Where the log's beginning is gone, branches were made there: they have a number, and a name that tells it.
-    fn know_branches_before(&mut self, id: BranchId) {
-        while self.is_cut() && self.next_branch() < id {
+    /// Adds the branches that were created in the missing start of the log, named after their ids.
+    fn add_placeholder_branches(&mut self, id: BranchId) {
+        while self.lacks_base() && self.next_branch() < id {
             let name = format!("#{}", self.next_branch());
             self.branches.push(BranchState::new(name, None, self.start, 0));
         }
     }
 
-    /// Whether it counts.
+    /// Indexes a transaction, or returns false if it conflicts.
     fn apply_transaction(&mut self, entry: &EntryRef<'_>) -> Result<bool, String> {
         let header = &entry.header;
-        self.know_branches_before(BranchId(header.branch.0 + 1));
-        let (start, is_cut, has_checkpoint) = (self.start, self.is_cut(), self.has_checkpoint);
+        self.add_placeholder_branches(BranchId(header.branch.0 + 1));
+        let (start, lacks_base, has_checkpoint) = (self.start, self.lacks_base(), self.has_checkpoint);
         let branch = self.branches.get_mut(header.branch.0 as usize);
         let branch = branch.ok_or_else(|| format!("there is no branch {}", header.branch))?;
-        if is_cut && branch.commits.is_empty() && branch.fork == start && header.base < start {
+        if lacks_base && branch.commits.is_empty() && branch.fork == start && header.base < start {
             // Its last transaction is gone with the log's beginning.
             branch.fork = header.base;
         }
-        // Two nodes of a cluster may each have made the first pages, on two branches.
+        // Two nodes may have written the first pages of a store concurrently, with different sizes.
         let fits = [0, header.page_size].contains(&self.page_size);
-        if branch.dropped || !admit::counts(header.base, branch.head()) || !fits {
+        if branch.dropped || !conflict::takes_effect(header.base, branch.head()) || !fits {
             return Ok(false);
         }
-        // A note is hearsay until the whole entry has been checked, and few tell of a merge.
+        // Verify the body before trusting a merge note. Other notes are not needed here.
         let merged = match header.note_len as usize {
             0 | TransactionNote::IDENTITY => None,
             _ => {
@@ -363,22 +362,22 @@ impl Index {
             }
         };
         if merged.is_some_and(|(branch, version)| branch >= self.next_branch() || version > self.last()) {
-            return Err("a merge of what is not there".into());
+            return Err("a merge refers to a branch or version that does not exist".into());
         }
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
         let Index { frames, branches, .. } = self;
         let branch = &mut branches[header.branch.0 as usize];
-        if !frames.has_room_for(header.frames) {
+        if !frames.has_capacity_for(header.frames) {
             return Err("more than 2^32 page images".into());
         }
         for frame in entry.frames() {
             let head = branch.heads.get(frame.page);
             let offset = u32::try_from(frame.offset / 8).map_err(|_| "an entry of more than 32 GiB")?;
-            // Or to what the branch's pages were at the checkpoint.
+            // A difference can also apply to the branch's page in the checkpoint.
             let has_older = has_checkpoint && branch.at_checkpoint.is_some();
             if head.is_none() && !frame.stored.is_image() && !has_older {
-                if is_cut {
-                    // What it is the difference to is gone with the log's beginning, and so is the page.
+                if lacks_base {
+                    // The older image was lost with the start of the log, so the page is lost too.
                     continue;
                 }
                 return Err(format!("page {} is stored as a difference to nothing", frame.page));
@@ -394,13 +393,12 @@ impl Index {
         Ok(true)
     }
 
-    /// When what is in front of the index was committed, if there is a checkpoint.
+    /// Returns the commit time of the checkpoint's version, if there is a checkpoint.
     pub fn checkpoint_ms(&self) -> Option<i64> {
         self.has_checkpoint.then_some(self.start_ms)
     }
 
-    /// The newest frame of the page that the branches, the first of a lineage, show; nothing for a page that was never
-    /// written, or only in front of the index.
+    /// Returns the newest frame of a page in a lineage or its prefix, if the index has one.
     pub fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
         lineage.iter().find_map(|(branch, at)| {
             let head = self.branches[branch.0 as usize].heads.get(page)?;
@@ -408,7 +406,7 @@ impl Index {
         })
     }
 
-    /// The newest frame that the branch itself has of the page.
+    /// Returns the newest frame of a page on the branch itself.
     pub fn find_own(&self, branch: BranchId, page: PageNo) -> Option<FrameId> {
         self.branches[branch.0 as usize].heads.get(page)
     }
@@ -419,18 +417,18 @@ impl Index {
         Location { segment: entry.segment, entry: entry.offset, offset: frame.offset, stored: frame.stored }
     }
 
-    /// The same branch's frame of the page before this one.
+    /// Returns the previous frame of the same page and branch.
     pub fn older(&self, id: FrameId) -> Option<FrameId> {
         self.frames.older(id)
     }
 
-    /// How many differences a frame builds on, itself included.
+    /// Counts the differences since the last full image, including this frame.
     pub fn differences(&self, id: FrameId) -> usize {
         self.frames.differences(id)
     }
 
-    /// What makes up the page that ends with this frame. Where the last piece is a difference, it is one to what lies
-    /// behind the index.
+    /// Returns the frames that make up a page, newest first. If the last one is a difference, it
+    /// applies to the page from before the index.
     pub fn pieces(&self, id: FrameId) -> Pieces {
         let mut pieces = Pieces::new();
         let mut next = Some(id);

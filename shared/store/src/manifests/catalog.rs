@@ -1,4 +1,4 @@
-//! The files of manifests: by the versions that they are of, in the directory `catalog`, with copies beside the packs.
+//! Manifest files. They are named by version and stored in `catalog/`, with copies in `chunks/`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ pub fn directory(store: &Path) -> PathBuf {
     store.join("catalog")
 }
 
-/// Each manifest has a copy beside the packs, so that nobody loses a database with the catalog.
+/// Returns the directory of the manifest copies, which protect against the loss of the catalog.
 pub fn copies(store: &Path) -> PathBuf {
     store.join("chunks")
 }
@@ -29,28 +29,28 @@ pub fn path_of_copy(store: &Path, version: Version) -> PathBuf {
     path_in(&copies(store), version)
 }
 
-/// A manifest's file in the store's directory.
+/// Returns the path of a manifest relative to the store's directory.
 pub fn file_of(version: Version) -> PathBuf {
     path_in(Path::new("catalog"), version)
 }
 
-/// The versions that there are manifests of, in ascending order. Where the catalog is gone, those that have a copy.
+/// Lists the checkpoint versions in ascending order, from the copies if the catalog is empty.
 pub fn list(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     let there = list_originals(disk, store)?;
     if there.is_empty() { list_copies(disk, store) } else { Ok(there) }
 }
 
-/// The versions of the manifests that are in the catalog, in ascending order.
+/// Lists the versions in the catalog, in ascending order.
 pub fn list_originals(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     list_in(disk, &directory(store))
 }
 
-/// The versions that there are copies of manifests of, in ascending order.
+/// Lists the versions of the manifest copies, in ascending order.
 pub fn list_copies(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreError> {
     list_in(disk, &copies(store))
 }
 
-/// What a directory of the store holds: nothing if it was not made yet.
+/// Lists a directory, and treats a missing one as empty.
 pub fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, StoreError> {
     match disk.list(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -73,7 +73,7 @@ pub fn remove(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), Sto
     disk.remove(&path).map_err(StoreError::io(&path, "remove"))
 }
 
-/// Removes a manifest that can't be used, and its copy, as far as they are there.
+/// Removes a manifest and its copy, if they exist.
 pub fn remove_with_copy(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
     for path in [directory(store), copies(store)].map(|dir| path_in(&dir, version)) {
         match disk.remove(&path) {
@@ -86,18 +86,18 @@ pub fn remove_with_copy(disk: &dyn Disk, store: &Path, version: Version) -> Resu
     Ok(())
 }
 
-/// Puts a manifest's copy in its place, on disk.
+/// Writes the copy of a manifest.
 pub fn copy(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
     copy_from(disk, &directory(store), &copies(store), version)
 }
 
-/// Puts a manifest back into the catalog, which has lost it. It is on disk when the catalog's directory is.
+/// Restores a manifest from its copy. The caller must sync the catalog directory.
 pub fn restore(disk: &dyn Disk, store: &Path, version: Version) -> Result<(), StoreError> {
     copy_from(disk, &copies(store), &directory(store), version)
 }
 
-/// Copies a manifest from the catalog below one directory to that below another. It is on disk when the latter is.
-pub fn bring(disk: &dyn Disk, from: &Path, to: &Path, version: Version) -> Result<(), StoreError> {
+/// Copies a manifest between the catalogs of two directories. The caller must sync the target.
+pub fn copy_between(disk: &dyn Disk, from: &Path, to: &Path, version: Version) -> Result<(), StoreError> {
     copy_from(disk, &directory(from), &directory(to), version)
 }
 
@@ -109,7 +109,7 @@ pub fn bytes_of(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StoreError> {
     read_whole(disk, path, u64::MAX).map_err(StoreError::io(path, "read"))
 }
 
-/// Writes a manifest's file under another name, and gives it its own when it is on disk.
+/// Writes a manifest file under a temporary name, syncs it and renames it.
 pub fn put(disk: &dyn Disk, dir: &Path, version: Version, bytes: &[u8]) -> Result<(), StoreError> {
     let path = path_in(dir, version);
     let written = replace_whole(disk, &path, |file| file.write_all_at(bytes, 0).and_then(|()| file.sync_all()));

@@ -1,17 +1,17 @@
-//! A manifest: what a store is at a version, written by a checkpoint and never changed. See docs/format.md.
+//! The manifest: the immutable description of a checkpoint. See docs/format.md.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, StoreId, Unreadable, Version, checksum};
-use maniac_chunk::{Compression, Packs, Place, Root};
+use maniac_chunk::{Compression, PackAddress, Packs, Root};
+use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
 use maniac_log::Log;
-use maniac_seal::DataKeys;
 
 use crate::error::StoreError;
 use crate::manifests::catalog::{bytes_of, copies, directory, path_in, put};
-use crate::manifests::sealed_manifest;
+use crate::manifests::{catalog, encrypted_manifest};
 use crate::retention::{RETENTION, Retention, Tag};
 
 /// The format that this build writes, and the highest one that it reads.
@@ -20,7 +20,7 @@ const MAGIC: [u8; 4] = *b"MCAT";
 const HEADER: usize = 96;
 /// Bytes of a branch without its merges and its name.
 const BRANCH: usize = 64;
-/// Where the highest number of a pack is: behind what each branch has, in that of `main`.
+/// The offset of `last_pack`, which is stored in the reserved bytes of the first branch record.
 const LAST_PACK: usize = HEADER + 56;
 const MERGE: usize = 20;
 const PIN: usize = 40;
@@ -31,16 +31,16 @@ const HAS_PARENT: u8 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The newest version that it has.
+    /// The newest version in the checkpoint.
     pub version: Version,
     /// That version's time.
     pub time_ms: i64,
-    /// Where the next entry stands: the first version of its segment, and the offset there.
+    /// The segment, by its first version, in which the next entry starts at `offset`.
     pub segment: Version,
     pub offset: u64,
     pub page_size: u32,
-    /// By their ids.
-    pub branches: Vec<BranchAt>,
+    /// Indexed by branch id.
+    pub branches: Vec<BranchRecord>,
     /// Older versions of branches that are kept.
     pub pins: Vec<Pin>,
     pub tags: Vec<Tag>,
@@ -48,9 +48,9 @@ pub struct Manifest {
     pub compression: Compression,
     /// The packs that its roots refer to, in ascending order.
     pub packs: Vec<u32>,
-    /// Bytes of the packs that its roots needed when that was last counted.
+    /// The live bytes of the packs, as last measured.
     pub live_bytes: u64,
-    /// The highest number that a pack has had: none is given twice, since somebody may have the one before open.
+    /// The highest pack number so far. Numbers are not reused, because old packs may still be open.
     pub last_pack: u32,
 }
 
@@ -58,7 +58,7 @@ pub struct Manifest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pin {
     pub branch: BranchId,
-    /// The version that was asked for, and the one that the branch shows there.
+    /// The referenced version. `version` is the branch's newest commit as of it.
     pub at: Version,
     pub version: Version,
     pub root: Root,
@@ -66,35 +66,39 @@ pub struct Pin {
 
 /// A branch at a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BranchAt {
+pub struct BranchRecord {
     pub name: String,
     pub parent: Option<BranchId>,
     pub fork: Version,
     pub created_ms: i64,
     pub dropped: bool,
-    /// The version that it shows.
     pub head: Version,
     /// How many transactions were committed on it.
     pub commits: u64,
-    /// Those among them that merged another branch, and what of it.
+    /// The version of each merge commit, with the branch and version that it merged.
     pub merges: Vec<(Version, BranchId, Version)>,
-    /// Its pages; those of a branch that was dropped are gone.
+    /// The page tree, which is empty for a dropped branch.
     pub root: Root,
 }
 
 impl Manifest {
-    /// What the store of a log was at a version. Where the catalog has lost that, its copy is as good.
+    /// Reads the manifest of a version, and falls back to its copy.
     pub fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
         let (disk, store, id, keys) = (&**log.disk(), log.path(), log.id(), log.data_keys());
         match Manifest::read_original(disk, store, id, version, keys) {
-            Err(error) if error.kind() != Kind::NewerFormat => {
-                Manifest::read_copy(disk, store, id, version, keys).map_err(|_| error)
-            }
+            Err(error) if error.kind() != Kind::NewerFormat => Manifest::read_copy(disk, store, id, version, keys)
+                .inspect(|_| tracing::warn!(%version, %error, "using the copy of an unreadable manifest"))
+                .map_err(|_| error),
             original => original,
         }
     }
 
-    /// `keys` are there if the store is encrypted.
+    /// Reads the manifests of all checkpoints, oldest first.
+    pub fn read_all(log: &Log) -> Result<Vec<Manifest>, StoreError> {
+        catalog::list(&**log.disk(), log.path())?.into_iter().map(|version| Manifest::read(log, version)).collect()
+    }
+
+    /// Reads a manifest from the catalog. `keys` is `None` if the store is not encrypted.
     pub fn read_original(
         disk: &dyn Disk,
         store: &Path,
@@ -128,19 +132,19 @@ impl Manifest {
         let manifest = match keys {
             None => Manifest::decode(&bytes, id).map_err(&unreadable)?,
             Some(keys) => {
-                let (plain, salts) = sealed_manifest::open(&bytes, id, version, keys).map_err(&unreadable)?;
+                let (plain, salts) = encrypted_manifest::decrypt(&bytes, id, version, keys).map_err(&unreadable)?;
                 let manifest = Manifest::decode(&plain, id).map_err(&unreadable)?;
-                sealed_manifest::check_packs(disk, store, &manifest.packs, &salts)?;
+                encrypted_manifest::check_packs(disk, store, &manifest.packs, &salts)?;
                 manifest
             }
         };
         if manifest.version != version {
-            return Err(StoreError::corrupt(&path, 24, "its name and its header tell of different versions"));
+            return Err(StoreError::corrupt(&path, 24, "its name and its header have different versions"));
         }
         Ok(manifest)
     }
 
-    /// Puts the manifest in its place, on disk, with everything that it refers to.
+    /// Writes the manifest atomically and durably. Its packs must be durable already.
     pub fn write(
         &self,
         disk: &dyn Disk,
@@ -151,9 +155,9 @@ impl Manifest {
         let bytes = match keys {
             None => self.encode(id),
             Some(keys) => {
-                let salts = sealed_manifest::salts(disk, store, &self.packs)?;
-                let salt = sealed_manifest::new_salt(disk, store)?;
-                sealed_manifest::seal(&self.encode(id), &salts, self.version, keys, salt)
+                let salts = encrypted_manifest::salts(disk, store, &self.packs)?;
+                let salt = encrypted_manifest::new_salt(disk, store)?;
+                encrypted_manifest::encrypt(&self.encode(id), &salts, self.version, keys, salt)
             }
         };
         let dir = directory(store);
@@ -161,7 +165,6 @@ impl Manifest {
         disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))
     }
 
-    /// The packs that its databases are in.
     pub(crate) fn packs(&self, log: &Log) -> Packs {
         self.packs_in(log.disk(), log.path(), log.id(), log.shared_keys())
     }
@@ -176,7 +179,7 @@ impl Manifest {
         Packs::new(disk.clone(), store.join("chunks"), id.0, self.page_size, self.packs.iter().copied()).with_keys(keys)
     }
 
-    /// All databases that it has.
+    /// Returns the page trees of all branches and pins.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
         self.branches.iter().map(|branch| &branch.root).chain(self.pins.iter().map(|pin| &pin.root))
     }
@@ -214,7 +217,7 @@ impl Manifest {
             out.extend_from_slice(&branch.created_ms.to_le_bytes());
             out.extend_from_slice(&branch.head.0.to_le_bytes());
             out.extend_from_slice(&branch.commits.to_le_bytes());
-            out.extend_from_slice(&branch.root.place.to_bytes());
+            out.extend_from_slice(&branch.root.address.to_bytes());
             out.extend_from_slice(&branch.root.pages.to_le_bytes());
             out.extend_from_slice(&(branch.merges.len() as u32).to_le_bytes());
             out.extend_from_slice(&[0; 8]);
@@ -230,7 +233,7 @@ impl Manifest {
             out.extend_from_slice(&[root.levels, 0, 0, 0]);
             out.extend_from_slice(&at.0.to_le_bytes());
             out.extend_from_slice(&version.0.to_le_bytes());
-            out.extend_from_slice(&root.place.to_bytes());
+            out.extend_from_slice(&root.address.to_bytes());
             out.extend_from_slice(&root.pages.to_le_bytes());
             out.extend_from_slice(&[0; 4]);
         }
@@ -278,7 +281,7 @@ impl Manifest {
             })
         };
         for _ in 0..count {
-            branches.push(BranchAt::decode(&mut take)?);
+            branches.push(BranchRecord::decode(&mut take)?);
         }
         let (mut pins, mut tags) = (Vec::new(), Vec::new());
         for _ in 0..u32_at(68) {
@@ -311,7 +314,8 @@ impl Manifest {
         if manifest.is_consistent() { Ok(manifest) } else { Err("a manifest contradicts itself".into()) }
     }
 
-    /// What an index relies on: branches are in order behind their parents, and nothing is newer than the checkpoint.
+    /// Checks the invariants of the index: parents precede their children, and no version is newer
+    /// than the checkpoint.
     fn is_consistent(&self) -> bool {
         let is_there = |branch: BranchId, at: Version| (branch.0 as usize) < self.branches.len() && at <= self.version;
         let branches = self.branches.iter().zip(0..).all(|(branch, id)| {
@@ -340,9 +344,9 @@ impl Pin {
     }
 }
 
-fn root(levels: u8, place: &[u8], pages: u32) -> Result<Root, &'static str> {
+fn root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
     match (1..=4).contains(&levels) {
-        true => Ok(Root { place: Place::from_bytes(place), levels, pages }),
+        true => Ok(Root { address: PackAddress::from_bytes(address), levels, pages }),
         false => Err("a tree has too few or too many levels"),
     }
 }
@@ -361,8 +365,8 @@ impl Tag {
     }
 }
 
-impl BranchAt {
-    fn decode<'a>(take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>) -> Result<BranchAt, String> {
+impl BranchRecord {
+    fn decode<'a>(take: &mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>) -> Result<BranchRecord, String> {
         let fixed = take(BRANCH)?;
         let u32_at = |at: usize| u32::from_le_bytes(fixed[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
@@ -375,7 +379,7 @@ impl BranchAt {
         let merges = merges.map(merge).collect();
         let name = take(usize::from(u16::from_le_bytes([fixed[2], fixed[3]])))?;
         let root = root(fixed[1], &fixed[40..], u32_at(48))?;
-        Ok(BranchAt {
+        Ok(BranchRecord {
             name: std::str::from_utf8(name).map_err(|_| "a branch's name is not UTF-8")?.to_owned(),
             parent: (fixed[0] & HAS_PARENT != 0).then_some(BranchId(u32_at(4))),
             fork: Version(u64_at(8)),
@@ -396,7 +400,7 @@ mod tests {
     use super::*;
 
     fn manifest() -> Manifest {
-        let main = BranchAt {
+        let main = BranchRecord {
             name: "main".into(),
             parent: None,
             fork: Version(0),
@@ -405,9 +409,9 @@ mod tests {
             head: Version(7),
             commits: 4,
             merges: vec![(Version(6), BranchId(1), Version(5))],
-            root: Root { place: Place::new(2, 64), levels: 1, pages: 3 },
+            root: Root { address: PackAddress::new(2, 64), levels: 1, pages: 3 },
         };
-        let dev = BranchAt {
+        let dev = BranchRecord {
             name: "développement".into(),
             parent: Some(BranchId::MAIN),
             fork: Version(2),
@@ -434,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn comes_back_as_it_was() {
+    fn round_trips() {
         let bytes = manifest().encode(StoreId(9));
         assert_eq!(Manifest::decode(&bytes, StoreId(9)), Ok(manifest()));
         let error = format!("{:?}", Manifest::decode(&bytes, StoreId(8)).unwrap_err());
@@ -452,7 +456,7 @@ mod tests {
         }
     }
 
-    /// Also with right checksums there is no reading beyond the bytes.
+    /// Decoding stays within bounds even if invalid lengths have a valid checksum.
     #[test]
     fn lengths_are_not_trusted() {
         let bytes = manifest().encode(StoreId(9));

@@ -1,5 +1,6 @@
-//! What is on disk of a store beside its log: manifests, and the files that they are in.
+//! Encodes, stores and repairs the manifests of checkpoints.
 
 pub mod catalog;
+pub mod encrypted_manifest;
 pub mod manifest;
-pub mod sealed_manifest;
+pub mod repair;

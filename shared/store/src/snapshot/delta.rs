@@ -4,27 +4,26 @@
 //! n x ( offset (2) | length (2) | bytes )        ascending, little-endian, lengths from 1
 //! ```
 //!
-//! A one-row commit changes some dozen bytes of a page and a few of page 1, where the change counter lives; storing the
-//! runs makes it a few hundred bytes of log instead of 8 KiB.
+//! A one-row commit changes some dozen bytes of a page and a few of page 1, where the change
+//! counter lives; storing the runs makes it a few hundred bytes of log instead of 8 KiB.
 
 use std::ops::Range;
 
 use maniac_log::Defect;
 
 const HEAD: usize = 4;
-/// Bytes that are compared at a time. A run ends before so many equal ones.
+/// The bytes compared at a time. This many equal bytes end a run.
 const WORD: usize = 8;
 
-/// Bytes set aside for a difference at once.
-const ROOM: usize = 512;
+const INITIAL_CAPACITY: usize = 512;
 
-/// How a page compares with the one before.
+/// The result of comparing two images of a page.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Comparison {
     Same,
     /// The difference that leads from one to the other.
     Difference(Vec<u8>),
-    /// They differ in more than a difference may take.
+    /// The difference would exceed the size limit.
     Far,
 }
 
@@ -44,7 +43,7 @@ pub fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
             return Comparison::Far;
         }
         if out.is_empty() {
-            out.reserve(limit.min(ROOM));
+            out.reserve(limit.min(INITIAL_CAPACITY));
         }
         out.extend_from_slice(&(start as u16).to_le_bytes());
         out.extend_from_slice(&((end - start) as u16).to_le_bytes());
@@ -54,9 +53,9 @@ pub fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
     if out.is_empty() { Comparison::Same } else { Comparison::Difference(out) }
 }
 
-/// Where the pages differ next.
+/// Returns the first differing offset at or after `from`.
 fn next_difference(before: &[u8], now: &[u8], from: usize) -> Option<usize> {
-    // By long steps, which the C library compares with all that the processor has, then by shorter ones.
+    // Skip equal data in large blocks first, for which `memcmp` is vectorized.
     let at = equal_steps::<32>(before, now, equal_steps::<512>(before, now, from));
     (at..now.len()).step_by(WORD).find_map(|at| match differing_bits(before, now, at) {
         0 => None,
@@ -64,7 +63,7 @@ fn next_difference(before: &[u8], now: &[u8], from: usize) -> Option<usize> {
     })
 }
 
-/// Of the word at an offset, or of what is left there; the first byte has the lowest bits.
+/// Returns the XOR of the little-endian words at an offset, padded with zeroes at the page's end.
 fn differing_bits(before: &[u8], now: &[u8], at: usize) -> u64 {
     let word = |page: &[u8]| match page[at..].first_chunk::<WORD>() {
         Some(word) => u64::from_le_bytes(*word),
@@ -73,13 +72,13 @@ fn differing_bits(before: &[u8], now: &[u8], at: usize) -> u64 {
     word(before) ^ word(now)
 }
 
-/// Where the step begins that is the first to differ, or the rest that is shorter.
+/// Returns the offset of the first block of `STEP` bytes that differs or is incomplete.
 fn equal_steps<const STEP: usize>(before: &[u8], now: &[u8], from: usize) -> usize {
     let steps = before[from..].as_chunks::<STEP>().0.iter().zip(now[from..].as_chunks::<STEP>().0);
     from + STEP * steps.take_while(|(before, now)| before == now).count()
 }
 
-/// The bytes that a difference touches, from its first run to its last.
+/// Returns the byte range from the first run of a difference to the end of its last.
 pub fn reach(difference: &[u8]) -> Option<Range<usize>> {
     let mut reach: Option<Range<usize>> = None;
     let mut rest = difference;
@@ -92,22 +91,22 @@ pub fn reach(difference: &[u8]) -> Option<Range<usize>> {
     reach
 }
 
-/// Turns the page into the one that the difference leads to.
+/// Applies a difference to a page in place.
 pub fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
     let mut rest = difference;
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
         let start = usize::from(u16::from_le_bytes([head[0], head[1]]));
         let length = usize::from(u16::from_le_bytes([head[2], head[3]]));
         let target =
-            page.get_mut(start..start + length).ok_or(Defect::Damaged("a difference reaches beyond its page"))?;
+            page.get_mut(start..start + length).ok_or(Defect::Corrupt("a difference reaches beyond its page"))?;
         if length > tail.len() {
-            return Err(Defect::Damaged("a difference ends inside a run"));
+            return Err(Defect::Corrupt("a difference ends inside a run"));
         }
         let (bytes, after) = tail.split_at(length);
         target.copy_from_slice(bytes);
         rest = after;
     }
-    if rest.is_empty() { Ok(()) } else { Err(Defect::Damaged("a difference ends inside a run's head")) }
+    if rest.is_empty() { Ok(()) } else { Err(Defect::Corrupt("a difference ends inside a run's head")) }
 }
 
 #[cfg(test)]
@@ -118,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn leads_from_one_page_to_the_other(
+        fn a_difference_round_trips(
             before in prop::collection::vec(any::<u8>(), 4096),
             edits in prop::collection::vec((0_usize..4096, any::<u8>(), 1_usize..40), 0..12),
         ) {

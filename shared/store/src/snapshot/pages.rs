@@ -1,12 +1,12 @@
-//! The pages of a snapshot: where each lies, and how it is put together.
+//! Reads the pages of a snapshot from the tail, the log or a checkpoint.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_base::{Kind, PageError, PageErrorKind, PageNo, PageSource, Version};
-use maniac_log::{LogError, Losses};
+use maniac_log::{LogError, TruncationCount};
 
-use super::{BEGINNING, Behind, Snapshot};
+use super::{Backing, HEADER_BYTES, Snapshot};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::index::{FrameId, Index, Location};
@@ -30,8 +30,8 @@ impl PageSource for Snapshot {
 
     fn read(&self, no: PageNo, from: usize, out: &mut [u8]) -> Result<(), PageError> {
         let read = self.read_part(no, from, out);
-        // Where the page was replaced meanwhile, that is the error.
-        self.check_ahead(no)?;
+        // A concurrent truncation invalidates the result, and takes precedence over its error.
+        self.check_overlay(no)?;
         read
     }
 }
@@ -42,30 +42,30 @@ impl Snapshot {
             return self.read_whole(no, out);
         }
         let end = from + out.len();
-        if no.0 != 1 || end > BEGINNING {
+        if no.0 != 1 || end > HEADER_BYTES {
             self.stored_page(no)?.copy(from, out);
             return Ok(());
         }
-        let beginning = match self.beginning.get() {
-            Some(beginning) => beginning,
+        let header = match self.header.get() {
+            Some(header) => header,
             None => {
-                let mut beginning = [0; BEGINNING];
-                self.stored_page(no)?.copy(0, &mut beginning);
-                self.beginning.get_or_init(|| beginning)
+                let mut header = [0; HEADER_BYTES];
+                self.stored_page(no)?.copy(0, &mut header);
+                self.header.get_or_init(|| header)
             }
         };
-        out.copy_from_slice(&beginning[from..end]);
+        out.copy_from_slice(&header[from..end]);
         Ok(())
     }
 }
 
-/// A page as the store has it at hand.
+/// A page, in the form that needs the least copying.
 pub(crate) enum StoredPage<'a> {
     /// In the mapped log.
     Mapped(&'a [u8]),
-    /// Put together from differences.
+    /// Assembled from differences, or cached.
     Assembled(Arc<[u8]>),
-    /// Opened or decompressed.
+    /// Decrypted or decompressed.
     Opened(Vec<u8>),
     /// Never written: zeroes.
     Hole,
@@ -81,7 +81,7 @@ impl<'a> From<Cow<'a, [u8]>> for StoredPage<'a> {
 }
 
 impl StoredPage<'_> {
-    /// The bytes, unless they are all zero.
+    /// Returns the bytes, or `None` for a hole.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             StoredPage::Mapped(page) => Some(page),
@@ -106,28 +106,28 @@ impl StoredPage<'_> {
     }
 }
 
-/// A page is stored as a whole after so many differences, which bounds the work of reading it.
-const MOST_DIFFERENCES: usize = 16;
+/// A full image is stored after this many differences, which bounds the cost of a read.
+const MAX_DIFFERENCES: usize = 16;
 
 impl Snapshot {
     fn frame(&self, index: &Index, no: PageNo) -> Option<FrameId> {
         index.find(&self.lineage[..self.depth], no)
     }
 
-    /// Puts a page where it is wanted. What has to be opened or decompressed is so in that place.
+    /// Reads a full page, decrypting or decompressing directly into `out` where possible.
     fn read_whole(&self, no: PageNo, out: &mut [u8]) -> Result<(), PageError> {
-        if self.ahead.is_none() && no.0 != 0 && no.0 <= self.page_count {
+        if self.overlay.is_none() && no.0 != 0 && no.0 <= self.page_count {
             let found = {
                 let index = self.epoch.index.read();
                 self.frame(&index, no).map(|frame| index.location(frame))
             };
             match (found, &self.origin) {
                 (Some(newest), _) if newest.stored.is_image() => {
-                    let segment = self.epoch.stretch.segment(newest.segment);
+                    let segment = self.epoch.log_reader.segment(newest.segment);
                     let read = segment.read_image(newest.entry, &newest.frame(no), out);
                     return read.map_err(|error| self.page_error(no, &error.into()));
                 }
-                (None, Behind::Checkpoint(root)) => {
+                (None, Backing::Checkpoint(root)) => {
                     let packs = self.epoch.packs.as_ref().expect("a checkpoint has packs");
                     let read = packs.read(root, no, out).map_err(|error| self.page_error(no, &error.into()))?;
                     if !read {
@@ -142,81 +142,83 @@ impl Snapshot {
     }
 
     fn stored_page(&self, no: PageNo) -> Result<StoredPage<'_>, PageError> {
-        if let Some(page) = self.stored_ahead(no)? {
+        if let Some(page) = self.overlay_page(no)? {
             return Ok(page);
         }
-        // The lock must not be held while the page is put together, which takes it again.
+        // Release the index lock before `load_page`, which takes it again.
         let found = {
             let index = self.epoch.index.read();
             self.frame(&index, no).map(|frame| (frame, index.location(frame)))
         };
-        self.put_together(no, found)
+        self.load_page(no, found)
     }
 
-    /// The page, and whether its successor may be stored as a difference to it. The branch may have gone on since the snapshot:
-    /// a write lock does not keep other nodes of a cluster out.
+    /// Returns a page, and whether its next version may be stored as a difference. The branch may
+    /// have advanced since the snapshot, because the write lock does not exclude other nodes.
     pub(crate) fn stored_before(&self, no: PageNo) -> Result<(StoredPage<'_>, bool), PageError> {
-        if let Some(page) = self.stored_ahead(no)? {
-            return Ok((page, self.differences_ahead(no) < MOST_DIFFERENCES));
+        if let Some(page) = self.overlay_page(no)? {
+            return Ok((page, self.overlay_differences(no) < MAX_DIFFERENCES));
         }
         let (found, own) = {
             let index = self.epoch.index.read();
             let found = self.frame(&index, no);
             let own = found.filter(|frame| index.find_own(self.branch, no) == Some(*frame));
             let found = found.map(|frame| (frame, index.location(frame)));
-            (found, own.is_some_and(|frame| index.differences(frame) < MOST_DIFFERENCES))
+            (found, own.is_some_and(|frame| index.differences(frame) < MAX_DIFFERENCES))
         };
-        Ok((self.put_together(no, found)?, own))
+        Ok((self.load_page(no, found)?, own))
     }
 
-    /// The page, if it was written and is not visible yet.
-    fn stored_ahead(&self, no: PageNo) -> Result<Option<StoredPage<'_>>, PageError> {
-        let Some(ahead) = &self.ahead else { return Ok(None) };
-        self.check_ahead(no)?;
-        let newest = ahead.pieces(no).next().filter(|_| no.0 != 0 && no.0 <= self.page_count);
+    /// Returns a page if a commit in the overlay wrote it.
+    fn overlay_page(&self, no: PageNo) -> Result<Option<StoredPage<'_>>, PageError> {
+        let Some(overlay) = &self.overlay else { return Ok(None) };
+        self.check_overlay(no)?;
+        let newest = overlay.pieces(no).next().filter(|_| no.0 != 0 && no.0 <= self.page_count);
         let Some((entry, newest)) = newest else { return Ok(None) };
         if let Some(page) = entry.assembled.lock().get(&no) {
             return Ok(Some(StoredPage::Assembled(page.clone())));
         }
         if newest.stored.is_image() {
-            return Ok(Some(self.stored(&ahead.epoch, no, &newest)?.into()));
+            return Ok(Some(self.stored(&overlay.epoch, no, &newest)?.into()));
         }
-        let pieces = || ahead.pieces(no).map(|(_, piece)| piece);
+        let pieces = || overlay.pieces(no).map(|(_, piece)| piece);
         let differences: Vec<Location> = pieces().take_while(|piece| !piece.stored.is_image()).collect();
         let mut image = match pieces().nth(differences.len()) {
-            Some(image) => self.stored(&ahead.epoch, no, &image)?.into_owned(),
+            Some(image) => self.stored(&overlay.epoch, no, &image)?.into_owned(),
             None => {
                 let found = {
                     let index = self.epoch.index.read();
                     self.frame(&index, no).map(|frame| (frame, index.location(frame)))
                 };
-                self.put_together(no, found)?.into_vec(self.page_size)
+                self.load_page(no, found)?.into_vec(self.page_size)
             }
         };
-        self.apply(&ahead.epoch, no, &differences, &mut image)?;
+        self.apply(&overlay.epoch, no, &differences, &mut image)?;
         let image: Arc<[u8]> = image.into();
         entry.assembled.lock().insert(no, image.clone());
         Ok(Some(StoredPage::Assembled(image)))
     }
 
-    /// Spares the next writer the work of putting these pages together, if this shows the entry that has written them.
-    /// `losses`: what had been lost before it got its version.
-    pub(crate) fn keep_assembled(
+    /// Caches the pages of a commit for the next writer, if it is this snapshot's newest entry.
+    /// `truncations` is the count from before the commit was written.
+    pub(crate) fn cache_assembled(
         &self,
-        (version, losses): (Version, Losses),
+        (version, truncations): (Version, TruncationCount),
         pages: impl Iterator<Item = (PageNo, Arc<[u8]>)>,
     ) {
-        // Not the snapshot's own count, which is older than its entries: another leader's may have come in between.
-        let ahead = self.ahead.as_ref().filter(|_| self.version == version && self.store.losses() == losses);
-        if let Some(entry) = ahead.and_then(|ahead| ahead.entries.last()) {
+        // Use the current count: a new leader may have replaced the entry since the snapshot's
+        // count.
+        let overlay =
+            self.overlay.as_ref().filter(|_| self.version == version && self.store.truncations() == truncations);
+        if let Some(entry) = overlay.and_then(|overlay| overlay.entries.last()) {
             entry.assembled.lock().extend(pages);
         }
     }
 
-    /// Whether what was written ahead is there still, which may be gone at any time, and other entries in its place.
-    fn check_ahead(&self, page: PageNo) -> Result<(), PageError> {
-        match &self.ahead {
-            Some(ahead) if self.store.is_lost(self.version, ahead.losses) => {
+    /// Fails if the entries of the overlay have been truncated, which can happen at any time.
+    fn check_overlay(&self, page: PageNo) -> Result<(), PageError> {
+        match &self.overlay {
+            Some(overlay) if self.store.is_lost(self.version, overlay.truncations) => {
                 let error = self.store.lost(self.version);
                 let kind = if error.kind() == Kind::Stale { PageErrorKind::Gone } else { PageErrorKind::Io };
                 Err(PageError { page, kind, reason: error.to_string() })
@@ -225,10 +227,10 @@ impl Snapshot {
         }
     }
 
-    /// How many differences a page that was written ahead builds on.
-    fn differences_ahead(&self, no: PageNo) -> usize {
+    /// Counts the differences since the last full image of a page, including the overlay's.
+    fn overlay_differences(&self, no: PageNo) -> usize {
         let mut differences = 0;
-        for (_, piece) in self.ahead.iter().flat_map(|ahead| ahead.pieces(no)) {
+        for (_, piece) in self.overlay.iter().flat_map(|overlay| overlay.pieces(no)) {
             if piece.stored.is_image() {
                 return differences;
             }
@@ -247,56 +249,56 @@ impl Snapshot {
         PageError { page, kind, reason: error.to_string() }
     }
 
-    /// The bytes that are stored of a page in one place, opened.
+    /// Returns the decrypted bytes of one frame.
     fn stored<'e>(&self, epoch: &'e Epoch, no: PageNo, location: &Location) -> Result<Cow<'e, [u8]>, PageError> {
-        let stored = epoch.stretch.segment(location.segment).stored(location.entry, &location.frame(no));
+        let stored = epoch.log_reader.segment(location.segment).stored(location.entry, &location.frame(no));
         stored.map_err(|error| self.page_error(no, &error.into()))
     }
 
-    /// Turns a page into what the differences lead to, which are given from new to old.
+    /// Applies differences, which are given newest first, to a page.
     fn apply(&self, epoch: &Epoch, no: PageNo, differences: &[Location], page: &mut [u8]) -> Result<(), PageError> {
         differences.iter().rev().try_for_each(|location| {
             delta::apply(&self.stored(epoch, no, location)?, page).map_err(|defect| {
-                let path = epoch.stretch.segment(location.segment).path();
+                let path = epoch.log_reader.segment(location.segment).path();
                 self.page_error(no, &defect.at(path, location.entry + location.frame(no).offset).into())
             })
         })
     }
 
-    fn put_together(&self, no: PageNo, found: Option<(FrameId, Location)>) -> Result<StoredPage<'_>, PageError> {
+    fn load_page(&self, no: PageNo, found: Option<(FrameId, Location)>) -> Result<StoredPage<'_>, PageError> {
         if no.0 == 0 || no.0 > self.page_count {
             return Err(PageError::out_of_range(no, self.page_count));
         }
-        let Some((frame, newest)) = found else { return self.behind(no) };
+        let Some((frame, newest)) = found else { return self.backing_page(no) };
         self.assemble(no, frame, newest)
     }
 
-    /// The page as it lies behind the epoch's index.
-    fn behind(&self, no: PageNo) -> Result<StoredPage<'_>, PageError> {
+    /// Returns a page as it was before the epoch's first entry.
+    fn backing_page(&self, no: PageNo) -> Result<StoredPage<'_>, PageError> {
         match &self.origin {
-            Behind::Nothing => {
+            Backing::Nothing => {
                 let index = self.epoch.index.read();
-                if index.is_cut() {
+                if index.lacks_base() {
                     let reason =
                         format!("it was written before version {}, where the log begins", index.start().next());
                     return Err(PageError { page: no, kind: PageErrorKind::Io, reason });
                 }
                 Ok(StoredPage::Hole)
             }
-            Behind::Checkpoint(root) => {
+            Backing::Checkpoint(root) => {
                 let packs = self.epoch.packs.as_ref().expect("a checkpoint has packs");
                 let page = packs.page(root, no).map_err(|error| self.page_error(no, &error.into()))?;
                 Ok(page.map_or(StoredPage::Hole, StoredPage::from))
             }
-            // What the database had shrunk by, it has no more.
-            Behind::Before(before) if no.0 > before.page_count => Ok(StoredPage::Hole),
-            Behind::Before(before) => before.stored_page(no),
+            // Pages that were truncated from the database read as zeroes.
+            Backing::Before(before) if no.0 > before.page_count => Ok(StoredPage::Hole),
+            Backing::Before(before) => before.stored_page(no),
         }
     }
 
-    /// The page that ends with a frame.
+    /// Returns the page whose newest frame is `frame`.
     fn assemble(&self, no: PageNo, frame: FrameId, newest: Location) -> Result<StoredPage<'_>, PageError> {
-        if (newest.stored.is_sealed() || !newest.stored.is_image())
+        if (newest.stored.is_encrypted() || !newest.stored.is_image())
             && let Some(page) = self.epoch.assembled.lock().get(&newest)
         {
             return Ok(StoredPage::Assembled(page.clone()));
@@ -309,7 +311,7 @@ impl Snapshot {
             Some((image, differences)) if image.stored.is_image() => {
                 (self.stored(&self.epoch, no, image)?.into_owned(), differences)
             }
-            _ => (self.behind(no)?.into_vec(self.page_size), &pieces[..]),
+            _ => (self.backing_page(no)?.into_vec(self.page_size), &pieces[..]),
         };
         self.apply(&self.epoch, no, differences, &mut page)?;
         let page: Arc<[u8]> = page.into();

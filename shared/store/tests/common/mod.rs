@@ -1,5 +1,5 @@
-//! What the tests of the store share.
-#![allow(clippy::disallowed_methods, reason = "a test stands outside, on the machine itself")]
+//! Helpers for the tests of the store.
+#![allow(clippy::disallowed_methods, reason = "tests access the real file system and clock")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub fn open(dir: &tempfile::TempDir) -> Arc<Store> {
 
 /// Commits pages of 512 bytes, each filled with one byte, on the branch's head.
 pub fn commit(store: &Arc<Store>, branch: BranchId, pages: &[(u32, u8)]) -> Result<Version, StoreError> {
-    let head = store.branch_by_id(branch)?.head;
+    let head = store.refs().branch_by_id(branch)?.head;
     commit_on(store.snapshot(branch, head)?, pages, Durability::Full)
 }
 
@@ -62,7 +62,7 @@ pub fn last_segment(store: &Path) -> PathBuf {
     std::fs::read_dir(store.join("log")).unwrap().map(|file| file.unwrap().path()).max().unwrap()
 }
 
-/// Tries until something has come about in the background. The limit only keeps a failure from hanging.
+/// Polls until a condition holds. The limit only keeps a failing test from hanging.
 pub fn eventually(what: &str, mut has_come: impl FnMut() -> bool) {
     for _ in 0..12_000 {
         if has_come() {

@@ -1,4 +1,4 @@
-//! Changesets with rows of shadow tables, for a database that may have gone another way since.
+//! Translates changes of shadow tables, so that they apply to a database that has since diverged.
 
 use std::collections::HashMap;
 
@@ -6,35 +6,42 @@ use maniac_changeset::{ChangesetError, Item, Op, Reader, Target};
 use maniac_sqlite_format::{ModuleCall, Schema};
 
 use super::content::{Content, virtual_tables};
-use super::replaced::{Fate, rewritten};
+use super::replaced::{ShadowRule, rewritten};
 use crate::merge::plan::{Index, IndexStep};
 use crate::merge::tables::tables_of;
 
 /// A changeset as it can be applied to a database with virtual tables.
 pub struct Translated {
-    /// In place of documents' rows in shadow tables it has the documents.
+    /// The changeset, with changes of full-text tables in place of those of their shadow tables.
     pub changeset: Vec<u8>,
+    /// The steps to run for virtual tables after the changeset is applied.
     pub indexes: Vec<Index>,
-    /// Virtual tables whose shadow rows have stayed: they hold together, or they must not be applied.
-    pub raw: Vec<Raw>,
+    /// The virtual tables whose changes could not be translated.
+    pub raw: Vec<ShadowChanges>,
 }
 
-pub struct Raw {
+/// A virtual table whose shadow tables a changeset writes directly. These changes are consistent
+/// only if all of them apply.
+pub struct ShadowChanges {
+    /// The name of the virtual table.
     pub table: String,
-    /// In lower case.
+    /// The name of its module, in lower case.
     pub module: String,
     /// The names of the shadow tables, in lower case.
     pub storage: Vec<String>,
-    /// The table that it is an index of, and the name of the id there.
+    /// The external content table and its rowid column, if any.
     pub content: Option<(String, String)>,
-    /// The changeset has rows of that table, which get other ids here than its shadow rows say.
+    /// True if applying the changeset may assign other rowids than the shadow rows refer to.
     pub is_renumbered: bool,
 }
 
 /// Translates a changeset for a database with this schema.
+///
+/// # Errors
+/// Fails if the changeset is malformed.
 pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, ChangesetError> {
     let touched = tables_of(changeset)?;
-    let (mut fates, mut indexes, mut raw) = (HashMap::new(), Vec::new(), Vec::new());
+    let (mut rules, mut indexes, mut raw) = (HashMap::new(), Vec::new(), Vec::new());
     for table in virtual_tables(schema).into_values().filter(|table| table.known) {
         let storage = || table.storage.iter().map(|table| table.name.to_ascii_lowercase());
         if !storage().any(|name| touched.contains(&name)) {
@@ -46,7 +53,7 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, Change
             then(IndexStep::Reread);
             let module = ModuleCall::parse(&table.table.sql).map(|call| call.module).unwrap_or_default();
             let content = match &table.content {
-                Content::Elsewhere { table, rowid } => {
+                Content::External { table, rowid } => {
                     Some((table.clone(), rowid.clone().unwrap_or_else(|| "rowid".into())))
                 }
                 _ => None,
@@ -56,22 +63,28 @@ pub fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated, Change
             for storage in table.storage_with_hidden_rowids() {
                 is_renumbered |= inserts_into(changeset, &storage.name)?;
             }
-            raw.push(Raw { table: name.clone(), module, storage: storage().collect(), content, is_renumbered });
+            raw.push(ShadowChanges {
+                table: name.clone(),
+                module,
+                storage: storage().collect(),
+                content,
+                is_renumbered,
+            });
             continue;
         }
-        fates.extend(storage().map(|name| (name, Fate::Dropped)));
+        rules.extend(storage().map(|name| (name, ShadowRule::Dropped)));
         if let Some(content) = table.shadow("content") {
-            fates.insert(content.name.to_ascii_lowercase(), Fate::Documents(name.clone()));
+            rules.insert(content.name.to_ascii_lowercase(), ShadowRule::Documents(name.clone()));
         }
         if let Some(settings) = table.shadow("config") {
             let settings = settings.name.to_ascii_lowercase();
             if touched.contains(&settings) {
                 then(IndexStep::Configure);
             }
-            fates.insert(settings, Fate::Settings);
+            rules.insert(settings, ShadowRule::Settings);
         }
     }
-    Ok(Translated { changeset: rewritten(changeset, &fates)?, indexes, raw })
+    Ok(Translated { changeset: rewritten(changeset, &rules)?, indexes, raw })
 }
 
 fn inserts_into(changeset: &[u8], table: &str) -> Result<bool, ChangesetError> {

@@ -1,22 +1,21 @@
-//! Where the modules of SQLite keep what a virtual table holds, as opposed to the indexes that they make of it.
+//! Locates the content of a virtual table, as opposed to the index that its module builds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind};
-
-use crate::merge::plan::quote;
+use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, quote_identifier};
 
 /// The content of a virtual table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
     /// A document is a row of the shadow table `_content`: FTS5, FTS3 and FTS4.
     Documents { columns: Vec<String> },
-    /// An entry is a cell of a leaf in the shadow table `_node`, with further columns in `_rowid`: R-Tree.
+    /// R-Tree: an entry is a leaf cell in the shadow table `_node`, with further columns in
+    /// `_rowid`.
     Entries { columns: Vec<String>, coordinates: usize, integers: bool },
     /// An index of another table's rows: FTS with the option `content`.
-    Elsewhere { table: String, rowid: Option<String> },
-    /// Not to be had from its shadow tables, or not known how.
+    External { table: String, rowid: Option<String> },
+    /// The content is not stored, or its format is unknown.
     Opaque,
 }
 
@@ -25,14 +24,14 @@ pub struct VirtualTable {
     pub content: Content,
     /// The tables that the module keeps for it.
     pub storage: Vec<Arc<Table>>,
-    /// Which those are is known; else they are told by their names.
+    /// True if the module is known. Otherwise `storage` is guessed from the prefix of table names.
     pub known: bool,
 }
 
-/// Modules without storage of their own whose tables other tables' names may start with.
+/// Modules that store nothing, so that a table with a matching name prefix is not theirs.
 const WITHOUT_STORAGE: [&str; 4] = ["fts5vocab", "fts4aux", "fts3tokenize", "csv"];
 
-/// The virtual tables of a schema by their names in lower case.
+/// Returns the virtual tables of a schema by their lower-case names.
 pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
     let mut found = BTreeMap::new();
     for table in &schema.tables {
@@ -55,18 +54,21 @@ pub fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
     found
 }
 
-/// A query of what an index of another table needs of that, if a statement makes such an index.
+/// Returns a query for the indexed columns of the content table, if `sql` creates an
+/// external-content full-text table.
 pub fn content_query(sql: &str) -> Option<String> {
     let call = ModuleCall::parse(sql)?;
     let known = ["fts4", "fts5"].contains(&call.module.as_str());
-    let Some(Content::Elsewhere { table, rowid }) = known.then(|| elsewhere(&call)).flatten() else { return None };
+    let Some(Content::External { table, rowid }) = known.then(|| external_content(&call)).flatten() else {
+        return None;
+    };
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
     let columns = call.arguments.iter().filter(|argument| argument.value.is_none() && is_column(&argument.text));
-    // With the table's name in front a name in double quotes is no text.
-    let rowid = rowid.map_or_else(|| "rowid".to_owned(), |name| quote(&name));
-    let named = [rowid].into_iter().chain(columns.map(|argument| quote(&argument.name)));
+    // Columns are qualified, since SQLite reads an unknown bare "name" as a string literal.
+    let rowid = rowid.map_or_else(|| "rowid".to_owned(), |name| quote_identifier(&name));
+    let named = [rowid].into_iter().chain(columns.map(|argument| quote_identifier(&argument.name)));
     let named: Vec<String> = named.map(|name| format!("content.{name}")).collect();
-    Some(format!("SELECT {} FROM main.{} AS content", named.join(", "), quote(&table)))
+    Some(format!("SELECT {} FROM main.{} AS content", named.join(", "), quote_identifier(&table)))
 }
 
 fn content(table: &Table, storage: &[Arc<Table>]) -> Option<Content> {
@@ -79,27 +81,27 @@ fn content(table: &Table, storage: &[Arc<Table>]) -> Option<Content> {
     }
 }
 
-fn elsewhere(call: &ModuleCall) -> Option<Content> {
+fn external_content(call: &ModuleCall) -> Option<Content> {
     let table = call.option("content")?.to_owned();
     let rowid = call.option("content_rowid").map(str::to_owned);
-    (!table.is_empty()).then_some(Content::Elsewhere { table, rowid })
+    (!table.is_empty()).then_some(Content::External { table, rowid })
 }
 
 fn fts5(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Content> {
     if call.option("content").is_some() {
-        return elsewhere(call);
+        return external_content(call);
     }
     let columns = call.arguments.iter().filter(|argument| argument.value.is_none());
     documents(table, columns.map(|argument| argument.name.clone()).collect(), storage)
 }
 
 fn fts4(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Content> {
-    // A column that is stored by a function of the application's would have to be read by one.
+    // With these options, the content table does not simply hold the declared columns.
     if ["compress", "uncompress", "languageid"].into_iter().any(|name| call.option(name).is_some()) {
         return None;
     }
     if call.option("content").is_some() {
-        return elsewhere(call);
+        return external_content(call);
     }
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
     let columns = call.arguments.iter().filter(|argument| argument.value.is_none() && is_column(&argument.text));
@@ -128,7 +130,7 @@ fn rtree(call: &ModuleCall) -> Option<Content> {
     ((2..=10).contains(&coordinates)).then_some(Content::Entries { columns, coordinates, integers })
 }
 
-/// The shadow table of that name, after the virtual table's own.
+/// Returns the shadow table called `<table>_<suffix>`.
 pub fn shadow<'t>(table: &Table, storage: &'t [Arc<Table>], suffix: &str) -> Option<&'t Arc<Table>> {
     let name = format!("{}_{suffix}", table.name);
     storage.iter().find(|table| table.name.eq_ignore_ascii_case(&name))
@@ -145,9 +147,10 @@ impl VirtualTable {
         })
     }
 
-    /// Whether it names the rows of another table by rowids that are no column there and not its key. Changes don't carry those.
+    /// Returns true if the index refers to its content table by rowids that are neither a column
+    /// nor the key. Changesets do not carry such rowids.
     pub fn has_loose_rowids(&self, schema: &Schema) -> bool {
-        let Content::Elsewhere { table, rowid } = &self.content else { return false };
+        let Content::External { table, rowid } = &self.content else { return false };
         schema.table(table).is_some_and(|table| {
             let is_column = |name: &String| table.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
             !table.key.is_empty() && table.rowid_alias.is_none() && !rowid.as_ref().is_some_and(is_column)

@@ -1,11 +1,11 @@
-//! Virtual tables in a merge. The rows of their shadow tables can't be merged one by one: an index is right as a whole
-//! or not at all. What is merged instead is what the index is made of.
+//! Merges virtual tables. Merging their shadow tables by row would corrupt the index, so the
+//! indexed content is merged instead.
 //!
 //! ```text
-//! FTS with its own content   rows of _content        ── three ways, as rows of the virtual table
-//! R-Tree                     cells of leaves          ── three ways, as rows of the virtual table
-//! FTS of another table       that table's rows        ── merged anyway; then the index is made anew
-//! the rest                   whatever the module does ── one side's whole, if only that side changed it
+//! FTS with its own content   rows of _content        ── merged as rows of the virtual table
+//! R-Tree                     cells of leaves          ── merged as rows of the virtual table
+//! FTS of another table       that table's rows        ── merged; then the index is rebuilt
+//! the rest                   whatever the module does ── copied if only one side changed it
 //! ```
 
 mod apply;
@@ -18,25 +18,27 @@ use std::sync::Arc;
 
 use maniac_changeset::{NULL_KEY_PREFIX, Writer};
 use maniac_diff::{TableMatch, table_changes};
-use maniac_sqlite_format::{Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table};
+use maniac_sqlite_format::{
+    Affinity, Collation, Column, Generated, KeyPart, Schema, SchemaRow, Table, quote_identifier,
+};
 use maniac_store::Snapshot;
 
-pub use self::apply::{Raw, Translated, translate};
+pub use self::apply::{ShadowChanges, Translated, translate};
 pub use self::content::content_query;
 use self::content::{Content, VirtualTable};
-use self::replaced::Fate;
-pub use self::replaced::Replaced;
-use super::columns::Merged;
-use super::lines::{Line, Present, Schemas};
-use super::plan::{Index, IndexStep, MergePlan, Refusal, quote};
+pub use self::replaced::Replacements;
+use self::replaced::ShadowRule;
+use super::columns::MergedTable;
+use super::lineages::{Lineage, Schemas, SideTable};
+use super::plan::{Index, IndexStep, MergePlan, Refusal};
 use super::tables::{Decision, RowsFrom, identity, tables_of};
 use crate::{HistoryError, difference};
 pub use content::virtual_tables;
 
-const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and don't stay";
+const RENUMBERED: &str = "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
 
-/// The three states, and what has been decided about their tables. Lines and decisions of virtual tables whose rows are
-/// merged get the columns that these rows have.
+/// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
+/// lineage and decision are rewritten to have the columns of those rows.
 pub struct Merge<'m> {
     pub schemas: &'m mut Schemas,
     pub base: &'m Snapshot,
@@ -44,24 +46,24 @@ pub struct Merge<'m> {
     pub theirs: &'m Snapshot,
     pub changed_here: &'m HashSet<String>,
     pub changed_there: &'m HashSet<String>,
-    pub lines: &'m mut [Line],
+    pub lineages: &'m mut [Lineage],
     pub decisions: &'m mut [Decision],
     pub plan: &'m mut MergePlan,
 }
 
 /// A virtual table on the three sides.
-struct Trio<'t> {
+struct Versions<'t> {
     base: Option<&'t VirtualTable>,
     ours: Option<&'t VirtualTable>,
     theirs: Option<&'t VirtualTable>,
 }
 
-impl<'t> Trio<'t> {
+impl<'t> Versions<'t> {
     fn each(&self) -> impl Iterator<Item = &'t VirtualTable> {
         [self.base, self.ours, self.theirs].into_iter().flatten()
     }
 
-    /// Whether a side changed rows of its storage.
+    /// Returns true if `changed` has one of the table's storage tables.
     fn touched(&self, changed: &HashSet<String>) -> bool {
         let mut storage = self.each().flat_map(|table| &table.storage);
         storage.any(|table| changed.contains(&table.name.to_ascii_lowercase()))
@@ -69,19 +71,19 @@ impl<'t> Trio<'t> {
 }
 
 impl Merge<'_> {
-    /// Decides what becomes of each virtual table. The schema's part of the plan has been made.
-    pub fn run(mut self) -> Result<Replaced, HistoryError> {
+    /// Decides how to merge each virtual table. The schema must already have been planned.
+    pub fn run(mut self) -> Result<Replacements, HistoryError> {
         let base = virtual_tables(&self.schemas.base);
         let (ours, theirs) = (virtual_tables(&self.schemas.ours), virtual_tables(&self.schemas.theirs));
-        let mut replaced = Replaced::default();
-        for n in 0..self.lines.len() {
-            let line = &self.lines[n];
+        let mut replaced = Replacements::default();
+        for n in 0..self.lineages.len() {
+            let lineage = &self.lineages[n];
             let side =
-                |present: &Option<Present>| present.as_ref().map(|present| present.table.name.to_ascii_lowercase());
-            let trio = Trio {
-                base: line.base.as_ref().and_then(|table| base.get(&table.name.to_ascii_lowercase())),
-                ours: side(&line.ours).and_then(|name| ours.get(&name)),
-                theirs: side(&line.theirs).and_then(|name| theirs.get(&name)),
+                |present: &Option<SideTable>| present.as_ref().map(|present| present.table.name.to_ascii_lowercase());
+            let trio = Versions {
+                base: lineage.base.as_ref().and_then(|table| base.get(&table.name.to_ascii_lowercase())),
+                ours: side(&lineage.ours).and_then(|name| ours.get(&name)),
+                theirs: side(&lineage.theirs).and_then(|name| theirs.get(&name)),
             };
             if trio.each().next().is_some() {
                 self.decide(n, &trio, &mut replaced)?;
@@ -92,7 +94,7 @@ impl Merge<'_> {
 
     fn refuse(&mut self, table: &VirtualTable, reason: &str) {
         let reason =
-            format!("{reason}; to merge the rest, drop this table on both branches and make it anew afterwards");
+            format!("{reason}; to merge the rest, drop this table on both branches and recreate it afterwards");
         self.plan.refusals.push(Refusal { table: table.table.name.clone(), reason });
     }
 
@@ -100,60 +102,60 @@ impl Merge<'_> {
         self.plan.indexes.push(Index { table: table.table.name.clone(), step });
     }
 
-    fn decide(&mut self, n: usize, trio: &Trio<'_>, replaced: &mut Replaced) -> Result<(), HistoryError> {
+    fn decide(&mut self, n: usize, trio: &Versions<'_>, replaced: &mut Replacements) -> Result<(), HistoryError> {
         if trio.each().all(|table| table.known) {
             for table in trio.each().flat_map(|table| &table.storage) {
-                replaced.fates.insert(table.name.to_ascii_lowercase(), Fate::Dropped);
+                replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
             }
         }
         let Decision { make, drop, rows, .. } = self.decisions[n];
         match (trio.ours, trio.theirs) {
             (_, Some(theirs)) if make => self.take_over(n, theirs, replaced),
             (Some(ours), Some(theirs)) if rows == RowsFrom::Both || !ours.known => {
-                self.both_have_it(n, trio, ours, theirs, replaced)
+                self.merge_existing(n, trio, ours, theirs, replaced)
             }
             (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
             _ => Ok(()),
         }
     }
 
-    /// The content comes from the source as a whole, into a table that has just been made.
-    fn take_over(&mut self, n: usize, theirs: &VirtualTable, replaced: &mut Replaced) -> Result<(), HistoryError> {
+    /// Plans to copy their whole content into a newly created virtual table.
+    fn take_over(&mut self, n: usize, theirs: &VirtualTable, replaced: &mut Replacements) -> Result<(), HistoryError> {
         let name = &theirs.table.name;
         let mut out = Writer::new();
         let mut has_settings = true;
         match &theirs.content {
             Content::Documents { columns } => {
-                self.give_rows(n, columns, false);
+                self.set_columns(n, columns, false);
                 if let Some(stored) = theirs.shadow("content") {
                     read::inserts(self.theirs, stored, name, &mut out)?;
                 }
                 self.then(theirs, IndexStep::Write);
             }
             Content::Entries { columns, .. } => {
-                self.give_rows(n, columns, true);
+                self.set_columns(n, columns, true);
                 let entries = read::entries(self.theirs, theirs)?;
                 read::changes(name, columns.len(), &Default::default(), &entries, &mut out);
                 self.then(theirs, IndexStep::Write);
             }
-            Content::Elsewhere { .. } if self.is_complete(theirs, self.theirs)? => {
+            Content::External { .. } if self.is_complete(theirs, self.theirs)? => {
                 self.then(theirs, IndexStep::Rebuild);
             }
-            Content::Elsewhere { table, .. } if self.changed_here.contains(&table.to_ascii_lowercase()) => {
+            Content::External { table, .. } if self.changed_here.contains(&table.to_ascii_lowercase()) => {
                 self.refuse(theirs, "it indexes some of the rows of a table that changed here");
                 return Ok(());
             }
-            Content::Elsewhere { .. } if self.is_renumbered(theirs) => {
+            Content::External { .. } if self.is_renumbered(theirs) => {
                 self.refuse(theirs, RENUMBERED);
                 return Ok(());
             }
-            Content::Elsewhere { .. } | Content::Opaque => {
+            Content::External { .. } | Content::Opaque => {
                 has_settings = false;
-                // An unknown module's tables come as tables of their own.
+                // An unknown module's storage is merged as ordinary tables.
                 if theirs.known {
                     for table in &theirs.storage {
-                        self.plan.push("table", &table.name, format!("DELETE FROM {}", quote(&table.name)));
-                        replaced.fates.remove(&table.name.to_ascii_lowercase());
+                        self.plan.push("table", &table.name, format!("DELETE FROM {}", quote_identifier(&table.name)));
+                        replaced.rules.remove(&table.name.to_ascii_lowercase());
                         self.whole_from_source(&table.name);
                     }
                 }
@@ -163,19 +165,20 @@ impl Merge<'_> {
         }
         replaced.whole.append(&mut out.take());
         if let Some(settings) = theirs.shadow("config").filter(|_| has_settings) {
-            replaced.fates.insert(settings.name.to_ascii_lowercase(), Fate::Settings);
+            replaced.rules.insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
             self.whole_from_source(&settings.name);
             self.then(theirs, IndexStep::Configure);
         }
         Ok(())
     }
 
-    /// All rows of this table of theirs are to come.
+    /// Plans to copy all their rows of a table.
     fn whole_from_source(&mut self, name: &str) {
-        let named = |line: &Line| line.theirs.as_ref().is_some_and(|side| side.table.name.eq_ignore_ascii_case(name));
-        let decision = self.lines.iter().zip(&mut *self.decisions).find(|(line, _)| named(line));
-        if let Some((line, decision)) = decision {
-            let theirs = line.theirs.as_ref().map(|theirs| Merged {
+        let named =
+            |lineage: &Lineage| lineage.theirs.as_ref().is_some_and(|side| side.table.name.eq_ignore_ascii_case(name));
+        let decision = self.lineages.iter().zip(&mut *self.decisions).find(|(lineage, _)| named(lineage));
+        if let Some((lineage, decision)) = decision {
+            let theirs = lineage.theirs.as_ref().map(|theirs| MergedTable {
                 from_ours: vec![None; theirs.table.columns.len()],
                 from_theirs: identity(&theirs.table),
                 table: theirs.table.clone(),
@@ -184,8 +187,9 @@ impl Merge<'_> {
         }
     }
 
-    /// From here on the virtual table is one with these columns, of which the first is the key, or which has none.
-    fn give_rows(&mut self, n: usize, columns: &[String], has_key: bool) {
+    /// Makes the row merge treat a virtual table as a table with these columns. With `has_key`, the
+    /// first column is the primary key.
+    fn set_columns(&mut self, n: usize, columns: &[String], has_key: bool) {
         let with_rows = |table: &Arc<Table>| {
             let column = |name: &String| Column {
                 name: name.clone(),
@@ -204,16 +208,16 @@ impl Merge<'_> {
                 ..(**table).clone()
             })
         };
-        let line = &mut self.lines[n];
-        if let Some(theirs) = &line.theirs {
+        let lineage = &mut self.lineages[n];
+        if let Some(theirs) = &lineage.theirs {
             let mut schema: Schema = (*self.schemas.theirs).clone();
             for table in schema.tables.iter_mut().filter(|table| table.name == theirs.table.name) {
                 *table = with_rows(table);
             }
             self.schemas.theirs = Arc::new(schema);
         }
-        line.base = line.base.as_ref().map(with_rows);
-        for present in [&mut line.ours, &mut line.theirs].into_iter().flatten() {
+        lineage.base = lineage.base.as_ref().map(with_rows);
+        for present in [&mut lineage.ours, &mut lineage.theirs].into_iter().flatten() {
             present.table = with_rows(&present.table);
         }
         let decision = &mut self.decisions[n];
@@ -223,17 +227,17 @@ impl Merge<'_> {
         let merged = decision.merged.take().map(|merged| with_rows(&merged.table));
         decision.merged = merged.map(|table| {
             let same = identity(&table);
-            Merged { table, from_ours: same.clone(), from_theirs: same }
+            MergedTable { table, from_ours: same.clone(), from_theirs: same }
         });
     }
 
-    fn both_have_it(
+    fn merge_existing(
         &mut self,
         n: usize,
-        trio: &Trio<'_>,
+        trio: &Versions<'_>,
         ours: &VirtualTable,
         theirs: &VirtualTable,
-        replaced: &mut Replaced,
+        replaced: &mut Replacements,
     ) -> Result<(), HistoryError> {
         let name = &ours.table.name;
         let (here, there) = (trio.touched(self.changed_here), trio.touched(self.changed_there));
@@ -244,17 +248,18 @@ impl Merge<'_> {
             && ours.content != Content::Opaque
             && self.changed_there.contains(&settings.name.to_ascii_lowercase())
         {
-            replaced.fates.insert(settings.name.to_ascii_lowercase(), Fate::Settings);
+            replaced.rules.insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
             self.then(ours, IndexStep::Configure);
         }
         match &ours.content {
             Content::Documents { columns } => {
-                self.give_rows(n, columns, false);
+                self.set_columns(n, columns, false);
                 for table in trio.each() {
                     let content = table.shadow("content").map(|table| table.name.to_ascii_lowercase());
-                    replaced.fates.extend(content.map(|content| (content, Fate::Documents(name.clone()))));
+                    replaced.rules.extend(content.map(|content| (content, ShadowRule::Documents(name.clone()))));
                 }
-                // A trigger that writes to it gives it another table's ids.
+                // If a trigger writes to the table, assume that its rowids are another table's
+                // keys.
                 let keyed = [&self.schemas.ours, &self.schemas.theirs].into_iter().any(|schema| {
                     let mut triggers = schema.rows.iter().filter(|row| row.kind == "trigger");
                     triggers.any(|row| row.sql.as_deref().is_some_and(|sql| mentions(sql, name)))
@@ -264,8 +269,8 @@ impl Merge<'_> {
                 self.then(ours, IndexStep::Write);
             }
             Content::Entries { columns, .. } => {
-                self.give_rows(n, columns, true);
-                // One that both made anew has none of the ancestor's entries.
+                self.set_columns(n, columns, true);
+                // If both sides recreated the table differently from the ancestor, it starts empty.
                 let base = trio.base.filter(|base| base.content == ours.content);
                 let before = base.map(|table| read::entries(self.base, table)).transpose()?.unwrap_or_default();
                 let (one, other) = (read::entries(self.ours, ours)?, read::entries(self.theirs, theirs)?);
@@ -276,7 +281,7 @@ impl Merge<'_> {
                 }
                 self.then(ours, IndexStep::Write);
             }
-            Content::Elsewhere { table, .. } => {
+            Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
                 if !here && !content_changed && !self.is_view(table) && !self.is_renumbered(theirs) {
                     self.take_rows(ours, theirs, replaced);
@@ -289,7 +294,7 @@ impl Merge<'_> {
                 self.keep_hidden_rowids(Some(ours), theirs, replaced)?;
             }
             Content::Opaque => {
-                // Both may have come to the same.
+                // Identical changes on both sides do not conflict.
                 let version = self.theirs.version();
                 let differing = tables_of(&difference(self.ours, self.theirs)?.changeset);
                 let differing = differing.map_err(|source| HistoryError::Changeset { version, source })?;
@@ -301,22 +306,22 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Only the source has changed it: its rows come over as they are.
-    fn take_rows(&mut self, ours: &VirtualTable, theirs: &VirtualTable, replaced: &mut Replaced) {
+    /// Takes their changes of the shadow tables unmodified, because our side has made none.
+    fn take_rows(&mut self, ours: &VirtualTable, theirs: &VirtualTable, replaced: &mut Replacements) {
         for table in ours.storage.iter().chain(&theirs.storage) {
-            replaced.fates.remove(&table.name.to_ascii_lowercase());
+            replaced.rules.remove(&table.name.to_ascii_lowercase());
         }
         self.plan.indexes.retain(|index| index.table != ours.table.name);
         self.then(ours, IndexStep::Reread);
     }
 
-    /// Replaces the changes of storage tables with hidden rowids by changes that carry those rowids.
-    /// Without `ours`, the storage is empty.
+    /// Replaces the changes of storage tables with hidden rowids by changes that carry those
+    /// rowids. Without `ours`, the storage is empty.
     fn keep_hidden_rowids(
         &mut self,
         ours: Option<&VirtualTable>,
         theirs: &VirtualTable,
-        replaced: &mut Replaced,
+        replaced: &mut Replacements,
     ) -> Result<(), HistoryError> {
         // The format for rows with a NULL key has the rowid first, and then all columns.
         let by_rowid = |table: &Arc<Table>| {
@@ -325,7 +330,7 @@ impl Merge<'_> {
         for table in theirs.storage_with_hidden_rowids() {
             let old = ours.and_then(|ours| ours.storage.iter().find(|old| old.sql == table.sql));
             if old.is_none() {
-                self.plan.push("table", &table.name, format!("DELETE FROM {}", quote(&table.name)));
+                self.plan.push("table", &table.name, format!("DELETE FROM {}", quote_identifier(&table.name)));
             }
             let columns = identity(table).into_iter().map(|column| old.and(column)).collect();
             let pair = TableMatch { old: old.map(by_rowid), new: Some(by_rowid(table)), columns };
@@ -333,20 +338,20 @@ impl Merge<'_> {
             self.plan
                 .by_hidden_rowid
                 .extend(changes.map_err(|source| HistoryError::Diff { version: self.theirs.version(), source })?);
-            replaced.fates.insert(table.name.to_ascii_lowercase(), Fate::Dropped);
+            replaced.rules.insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
         }
         Ok(())
     }
 
-    /// An index that both sides have, or this one alone, of a table that is merged by itself. `there`: the source has
-    /// changed the index.
+    /// Plans to rebuild our external-content index if the merge makes it stale. `there` is true if
+    /// their side has changed the index.
     fn index_of_other_table(
         &mut self,
         ours: &VirtualTable,
         theirs: Option<&VirtualTable>,
         there: bool,
     ) -> Result<(), HistoryError> {
-        let Content::Elsewhere { table, .. } = &ours.content else { return Ok(()) };
+        let Content::External { table, .. } = &ours.content else { return Ok(()) };
         let content_changed = self.is_view(table) || self.changed_there.contains(&table.to_ascii_lowercase());
         if !there && !content_changed {
             return Ok(());
@@ -363,21 +368,21 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Whether an index of the source's names rows by rowids that they don't keep when they come over.
+    /// Returns true if their index refers to rowids that the merge does not preserve.
     fn is_renumbered(&self, index: &VirtualTable) -> bool {
-        let Content::Elsewhere { table, .. } = &index.content else { return false };
+        let Content::External { table, .. } = &index.content else { return false };
         self.changed_there.contains(&table.to_ascii_lowercase()) && index.has_loose_rowids(&self.schemas.theirs)
     }
 
-    /// A view changes with any table.
+    /// Returns true if `name` is a view, whose rows may change with any table.
     fn is_view(&self, name: &str) -> bool {
         let is_it = |row: &Arc<SchemaRow>| row.kind == "view" && row.name.eq_ignore_ascii_case(name);
         self.schemas.ours.rows.iter().any(is_it)
     }
 
-    /// Whether an index of another table has all its rows, as far as that can be told.
+    /// Returns false if an external-content index is known not to cover exactly its table's rows.
     fn is_complete(&self, index: &VirtualTable, at: &Snapshot) -> Result<bool, HistoryError> {
-        let Content::Elsewhere { table, rowid } = &index.content else { return Ok(true) };
+        let Content::External { table, rowid } = &index.content else { return Ok(true) };
         let schema = crate::schema_of(at)?;
         let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else { return Ok(true) };
         let alias = table.rowid_alias.map(|column| table.columns[column].name.as_str());
@@ -392,7 +397,7 @@ impl Merge<'_> {
     }
 }
 
-/// Whether a trigger's text writes to a table, or might.
+/// Returns true if a trigger's SQL text may write to the named table.
 fn mentions(sql: &str, name: &str) -> bool {
     let (sql, name) = (sql.to_ascii_lowercase(), name.to_ascii_lowercase());
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
@@ -409,7 +414,7 @@ mod tests {
     use super::mentions;
 
     #[test]
-    fn a_trigger_that_writes_to_a_table_is_told() {
+    fn detects_a_trigger_that_writes_to_a_table() {
         let trigger = "CREATE TRIGGER a AFTER UPDATE ON t BEGIN INSERT INTO \"Docs\"(rowid) VALUES (old.id); END";
         assert!(mentions(trigger, "docs"));
         assert!(!mentions(trigger, "old"));

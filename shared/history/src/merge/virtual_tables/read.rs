@@ -1,4 +1,4 @@
-//! What a virtual table holds at a snapshot, read from its shadow tables.
+//! Reads the content of a virtual table from its shadow tables.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -14,14 +14,14 @@ use crate::merge::scan::each_row;
 /// Entries by their ids, each as a changeset's record.
 pub type Entries = BTreeMap<i64, Vec<u8>>;
 
-/// The rowids of a table, in order.
+/// Returns the rowids of a table in ascending order.
 pub fn rowids(snapshot: &Snapshot, table: &Table) -> Result<Vec<i64>, HistoryError> {
     let mut found = Vec::new();
     each_row(snapshot, table, &mut |rowid, _| found.push(rowid))?;
     Ok(found)
 }
 
-/// All rows of a table as inserts into the table of that name.
+/// Writes all rows of `table` as inserts into the table `name`.
 pub fn inserts(snapshot: &Snapshot, table: &Table, name: &str, out: &mut Writer) -> Result<(), HistoryError> {
     debug_assert!(name != ROWID_COLUMN);
     let by_rowid = table.key_form() == KeyForm::Rowid;
@@ -36,7 +36,7 @@ pub fn inserts(snapshot: &Snapshot, table: &Table, name: &str, out: &mut Writer)
     })
 }
 
-/// The entries of an R-Tree.
+/// Reads the entries of an R-Tree.
 pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, HistoryError> {
     let Content::Entries { coordinates, integers, .. } = table.content else { return Ok(Entries::new()) };
     let (Some(node), Some(rowid)) = (table.shadow("node"), table.shadow("rowid")) else { return Ok(Entries::new()) };
@@ -68,7 +68,8 @@ pub fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, His
     Ok(found)
 }
 
-/// The cells of a node: two bytes of depth, two of their number, then an id and the coordinates of each.
+/// Returns the cells of an R-Tree node. A node has a 2-byte depth, a 2-byte cell count, and then
+/// the id and the coordinates of each cell.
 fn cells(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[u8])> {
     let count = node.get(2..4).map_or(0, |bytes| usize::from(u16::from_be_bytes([bytes[0], bytes[1]])));
     let cells = node.get(4..).unwrap_or_default().chunks_exact(8 + 4 * coordinates).take(count);
@@ -78,7 +79,7 @@ fn cells(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[u8])> 
     })
 }
 
-/// The changes that lead from some entries to others.
+/// Writes the changes between two sets of R-Tree entries.
 pub fn changes(name: &str, columns: usize, from: &Entries, to: &Entries, out: &mut Writer) {
     if from == to {
         return;

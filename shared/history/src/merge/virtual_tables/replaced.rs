@@ -1,34 +1,34 @@
-//! Changesets in which the rows of virtual tables stand in place of those of their shadow tables.
+//! Rewrites changes of shadow tables as changes of their virtual tables.
 
 use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::{Change, ChangesetError, Item, Reader, TableHeader, Target, Writer};
 
-/// What becomes of a shadow table's changes.
-pub enum Fate {
+/// The treatment of a shadow table's changes.
+pub enum ShadowRule {
     Dropped,
-    /// They are changes of this virtual table's rows.
+    /// They become changes of the named virtual table.
     Documents(String),
-    /// Settings of FTS5: the version of its format is no setting.
+    /// They are FTS5 settings, and are kept except for the format version.
     Settings,
 }
 
-/// Changes and whole rows that are made in place of those of shadow tables.
+/// The changes and rows that replace those of shadow tables.
 #[derive(Default)]
-pub struct Replaced {
-    pub(super) fates: HashMap<String, Fate>,
+pub struct Replacements {
+    pub(super) rules: HashMap<String, ShadowRule>,
     pub(super) base_to_theirs: Vec<u8>,
     pub(super) base_to_ours: Vec<u8>,
     pub(super) whole: Vec<u8>,
-    /// The lines of tables whose rows are documents.
+    /// The indexes of the lineages of full-text tables that are merged by document.
     pub(super) documents: HashSet<usize>,
-    /// Those of them whose ids are another table's.
+    /// The subset of `documents` whose rowids are another table's keys.
     pub keyed: HashSet<usize>,
 }
 
-impl Replaced {
-    pub fn is_document(&self, line: usize) -> bool {
-        self.documents.contains(&line)
+impl Replacements {
+    pub fn is_document(&self, lineage: usize) -> bool {
+        self.documents.contains(&lineage)
     }
 
     pub fn base_to_theirs(&self, changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
@@ -44,20 +44,20 @@ impl Replaced {
     }
 
     fn rewritten(&self, changeset: &[u8], added: &[u8]) -> Result<Vec<u8>, ChangesetError> {
-        let mut out = rewritten(changeset, &self.fates)?;
+        let mut out = rewritten(changeset, &self.rules)?;
         out.extend_from_slice(added);
         Ok(out)
     }
 }
 
-/// Copies changes, with a header before the first of each table.
+/// Writes changes, adding a header whenever the table changes.
 #[derive(Default)]
-struct Out {
+struct ChangeWriter {
     writer: Writer,
     table: Option<String>,
 }
 
-impl Out {
+impl ChangeWriter {
     fn add(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
         if self.table.as_deref() != Some(header.name) {
             self.writer.table(header);
@@ -67,23 +67,23 @@ impl Out {
     }
 }
 
-/// A changeset in which shadow tables have met their fates.
-pub fn rewritten(changeset: &[u8], fates: &HashMap<String, Fate>) -> Result<Vec<u8>, ChangesetError> {
-    if fates.is_empty() {
+/// Applies the rules to the changes of shadow tables. Other changes are copied.
+pub fn rewritten(changeset: &[u8], rules: &HashMap<String, ShadowRule>) -> Result<Vec<u8>, ChangesetError> {
+    if rules.is_empty() {
         return Ok(changeset.to_vec());
     }
-    let mut out = Out::default();
-    let mut at: Option<(TableHeader<'_>, Option<&Fate>)> = None;
+    let mut out = ChangeWriter::default();
+    let mut at: Option<(TableHeader<'_>, Option<&ShadowRule>)> = None;
     for item in Reader::new(changeset) {
         match (item?, &at) {
             (Item::Table(header), _) => {
-                at = Some((header, fates.get(&Target::of(&header).table.to_ascii_lowercase())));
+                at = Some((header, rules.get(&Target::of(&header).table.to_ascii_lowercase())));
             }
-            (Item::Change(change), Some((header, fate))) => match fate {
+            (Item::Change(change), Some((header, rule))) => match rule {
                 None => out.add(header, &change),
-                Some(Fate::Documents(name)) => out.add(&TableHeader { name, key: header.key }, &change),
-                Some(Fate::Settings) if !is_version(&change) => out.add(header, &change),
-                Some(Fate::Settings | Fate::Dropped) => {}
+                Some(ShadowRule::Documents(name)) => out.add(&TableHeader { name, key: header.key }, &change),
+                Some(ShadowRule::Settings) if !is_version(&change) => out.add(header, &change),
+                Some(ShadowRule::Settings | ShadowRule::Dropped) => {}
             },
             (Item::Change(_), None) => {}
         }

@@ -1,0 +1,103 @@
+//! Converts DuckDB arguments of any type to SQLite values.
+
+#![allow(unsafe_code)]
+
+use std::ffi::{CStr, c_char};
+
+use libduckdb_sys as ffi;
+
+use maniac_model::source::Value;
+
+/// Returns the named fields of a struct, the items of a list, or the scalar itself.
+///
+/// # Safety
+/// `value` is alive.
+pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)> {
+    // SAFETY: guaranteed by the caller; a value's type lives as long as the value, and children are
+    // destroyed by `owned`.
+    unsafe {
+        let logical = ffi::duckdb_get_value_type(value);
+        match ffi::duckdb_get_type_id(logical) {
+            _ if ffi::duckdb_is_null_value(value) => vec![(String::new(), Value::Null)],
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_STRUCT => {
+                let child = |index| {
+                    let name = text(ffi::duckdb_struct_type_child_name(logical, index));
+                    (name, owned(ffi::duckdb_get_struct_child(value, index)))
+                };
+                (0..ffi::duckdb_struct_type_child_count(logical)).map(child).collect()
+            }
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => {
+                let child = |index| (String::new(), owned(ffi::duckdb_get_list_child(value, index)));
+                (0..ffi::duckdb_get_list_size(value)).map(child).collect()
+            }
+            _ => vec![(String::new(), simple(value))],
+        }
+    }
+}
+
+/// # Safety
+/// `value` is null or a value that the caller owns.
+unsafe fn owned(mut value: ffi::duckdb_value) -> Value {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let copy = if value.is_null() { Value::Null } else { simple(value) };
+        ffi::duckdb_destroy_value(&mut value);
+        copy
+    }
+}
+
+/// Converts numbers and blobs directly, and all other types to DuckDB's text form.
+///
+/// # Safety
+/// `value` is alive.
+unsafe fn simple(value: ffi::duckdb_value) -> Value {
+    // SAFETY: guaranteed by the caller; what DuckDB allocates is copied and freed.
+    unsafe {
+        match ffi::duckdb_get_type_id(ffi::duckdb_get_value_type(value)) {
+            _ if ffi::duckdb_is_null_value(value) => Value::Null,
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_TINYINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_SMALLINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_INTEGER
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UTINYINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_USMALLINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UINTEGER => Value::Integer(ffi::duckdb_get_int64(value)),
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT | ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE => {
+                Value::Real(ffi::duckdb_get_double(value))
+            }
+            // An integral value is parsed from text, because a double could round it.
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UBIGINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT
+            | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => match text(ffi::duckdb_get_varchar(value)).parse() {
+                Ok(whole) => Value::Integer(whole),
+                Err(_) => Value::Real(ffi::duckdb_get_double(value)),
+            },
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => {
+                let blob = ffi::duckdb_get_blob(value);
+                let bytes = match blob.data.is_null() {
+                    true => Vec::new(),
+                    false => std::slice::from_raw_parts(blob.data.cast::<u8>(), blob.size as usize).to_vec(),
+                };
+                ffi::duckdb_free(blob.data);
+                Value::Blob(bytes.into())
+            }
+            _ => Value::Text(text(ffi::duckdb_get_varchar(value)).into_bytes().into()),
+        }
+    }
+}
+
+/// # Safety
+/// `text` is null or a text that DuckDB has allocated for the caller.
+unsafe fn text(text: *mut c_char) -> String {
+    if text.is_null() {
+        return String::new();
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let copy = CStr::from_ptr(text).to_string_lossy().into_owned();
+        ffi::duckdb_free(text.cast());
+        copy
+    }
+}

@@ -1,0 +1,128 @@
+//! Loads the extension into a database instance.
+//!
+//! The database handle is valid only during the entry point, so all connections are opened here and
+//! kept in a pool.
+
+#![allow(unsafe_code)]
+
+use std::ffi::{CStr, CString};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use libduckdb_sys as ffi;
+
+use super::internals::References;
+use super::{HandleRegistry, Session, allocation, exit, python};
+use maniac_model::error::Result;
+
+/// The stable C API that the binary is built against; the footer of the file names the same.
+const API_VERSION: &CStr = c"v1.2.0";
+
+/// Older hosts load the binary and then crash in table functions.
+const OLDEST_HOST: (u32, u32) = (1, 5);
+
+/// Starts the extension in an instance, with its connections.
+pub type Start = fn(Vec<Session>, Arc<HandleRegistry>) -> Result<()>;
+
+/// Opens `connections` connections and passes them to `start`. On failure, reports the error to the
+/// loader and returns false.
+///
+/// # Safety
+/// `info` and `access` come from DuckDB's extension loader, whose call has not returned yet.
+pub unsafe fn load(
+    info: ffi::duckdb_extension_info,
+    access: *const ffi::duckdb_extension_access,
+    connections: usize,
+    start: Start,
+) -> bool {
+    // SAFETY: the loader passes valid pointers that live until its call returns.
+    let outcome = catch_unwind(AssertUnwindSafe(|| unsafe { try_load(info, access, connections, start) }));
+    let message = match outcome {
+        Ok(Ok(())) => return true,
+        Ok(Err(message)) => message,
+        Err(_) => "maniac: the extension panicked while it was loaded; this is a defect".to_string(),
+    };
+    let text = CString::new(message.replace('\0', " ")).unwrap_or_default();
+    // SAFETY: as above; DuckDB copies the message.
+    unsafe {
+        if let Some(set_error) = (*access).set_error {
+            set_error(info, text.as_ptr());
+        }
+    }
+    false
+}
+
+/// # Safety
+/// As `load`.
+unsafe fn try_load(
+    info: ffi::duckdb_extension_info,
+    access: *const ffi::duckdb_extension_access,
+    connections: usize,
+    start: Start,
+) -> std::result::Result<(), String> {
+    // SAFETY: the pointers are valid for the whole call, and the function table that `get_api`
+    // returns is a static of the host whose leading, stable part has not changed since the version
+    // asked for. The version is read through that part alone before anything else of the table is
+    // touched.
+    unsafe {
+        let get_api = (*access).get_api.ok_or("maniac: this DuckDB offers no C extension API")?;
+        let get_database = (*access).get_database.ok_or("maniac: this DuckDB offers no C extension API")?;
+        let api = get_api(info, API_VERSION.as_ptr()) as *const ffi::duckdb_ext_api_v1;
+        if api.is_null() {
+            // The host has set the error itself.
+            return Err("maniac: this DuckDB does not offer version v1.2.0 of the C extension API".to_string());
+        }
+        let version = (*api).duckdb_library_version.ok_or("maniac: this DuckDB does not tell its version")?;
+        let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
+        check_host(&version)?;
+        ffi::duckdb_rs_extension_api_init(info, access, "v1.2.0").map_err(str::to_string)?;
+        allocation::learn((*api).duckdb_vector_assign_string_element_len, (*api).duckdb_list_vector_reserve)
+            .ok_or("maniac: this DuckDB lacks a part of the C extension API")?;
+
+        let database = *get_database(info);
+        let handles = Arc::new(HandleRegistry::default());
+        let connect = |_| {
+            let mut connection: ffi::duckdb_connection = std::ptr::null_mut();
+            (ffi::duckdb_connect(database, &mut connection) == ffi::duckdb_state_DuckDBSuccess)
+                .then(|| Session::adopt(connection, handles.clone()))
+        };
+        let (references, sessions) =
+            References::locate(database, connections, || (0..connections).map(connect).collect::<Option<Vec<_>>>());
+        let mut sessions = sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
+        sessions.iter_mut().for_each(|session| session.references = references);
+        exit::watch();
+        python::watch();
+        start(sessions, handles).map_err(|error| format!("maniac: {error}"))
+    }
+}
+
+/// Rejects a DuckDB that is too old. Development builds, whose version is a hash, are accepted.
+fn check_host(version: &str) -> std::result::Result<(), String> {
+    let mut numbers = version.trim_start_matches('v').split(['.', '-']).map(str::parse::<u32>);
+    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else { return Ok(()) };
+    if (major, minor) >= OLDEST_HOST {
+        return Ok(());
+    }
+    Err(format!(
+        "maniac needs DuckDB {}.{} or newer, and this is {version}: upgrade DuckDB (for example: pip install -U duckdb)",
+        OLDEST_HOST.0, OLDEST_HOST.1
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_host;
+
+    #[test]
+    fn old_hosts_are_refused_with_their_version() {
+        assert!(check_host("v1.4.4").unwrap_err().contains("v1.4.4"));
+        assert!(check_host("v0.10.2").is_err());
+    }
+
+    #[test]
+    fn new_and_unversioned_hosts_are_accepted() {
+        for version in ["v1.5.0", "v1.5.5", "1.10.0", "v2.0.0", "v1.5.6-dev12", "b390a7c376"] {
+            assert_eq!(check_host(version), Ok(()), "{version}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Classifies DuckDB's errors. No other code decides anything by their text.
+//!
+//! The C API reports only a message when preparing a statement or running one of its tasks fails.
+
+use maniac_base::Kind;
+use maniac_model::error::{DatabaseCause, Error, ErrorClass};
+
+/// Returns the classified error for a `message` of DuckDB about `statement`.
+pub fn database_error(message: &str, statement: &str) -> Error {
+    // The statement may have failed in one of our own functions, which has labelled the message.
+    let own = message.split_once(" Error: ").and_then(|(prefix, detail)| Some((prefix, Kind::split_label(detail)?)));
+    let (class, message) = match own {
+        Some((prefix, (kind, detail))) => (ErrorClass::Extension(kind), format!("{prefix} Error: {detail}")),
+        None => (class(message), message.to_string()),
+    };
+    Error::Database { class, cause: cause(&message), message, statement: statement.to_string() }
+}
+
+/// Returns the error for the extension's own misuse of DuckDB.
+pub(crate) fn internal_error(message: String, statement: &str) -> Error {
+    Error::Database { class: ErrorClass::Internal, cause: None, message, statement: statement.to_string() }
+}
+
+fn class(message: &str) -> ErrorClass {
+    match message.split_once(" Error").map_or("", |(class, _)| class) {
+        "INTERRUPT" => ErrorClass::Interrupt,
+        "IO" | "HTTP" => ErrorClass::Io,
+        "TransactionContext" => ErrorClass::Transaction,
+        "Out of Memory" => ErrorClass::OutOfMemory,
+        "FATAL" => ErrorClass::Fatal,
+        "INTERNAL" => ErrorClass::Internal,
+        _ => ErrorClass::Other,
+    }
+}
+
+fn cause(message: &str) -> Option<DatabaseCause> {
+    let has = |phrase| message.contains(phrase);
+    let detail = message.split_once("Error: ").map_or(message, |(_, detail)| detail);
+    let column = detail.strip_prefix("Referenced column \"").and_then(|rest| rest.split_once("\" not found"));
+    // The first three messages quote arbitrary text: a statement, an earlier error, and a key.
+    Some(if let Some((column, _)) = column {
+        DatabaseCause::MissingColumn(column.to_string())
+    } else if has("has been invalidated") && !message.starts_with("Constraint Error") {
+        DatabaseCause::Invalidated
+    } else if has("violates primary key constraint") {
+        DatabaseCause::DuplicateKey
+    } else if has("Cannot CHECKPOINT") {
+        DatabaseCause::CheckpointBlocked
+    } else if has("has been locked") {
+        DatabaseCause::ConfigurationLocked
+    } else if has("ducklake_inlined_") && (has("does not exist") || has("no such table")) {
+        // A lake's catalog may be in DuckDB, PostgreSQL or SQLite.
+        DatabaseCause::MissingInlinedTable
+    } else if has("does not exist") {
+        DatabaseCause::MissingObject
+    } else {
+        return None;
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_our_own_function_keeps_its_kind() {
+        let error = database_error("Invalid Input Error: maniac: corrupt: page 7", "");
+        assert_eq!((error.kind(), error.summary().as_str()), (Kind::Corrupt, "Invalid Input Error: page 7"));
+    }
+
+    #[test]
+    fn only_the_prefix_decides_the_class() {
+        for message in
+            ["IO Error: x", "HTTP Error: 503", "INTERRUPT Error: Interrupted!", "TransactionContext Error: Conflict"]
+        {
+            assert!(database_error(message, "").is_transient(), "{message}");
+        }
+        for message in ["Out of Memory Error: x", "Conversion Error: 'IO Error' is no INT", ""] {
+            assert!(!database_error(message, "").is_transient(), "{message}");
+        }
+    }
+
+    #[test]
+    fn causes_are_recognized() {
+        use DatabaseCause::*;
+        for (message, expected) in [
+            (
+                "Constraint Error: Duplicate key \"k: has been invalidated\" violates primary key constraint.",
+                DuplicateKey,
+            ),
+            (
+                "FATAL Error: database has been invalidated. Original error: violates primary key constraint",
+                Invalidated,
+            ),
+            ("TransactionContext Error: Cannot CHECKPOINT: there are other write transactions", CheckpointBlocked),
+            ("Invalid Input Error: the configuration has been locked", ConfigurationLocked),
+            ("no such table: ducklake_inlined_data_1_5", MissingInlinedTable),
+            ("Catalog Error: Table with name t does not exist!", MissingObject),
+            ("Binder Error: Referenced column \"a b\" not found in FROM clause!", MissingColumn("a b".into())),
+        ] {
+            assert_eq!(cause(message), Some(expected), "{message}");
+        }
+        assert_eq!(cause("Parser Error: syntax error"), None);
+    }
+}

@@ -1,0 +1,125 @@
+//! Keeps the extension's threads out of DuckDB while the process exits.
+//!
+//! `exit` destroys the static objects of DuckDB and its extensions while other threads still run,
+//! so a thread inside DuckDB would use freed memory. Background threads therefore hold `busy()`
+//! while they call DuckDB. An exit hook waits for those calls and refuses new ones.
+//!
+//! An `atexit` handler runs too late, because objects that were registered after it are destroyed
+//! before it. The thread-local destructors of the exiting thread run before all handlers. The hook
+//! is therefore a thread-local value of the main thread, with a handler as the fallback.
+//!
+//! Long statements are interrupted at exit. Their transaction is rolled back, and is repeated when
+//! the mirror is next attached.
+
+use std::cell::Cell;
+use std::marker::PhantomData;
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use maniac_disk::os;
+use parking_lot::{RwLock, RwLockReadGuard};
+
+static GATE: RwLock<()> = RwLock::new(());
+static ENDING: AtomicBool = AtomicBool::new(false);
+
+/// How long an exit waits for what can't be interrupted, such as a commit.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A guard that delays the exit of the process.
+pub struct Busy {
+    _gate: RwLockReadGuard<'static, ()>,
+    /// The guard must be dropped by the thread that created it.
+    _thread: PhantomData<*const ()>,
+}
+
+thread_local! {
+    /// The number of guards that this thread holds.
+    static BUSY: Cell<u32> = const { Cell::new(0) };
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        let _ = BUSY.try_with(|busy| busy.set(busy.get() - 1));
+    }
+}
+
+/// Returns the guard that a background thread holds while it calls DuckDB, and at no other time.
+/// Returns `None` if the process is exiting. The thread must then not call DuckDB, even to close a
+/// connection.
+pub fn busy() -> Option<Busy> {
+    let gate = GATE.read_recursive();
+    if ENDING.load(Ordering::Acquire) {
+        return None;
+    }
+    BUSY.with(|busy| busy.set(busy.get() + 1));
+    Some(Busy { _gate: gate, _thread: PhantomData })
+}
+
+/// Returns true if an exit is waiting for this thread.
+pub fn is_awaited() -> bool {
+    ENDING.load(Ordering::Acquire) && BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false)
+}
+
+/// Waits for the work under way and refuses all further work.
+pub fn end() {
+    ENDING.store(true, Ordering::Release);
+    drop(GATE.try_write_for(TIMEOUT));
+}
+
+struct Hook;
+
+impl Drop for Hook {
+    fn drop(&mut self) {
+        if os::is_main_thread() {
+            end();
+        }
+    }
+}
+
+thread_local! {
+    static HOOK: Hook = const { Hook };
+}
+
+/// Installs the exit hook. Callbacks call this on every host thread, because only the main thread's
+/// hook is effective.
+pub fn watch() {
+    // A thread that is being torn down has no thread-local values any more, and no need of this
+    // one.
+    let _ = HOOK.try_with(|_| ());
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| os::at_exit(at_exit));
+}
+
+extern "C" fn at_exit() {
+    end();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use super::*;
+
+    /// The only test that ends anything in this process.
+    #[test]
+    fn busy_threads_see_that_exit_is_waiting() {
+        let (failure, begun) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                let outer = busy().unwrap();
+                drop(busy());
+                failure.send(()).unwrap();
+                while !is_awaited() {
+                    thread::yield_now();
+                }
+                drop(outer);
+                assert!(!is_awaited());
+            });
+            begun.recv().unwrap();
+            end();
+        });
+        assert!(busy().is_none() && !is_awaited());
+    }
+}

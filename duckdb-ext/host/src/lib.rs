@@ -1,0 +1,61 @@
+//! Safe wrappers around DuckDB's C API. The extension's unsafe code is confined to this crate and
+//! its entry point.
+//!
+//! - [`load`] starts the extension, and [`sessions`] pools its connections.
+//! - [`Session`] runs statements, and [`TableWriter`] appends rows.
+//! - [`database_error`] classifies DuckDB's errors.
+//! - The `register` functions declare table functions and scalar functions.
+//! - [`HandleRegistry`] lets SQL refer to objects in memory.
+//! - [`busy`] coordinates background threads with the exit of the process.
+
+#![warn(missing_docs)]
+
+mod activity;
+mod allocation;
+mod any_value;
+mod caller;
+mod chunk;
+mod columns;
+mod constant_function;
+mod entry;
+mod error;
+mod exit;
+mod filter_function;
+mod handles;
+mod hold;
+mod hold_function;
+mod internals;
+mod lookup_function;
+mod number_function;
+mod python;
+mod query_function;
+mod result_columns;
+mod scalar_function;
+mod scan_function;
+mod session;
+pub mod sessions;
+mod table_function;
+mod text_function;
+mod vector;
+mod vector_copy;
+
+pub use activity::Activity;
+pub use caller::{Context, WorkersHeld};
+pub use chunk::TableWriter;
+pub use columns::columns;
+pub use constant_function::{ConstantFunction, register_constant};
+pub use entry::load;
+pub use error::database_error;
+pub use exit::{Busy, busy};
+pub use filter_function::{FilterFunction, NumberSet, register_filter};
+pub use handles::{Handle, HandleRegistry};
+pub use hold::Hold;
+pub use hold_function::bind_hold;
+pub use internals::Caller;
+pub use lookup_function::{LookupFunction, register_lookup};
+pub use number_function::{NumberFunction, register_number};
+pub use query_function::{BoundQuery, Fetch, QueryFunction, QueryResult, register_query};
+pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, register_scan};
+pub use session::{Prepared, Session, TextRow};
+pub use table_function::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds, register};
+pub use text_function::{Texts, register_texts};

@@ -1,0 +1,225 @@
+//! Table functions that run a nested query and return its result.
+//!
+//! The query first runs at bind time, on the caller's thread, because its column types may depend
+//! on the data. Each execution runs it again, so that a prepared statement sees current rows. Only
+//! an immutable result is reused, by the first execution.
+
+#![allow(unsafe_code)]
+
+use std::ffi::CStr;
+use std::sync::Arc;
+
+use libduckdb_sys as ffi;
+use parking_lot::Mutex;
+
+use super::Session;
+use super::caller::Context;
+use super::exit::watch;
+use super::result_columns::columns_of;
+use super::session::ResultGuard;
+use super::table_function::{Args, Parameter, Registered, c_string, contain, destroy, register_with};
+use super::vector_copy::copy_vector;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::Names;
+use maniac_model::sql::Sql;
+
+/// The declaration of a table function that runs a nested query.
+pub struct QueryFunction<C: 'static> {
+    /// The SQL name.
+    pub name: &'static str,
+    /// The summary that `maniac_functions` shows.
+    pub description: &'static str,
+    /// The parameters.
+    pub parameters: &'static [Parameter],
+    /// Builds the query.
+    pub bind: BindQuery<C>,
+}
+
+/// Builds a nested query from a call's arguments.
+pub type BindQuery<C> = fn(&Arc<C>, &Args) -> Result<Box<dyn BoundQuery>>;
+
+/// A query that a table function runs on one of the extension's connections.
+pub trait BoundQuery: Send + Sync {
+    /// Runs the query. The result may contain rows even if only its columns were requested.
+    ///
+    /// # Errors
+    /// Any error fails the calling statement.
+    fn execute(&self, wanted: Fetch) -> Result<QueryResult>;
+}
+
+/// The part of a result that the caller needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fetch {
+    /// Only the names and types.
+    Columns,
+    /// The rows too.
+    Rows,
+}
+
+/// The result of a query.
+pub struct QueryResult {
+    result: ResultGuard,
+    /// Names and types.
+    columns: Vec<(String, String)>,
+    is_final: bool,
+}
+
+// SAFETY: a result whose rows are all there depends on no connection, and one thread at a time
+// reads it.
+unsafe impl Send for QueryResult {}
+
+impl Session {
+    /// Runs a query whose columns may have any types.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error.
+    pub fn query_result(&self, sql: &Sql) -> Result<QueryResult> {
+        let mut result = self.start(sql)?.finish(sql)?;
+        // SAFETY: the result is alive.
+        let columns = unsafe { columns_of(result.raw()) };
+        Ok(QueryResult { result, columns, is_final: false })
+    }
+}
+
+impl QueryResult {
+    /// Marks the result as complete and immutable, so that the first execution can reuse it.
+    pub fn mark_final(&mut self) {
+        self.is_final = true;
+    }
+
+    /// Replaces a substring in the column names, which DuckDB may derive from expressions.
+    pub fn rename(&mut self, from: &str, to: &str) {
+        self.columns.iter_mut().for_each(|(name, _)| *name = name.replace(from, to));
+    }
+}
+
+struct Bound {
+    query: Box<dyn BoundQuery>,
+    /// The columns for which the statement was prepared.
+    columns: Vec<(String, String)>,
+    /// The immutable result from bind time, until the first execution takes it.
+    answer: Mutex<Option<QueryResult>>,
+}
+
+/// Registers the function.
+///
+/// # Errors
+/// Fails if DuckDB rejects it.
+pub fn register_query<C: Context>(
+    session: &Session,
+    function: &'static QueryFunction<C>,
+    context: &Arc<C>,
+) -> Result<()> {
+    let registered = Registered { function, context: context.clone() };
+    // SAFETY: the callback types match this registration.
+    unsafe {
+        register_with(session, function.name, function.parameters, registered, |table_function| {
+            ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
+            ffi::duckdb_table_function_set_init(table_function, Some(init));
+            ffi::duckdb_table_function_set_function(table_function, Some(produce));
+        })
+    }
+}
+
+unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
+    watch();
+    contain(
+        // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
+        // registration; bind data and result columns are handed over as the API asks. It copies the
+        // names.
+        || unsafe {
+            let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<QueryFunction<C>, C>>();
+            let args = Args::take(info, registered.function.name, registered.function.parameters)?;
+            let query = (registered.function.bind)(&registered.context, &args)?;
+            let mut answer = query.execute(Fetch::Columns)?;
+            let result = answer.result.raw();
+            // Unlike a query, a table function needs unique column names.
+            let mut names = Names::default();
+            for (column, (name, _)) in (0..).zip(&answer.columns) {
+                let mut logical = ffi::duckdb_column_logical_type(result, column);
+                ffi::duckdb_bind_add_result_column(info, c_string(&names.claim(name)).as_ptr(), logical);
+                ffi::duckdb_destroy_logical_type(&mut logical);
+            }
+            let columns = answer.columns.clone();
+            let answer = Mutex::new(answer.is_final.then_some(answer));
+            let bound = Bound { query, columns, answer };
+            ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(bound)).cast(), Some(destroy::<Bound>));
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_bind_set_error(info, message) },
+    );
+}
+
+unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
+    contain(
+        // SAFETY: the bind data is what `bind` left; DuckDB owns the init data from here on and
+        // frees it by the given function. One thread produces rows, so that they stay in their
+        // order.
+        || unsafe {
+            let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<Bound>();
+            let taken = bound.answer.lock().take();
+            let answer = taken.map_or_else(|| bound.query.execute(Fetch::Rows), Ok)?;
+            if answer.columns != bound.columns {
+                return Err(Error::input(
+                    "the query has other columns, or other types, than when the statement was prepared: prepare it again",
+                ));
+            }
+            let answer = Mutex::new(answer);
+            ffi::duckdb_init_set_init_data(
+                info,
+                Box::into_raw(Box::new(answer)).cast(),
+                Some(destroy::<Mutex<QueryResult>>),
+            );
+            ffi::duckdb_init_set_max_threads(info, 1);
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_init_set_error(info, message) },
+    );
+}
+
+/// A chunk of a result, or null at its end.
+struct Fetched(ffi::duckdb_data_chunk);
+
+impl Drop for Fetched {
+    fn drop(&mut self) {
+        // SAFETY: the chunk is its own; DuckDB accepts null.
+        unsafe { ffi::duckdb_destroy_data_chunk(&mut self.0) }
+    }
+}
+
+unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
+    watch();
+    contain(
+        // SAFETY: the init data is what `init` left there, alive as long as the call. Both chunks
+        // are alive, and have room for `duckdb_vector_size` rows. `init` made sure that they have
+        // the same columns.
+        || unsafe {
+            let answer = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<QueryResult>>();
+            let mut answer = answer.lock();
+            let result = answer.result.raw();
+            let fetched = Fetched(ffi::duckdb_fetch_chunk(*result));
+            let chunk = fetched.0;
+            if chunk.is_null() {
+                ffi::duckdb_data_chunk_set_size(output, 0);
+                return Ok(());
+            }
+            let rows = ffi::duckdb_data_chunk_get_size(chunk);
+            let unknown = (0..ffi::duckdb_column_count(result)).find(|column| {
+                let vector = |chunk| ffi::duckdb_data_chunk_get_vector(chunk, *column);
+                !copy_vector(vector(chunk), vector(output), rows as usize)
+            });
+            if let Some(column) = unknown {
+                let name = CStr::from_ptr(ffi::duckdb_column_name(result, column)).to_string_lossy();
+                return Err(Error::input(format!(
+                    "column {name} of the query has a type that can't be handed on: cast it, to VARCHAR for example"
+                )));
+            }
+            ffi::duckdb_data_chunk_set_size(output, rows);
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_function_set_error(info, message) },
+    );
+}

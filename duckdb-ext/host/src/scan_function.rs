@@ -1,0 +1,283 @@
+//! Table functions whose columns follow from their arguments, that fill only the columns asked for,
+//! on several threads.
+//!
+//! ```text
+//!   bind (arguments) ── ScanPlan: columns ── start (columns asked for) ── Scan ── a Producer per thread
+//! ```
+
+#![allow(unsafe_code)]
+
+use std::sync::Arc;
+
+use libduckdb_sys as ffi;
+use parking_lot::Mutex;
+
+use super::Session;
+use super::caller::Context;
+use super::error::internal_error;
+use super::exit::watch;
+use super::table_function::{Args, Parameter, Registered, c_string, contain, destroy, register_with};
+use super::vector::{ColumnVector, ShortTexts, Storage, storage_of, with_column_type};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Cell, ColumnType, Fitted, Store};
+
+/// The declaration of a parallel scan with projection pushdown.
+pub struct ScanFunction<C: 'static> {
+    /// The SQL name.
+    pub name: &'static str,
+    /// The summary that `maniac_functions` shows.
+    pub description: &'static str,
+    /// The parameters.
+    pub parameters: &'static [Parameter],
+    /// Determines the result columns from the arguments.
+    pub bind: fn(&Arc<C>, &Args) -> Result<ScanPlan>,
+}
+
+/// A bound scan.
+pub struct ScanPlan {
+    /// The names and types of all result columns.
+    pub columns: Vec<(String, ColumnType)>,
+    /// Starts a scan of the columns with the given indexes. It is called once per execution.
+    pub start: Box<Start>,
+}
+
+type Start = dyn Fn(&[usize]) -> Result<Box<dyn Scan>> + Send + Sync;
+
+/// A running scan.
+pub trait Scan: Send + Sync {
+    /// Returns the maximum useful number of threads.
+    fn threads(&self) -> usize;
+
+    /// Creates one thread's producer. Each row is produced by exactly one of them.
+    fn producer(&self) -> Box<dyn Producer>;
+}
+
+/// Produces one thread's share of a scan.
+pub trait Producer: Send {
+    /// Writes all columns of up to `limit` rows, and returns their number. Zero ends the scan.
+    ///
+    /// # Errors
+    /// Any error fails the query.
+    fn fill(&mut self, limit: usize, columns: &mut Columns) -> Result<usize>;
+}
+
+/// The output vectors of the projected columns.
+pub struct Columns(Vec<(usize, ColumnVector)>);
+
+/// The output slot for one column and row.
+pub struct CellWriter<'c> {
+    columns: &'c mut Columns,
+    index: usize,
+    row: usize,
+}
+
+impl<'a> Store<'a> for CellWriter<'_> {
+    type Stored = Result<()>;
+
+    #[inline(always)]
+    fn store(self, fitted: Fitted<'a>) -> Result<()> {
+        self.columns.put(self.index, self.row, &fitted.cell())
+    }
+}
+
+impl Columns {
+    /// Returns the slot for a column and row.
+    #[inline(always)]
+    pub fn at(&mut self, index: usize, row: usize) -> CellWriter<'_> {
+        CellWriter { columns: self, index, row }
+    }
+
+    /// Stores a cell.
+    ///
+    /// # Errors
+    /// Returns an internal error if the position is out of range or the type differs.
+    #[inline(always)]
+    pub fn put(&mut self, index: usize, row: usize, cell: &Cell<'_>) -> Result<()> {
+        // SAFETY: `produce` makes the columns from a live chunk, and `row` is below the limit it
+        // gives.
+        let written =
+            self.0.get_mut(index).is_some_and(|(limit, column)| row < *limit && unsafe { column.write(row, cell) });
+        if written { Ok(()) } else { Err(invalid_cell(index, row, &format!("{cell:?}"))) }
+    }
+
+    /// Stores NULL.
+    ///
+    /// # Errors
+    /// Fails like `put`.
+    pub fn put_null(&mut self, index: usize, row: usize) -> Result<()> {
+        self.put(index, row, &Cell::Null)
+    }
+
+    /// Returns a writable range of a column of 64-bit integers.
+    ///
+    /// # Errors
+    /// Fails like `put`.
+    pub fn integers(&mut self, index: usize, first: usize, rows: usize) -> Result<&mut [i64]> {
+        self.elements(index, first, rows, Storage::I64)
+    }
+
+    /// Returns a writable range of a column of doubles.
+    ///
+    /// # Errors
+    /// Fails like `put`.
+    pub fn doubles(&mut self, index: usize, first: usize, rows: usize) -> Result<&mut [f64]> {
+        self.elements(index, first, rows, Storage::F64)
+    }
+
+    /// Returns a range of a string column, for writing inline strings.
+    ///
+    /// # Errors
+    /// Fails like `put`.
+    pub fn short_texts(&mut self, index: usize, first: usize, rows: usize) -> Result<ShortTexts<'_>> {
+        self.elements(index, first, rows, Storage::Text).map(ShortTexts)
+    }
+
+    /// Stores strings that are too long to be inline. `joined` is their concatenation, and `rows`
+    /// holds each one's row and length.
+    ///
+    /// # Errors
+    /// Fails like `put`, or if the lengths are inconsistent.
+    pub fn put_joined(&mut self, index: usize, rows: &[(usize, usize)], joined: &[u8]) -> Result<()> {
+        let Some((limit, column)) = self.0.get_mut(index) else { return Err(invalid_cell(index, 0, "texts")) };
+        if rows.iter().any(|(row, _)| row >= limit) {
+            return Err(invalid_cell(index, *limit, "a text"));
+        }
+        // SAFETY: the column is of a live chunk, and the rows are below its capacity.
+        match unsafe { column.write_joined(rows, joined) } {
+            true => Ok(()),
+            false => Err(invalid_cell(index, 0, "texts that are short, or not what their lengths say")),
+        }
+    }
+
+    fn elements<T>(&mut self, index: usize, first: usize, rows: usize, storage: Storage) -> Result<&mut [T]> {
+        let fits = |limit: usize| first.checked_add(rows).is_some_and(|end| end <= limit);
+        match self.0.get_mut(index) {
+            // SAFETY: the column is of a live chunk, its storage is that of `T` by the callers
+            // above, and the rows are below its capacity.
+            Some((limit, column)) if fits(*limit) && column.storage() == storage => unsafe {
+                Ok(column.elements(first, rows))
+            },
+            _ => Err(invalid_cell(index, first, &format!("{rows} values stored as {storage:?}"))),
+        }
+    }
+}
+
+/// Returns the internal error for a write that does not match the output vectors.
+#[cold]
+fn invalid_cell(index: usize, row: usize, what: &str) -> Error {
+    internal_error(format!("column {index} of a scan was given {what} in row {row}"), "scan")
+}
+
+struct Running {
+    scan: Box<dyn Scan>,
+    /// For each output column, true if it belongs to the table. DuckDB requests a virtual column to
+    /// count rows.
+    known: Vec<bool>,
+}
+
+type Local = Mutex<Option<Box<dyn Producer>>>;
+
+/// Registers a scan.
+pub fn register_scan<C: Context>(
+    session: &Session,
+    function: &'static ScanFunction<C>,
+    context: &Arc<C>,
+) -> Result<()> {
+    let registered = Registered { function, context: context.clone() };
+    // SAFETY: the callback types match this registration.
+    unsafe {
+        register_with(session, function.name, function.parameters, registered, |table_function| {
+            ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
+            ffi::duckdb_table_function_set_init(table_function, Some(init));
+            ffi::duckdb_table_function_set_local_init(table_function, Some(local_init));
+            ffi::duckdb_table_function_set_function(table_function, Some(produce));
+            ffi::duckdb_table_function_supports_projection_pushdown(table_function, true);
+        })
+    }
+}
+
+unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
+    contain(
+        // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
+        // registration; bind data and result columns are handed over as the API asks.
+        || unsafe {
+            let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<ScanFunction<C>, C>>();
+            let args = Args::take(info, registered.function.name, registered.function.parameters)?;
+            let plan = (registered.function.bind)(&registered.context, &args)?;
+            for (name, column) in &plan.columns {
+                let name = c_string(name);
+                with_column_type(*column, |t| ffi::duckdb_bind_add_result_column(info, name.as_ptr(), t));
+            }
+            ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(plan)).cast(), Some(destroy::<ScanPlan>));
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_bind_set_error(info, message) },
+    );
+}
+
+unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
+    contain(
+        // SAFETY: the bind data is what `bind` left; DuckDB owns the init data from here on and
+        // frees it by the given function.
+        || unsafe {
+            let plan = &*ffi::duckdb_init_get_bind_data(info).cast::<ScanPlan>();
+            let asked: Vec<usize> = (0..ffi::duckdb_init_get_column_count(info))
+                .map(|at| usize::try_from(ffi::duckdb_init_get_column_index(info, at)).unwrap_or(usize::MAX))
+                .collect();
+            let known: Vec<bool> = asked.iter().map(|index| *index < plan.columns.len()).collect();
+            let wanted: Vec<usize> = asked.into_iter().filter(|index| *index < plan.columns.len()).collect();
+            let scan = (plan.start)(&wanted)?;
+            ffi::duckdb_init_set_max_threads(info, scan.threads().max(1) as u64);
+            let running = Box::new(Running { scan, known });
+            ffi::duckdb_init_set_init_data(info, Box::into_raw(running).cast(), Some(destroy::<Running>));
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_init_set_error(info, message) },
+    );
+}
+
+unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
+    // The global state is not accessible here, so the producer is created on first use.
+    let local: Box<Local> = Box::default();
+    // SAFETY: DuckDB owns the state from here on and frees it by the given function.
+    unsafe { ffi::duckdb_init_set_init_data(info, Box::into_raw(local).cast(), Some(destroy::<Local>)) };
+}
+
+unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
+    watch();
+    contain(
+        // SAFETY: init data and local init data are what `init` and `local_init` left there, alive
+        // as long as the call; the chunk has the columns that were asked for and room for
+        // `duckdb_vector_size` rows, and its types are read from itself. A producer has written all
+        // columns of the rows that it counts.
+        || unsafe {
+            let running = &*ffi::duckdb_function_get_init_data(info).cast::<Running>();
+            let local = &*ffi::duckdb_function_get_local_init_data(info).cast::<Local>();
+            let mut local = local.lock();
+            let producer = local.get_or_insert_with(|| running.scan.producer());
+            let limit = ffi::duckdb_vector_size() as usize;
+            let mut columns = Vec::with_capacity(running.known.len());
+            for (at, _) in running.known.iter().enumerate().filter(|(_, known)| **known) {
+                let vector = ffi::duckdb_data_chunk_get_vector(output, at as u64);
+                let mut logical = ffi::duckdb_vector_get_column_type(vector);
+                let storage = storage_of(logical);
+                ffi::duckdb_destroy_logical_type(&mut logical);
+                let storage = storage.ok_or_else(|| Error::input("a scan has a column of a type that it never has"))?;
+                let mut column = ColumnVector::new(vector, storage);
+                // An unwritten string slot would otherwise hold an invalid pointer.
+                column.clear_texts(limit);
+                columns.push((limit, column));
+            }
+            let filled = producer.fill(limit, &mut Columns(columns))?;
+            if filled > limit {
+                return Err(invalid_cell(0, filled, "more rows than there is room for"));
+            }
+            ffi::duckdb_data_chunk_set_size(output, filled as u64);
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_function_set_error(info, message) },
+    );
+}

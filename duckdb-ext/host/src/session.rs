@@ -1,0 +1,455 @@
+//! One connection to the database: statements, text results, row counts.
+
+#![allow(unsafe_code)]
+
+use std::any::Any;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::ffi::{CStr, CString, c_char};
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{mem, ptr, thread};
+
+use libduckdb_sys as ffi;
+
+use super::activity::{Activity, ActivityGuard};
+use super::error::{database_error, internal_error};
+use super::exit;
+use super::handles::{Handle, HandleRegistry};
+use super::internals::References;
+use maniac_model::error::{DatabaseCause, Error, Result};
+use maniac_model::sql::{AsSql, SqlPart, sql};
+
+/// A row of a text result; `None` is NULL.
+pub type TextRow = Vec<Option<String>>;
+
+/// The only statement that may start while the process exits.
+const ROLLBACK: &str = "ROLLBACK";
+
+/// The polling interval while another thread runs a statement's last task.
+const TASK_PAUSE: Duration = Duration::from_micros(20);
+
+/// The maximum number of cached plans per session.
+const PLANS: usize = 256;
+/// A cached statement is prepared again after this many runs. After any catalog change, DuckDB
+/// replans it on every run without caching the new plan.
+const RUNS_PER_PLAN: u32 = 100;
+
+/// One of the extension's connections. One thread uses it at a time.
+///
+/// Methods that run a statement return [`Error::Database`] if DuckDB fails it or the process is
+/// exiting.
+pub struct Session {
+    connection: ffi::duckdb_connection,
+    handles: Arc<HandleRegistry>,
+    /// The handle numbers that `register_reusable` recycles.
+    numbers: RefCell<Vec<i64>>,
+    /// The statements that `run_recurring` has cached, with their run counts.
+    plans: RefCell<HashMap<String, (Statement, u32)>>,
+    pub(super) references: Option<References>,
+    activity: Arc<Activity>,
+}
+
+// SAFETY: DuckDB's connections may move between threads; `Session` is not `Sync`, so that two never
+// use one at once.
+unsafe impl Send for Session {}
+
+impl Session {
+    /// Wraps a connection.
+    ///
+    /// # Safety
+    /// `connection` is open and has no other owner. The session closes it.
+    pub unsafe fn adopt(connection: ffi::duckdb_connection, handles: Arc<HandleRegistry>) -> Session {
+        Session {
+            connection,
+            handles,
+            numbers: RefCell::default(),
+            plans: RefCell::default(),
+            references: None,
+            activity: Arc::default(),
+        }
+    }
+
+    /// Returns how many connections and handles keep the database instance alive, if that is known.
+    pub fn instance_references(&self) -> Option<usize> {
+        // SAFETY: the session's connection is open.
+        self.references.map(|references| unsafe { references.count() })
+    }
+
+    /// Returns the object through which other threads observe and interrupt this session.
+    pub fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    /// Publishes `label` as the session's activity until the guard is dropped.
+    pub fn announce(&self, label: &str) -> ActivityGuard {
+        // SAFETY: the session ends its activity before it closes the connection.
+        unsafe { self.activity.begin(label, self.connection) }
+    }
+
+    /// Changes a setting of this session.
+    ///
+    /// # Errors
+    /// Fails with the way out if `lock_configuration` forbids it.
+    pub fn set(&self, name: &'static str, value: impl SqlPart) -> Result<()> {
+        self.run(&sql!("SET SESSION {name} = {value}")).map(drop).map_err(|error| {
+            match error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) {
+                true => Error::input(format!(
+                    "the mirror must change {name} on its own connection: before you set lock_configuration, run \
+                 SET allowed_configs = ['ducklake_default_data_inlining_row_limit', 'ducklake_max_retry_count']"
+                )),
+                false => error,
+            }
+        })
+    }
+
+    /// Registers an object so that statements of this instance can refer to it.
+    pub fn register(&self, value: Arc<dyn Any + Send + Sync>) -> Handle {
+        Handle::new(&self.handles, value)
+    }
+
+    /// Like `register`, but recycles handle numbers, so that statement texts repeat and their plans
+    /// can be cached. Statements that use the handle must finish before it is dropped.
+    pub fn register_reusable(&self, value: Arc<dyn Any + Send + Sync>) -> Handle {
+        Handle::reusing(&self.handles, &mut self.numbers.borrow_mut(), value)
+    }
+
+    /// The handles of the session's instance.
+    pub(super) fn handles(&self) -> &Arc<HandleRegistry> {
+        &self.handles
+    }
+
+    /// The connection, for calls in this crate; valid as long as the session.
+    pub(super) fn raw(&self) -> ffi::duckdb_connection {
+        self.connection
+    }
+
+    /// Runs one statement and returns the number of changed rows.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error.
+    pub fn run(&self, sql: impl AsSql) -> Result<u64> {
+        Ok(self.execute(sql)?.rows_changed())
+    }
+
+    /// Like `run`, but caches the plan. It is meant for statements on native tables that recur in
+    /// many batches.
+    ///
+    /// DuckDB prunes a plan by the statistics at planning time. The statement must therefore read
+    /// columns only through the extension's functions, which are opaque to it (design note 068).
+    ///
+    /// # Errors
+    /// Returns DuckDB's error.
+    pub fn run_recurring(&self, sql: impl AsSql) -> Result<u64> {
+        let sql = sql.as_sql();
+        refuse_at_exit(sql)?;
+        let kept = self.plans.borrow_mut().remove_entry(sql);
+        let (text, (statement, runs)) = match kept {
+            Some(kept) => kept,
+            None => (sql.to_string(), (self.prepare(sql)?, 0)),
+        };
+        let pending = Pending { query: statement.start(sql)?, _statement: None, connection: Some(self.connection) };
+        let changed = pending.finish(sql)?.rows_changed();
+        if self.plans.borrow().len() == PLANS {
+            self.forget_plans();
+        }
+        if runs + 1 < RUNS_PER_PLAN {
+            self.plans.borrow_mut().insert(text, (statement, runs + 1));
+        }
+        Ok(changed)
+    }
+
+    /// Clears the plan cache.
+    pub fn forget_plans(&self) {
+        self.plans.take();
+    }
+
+    /// Like `run`, for a statement that reads files. DuckDB would plan it twice, at preparation and
+    /// at execution. An unused parameter avoids the first time.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error.
+    pub fn run_on_files(&self, sql: impl AsSql) -> Result<u64> {
+        let sql = sql.as_sql();
+        let prepare = || {
+            let statement = self.prepare(&format!("WITH _maniac_unused AS (SELECT $1) {sql}"))?;
+            // SAFETY: the statement is valid. Should this fail, so does its start.
+            unsafe { ffi::duckdb_bind_null(statement.0, 1) };
+            Ok(statement)
+        };
+        Ok(self.start_with(sql, prepare)?.finish(sql)?.rows_changed())
+    }
+
+    /// Runs a query and returns its rows.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error, or an internal error if a column is not VARCHAR.
+    pub fn query(&self, sql: impl AsSql) -> Result<Vec<TextRow>> {
+        self.execute(sql)?.rows(sql.as_sql())
+    }
+
+    /// Returns the first value of a query, or `None` if it has no row or the value is NULL.
+    ///
+    /// # Errors
+    /// Fails like `query`.
+    pub fn value(&self, sql: impl AsSql) -> Result<Option<String>> {
+        self.query(sql).map(only_value)
+    }
+
+    /// Prepares a query for repeated execution.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error.
+    pub fn prepared(&self, sql: &'static str) -> Result<Prepared<'_>> {
+        Ok(Prepared { statement: self.prepare(sql)?, sql, session: PhantomData })
+    }
+
+    /// Binds a statement without running it.
+    ///
+    /// # Errors
+    /// Returns DuckDB's parser or binder error.
+    pub fn bind(&self, sql: impl AsSql) -> Result<()> {
+        let sql = sql.as_sql();
+        self.prepare(sql).map(drop)
+    }
+
+    fn execute(&self, sql: impl AsSql) -> Result<ResultGuard> {
+        self.start(sql)?.finish(sql.as_sql())
+    }
+
+    /// Starts a statement. DuckDB's workers may begin to run it at once.
+    pub(super) fn start(&self, sql: impl AsSql) -> Result<Pending> {
+        let sql = sql.as_sql();
+        self.start_with(sql, || self.prepare(sql))
+    }
+
+    fn start_with(&self, sql: &str, prepare: impl FnOnce() -> Result<Statement>) -> Result<Pending> {
+        let ends_work = sql == ROLLBACK;
+        if !ends_work {
+            refuse_at_exit(sql)?;
+        }
+        let statement = prepare()?;
+        let connection = (!ends_work).then_some(self.connection);
+        Ok(Pending { query: statement.start(sql)?, _statement: Some(statement), connection })
+    }
+
+    fn prepare(&self, sql: &str) -> Result<Statement> {
+        let text = CString::new(sql).map_err(|_| failed(sql, "a statement holds a NUL byte"))?;
+        let mut statement = Statement(ptr::null_mut());
+        // SAFETY: the connection is open and the text ends with NUL; `statement` destroys what is
+        // made even when the call failed.
+        unsafe {
+            if ffi::duckdb_prepare(self.connection, text.as_ptr(), &mut statement.0) != ffi::duckdb_state_DuckDBSuccess
+            {
+                return Err(failed(sql, &reason(ffi::duckdb_prepare_error(statement.0))));
+            }
+        }
+        Ok(statement)
+    }
+}
+
+/// A prepared query.
+pub struct Prepared<'s> {
+    statement: Statement,
+    sql: &'static str,
+    session: PhantomData<&'s Session>,
+}
+
+impl Prepared<'_> {
+    /// Returns the first value, or `None` if there is no row or the value is NULL.
+    ///
+    /// # Errors
+    /// Fails like [`Session::query`].
+    pub fn value(&self) -> Result<Option<String>> {
+        let pending = Pending { query: self.statement.start(self.sql)?, _statement: None, connection: None };
+        pending.finish(self.sql)?.rows(self.sql).map(only_value)
+    }
+}
+
+fn refuse_at_exit(sql: &str) -> Result<()> {
+    if exit::is_awaited() { Err(failed(sql, "the process is ending")) } else { Ok(()) }
+}
+
+fn only_value(rows: Vec<TextRow>) -> Option<String> {
+    rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten()
+}
+
+struct Statement(ffi::duckdb_prepared_statement);
+
+impl Statement {
+    fn start(&self, sql: &str) -> Result<Query> {
+        let mut query = Query(ptr::null_mut());
+        // SAFETY: the statement is valid; `query` destroys what is made even when the call failed.
+        unsafe {
+            if ffi::duckdb_pending_prepared(self.0, &mut query.0) != ffi::duckdb_state_DuckDBSuccess {
+                return Err(failed(sql, &reason(ffi::duckdb_pending_error(query.0))));
+            }
+        }
+        Ok(query)
+    }
+}
+
+impl Drop for Statement {
+    fn drop(&mut self) {
+        // SAFETY: null or the statement's own.
+        unsafe { ffi::duckdb_destroy_prepare(&mut self.0) }
+    }
+}
+
+struct Query(ffi::duckdb_pending_result);
+
+impl Drop for Query {
+    fn drop(&mut self) {
+        // SAFETY: null or the query's own.
+        unsafe { ffi::duckdb_destroy_pending(&mut self.0) }
+    }
+}
+
+fn failed(sql: &str, message: &str) -> Error {
+    database_error(message, &shorten(sql))
+}
+
+/// # Safety
+/// `message` is null or a text that ends with NUL.
+unsafe fn reason(message: *const c_char) -> String {
+    match message.is_null() {
+        true => "DuckDB gave no reason".to_string(),
+        // SAFETY: guaranteed by the caller.
+        false => unsafe { CStr::from_ptr(message) }.to_string_lossy().into_owned(),
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.activity.end();
+        // SAFETY: the session owns the connection.
+        unsafe { ffi::duckdb_disconnect(&mut self.connection) }
+    }
+}
+
+/// A started statement. If it is not finished, its transaction stays open until the connection's
+/// next statement.
+pub(super) struct Pending {
+    query: Query,
+    /// Declared after `query`, so that it is dropped after it.
+    _statement: Option<Statement>,
+    /// The connection to interrupt at exit, if that is allowed. The session outlives this value.
+    connection: Option<ffi::duckdb_connection>,
+}
+
+// SAFETY: DuckDB locks the connection for each call on its queries, and they may come from any
+// thread.
+unsafe impl Send for Pending {}
+
+impl Pending {
+    /// Runs the statement's tasks on this thread until it completes.
+    pub fn finish(self, sql: &str) -> Result<ResultGuard> {
+        // SAFETY: the query is `self`'s, and the result is destroyed by its guard even when the
+        // statement failed.
+        unsafe {
+            loop {
+                if let Some(connection) = self.connection
+                    && exit::is_awaited()
+                {
+                    ffi::duckdb_interrupt(connection);
+                }
+                let state = ffi::duckdb_pending_execute_task(self.query.0);
+                if state == ffi::duckdb_pending_state_DUCKDB_PENDING_ERROR {
+                    return Err(failed(sql, &reason(ffi::duckdb_pending_error(self.query.0))));
+                }
+                if ffi::duckdb_pending_execution_is_finished(state) {
+                    break;
+                }
+                // Another thread has the remaining task. DuckDB's own loop would spin here, which
+                // starves that thread on a machine with few cores.
+                if state == ffi::duckdb_pending_state_DUCKDB_PENDING_NO_TASKS_AVAILABLE {
+                    thread::sleep(TASK_PAUSE);
+                }
+            }
+            let mut result = ResultGuard(mem::zeroed());
+            if ffi::duckdb_execute_pending(self.query.0, &mut result.0) != ffi::duckdb_state_DuckDBSuccess {
+                return Err(failed(sql, &reason(ffi::duckdb_result_error(&mut result.0))));
+            }
+            Ok(result)
+        }
+    }
+}
+
+pub(super) struct ResultGuard(ffi::duckdb_result);
+
+impl ResultGuard {
+    /// The result, for calls in this crate; valid as long as the guard.
+    pub fn raw(&mut self) -> *mut ffi::duckdb_result {
+        &mut self.0
+    }
+
+    fn rows_changed(mut self) -> u64 {
+        // SAFETY: the result is valid.
+        unsafe { ffi::duckdb_rows_changed(&mut self.0) }
+    }
+
+    /// The rows of a result whose columns are all VARCHAR.
+    fn rows(mut self, sql: &str) -> Result<Vec<TextRow>> {
+        let mut rows = Vec::new();
+        // SAFETY: the result is valid; chunks and vectors are read within their sizes and before
+        // the chunk is destroyed; the type check makes the vector's elements `duckdb_string_t`.
+        unsafe {
+            let columns = ffi::duckdb_column_count(&mut self.0);
+            for column in 0..columns {
+                if ffi::duckdb_column_type(&mut self.0, column) != ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR {
+                    let message = format!("column {column} of an internal query is not VARCHAR");
+                    return Err(internal_error(message, &shorten(sql)));
+                }
+            }
+            loop {
+                let mut chunk = ffi::duckdb_fetch_chunk(self.0);
+                if chunk.is_null() {
+                    return Ok(rows);
+                }
+                let size = ffi::duckdb_data_chunk_get_size(chunk);
+                let start = rows.len();
+                rows.resize_with(start + size as usize, || Vec::with_capacity(columns as usize));
+                for column in 0..columns {
+                    let vector = ffi::duckdb_data_chunk_get_vector(chunk, column);
+                    let data = ffi::duckdb_vector_get_data(vector).cast::<ffi::duckdb_string_t>();
+                    let validity = ffi::duckdb_vector_get_validity(vector);
+                    for row in 0..size {
+                        let valid = validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row);
+                        let text = valid.then(|| text_of(data.add(row as usize)));
+                        rows[start + row as usize].push(text);
+                    }
+                }
+                ffi::duckdb_destroy_data_chunk(&mut chunk);
+            }
+        }
+    }
+}
+
+impl Drop for ResultGuard {
+    fn drop(&mut self) {
+        // SAFETY: the guard owns the result, which DuckDB filled or which is still zeroed.
+        unsafe { ffi::duckdb_destroy_result(&mut self.0) }
+    }
+}
+
+/// # Safety
+/// `string` points to a string of a chunk that is alive.
+pub(super) unsafe fn text_of(string: *mut ffi::duckdb_string_t) -> String {
+    // SAFETY: guaranteed by the caller; data and length describe the bytes of the string.
+    unsafe {
+        let length = ffi::duckdb_string_t_length(*string) as usize;
+        let data = ffi::duckdb_string_t_data(string).cast::<u8>();
+        String::from_utf8_lossy(std::slice::from_raw_parts(data, length)).into_owned()
+    }
+}
+
+/// The start of a statement, enough to recognise it in a message.
+pub(super) fn shorten(sql: &str) -> String {
+    const LIMIT: usize = 120;
+    let line = sql.split_whitespace().collect::<Vec<_>>().join(" ");
+    match line.char_indices().nth(LIMIT) {
+        Some((at, _)) => format!("{}...", &line[..at]),
+        None => line,
+    }
+}

@@ -1,0 +1,235 @@
+//! The connection pool of one database instance, and the locks that coordinate its mirrors.
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak, mpsc};
+use std::time::{Duration, Instant};
+
+use dashmap::DashMap;
+use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use crate::{Busy, Session, busy};
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::Sql;
+
+/// The maximum number of mirrors per instance. Their connections must be opened at load time.
+pub const MIRROR_LIMIT: usize = 32;
+/// The number of additional connections, for short calls, schema changes in lakes, and the thread
+/// that detects a closed instance.
+pub const OWN_SESSIONS: usize = 6;
+
+/// The connection pool.
+///
+/// The lock order is [`checkpoints`](Self::checkpoints), [`lake`](Self::lake), then
+/// [`work`](Self::work).
+pub struct Sessions {
+    idle: Mutex<Idle>,
+    state_changed: Condvar,
+    /// One lock per lake, keyed by its lower-case name.
+    lakes: DashMap<String, Arc<Mutex<()>>>,
+    /// The checkpoint state of each database that has had a mirror.
+    checkpoints: DashMap<String, Arc<Mutex<Checkpoints>>>,
+    /// Held for reading by each transaction of a mirror.
+    quiet: RwLock<()>,
+    /// Transactions of mirrors that are open now.
+    open: AtomicU32,
+}
+
+/// The attempts of a database's mirrors to checkpoint its write-ahead log.
+#[derive(Default)]
+pub struct Checkpoints {
+    /// The last time the size of the log was checked.
+    pub looked: Option<Instant>,
+    /// The number of failed attempts since the last checkpoint.
+    pub failures: u32,
+    /// The size of the log at the last failed attempt, in bytes.
+    pub size: u64,
+}
+
+/// Idle connections.
+enum Idle {
+    Open(Vec<Session>),
+    /// The instance appears to be closing. Requests wait until that is confirmed or revoked.
+    Suspended(Vec<Session>),
+    Closed,
+}
+
+/// A borrowed connection, which returns to the pool when it is dropped.
+pub struct Lease {
+    session: Option<Session>,
+    sessions: Weak<Sessions>,
+}
+
+/// Receives the single value of a background query.
+pub type PendingValue = mpsc::Receiver<Result<Option<String>>>;
+
+/// Marks a mirror's transaction as open, which delays the exit of the process.
+pub struct TransactionGuard<'a> {
+    _busy: Busy,
+    _quiet: RwLockReadGuard<'a, ()>,
+    open: &'a AtomicU32,
+}
+
+impl Sessions {
+    /// Creates a pool of the given connections.
+    pub fn new(sessions: Vec<Session>) -> Sessions {
+        Sessions {
+            idle: Mutex::new(Idle::Open(sessions)),
+            state_changed: Condvar::new(),
+            lakes: DashMap::new(),
+            checkpoints: DashMap::new(),
+            quiet: RwLock::new(()),
+            open: AtomicU32::new(0),
+        }
+    }
+
+    /// Adds a connection to the idle ones.
+    pub fn keep(&self, session: Session) {
+        if let Idle::Open(idle) | Idle::Suspended(idle) = &mut *self.idle.lock() {
+            idle.push(session);
+        }
+    }
+
+    /// Borrows a connection.
+    ///
+    /// # Errors
+    /// Fails if the pool is closed or exhausted.
+    pub fn lease(self: &Arc<Self>) -> Result<Lease> {
+        let mut idle = self.idle.lock();
+        self.state_changed.wait_while(&mut idle, |idle| matches!(idle, Idle::Suspended(_)));
+        let Idle::Open(sessions) = &mut *idle else {
+            return Err(Error::input(
+                "maniac has released this database, because it had no open connection for a while: close it and open it again",
+            ));
+        };
+        match sessions.pop() {
+            Some(session) => Ok(Lease { session: Some(session), sessions: Arc::downgrade(self) }),
+            None => Err(Error::input(format!(
+                "all of maniac's connections are in use (there can be {MIRROR_LIMIT} mirrors in one DuckDB): detach a \
+                 mirror with maniac_detach first"
+            ))),
+        }
+    }
+
+    /// Returns the lock that serializes the mirrors of a lake. A compaction fails if another
+    /// transaction commits meanwhile (design note 034).
+    pub fn lake(&self, name: &str) -> Arc<Mutex<()>> {
+        self.lakes.entry(name.to_lowercase()).or_default().clone()
+    }
+
+    /// Returns the lock that a mirror holds while it waits to checkpoint `database`. The other
+    /// mirrors wait for it between batches.
+    pub fn checkpoints(&self, database: &str) -> Arc<Mutex<Checkpoints>> {
+        self.checkpoints.entry(database.to_string()).or_default().clone()
+    }
+
+    /// Returns the guard to hold during a mirror's transaction, or `None` if the process is
+    /// exiting.
+    pub fn work(&self) -> Option<TransactionGuard<'_>> {
+        let work = TransactionGuard { _busy: busy()?, _quiet: self.quiet.read(), open: &self.open };
+        self.open.fetch_add(1, Ordering::AcqRel);
+        Some(work)
+    }
+
+    /// Waits for the mirrors' open transactions to end, and blocks new ones. Returns `None` if none
+    /// was open, or on timeout.
+    pub fn try_pause_writers(&self, timeout: Duration) -> Option<RwLockWriteGuard<'_, ()>> {
+        // The wait is bounded, because it blocks all mirrors and a transaction may be long.
+        (self.open.load(Ordering::Acquire) > 0).then(|| self.quiet.try_write_for(timeout))?
+    }
+
+    /// Suspends the pool. Requests wait until it is resumed or closed.
+    pub fn suspend(&self) {
+        self.exchange(|idle| match idle {
+            Idle::Open(sessions) => Idle::Suspended(sessions),
+            other => other,
+        });
+    }
+
+    /// Resumes a suspended pool.
+    pub fn resume(&self) {
+        self.exchange(|idle| match idle {
+            Idle::Suspended(sessions) => Idle::Open(sessions),
+            other => other,
+        });
+    }
+
+    /// Closes the pool. If the process is exiting, the connections are leaked instead.
+    pub fn close(&self) {
+        let mut gone = Idle::Closed;
+        self.exchange(|idle| {
+            gone = idle;
+            Idle::Closed
+        });
+        match busy() {
+            Some(_busy) => drop(gone),
+            None => std::mem::forget(gone),
+        }
+    }
+
+    fn exchange(&self, exchange: impl FnOnce(Idle) -> Idle) {
+        let mut idle = self.idle.lock();
+        *idle = exchange(std::mem::replace(&mut *idle, Idle::Closed));
+        self.state_changed.notify_all();
+    }
+}
+
+impl Lease {
+    /// Runs `look` while no mirror has an open transaction. Queries over all catalogs, such as
+    /// `duckdb_tables()`, need this: DuckLake 1.5.5 is not safe against concurrent schema changes
+    /// (design note 024). The caller must not hold `Sessions::work`.
+    pub fn with_writers_paused<T>(&self, look: impl FnOnce(&Session) -> T) -> T {
+        let sessions = self.sessions.upgrade();
+        let _quiet = sessions.as_ref().map(|sessions| sessions.quiet.write());
+        look(self)
+    }
+
+    /// Borrows another connection from the same pool, if one is free.
+    pub fn another(&self) -> Option<Lease> {
+        self.sessions.upgrade()?.lease().ok()
+    }
+
+    /// Runs a query on another connection and thread.
+    ///
+    /// # Errors
+    /// Fails if no connection is free or the thread cannot be started.
+    pub fn query_in_background(&self, query: Sql) -> Result<PendingValue> {
+        let session = self.another().ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
+        let (answered, answer) = mpsc::channel();
+        let ask = move || match busy() {
+            Some(_busy) => {
+                drop(answered.send(session.value(&query)));
+                drop(session);
+            }
+            None => std::mem::forget(session),
+        };
+        std::thread::Builder::new().name("maniac check".to_string()).spawn(ask).map_err(Error::source)?;
+        Ok(answer)
+    }
+}
+
+impl Deref for Lease {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        match &self.session {
+            Some(session) => session,
+            None => unreachable!("a lease has its session until it is dropped"),
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let (Some(session), Some(sessions)) = (self.session.take(), self.sessions.upgrade()) {
+            session.forget_plans();
+            sessions.keep(session);
+        }
+    }
+}
+
+impl Drop for TransactionGuard<'_> {
+    fn drop(&mut self) {
+        self.open.fetch_sub(1, Ordering::AcqRel);
+    }
+}

@@ -1,0 +1,535 @@
+//! Rust functions that SQL calls as tables.
+//!
+//! A function names its parameters and its result fields, and `start`s into an iterator of rows. It
+//! starts when the query runs, not when it is bound: PREPARE and EXPLAIN have no effects. A panic
+//! inside becomes the query's error.
+
+#![allow(unsafe_code)]
+
+use std::ffi::{CStr, CString, c_char, c_void};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use libduckdb_sys as ffi;
+use maniac_base::{Alias, duration};
+use parking_lot::Mutex;
+
+use super::Session;
+use super::allocation::{AllocationError, assign_string};
+use super::any_value::values_of;
+use super::caller::{Context, hold_workers};
+use super::exit::watch;
+use super::internals::Caller;
+use maniac_model::config::aliases;
+use maniac_model::error::{Error, Result};
+pub use maniac_model::field::Field;
+use maniac_model::source::Value;
+
+/// The type of a parameter or of a result column.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Kind {
+    /// `VARCHAR`.
+    Text,
+    /// `BIGINT`.
+    Integer,
+    /// `DOUBLE`.
+    Double,
+    /// `BOOLEAN`.
+    Boolean,
+    /// `TIMESTAMP`, in microseconds since 1970.
+    Timestamp,
+    /// A list of texts; parameters only.
+    Texts,
+    /// Any value, or several in a struct or a list; parameters only.
+    Any,
+    /// An `INTERVAL` or text with a unit, passed on as text; parameters only.
+    Duration,
+    /// A version number, time or tag, passed on as text; parameters only.
+    Version,
+}
+
+/// The rows of a call, produced lazily.
+pub type Rows = Box<dyn Iterator<Item = Result<Vec<Field>>> + Send>;
+
+/// A parameter's name and type.
+#[derive(Clone, Copy)]
+pub enum Parameter {
+    /// A required, positional parameter.
+    Positional(&'static str, Kind),
+    /// An optional parameter, given as `name := value`.
+    Named(&'static str, Kind),
+}
+
+/// A table function.
+pub struct Function<C: 'static> {
+    /// The SQL name.
+    pub name: &'static str,
+    /// The summary that `maniac_functions` shows.
+    pub description: &'static str,
+    /// The parameters.
+    pub parameters: &'static [Parameter],
+    /// The names and types of the result columns.
+    pub columns: &'static [(&'static str, Kind)],
+    /// Returns true if the call is likely to be slow. It then runs on the caller's thread, which
+    /// leaves DuckDB's workers free for its nested queries.
+    pub is_long: fn(&Arc<C>, &Args) -> bool,
+    /// Executes the call.
+    pub start: fn(&Arc<C>, &Args) -> Result<Rows>,
+}
+
+/// The longest accepted duration, a thousand years. Adding it overflows neither clocks nor
+/// intervals.
+const MAX_SECONDS: u64 = 365_250 * 24 * 3600;
+
+/// The arguments of one call.
+#[derive(Clone, Debug, Default)]
+pub struct Args {
+    positional: Vec<Field>,
+    named: Vec<(&'static str, Field)>,
+    /// The connection that bound the call.
+    pub caller: Caller,
+}
+
+impl Args {
+    /// # Safety
+    /// `info` is a valid bind info of a function with these parameters.
+    pub(super) unsafe fn take(info: ffi::duckdb_bind_info, function: &str, parameters: &[Parameter]) -> Result<Args> {
+        // SAFETY: guaranteed by the caller.
+        let mut args = Args { caller: unsafe { Caller::of(info) }, ..Args::default() };
+        for parameter in &with_aliases(function, parameters) {
+            // SAFETY: guaranteed by the caller; the values are owned by the callee of `take_value`.
+            unsafe {
+                match parameter {
+                    Parameter::Positional(_, kind) => {
+                        let index = args.positional.len() as u64;
+                        args.positional.push(take_value(ffi::duckdb_bind_get_parameter(info, index), *kind));
+                    }
+                    Parameter::Named(name, kind) => {
+                        let c_name = c_string(name);
+                        let value = ffi::duckdb_bind_get_named_parameter(info, c_name.as_ptr());
+                        args.named.push((name, take_value(value, *kind)));
+                    }
+                }
+            }
+        }
+        args.resolve_aliases(aliases::of_function(function))
+    }
+
+    /// Moves the values of deprecated parameters to their current names.
+    fn resolve_aliases(self, aliases: &[Alias]) -> Result<Args> {
+        let given = || self.named.iter().filter(|(_, field)| *field != Field::Null);
+        let mut renamed = Vec::new();
+        for (name, field) in given() {
+            let alias = Alias::find(aliases, name, |new| given().any(|(name, _)| *name == new));
+            if let Some(alias) = alias.map_err(Error::input)? {
+                let converted = if let Field::Integer(number) = field { alias.convert(number) } else { None };
+                renamed.push((alias.new, converted.map_or_else(|| field.clone(), Field::Text)));
+            }
+        }
+        Ok(if renamed.is_empty() { self } else { self.or(renamed) })
+    }
+
+    /// Returns the arguments, with `others` as defaults for omitted ones.
+    pub fn or(&self, others: Vec<(&'static str, Field)>) -> Args {
+        let mut args = self.clone();
+        for (name, other) in others {
+            let left_out = |known: &&mut (&str, Field)| known.0 == name && matches!(&known.1, Field::Null);
+            if let Some((_, field)) = args.named.iter_mut().find(left_out) {
+                *field = other;
+            }
+        }
+        args
+    }
+
+    /// Returns the arguments without the named ones.
+    pub fn without(&self, names: &[&str]) -> Args {
+        let mut args = self.clone();
+        args.named.iter_mut().filter(|(name, _)| names.contains(name)).for_each(|(_, field)| *field = Field::Null);
+        args
+    }
+
+    /// Returns a positional string argument.
+    ///
+    /// # Errors
+    /// Fails, naming `what`, if it is NULL or empty.
+    pub fn text_at(&self, index: usize, what: &str) -> Result<String> {
+        match self.positional.get(index) {
+            Some(Field::Text(text)) if !text.is_empty() => Ok(text.clone()),
+            _ => Err(Error::input(format!("{what} must be given and not be empty"))),
+        }
+    }
+
+    /// Returns a named string, or `None` if it is omitted or NULL.
+    pub fn text(&self, name: &str) -> Option<String> {
+        self.named.iter().find_map(|(key, field)| match field {
+            Field::Text(text) if *key == name => Some(text.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns a positional integer, or `None` if it is NULL.
+    pub fn integer_at(&self, index: usize) -> Option<i64> {
+        match self.positional.get(index) {
+            Some(Field::Integer(value)) => Some(*value),
+            _ => None,
+        }
+    }
+
+    /// Returns a named boolean, or `None` if it is omitted or NULL.
+    pub fn boolean(&self, name: &str) -> Option<bool> {
+        self.named.iter().find_map(|(key, field)| match field {
+            Field::Boolean(value) if *key == name => Some(*value),
+            _ => None,
+        })
+    }
+
+    /// Returns a named boolean, or false if it is omitted or NULL.
+    pub fn flag(&self, name: &str) -> bool {
+        self.boolean(name).unwrap_or(false)
+    }
+
+    /// Returns a named list of strings, which is empty if it is omitted or NULL.
+    pub fn texts(&self, name: &str) -> Vec<String> {
+        let found = self.named.iter().find_map(|(key, field)| match field {
+            Field::Texts(texts) if *key == name => Some(texts.clone()),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    /// Returns the values of a named [`Kind::Any`] argument, or `None` if it is omitted.
+    pub fn values(&self, name: &str) -> Option<&[(String, Value)]> {
+        self.named.iter().find_map(|(key, field)| match field {
+            Field::Values(values) if *key == name => Some(values.as_slice()),
+            _ => None,
+        })
+    }
+
+    /// Returns a named integer, or `None` if it is omitted or NULL.
+    pub fn integer(&self, name: &str) -> Option<i64> {
+        self.named.iter().find_map(|(key, field)| match field {
+            Field::Integer(value) if *key == name => Some(*value),
+            _ => None,
+        })
+    }
+
+    /// Returns a named duration, or `None` if it is omitted or NULL.
+    ///
+    /// # Errors
+    /// Fails if the value is not a duration between `min` and a thousand years.
+    pub fn duration(&self, name: &str, min: Duration) -> Result<Option<Duration>> {
+        self.text(name).map(|text| parse_duration(name, &text, min)).transpose()
+    }
+
+    /// Returns a named duration rounded up to whole seconds, the unit in which mirrors store it.
+    ///
+    /// # Errors
+    /// Fails like [`Args::duration`].
+    pub fn seconds(&self, name: &str, min: Duration) -> Result<Option<Duration>> {
+        self.text(name).map(|text| parse_seconds(name, &text, min)).transpose()
+    }
+}
+
+fn parse_duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
+    match duration::parse_option(name, text, min).map_err(Error::input)? {
+        duration if duration.as_secs() <= MAX_SECONDS => Ok(duration),
+        _ => Err(Error::input(format!("{name} must be at most 1000 years; got '{text}'"))),
+    }
+}
+
+/// Parses the value of the option `name`, and rounds it up to whole seconds.
+///
+/// # Errors
+/// Fails if the text is not a duration between `min` and a thousand years.
+pub fn parse_seconds(name: &str, text: &str, min: Duration) -> Result<Duration> {
+    Ok(Duration::from_secs(parse_duration(name, text, min)?.as_secs_f64().ceil() as u64))
+}
+
+/// Returns the parameters of a function, followed by one for each deprecated name.
+fn with_aliases(function: &str, parameters: &[Parameter]) -> Vec<Parameter> {
+    let deprecated = aliases::of_function(function).iter().filter_map(|alias| {
+        parameters.iter().find_map(|parameter| match *parameter {
+            Parameter::Named(name, kind) if name == alias.new => {
+                Some(Parameter::Named(alias.old, if alias.unit.is_some() { Kind::Integer } else { kind }))
+            }
+            _ => None,
+        })
+    });
+    parameters.iter().copied().chain(deprecated).collect()
+}
+
+/// The extra info that DuckDB stores with a registered function.
+pub(super) struct Registered<F: 'static, C> {
+    pub function: &'static F,
+    pub context: Arc<C>,
+}
+
+/// Registers the function. The C API supports neither optional positional parameters nor overloads
+/// of table functions, so optional parameters are named.
+///
+/// # Errors
+/// Fails if DuckDB rejects it.
+pub fn register<C: Context>(session: &Session, function: &'static Function<C>, context: &Arc<C>) -> Result<()> {
+    let registered = Registered { function, context: context.clone() };
+    // SAFETY: the callback types match this registration.
+    unsafe {
+        register_with(session, function.name, function.parameters, registered, |table_function| {
+            ffi::duckdb_table_function_set_bind(table_function, Some(bind::<C>));
+            ffi::duckdb_table_function_set_init(table_function, Some(init));
+            ffi::duckdb_table_function_set_function(table_function, Some(produce::<C>));
+        })
+    }
+}
+
+/// Registers a function whose callbacks `set_callbacks` sets.
+///
+/// # Safety
+/// The callbacks take the extra info for a `Registered<F, C>`.
+pub(super) unsafe fn register_with<F, C>(
+    session: &Session,
+    name: &str,
+    parameters: &[Parameter],
+    registered: Registered<F, C>,
+    set_callbacks: impl FnOnce(ffi::duckdb_table_function),
+) -> Result<()> {
+    // SAFETY: the session's connection is open; DuckDB copies names and types, and owns the extra
+    // info from `set_extra_info` on, which it frees by the given function.
+    unsafe {
+        let mut table_function = ffi::duckdb_create_table_function();
+        let text = c_string(name);
+        ffi::duckdb_table_function_set_name(table_function, text.as_ptr());
+        add_parameters(table_function, &with_aliases(name, parameters));
+        ffi::duckdb_table_function_set_extra_info(
+            table_function,
+            Box::into_raw(Box::new(registered)).cast(),
+            Some(destroy::<Registered<F, C>>),
+        );
+        set_callbacks(table_function);
+        let state = ffi::duckdb_register_table_function(session.raw(), table_function);
+        ffi::duckdb_destroy_table_function(&mut table_function);
+        match state {
+            ffi::duckdb_state_DuckDBSuccess => Ok(()),
+            _ => Err(Error::input(format!("DuckDB refused the function {name}"))),
+        }
+    }
+}
+
+/// # Safety
+/// `table_function` is one that is being made.
+unsafe fn add_parameters(table_function: ffi::duckdb_table_function, parameters: &[Parameter]) {
+    for parameter in parameters {
+        // SAFETY: guaranteed by the caller; DuckDB copies names and types.
+        unsafe {
+            match parameter {
+                Parameter::Positional(_, kind) => {
+                    with_type(*kind, |t| ffi::duckdb_table_function_add_parameter(table_function, t));
+                }
+                Parameter::Named(name, kind) => {
+                    let name = c_string(name);
+                    with_type(*kind, |t| {
+                        ffi::duckdb_table_function_add_named_parameter(table_function, name.as_ptr(), t)
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// The state of one running call.
+enum Call {
+    Ready,
+    Running(Rows),
+    Done,
+}
+
+unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
+    // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
+    // registration; bind data and result columns are handed over as the API asks.
+    contain(
+        || unsafe {
+            let registered = &*ffi::duckdb_bind_get_extra_info(info).cast::<Registered<Function<C>, C>>();
+            let args = Args::take(info, registered.function.name, registered.function.parameters)?;
+            for (name, kind) in registered.function.columns {
+                let c_name = c_string(name);
+                with_type(*kind, |t| ffi::duckdb_bind_add_result_column(info, c_name.as_ptr(), t));
+            }
+            if (registered.function.is_long)(&registered.context, &args) {
+                // If the workers cannot be parked, the call is only slower.
+                registered.context.workers().set(hold_workers(&*registered.context).ok());
+            }
+            ffi::duckdb_bind_set_bind_data(info, Box::into_raw(Box::new(args)).cast(), Some(destroy::<Args>));
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_bind_set_error(info, message) },
+    );
+}
+
+unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
+    let call = Box::new(Mutex::new(Call::Ready));
+    // SAFETY: DuckDB owns the state from here on and frees it by the given function. One thread at
+    // a time produces rows.
+    unsafe {
+        ffi::duckdb_init_set_init_data(info, Box::into_raw(call).cast(), Some(destroy::<Mutex<Call>>));
+        ffi::duckdb_init_set_max_threads(info, 1);
+    }
+}
+
+unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
+    watch();
+    contain(
+        // SAFETY: extra info, bind data and init data are what registration, `bind` and `init` left
+        // there, alive as long as the call; the chunk has the columns that `bind` added and room
+        // for `duckdb_vector_size` rows.
+        || unsafe {
+            let registered = &*ffi::duckdb_function_get_extra_info(info).cast::<Registered<Function<C>, C>>();
+            let args = &*ffi::duckdb_function_get_bind_data(info).cast::<Args>();
+            let call = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<Call>>();
+            let mut call = call.lock();
+            if matches!(*call, Call::Ready) {
+                // A call that fails or panics must not be started again.
+                *call = Call::Done;
+                registered.context.workers().set(None);
+                *call = Call::Running((registered.function.start)(&registered.context, args)?);
+            }
+            let Call::Running(rows) = &mut *call else {
+                ffi::duckdb_data_chunk_set_size(output, 0);
+                return Ok(());
+            };
+            let limit = ffi::duckdb_vector_size() as usize;
+            let mut filled = 0;
+            while filled < limit {
+                let Some(row) = rows.next() else { break };
+                let (row, columns) = (row?, registered.function.columns);
+                assert_eq!(row.len(), columns.len(), "a field for each column");
+                for (column, (field, (_, kind))) in row.iter().zip(columns).enumerate() {
+                    put(ffi::duckdb_data_chunk_get_vector(output, column as u64), filled, *kind, field);
+                }
+                filled += 1;
+            }
+            if filled == 0 {
+                *call = Call::Done;
+            }
+            ffi::duckdb_data_chunk_set_size(output, filled as u64);
+            Ok(())
+        },
+        // SAFETY: as above; DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_function_set_error(info, message) },
+    );
+}
+
+/// # Safety
+/// `row` is within the vector's capacity, and the vector's type is the one of `kind`.
+unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field) {
+    // SAFETY: guaranteed by the caller: each arm writes what its kind of column stores.
+    unsafe {
+        match (kind, field) {
+            (_, Field::Null) => {
+                ffi::duckdb_vector_ensure_validity_writable(vector);
+                ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(vector), row as u64);
+            }
+            (Kind::Integer | Kind::Timestamp, Field::Integer(value)) => {
+                ffi::duckdb_vector_get_data(vector).cast::<i64>().add(row).write(*value);
+            }
+            (Kind::Double, Field::Double(value)) => {
+                ffi::duckdb_vector_get_data(vector).cast::<f64>().add(row).write(*value);
+            }
+            (Kind::Boolean, Field::Boolean(value)) => {
+                ffi::duckdb_vector_get_data(vector).cast::<bool>().add(row).write(*value);
+            }
+            (Kind::Text, Field::Text(text)) => assign_string(vector, row, text.as_bytes()),
+            _ => panic!("a column of the kind {kind:?} is given {field:?}"),
+        }
+    }
+}
+
+/// # Safety
+/// `value` is null or a value that the caller owns.
+pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Field {
+    if value.is_null() {
+        return Field::Null;
+    }
+    // SAFETY: guaranteed by the caller; the text that DuckDB allocates is copied and freed.
+    unsafe {
+        let field = match kind {
+            Kind::Any => Field::Values(values_of(value)),
+            _ if ffi::duckdb_is_null_value(value) => Field::Null,
+            Kind::Integer | Kind::Timestamp => Field::Integer(ffi::duckdb_get_int64(value)),
+            Kind::Double => Field::Double(ffi::duckdb_get_double(value)),
+            Kind::Boolean => Field::Boolean(ffi::duckdb_get_bool(value)),
+            Kind::Texts => {
+                let items = (0..ffi::duckdb_get_list_size(value))
+                    .map(|at| take_value(ffi::duckdb_get_list_child(value, at), Kind::Text));
+                // NULL becomes the empty string, which matches no name.
+                let texts = items.map(|item| match item {
+                    Field::Text(text) => text,
+                    _ => String::new(),
+                });
+                Field::Texts(texts.collect())
+            }
+            Kind::Text | Kind::Duration | Kind::Version => {
+                let text = ffi::duckdb_get_varchar(value);
+                let copy = match text.is_null() {
+                    true => Field::Null,
+                    false => Field::Text(CStr::from_ptr(text).to_string_lossy().into_owned()),
+                };
+                ffi::duckdb_free(text.cast());
+                copy
+            }
+        };
+        ffi::duckdb_destroy_value(&mut value);
+        field
+    }
+}
+
+/// # Safety
+/// `use_type` does not keep the type.
+pub(super) unsafe fn with_type(kind: Kind, use_type: impl FnOnce(ffi::duckdb_logical_type)) {
+    let id = match kind {
+        Kind::Text | Kind::Texts => ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR,
+        Kind::Integer => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT,
+        Kind::Double => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE,
+        Kind::Boolean => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN,
+        Kind::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
+        Kind::Any | Kind::Duration | Kind::Version => ffi::DUCKDB_TYPE_DUCKDB_TYPE_ANY,
+    };
+    // SAFETY: the type is created and destroyed here; DuckDB copies it in between.
+    unsafe {
+        let mut logical = ffi::duckdb_create_logical_type(id);
+        if kind == Kind::Texts {
+            let mut item = logical;
+            logical = ffi::duckdb_create_list_type(item);
+            ffi::duckdb_destroy_logical_type(&mut item);
+        }
+        use_type(logical);
+        ffi::duckdb_destroy_logical_type(&mut logical);
+    }
+}
+
+/// Runs a callback; a failure or a panic in it becomes the query's error.
+pub(super) fn contain(callback: impl FnOnce() -> Result<()>, set_error: impl FnOnce(*const c_char)) {
+    let message = match catch_unwind(AssertUnwindSafe(callback)) {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.kind().label(error),
+        Err(ref panic) if let Some(AllocationError(message)) = panic.downcast_ref() => {
+            maniac_base::Kind::Unavailable.label(message)
+        }
+        Err(panic) => {
+            let reason = panic.downcast_ref::<&str>().map(|s| s.to_string());
+            let reason = reason.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
+            maniac_base::Kind::Internal.label(format!("maniac panicked; this is a defect: {reason}"))
+        }
+    };
+    set_error(c_string(&message).as_ptr());
+}
+
+pub(super) unsafe extern "C" fn destroy<T>(data: *mut c_void) {
+    // SAFETY: DuckDB calls this once for what `Box::into_raw` of a `Box<T>` gave it. A panic of a
+    // destructor stays here.
+    let _ = catch_unwind(AssertUnwindSafe(|| drop(unsafe { Box::from_raw(data.cast::<T>()) })));
+}
+
+pub(super) fn c_string(text: &str) -> CString {
+    CString::new(text.replace('\0', " ")).unwrap_or_default()
+}

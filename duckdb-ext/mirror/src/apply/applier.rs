@@ -1,0 +1,429 @@
+//! Runs a mirror's transactions, and keeps its in-memory state consistent with their outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_model::backoff::Backoff;
+use maniac_model::config::Config;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Mapping, Mappings};
+use maniac_model::source::{Commit, Source};
+use maniac_sink::netting::net;
+use maniac_sink::state::StoredOptions;
+use maniac_sink::{Committed, Connection, MaintenanceSettings, Prepared, Sink, applied_version, state};
+use maniac_views::MaterializedView;
+
+use crate::apply::context::Context;
+use crate::apply::loader::Progress;
+use crate::apply::mapper::Mapper;
+use crate::apply::recovery::{Decision, FailedMappings, Recovery};
+use crate::apply::source_views::{SourceView, SourceViews};
+use crate::apply::state::MirrorState;
+use crate::apply::transaction::in_transaction;
+use crate::apply::{batch, recovery, remap, repair};
+use crate::load::rejects;
+use crate::load::rejects::Rejects;
+use crate::load::stats::{LoadedTable, WriteStats};
+
+/// The state that a failed transaction may have changed, because its commit may have succeeded.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum InDoubt {
+    Nothing,
+    /// The state has changed if and only if the sink has a different version.
+    Version,
+    /// The state may have changed even if the version has not.
+    Configuration,
+}
+
+/// Applies one source to one sink. Only one thread at a time uses an applier.
+///
+/// Between calls no transaction is open, and the state describes the sink's committed contents
+/// unless a transaction is in doubt. In that case the state is reread before the next change. For a
+/// mirror in a lake, callers hold [`Mirror::lake_lock`](crate::Mirror::lake_lock) while they write.
+pub struct Applier {
+    source: Arc<dyn Source>,
+    sink: Box<dyn Sink>,
+    options: StoredOptions,
+    state: MirrorState,
+    in_doubt: InDoubt,
+    rejects: Rejects,
+    source_views: SourceViews,
+    /// Schedules the next attempt to restart stopped tables.
+    restart: Backoff,
+}
+
+impl Applier {
+    pub(crate) fn new(sink: Box<dyn Sink>, options: StoredOptions) -> Applier {
+        Applier {
+            source: sink.connection().source.clone(),
+            sink,
+            options,
+            state: MirrorState::default(),
+            in_doubt: InDoubt::Nothing,
+            rejects: Rejects::default(),
+            source_views: SourceViews::default(),
+            restart: Backoff::default(),
+        }
+    }
+
+    /// Returns the source version that the mirror contains.
+    pub fn version(&self) -> Version {
+        self.state.version
+    }
+
+    /// Returns the options that are stored in the mirror's state row.
+    pub fn options(&self) -> &StoredOptions {
+        &self.options
+    }
+
+    /// Returns the stored configuration.
+    pub fn config(&self) -> &Config {
+        self.state.mapper.config()
+    }
+
+    /// Returns the mappings by the names of their source tables.
+    pub fn mappings(&self) -> &Mappings {
+        self.state.mapper.mappings()
+    }
+
+    /// Returns the maintenance settings, or `None` if the sink needs no maintenance.
+    pub fn maintenance_settings(&self) -> Option<MaintenanceSettings> {
+        self.sink.maintenance().map(|_| self.options.maintenance)
+    }
+
+    pub(crate) fn options_mut(&mut self) -> &mut StoredOptions {
+        &mut self.options
+    }
+
+    pub(crate) fn source(&self) -> &dyn Source {
+        &*self.source
+    }
+
+    pub(crate) fn sink(&self) -> &dyn Sink {
+        &*self.sink
+    }
+
+    pub(crate) fn connection(&self) -> &Connection {
+        self.sink.connection()
+    }
+
+    pub(crate) fn state(&self) -> &MirrorState {
+        &self.state
+    }
+
+    pub(crate) fn rejects(&self) -> &Rejects {
+        &self.rejects
+    }
+
+    pub(crate) fn materialized_views(&self) -> Vec<MaterializedView> {
+        self.state.views.statuses(&self.connection().target)
+    }
+
+    pub(crate) fn source_views(&self) -> &SourceViews {
+        &self.source_views
+    }
+
+    /// Lends the resources outside a transaction. Changes to the state take effect at once.
+    pub(crate) fn context(&mut self) -> Context<'_> {
+        let Applier { source, sink, options, state, rejects, source_views, .. } = self;
+        Context { source: &**source, sink: &mut **sink, options, state, rejects, source_views }
+    }
+
+    /// Runs `work` in a transaction on a draft of the state, which becomes the state on commit.
+    /// Also returns the discarded state: the previous one on success, and the draft on failure.
+    fn try_commit<T>(&mut self, work: impl FnOnce(&mut Context) -> Result<T>) -> (Result<T>, MirrorState) {
+        let Context { source, sink, options, state, rejects, source_views } = self.context();
+        let mut draft = state.clone();
+        let outcome = in_transaction(sink, |sink| {
+            work(&mut Context { source, sink, options, state: &mut draft, rejects, source_views })
+        });
+        if outcome.is_ok() {
+            std::mem::swap(state, &mut draft);
+        }
+        (outcome, draft)
+    }
+
+    /// Returns true if a view caused a draft's error. That view is then recomputed or stopped.
+    fn blame_view(&mut self, mut draft: MirrorState, error: &Error) -> bool {
+        let has_view_failed = draft.views.undo(&self.state.views, error);
+        self.state.views = draft.views;
+        has_view_failed
+    }
+
+    /// Runs `work`, which must not compute views, in one transaction without retries.
+    pub(crate) fn transaction<T>(&mut self, work: impl FnOnce(&mut Context) -> Result<T>) -> Result<T> {
+        let (outcome, discarded) = self.try_commit(work);
+        // The commit may have succeeded, so the views that it made stale must remain stale.
+        outcome.inspect_err(|_| self.state.views = discarded.views)
+    }
+
+    /// Runs `work` in a transaction. If a mapping or a view fails, stops it and retries.
+    /// `is_required` gets a source table and the committed mappings; if it returns true, a failure
+    /// of that table's mapping is returned.
+    pub(crate) fn transaction_isolating_failures<T>(
+        &mut self,
+        is_required: &dyn Fn(&str, &Mappings) -> bool,
+        work: impl Fn(&mut Context, &FailedMappings) -> Result<T>,
+    ) -> Result<T> {
+        let mut failed = FailedMappings::default();
+        loop {
+            let (outcome, draft) = self.try_commit(|cx| work(cx, &failed));
+            let Err(error) = outcome else { return outcome };
+            let has_view_failed = self.blame_view(draft, &error);
+            let table = error.stopped_table().filter(|table| !is_required(table, self.mappings()));
+            let is_new =
+                table.is_some_and(|table| failed.insert(table.to_ascii_lowercase(), error.to_string()).is_none());
+            if !has_view_failed && !is_new {
+                return Err(error);
+            }
+            tracing::debug!(kind = ?error.kind(), table, "retrying a transaction after a mapping or view failed");
+        }
+    }
+
+    /// Runs `transaction_isolating_failures` for work that changes tables but not the version.
+    pub(crate) fn reconfigure<T>(
+        &mut self,
+        is_required: &dyn Fn(&str, &Mappings) -> bool,
+        work: impl Fn(&mut Context, &FailedMappings) -> Result<T>,
+    ) -> Result<T> {
+        let outcome = self.transaction_isolating_failures(is_required, work);
+        let value = outcome.inspect_err(|_| self.in_doubt = InDoubt::Configuration)?;
+        self.sink.invalidate();
+        self.sink.reload(&self.state.tables)?;
+        self.committed_schema_change();
+        self.source_views.invalidate();
+        Ok(value)
+    }
+
+    /// Changes materialized views in a transaction. Retries if a view other than `view` fails.
+    pub(crate) fn change_views<T>(
+        &mut self,
+        message: &str,
+        view: &str,
+        change: impl Fn(&mut Context) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let (outcome, draft) = self.try_commit(|cx| {
+                cx.sink.check_owner()?;
+                let value = change(cx)?;
+                cx.set_commit_message(message).map(|()| value)
+            });
+            let Err(error) = outcome else {
+                self.sink.invalidate();
+                self.committed_schema_change();
+                return outcome;
+            };
+            self.mark_in_doubt();
+            let is_own = draft.views.has_failed(view);
+            let has_other_failed = self.blame_view(draft, &error) && !is_own;
+            self.reconcile()?;
+            if !has_other_failed {
+                self.state.read_views(self.sink.connection())?;
+                return Err(error);
+            }
+            tracing::debug!(kind = ?error.kind(), "retrying a transaction after another view failed");
+        }
+    }
+
+    /// Notifies the sink that a transaction other than a batch has created or dropped tables.
+    pub(crate) fn committed_schema_change(&mut self) {
+        self.sink.committed_schema_change(self.state.version);
+    }
+
+    /// Records that a failed transaction may have committed.
+    pub(crate) fn mark_in_doubt(&mut self) {
+        self.in_doubt = self.in_doubt.max(InDoubt::Version);
+    }
+
+    /// Resolves an in-doubt transaction, if there is one.
+    pub(crate) fn reconcile(&mut self) -> Result<()> {
+        if self.in_doubt == InDoubt::Nothing { Ok(()) } else { self.reread_state() }
+    }
+
+    /// Reads the applied version from the sink, and the rest of the state if it may have changed.
+    /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
+    pub(crate) fn reread_state(&mut self) -> Result<()> {
+        self.sink.invalidate();
+        let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
+        let stored = state::read(session, target)?;
+        if stored.owner != owner.token() {
+            return Err(state::fenced(target));
+        }
+        let version = applied_version(session, target, branch, &stored)?.ok_or_else(|| {
+            Error::Expired(format!(
+                "the snapshots of the lake that recorded which version {} shows are gone: detach it and attach it again, \
+                 which reloads the tables",
+                target.display_name()
+            ))
+        })?;
+        if version != self.state.version || self.in_doubt == InDoubt::Configuration {
+            tracing::info!(version = version.0, "rereading the mirror's state");
+            self.state.version = version;
+            if let Some(mapper) = Mapper::read(session, target)? {
+                self.state.mapper = mapper;
+            }
+            self.state.read_tables(connection)?;
+            self.state.apply_mappings(connection)?;
+            self.state.read_views(connection)?;
+        }
+        self.in_doubt = InDoubt::Nothing;
+        Ok(())
+    }
+
+    /// Applies consecutive commits that `Coalesce` has accepted as one batch. If one transaction
+    /// fails, applies as long a prefix as possible in several. Returns the length of the prefix.
+    pub(crate) fn apply(&mut self, commits: &[Commit]) -> Result<(usize, WriteStats)> {
+        let error = match self.apply_atomically(commits) {
+            Ok(stats) => return Ok((commits.len(), stats)),
+            Err(error) if self.in_doubt != InDoubt::Nothing => return Err(error),
+            Err(error) => error,
+        };
+        let has_mismatch =
+            |commit: &Commit| commit.tables.iter().any(|changes| rejects::has_mismatch(&self.state.tables, changes));
+        let (mut count, mut total) = (0, WriteStats::default());
+        for part in recovery::split(commits, &error, has_mismatch) {
+            let (applied, stats) = match self.apply(part) {
+                Ok(applied) => applied,
+                Err(error) if count == 0 => return Err(error),
+                Err(error) => {
+                    tracing::debug!(kind = ?error.kind(), count, "applied only a prefix of the batch");
+                    break;
+                }
+            };
+            count += applied;
+            total += stats;
+            if applied < part.len() {
+                break;
+            }
+        }
+        if count > 0 { Ok((count, total)) } else { Err(error) }
+    }
+
+    fn apply_atomically(&mut self, commits: &[Commit]) -> Result<WriteStats> {
+        let Some(&Commit { version, .. }) = commits.last() else { return Ok(WriteStats::default()) };
+        if commits.iter().flat_map(Commit::changed_tables).any(|table| self.state.mapper.is_stopped(table)) {
+            self.restart.schedule();
+        }
+        // The first attempt consumes these net changes. A retry computes them again.
+        let mut rows = commits.iter().all(|commit| commit.schema.is_none()).then(|| net(commits));
+        match batch::prepare(&mut self.context(), commits, rows.as_deref().unwrap_or_default())? {
+            Prepared::Ready => {}
+            Prepared::Written(rows) => {
+                self.state.version = version;
+                return Ok(WriteStats { rows, ..WriteStats::default() });
+            }
+            Prepared::InDoubt => {
+                if self.has_committed(version)? {
+                    return Ok(WriteStats::default());
+                }
+            }
+        }
+        let mut recovery = Recovery::new(commits);
+        loop {
+            let (error, draft) = match self.try_commit(|cx| batch::write(cx, commits, rows.take(), &recovery)) {
+                (Ok(stats @ WriteStats { rows, altered, repaired, .. }), previous) => {
+                    let (before, tables) = (&previous.tables, &self.state.tables);
+                    self.sink.committed(&Committed { rows: rows > 0, altered, version, before, tables });
+                    return Ok(WriteStats { repaired: repaired + recovery.repaired_views(), ..stats });
+                }
+                (Err(error), draft) => (error, draft),
+            };
+            let has_view_failed = self.blame_view(draft, &error);
+            if self.has_committed(version)? {
+                tracing::warn!(kind = ?error.kind(), "a batch committed although its commit reported an error");
+                self.sink.reload(&self.state.tables)?;
+                return Ok(WriteStats { altered: true, ..WriteStats::default() });
+            }
+            let is_repaired = recovery.may_repair_sink() && self.sink.recover(&error, self.state.version)?;
+            let find_drifted = || batch::drifted_tables(&*self.sink, &self.state.tables, commits);
+            match recovery.decide(&error, is_repaired, has_view_failed, find_drifted) {
+                Decision::Retry => tracing::warn!(kind = ?error.kind(), version = version.0, "retrying a batch"),
+                Decision::Fail => return Err(error),
+            }
+        }
+    }
+
+    /// Finds out whether a batch whose outcome is unknown has brought the sink to `version`.
+    fn has_committed(&mut self, version: Version) -> Result<bool> {
+        self.mark_in_doubt();
+        self.reconcile().map(|()| self.state.version == version)
+    }
+
+    /// Replaces the configuration. In one transaction, reloads the tables whose mappings change,
+    /// and the stopped tables whose mappings now work. Returns the reloaded tables.
+    ///
+    /// # Errors
+    /// Returns `Mapping` or `HeldBack` if a changed mapping is unusable; nothing has changed then.
+    /// After a DuckDB error the transaction may have committed.
+    pub fn configure(&mut self, config: Config, progress: Progress) -> Result<Vec<LoadedTable>> {
+        self.reconcile()?;
+        let is_changed = |source: &str, before: &Mappings| config.tables.get(source) != before.get(source);
+        self.reconfigure(&is_changed, |cx, failed| remap::apply_config(cx, config.clone(), failed, progress))
+    }
+
+    /// Checks that the name which a mapping wants in another schema is available.
+    ///
+    /// # Errors
+    /// Returns `Input` if a table or view other than this mirror's alias has that name.
+    pub fn check_alias(&self, source: &str, mapping: &Mapping) -> Result<()> {
+        self.source_views.check_alias(self.connection(), source, mapping)
+    }
+
+    /// Updates the source views and aliases, and returns their status. Returns `None` if the schema
+    /// has not changed since the last call.
+    pub fn refresh_source_views(&mut self) -> Option<Vec<SourceView>> {
+        self.source_views.refresh(&mut *self.sink, &self.state, &self.options.selection)
+    }
+
+    /// Returns the time until `refresh` has work to do.
+    pub(crate) fn next_refresh(&self) -> Option<Duration> {
+        self.state.views.next_refresh().into_iter().chain(self.restart.remaining()).min()
+    }
+
+    /// Restarts the stopped tables, and recomputes the views, whose timers have expired.
+    pub(crate) fn refresh(&mut self) -> Result<()> {
+        if self.restart.take_due() {
+            if remap::can_restart(&self.context())? {
+                self.configure(self.config().clone(), &|_, _| ())?;
+            }
+            if self.state.mapper.stopped().is_empty() {
+                self.restart = Backoff::default();
+            }
+        }
+        self.state.views.refresh();
+        self.recompute_stale_views(false)
+    }
+
+    /// Recomputes stale views outside a batch. `replan` says that their tables were reloaded.
+    pub(crate) fn recompute_stale_views(&mut self, replan: bool) -> Result<()> {
+        if !self.state.views.has_pending_work() {
+            return Ok(());
+        }
+        self.change_views("views recomputed", "", |cx| cx.finish_views(replan).map(drop))
+    }
+
+    /// Repairs the drift that the sink reports, and returns the number of recreated tables.
+    pub(crate) fn repair_drift(&mut self) -> Result<u64> {
+        self.reconcile()?;
+        let drift = repair::find_drift(&mut self.context())?;
+        if drift.is_empty() {
+            return Ok(0);
+        }
+        let repaired =
+            self.transaction(|cx| repair::while_running(cx, &drift)).inspect_err(|_| self.mark_in_doubt())?;
+        self.sink.invalidate();
+        self.sink.reload(&self.state.tables)?;
+        self.committed_schema_change();
+        self.recompute_stale_views(true).map(|()| repaired)
+    }
+
+    /// Writes the applied version to the state row, if only the lake's snapshots record it so far.
+    ///
+    /// # Errors
+    /// Returns `Fenced` after a takeover, or DuckDB's error. Calling again is safe.
+    pub fn persist_watermark(&mut self) -> Result<()> {
+        self.reconcile()?;
+        self.sink.maintenance_mut().map_or(Ok(()), |sink| sink.persist_watermark(self.state.version))
+    }
+}

@@ -1,0 +1,300 @@
+//! Writes one batch: first its schema changes, then the tables that it loads, then its net changes.
+
+use std::collections::HashSet;
+
+use maniac_base::Version;
+use maniac_host::columns;
+use maniac_model::error::Result;
+use maniac_model::schema::plan;
+use maniac_model::schema::{MirrorTable, OnMismatch, Step, Tables};
+use maniac_model::source::{Commit, SourceTable, TableChange, Value};
+use maniac_sink::netting::{NetTable, Nets};
+use maniac_sink::state::VersionChange;
+use maniac_sink::upsert::Outcome;
+use maniac_sink::{Batch, Connection, Prepared, Sink, versions};
+
+use crate::apply::context::Context;
+use crate::apply::recovery::Recovery;
+use crate::apply::{history, loader, remap};
+use crate::load::copy::widen;
+use crate::load::expressions::bind;
+use crate::load::rejects::Resolution;
+use crate::load::stats::WriteStats;
+use crate::load::transform::transform;
+use crate::load::whole_rows::complete;
+use crate::load::{changed_rows, narrow};
+use crate::migration::records;
+
+/// The work that remains of a batch after its schema changes.
+struct RowPlan<'c> {
+    rows: Vec<(String, NetTable)>,
+    /// Tables with changes that are not available row by row.
+    unfollowed: HashSet<&'c str>,
+    /// Tables to create and load, by their lower-case source names.
+    copies: HashSet<String>,
+    /// Whether tables were altered or dropped.
+    altered: bool,
+}
+
+impl<'c> RowPlan<'c> {
+    /// Plans commits that do not change the schema.
+    fn rows(commits: &'c [Commit], rows: Vec<(String, NetTable)>) -> RowPlan<'c> {
+        let unfollowed = commits.iter().flat_map(Commit::unfollowed).map(String::as_str).collect();
+        RowPlan { rows, unfollowed, copies: HashSet::new(), altered: false }
+    }
+}
+
+/// Lets the sink prepare for a batch before its transaction. The sink may write the batch itself.
+pub fn prepare(cx: &mut Context, commits: &[Commit], rows: &[(String, NetTable)]) -> Result<Prepared> {
+    cx.state.views.add_indexes(cx.sink.connection());
+    let view_lookups = |table: &MirrorTable| {
+        let others = rows.iter().filter(|(source, _)| *source != table.source);
+        let others =
+            others.filter_map(|(source, net)| Some((&cx.state.tables[cx.state.tables.position(source)?], net)));
+        others
+            .filter(|(other, _)| cx.state.views.joins_by_key(&other.name, table))
+            .map(|(_, net)| net.changes.len())
+            .sum()
+    };
+    let has_side_effects = |table: &str| cx.rejects.may_have(table) || cx.state.views.reads(table);
+    let batch = Batch {
+        commits,
+        rows,
+        tables: &cx.state.tables,
+        has_side_effects: &has_side_effects,
+        view_lookups: &view_lookups,
+    };
+    cx.sink.prepare(&batch)
+}
+
+/// Writes a batch in the current transaction. `rows` are its net changes, if already computed.
+pub fn write(
+    cx: &mut Context,
+    commits: &[Commit],
+    rows: Option<Vec<(String, NetTable)>>,
+    recovery: &Recovery,
+) -> Result<WriteStats> {
+    let Some(last) = commits.last() else { return Ok(WriteStats::default()) };
+    let at = last.version;
+    let (before, mapper) = (cx.state.tables.clone(), cx.state.mapper.clone());
+    let mut stats = WriteStats::default();
+    cx.sink.check_owner()?;
+    let Connection { session, target, .. } = cx.sink.connection();
+    let changes = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+    for table in changes.filter_map(|change| change.after.as_ref()) {
+        cx.source_views.drop_conflicting_view(session, target, &table.name)?;
+    }
+    let RowPlan { rows: mut netted, unfollowed, copies, altered } = match rows {
+        Some(rows) => RowPlan::rows(commits, rows),
+        None => apply_schema_changes(cx, commits, recovery)?,
+    };
+    for (source, reason) in recovery.failed_mappings() {
+        if cx.state.tables.position(source).is_some() {
+            cx.state.stop(source, source, reason);
+        }
+    }
+    let mut indexes: Vec<usize> = copies.iter().filter_map(|source| cx.state.tables.position(source)).collect();
+    indexes.sort_unstable();
+    for index in indexes {
+        narrow_columns(cx, index, commits, at)?;
+        stats += loader::load(cx, index, at, &|_| {})?;
+    }
+    let mut copied = copies;
+    let keeps_schema = commits.iter().all(|commit| commit.schema.is_none());
+    for name in &unfollowed {
+        if !netted.iter().any(|(table, _)| table == name) {
+            netted.push((name.to_string(), NetTable::default()));
+        }
+    }
+    for (name, mut changes) in netted {
+        // The table is not mirrored, or has stopped.
+        let Some(index) = cx.state.tables.position(&name) else { continue };
+        // Rows are written by column position, so a table that another client has altered must be
+        // reloaded.
+        let has_drifted = recovery.has_drifted(&cx.state.tables[index].source)
+            || !unfollowed.contains(name.as_str()) && !cx.sink.is_intact(&cx.state.tables[index]);
+        // Unfollowed changes either have a NULL key or cost more to apply than a reload.
+        let needs_reload = narrow_columns(cx, index, commits, at)?
+            || unfollowed.contains(name.as_str())
+            || !has_drifted
+                && cx.sink.is_bloated(&cx.state.tables[index], &changes)?
+                && !records::copy_in_background(cx, index)?;
+        let outcome = match needs_reload || has_drifted {
+            true => Outcome::Diverged,
+            false => write_rows(cx, index, &mut changes, at, keeps_schema, &mut stats)?,
+        };
+        match outcome {
+            Outcome::Applied => {
+                stats.rows += changes.changes.len() as u64;
+                if cx.state.tables[index].history().is_some() {
+                    let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
+                    history::record(cx, index, at, Some(&keys))?;
+                }
+            }
+            outcome => {
+                cx.sink.pin_schema();
+                let has_valid_rows = needs_reload || outcome != Outcome::Diverged;
+                cx.sink.drop_table(&cx.state.tables[index].name, has_valid_rows)?;
+                match outcome {
+                    Outcome::Mismatches(columns) => {
+                        stats.widened += columns.len() as u64;
+                        let table = cx.state.tables.table(index);
+                        let Connection { session, target, .. } = cx.sink.connection();
+                        widen(target, cx.source, at, table, &columns, cx.options.on_mismatch)?;
+                        bind(session, target, table)?;
+                    }
+                    _ if needs_reload => {}
+                    _ => {
+                        tracing::warn!(table = name, "the table has drifted from its source");
+                        stats.repaired += 1;
+                    }
+                }
+                stats += loader::load(cx, index, at, &|_| {})?;
+                copied.insert(name);
+            }
+        }
+    }
+    history::close_dropped(cx, &before, &mapper, at)?;
+    let reshaped = cx.state.tables.unlike(&before).next().is_some() || before.unlike(&cx.state.tables).next().is_some();
+    let remade = cx.finish_views(reshaped)?;
+    stats.altered = altered || remade || !copied.is_empty() || !cx.state.mapper.is_unchanged_since(&mapper);
+    cx.sink.advance(VersionChange { from: cx.state.version, to: at, time_ms: last.time_ms }, stats.altered)?;
+    cx.write_tables(&before)?;
+    if !cx.state.mapper.is_unchanged_since(&mapper) {
+        cx.state.mapper.write(cx.sink)?;
+    }
+    cx.sink.set_commit_message(&versions(commits), Some(at))?;
+    cx.state.version = at;
+    Ok(stats)
+}
+
+/// Narrows the columns that no longer need a wider type. Returns true if the table needs a reload.
+fn narrow_columns(cx: &mut Context, index: usize, commits: &[Commit], at: Version) -> Result<bool> {
+    let mut has_narrowed = false;
+    if matches!(cx.options.on_mismatch, OnMismatch::Widen | OnMismatch::Round) {
+        // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
+        let of_any_type = cx.state.views.has_stopped() && cx.state.tables[index].history().is_none();
+        for column in narrow::candidates(&cx.state.tables[index], commits, of_any_type) {
+            let Some(narrow) = narrow::narrowed(cx.source, at, &cx.state.tables[index], column)? else { continue };
+            let (Connection { session, target, .. }, table) = (cx.sink.connection(), cx.state.tables.table(index));
+            table.columns[column] = narrow;
+            bind(session, target, table)?;
+            has_narrowed = true;
+        }
+    }
+    Ok(has_narrowed)
+}
+
+/// Writes a table's net changes, and propagates them to the views that read it.
+fn write_rows(
+    cx: &mut Context,
+    index: usize,
+    changes: &mut NetTable,
+    at: Version,
+    keeps_schema: bool,
+    stats: &mut WriteStats,
+) -> Result<Outcome> {
+    let (table, on_mismatch) = (&cx.state.tables[index], cx.options.on_mismatch);
+    complete(cx.source, table, cx.sink.is_composite(&table.name), changes, at)?;
+    cx.sink.choose_storage(table, changes)?;
+    let Connection { session, target, .. } = cx.sink.connection();
+    let (rounded, rejected) = match cx.rejects.resolve_mismatches(session, target, table, changes, on_mismatch, at)? {
+        Resolution::Widen(columns) => return Ok(Outcome::Mismatches(columns)),
+        Resolution::Fitting { rounded, rejected } => (rounded, rejected),
+    };
+    // In these cases, a value that is unchanged in the source may still change in the mirror.
+    if !keeps_schema || cx.rejects.may_have(&table.name) {
+        changes.unchanged.clear();
+    }
+    let for_views = keeps_schema && cx.state.views.has_dependents(&table.name);
+    let known =
+        for_views.then(|| changed_rows::register(session, cx.source, table, changes, cx.state.version)).flatten();
+    if known.is_none() {
+        cx.state.views.before_write(cx.sink.connection(), table, changes)?;
+    }
+    let mapped = transform(session, target, table, cx.rejects, changes, on_mismatch, at)?;
+    stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
+    let outcome = cx.sink.write(table, changes).map_err(|error| error.of_rows(&table.source))?;
+    if outcome == Outcome::Applied {
+        match &known {
+            Some([(_, old), (_, new)]) => {
+                cx.state.views.rows_replaced(cx.sink.connection(), table, changes, [old, new])?
+            }
+            None => cx.state.views.after_write(cx.sink.connection(), table, changes)?,
+        }
+        stats.rounded += rounded;
+        stats.rejected += rejected;
+    }
+    Ok(outcome)
+}
+
+/// Applies the batch's schema changes, except to tables that will be loaded, and nets its rows.
+fn apply_schema_changes<'c>(cx: &mut Context, commits: &'c [Commit], recovery: &Recovery) -> Result<RowPlan<'c>> {
+    let (mut nets, mut unfollowed) = (Nets::default(), HashSet::new());
+    let (mut copies, mut altered) = (HashSet::new(), false);
+    for commit in commits {
+        let mut changes = selected_changes(cx, commit.schema.as_deref().unwrap_or_default());
+        records::end_for_renamed_tables(cx, &changes)?;
+        let successors = remap::follow_migration(cx, &mut changes, commit.version)?;
+        let before = successors.iter().any(|(old, new)| old != new).then(|| cx.state.tables.clone());
+        let mapped = remap::map_changes(cx, &mut changes, recovery.failed_mappings())?;
+        reserve_existing_names(cx, &changes);
+        // Rejects contain table and column names, which a reload brings up to date.
+        let rejects = &cx.rejects;
+        let sink = &cx.sink;
+        let to_copy = |table: &MirrorTable| {
+            recovery.is_alter_refused() || rejects.may_have(&table.name) || !sink.can_alter(&table.name)
+        };
+        let reserved = cx.sink.target().reserved_names();
+        let steps = plan(&mut cx.state.tables, &mut copies, &changes, &mapped, &to_copy, &reserved);
+        // A table with earlier row changes in this batch is now dropped or reloaded.
+        for before in changes.iter().filter_map(|change| change.before.as_deref()) {
+            nets.discard(before);
+            unfollowed.remove(before);
+        }
+        altered |= !steps.is_empty();
+        steps.iter().try_for_each(|step| apply_step(cx, step))?;
+        before.map_or(Ok(()), |before| remap::record_renames(cx, &before, successors))?;
+        let is_copied = |name: &str| copies.contains(&name.to_ascii_lowercase());
+        commit.tables.iter().filter(|changes| !is_copied(&changes.table)).for_each(|changes| nets.add(changes));
+        unfollowed.extend(commit.unfollowed().map(String::as_str).filter(|name| !is_copied(name)));
+    }
+    Ok(RowPlan { rows: nets.finish(), unfollowed, copies, altered })
+}
+
+/// Prevents new or renamed tables from taking the name of an existing object, such as a history.
+fn reserve_existing_names(cx: &mut Context, changes: &[TableChange]) {
+    let Connection { session, target, .. } = cx.sink.connection();
+    let has_new_name = |change: &&TableChange| change.before.as_ref() != change.after.as_ref().map(|after| &after.name);
+    for SourceTable { name, .. } in changes.iter().filter(has_new_name).filter_map(|change| change.after.as_ref()) {
+        if cx.state.tables.names().is_free(name) && columns(session, &target.catalog, &target.schema, name).is_some() {
+            cx.state.tables.names().keep(name);
+        }
+    }
+}
+
+/// Treats a table whose new name is outside the selection as dropped.
+fn selected_changes(cx: &Context, changes: &[TableChange]) -> Vec<TableChange> {
+    let selected = |change: &TableChange| {
+        let after = change.after.clone().filter(|table| cx.options.selection.has(&table.name));
+        TableChange { before: change.before.clone(), after }
+    };
+    changes.iter().map(selected).collect()
+}
+
+fn apply_step(cx: &mut Context, step: &Step) -> Result<()> {
+    step.changed().into_iter().for_each(|table| cx.state.views.table_reloaded(table));
+    if let Step::Drop { table } = step {
+        let Connection { session, target, .. } = cx.sink.connection();
+        cx.rejects.delete(session, target, table)?;
+    }
+    cx.sink.alter(step)
+}
+
+/// Returns the source names of the batch's tables that another client has dropped or altered.
+pub fn drifted_tables(sink: &dyn Sink, tables: &Tables, commits: &[Commit]) -> HashSet<String> {
+    let names = commits.iter().flat_map(Commit::changed_tables);
+    let indexes: HashSet<usize> = names.filter_map(|name| tables.position(name)).collect();
+    let changed = indexes.into_iter().map(|index| &tables[index]);
+    changed.filter(|table| !sink.is_intact(table)).map(|table| table.source.clone()).collect()
+}

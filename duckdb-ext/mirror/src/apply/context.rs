@@ -1,0 +1,55 @@
+//! Defines the resources that an applier lends to an operation.
+
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_model::schema::Tables;
+use maniac_model::source::{Source, SourceTable, TableFilter};
+use maniac_sink::state::StoredOptions;
+use maniac_sink::{Sink, state};
+
+use crate::apply::source_views::SourceViews;
+use crate::apply::state::MirrorState;
+use crate::load::rejects::Rejects;
+
+/// The resources of one operation. In a transaction, `state` is a draft that replaces the applier's
+/// state on commit. `rejects` and `source_views` are not rolled back.
+pub struct Context<'a> {
+    pub source: &'a dyn Source,
+    pub sink: &'a mut dyn Sink,
+    pub options: &'a StoredOptions,
+    pub state: &'a mut MirrorState,
+    pub rejects: &'a mut Rejects,
+    pub source_views: &'a mut SourceViews,
+}
+
+impl Context<'_> {
+    /// Returns the source tables at a version that the mirror's selection includes.
+    pub fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
+        let mut tables = self.source.tables(at)?;
+        tables.retain(|table| self.options.selection.has(&table.name));
+        Ok(tables)
+    }
+
+    /// Writes the column metadata of the tables that differ from `stored`.
+    pub fn write_tables(&self, stored: &Tables) -> Result<()> {
+        state::write_tables(self.sink.session(), self.sink.target(), stored, &self.state.tables)
+    }
+
+    /// Labels the transaction with a message and the state's version.
+    pub fn set_commit_message(&self, message: &str) -> Result<()> {
+        self.sink.set_commit_message(message, Some(self.state.version))
+    }
+
+    /// Brings the materialized views up to date. `replan` says that their inputs may have other
+    /// columns now. Returns true if a view was recreated.
+    pub fn finish_views(&mut self, replan: bool) -> Result<bool> {
+        self.state.views.finish(&mut *self.sink, &self.state.tables, replan)
+    }
+}
+
+pub fn table_filter(options: &StoredOptions) -> TableFilter {
+    let selection = options.selection.clone();
+    Arc::new(move |table| selection.has(table))
+}

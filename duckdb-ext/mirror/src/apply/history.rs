@@ -1,0 +1,306 @@
+//! Maintains history tables, which record each version of a mapped table's rows.
+//!
+//! ```text
+//!   sales         sales_history
+//!   id  amount    id  amount  valid_from  valid_to  from_version  to_version  is_last
+//!   1   12        1   10      09:00       09:05     1             3           false
+//!                 1   12      09:05       NULL      3             NULL        true
+//! ```
+//!
+//! A soft-delete history has only the last version of a row, with the time of its deletion.
+//!
+//! New versions are found by comparing the table with the current rows of its history: for the
+//! changed keys after a batch, and for all keys after a reload.
+
+use maniac_base::Version;
+use maniac_host::columns;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{History, MirrorColumn, MirrorTable, Step, Tables};
+use maniac_model::source::{Value, now_ms};
+use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_sink::{Connection, Target, delta, state, upsert};
+
+use crate::apply::context::Context;
+use crate::apply::mapper::Mapper;
+
+const VERSION_COLUMNS: [(&str, &str); 5] = [
+    ("valid_from", "TIMESTAMP"),
+    ("valid_to", "TIMESTAMP"),
+    ("from_version", "BIGINT"),
+    ("to_version", "BIGINT"),
+    ("is_last", "BOOLEAN"),
+];
+const SOFT_DELETE_COLUMNS: [(&str, &str); 2] = [("deleted_at", "TIMESTAMP"), ("deleted_version", "BIGINT")];
+/// Holds each key whose row has changed, and whether that row still exists.
+const CHANGED: &str = "temp.main._maniac_versions";
+
+/// Returns the columns for the time and the version at which a row stopped being current.
+fn end_of(history: &History) -> (&'static str, &'static str) {
+    if history.has_versions { ("valid_to", "to_version") } else { ("deleted_at", "deleted_version") }
+}
+
+/// Brings a table's history, if it has one, to the version `at`. `changed` lists the keys whose
+/// rows may have changed; `None` compares all rows.
+pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[Value]]>) -> Result<()> {
+    let table = cx.state.tables[index].clone();
+    let Some(kept @ History { name, has_versions }) = table.history() else { return Ok(()) };
+    let (ended, _) = end_of(kept);
+    let Connection { session, target, .. } = cx.sink.connection();
+    // Another client may have dropped the history.
+    let exists = columns(session, &target.catalog, &target.schema, name).is_some();
+    if exists && at.0 < cx.state.mapper.histories_at() {
+        return Ok(());
+    }
+    let changed = changed.filter(|_| exists);
+    cx.sink.choose_view_storage(table.has_floats())?;
+    if changed.is_none() {
+        cx.sink.pin_schema();
+        rename_keys(cx, &table, name)?;
+        create_or_alter(cx, &table, kept)?;
+        cx.sink.pin_schema();
+    }
+    let Connection { session, target, .. } = cx.sink.connection();
+    let (now, history) = (target.table(&table.name), target.table(name));
+    let projected = delta::columns_of(&table);
+    let keys = table.key_list();
+    let compare = |now: &Sql, valid: &Sql| {
+        let (now, valid) = (sql!("SELECT {projected} FROM {now}"), sql!("SELECT {projected} FROM {valid}"));
+        session.run(&sql!(
+            "CREATE OR REPLACE TEMP TABLE {CHANGED} AS SELECT {keys}, bool_or(_maniac_new) AS _maniac_new FROM \
+                 (SELECT {keys}, false AS _maniac_new FROM ({valid} EXCEPT {now}) \
+                 UNION ALL SELECT {keys}, true FROM ({now} EXCEPT {valid})) GROUP BY {keys}"
+        ))
+    };
+    match changed {
+        None => compare(&now, &sql!("{history} WHERE {ended} IS NULL"))?,
+        Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
+            let history = MirrorTable { name: name.to_string(), ..MirrorTable::clone(&table) };
+            upsert::of_keys(session, target, &history, changed, |rows| {
+                compare(now, &sql!("{rows} AND {ended} IS NULL"))
+            })
+        })?,
+    };
+    let same = table.key_columns().map(|column| ident(&column.name));
+    let same = same.map(|key| sql!("t.{key} IS NOT DISTINCT FROM k.{key}")).joined(" AND ");
+    let time = time_of(cx, at)?;
+    let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
+    // SQLite reuses rowids, so a deleted row is replaced only by a row that has all of its values.
+    let has_same_values =
+        table.output_columns().into_iter().filter(|_| table.key_is_rowid).map(|(column, _)| ident(column));
+    let has_same_values: Sql = has_same_values
+        .map(|column| sql!(" AND (t.{column} IS NULL OR t.{column}::VARCHAR = k.{column}::VARCHAR)"))
+        .collect();
+    let statements = match has_versions {
+        true => vec![
+            sql!(
+                "UPDATE {history} AS t SET valid_to = ifnull(t.valid_to, {time}), to_version = ifnull(t.to_version, {at}), \
+                     is_last = NOT k._maniac_new FROM {CHANGED} AS k WHERE t.is_last AND {same}"
+            ),
+            sql!(
+                "INSERT INTO {history} ({projected}, valid_from, from_version, is_last) SELECT t.*, {time}, {at}, true {new}"
+            ),
+        ],
+        false => vec![
+            sql!(
+                "DELETE FROM {history} AS t USING (SELECT t.* {new}) AS k \
+                     WHERE {same} AND (t.deleted_at IS NULL OR true{has_same_values})"
+            ),
+            sql!(
+                "UPDATE {history} AS t SET deleted_at = {time}, deleted_version = {at} FROM {CHANGED} AS k \
+                     WHERE NOT k._maniac_new AND t.deleted_at IS NULL AND {same}"
+            ),
+            sql!("INSERT INTO {history} ({projected}) SELECT t.* {new}"),
+        ],
+    };
+    let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
+    match changed {
+        Some(keys) => cx.state.views.around_history(cx.sink.connection(), &table, keys, write)?,
+        None => write().map(|()| cx.state.views.history_reloaded(name))?,
+    }
+    // The value that kept a column VARCHAR may have been overwritten just now.
+    if changed.is_none() && !has_versions {
+        create_or_alter(cx, &table, kept)?;
+        cx.sink.pin_schema();
+    }
+    cx.sink.choose_view_storage(false)
+}
+
+/// Closes the current history rows of dropped tables. `before` and `mapper` are the earlier state.
+pub fn close_dropped(cx: &Context, before: &Tables, mapper: &Mapper, at: Version) -> Result<()> {
+    let has_stopped =
+        |name: &String| cx.state.mapper.stopped().values().any(|stopped| stopped.table.as_ref() == Some(name));
+    let gone = before.unlike(&cx.state.tables).filter(|table| cx.state.tables.position(&table.source).is_none());
+    let gone = gone
+        .filter(|table| !has_stopped(&table.name))
+        .filter_map(|table| mapper.mappings().get(&table.source)?.history().ok()?);
+    let stopped = mapper.stopped().iter().filter(|(_, stopped)| !stopped.table.as_ref().is_none_or(has_stopped));
+    let stopped = stopped.filter_map(|(source, _)| mapper.mappings().get(source)?.history().ok()?);
+    // The history continues if its table was only renamed.
+    let mut ended = gone.chain(stopped).filter(|history| !cx.state.history_names().contains(&history.name));
+    ended.try_for_each(|history| close_rows(cx, &history, at))
+}
+
+/// Moves the changes after `common`, which a restored store no longer has, to the version `at`.
+/// Their rows keep their times, and are valid at no version.
+pub fn abandon_versions(cx: &mut Context, common: Version, at: Version) -> Result<()> {
+    cx.state.mapper.set_history_start(0, now_ms());
+    cx.sink.choose_view_storage(true)?;
+    let Connection { session, target, .. } = cx.sink.connection();
+    for History { name, has_versions } in
+        cx.state.mapper.mappings().iter().filter_map(|(_, mapping)| mapping.history().ok()?)
+    {
+        let versions: &[_] = if has_versions { &["from_version", "to_version"] } else { &["deleted_version"] };
+        for column in versions.iter().filter(|_| columns(session, &target.catalog, &target.schema, &name).is_some()) {
+            session.run(&sql!("UPDATE {} SET {column} = {at} WHERE {column} > {common}", target.table(&name)))?;
+        }
+    }
+    cx.sink.choose_view_storage(false)
+}
+
+fn close_rows(cx: &Context, history: &History, at: Version) -> Result<()> {
+    let (name, (ended, version)) = (&history.name, end_of(history));
+    let Connection { session, target, .. } = cx.sink.connection();
+    if columns(session, &target.catalog, &target.schema, name).is_none() {
+        return Ok(());
+    }
+    session
+        .run(&sql!(
+            "UPDATE {} SET {ended} = {}, {version} = {at} WHERE {ended} IS NULL",
+            target.table(name),
+            time_of(cx, at)?
+        ))
+        .map(drop)
+}
+
+/// Returns the commit time of a version. It is the current time for the version that a branch
+/// starts from, and for a head that is older than the retention.
+fn time_of(cx: &Context, at: Version) -> Result<Sql> {
+    let time = match cx.source.pending(Version(at.0.saturating_sub(1)), 1) {
+        Err(Error::HistoryPruned(_)) => None,
+        pending => pending?.1,
+    };
+    Ok(sql!("make_timestamp({})", time.unwrap_or_else(now_ms).max(cx.state.mapper.resynced_ms()).saturating_mul(1000)))
+}
+
+/// Renames a history's key columns to the names that they now have in the table.
+fn rename_keys(cx: &mut Context, table: &MirrorTable, history: &str) -> Result<()> {
+    let Connection { session, target, .. } = cx.sink.connection();
+    let Some(found) = columns(session, &target.catalog, &target.schema, history) else { return Ok(()) };
+    let has = |name: &str| found.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
+    let keys = |table: &MirrorTable| table.key_columns().map(|column| column.name.clone()).collect::<Vec<_>>();
+    if keys(table).iter().all(|key| has(key)) {
+        return Ok(());
+    }
+    // The stored metadata still has the names from before this transaction.
+    let stored = state::read_tables(session, target)?;
+    let former = stored.position(&table.source).map_or(Vec::new(), |index| keys(&stored[index]));
+    // If the old column still exists, the key was replaced rather than renamed.
+    let is_gone = |name: &str| table.output_columns().iter().all(|(column, _)| !column.eq_ignore_ascii_case(name));
+    let renamed = former.into_iter().zip(keys(table)).filter(|(from, to)| has(from) && is_gone(from) && !has(to));
+    for (from, to) in renamed {
+        cx.sink.alter(&Step::RenameColumn { table: history.to_string(), from, to })?;
+    }
+    Ok(())
+}
+
+/// Creates a history table, or gives the existing one the columns and types of the mapped table.
+fn create_or_alter(cx: &Context, table: &MirrorTable, history: &History) -> Result<()> {
+    let name = &history.name;
+    let own_columns: &[_] = if history.has_versions { &VERSION_COLUMNS } else { &SOFT_DELETE_COLUMNS };
+    let Connection { session, target, .. } = cx.sink.connection();
+    let mapping_error =
+        |message| Error::Mapping { table: table.source.clone(), key: history.key().to_string(), message };
+    let is_taken = |other: &MirrorTable| {
+        other.name.eq_ignore_ascii_case(name)
+            || other.source != table.source && other.history().is_some_and(|its| its.name.eq_ignore_ascii_case(name))
+    };
+    let qualified = target.table(name);
+    let projected = table.output_columns();
+    if cx.state.tables.iter().any(|other| is_taken(other)) {
+        return Err(mapping_error(format!("the mirror has a table {name} already: choose another name")));
+    }
+    let own = |column: &str| own_columns.iter().any(|(own, _)| own.eq_ignore_ascii_case(column));
+    if let Some((column, _)) = projected.iter().find(|(column, _)| own(column)) {
+        return Err(mapping_error(format!("{name} has a column {column} of its own: rename the table's")));
+    }
+    if columns(session, &target.catalog, &target.schema, name).is_none() {
+        let own = own_columns.iter().map(|(name, data_type)| sql!("{name} {data_type}"));
+        let columns = projected.iter().map(|(name, data_type)| sql!("{} {data_type}", ident(name))).chain(own);
+        return session.run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", "))).map(drop);
+    }
+    let found = session.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE {qualified})"))?;
+    let type_of = |name: &str| {
+        let same = |row: &&Vec<Option<String>>| row[0].as_deref().is_some_and(|known| known.eq_ignore_ascii_case(name));
+        found.iter().find(same).and_then(|row| row[1].as_deref())
+    };
+    if own_columns.iter().any(|(name, data_type)| type_of(name) != Some(data_type)) {
+        let wanted = if history.has_versions { "is not a history table" } else { "has no soft deletes" };
+        return Err(mapping_error(format!("there is a table {name} that {wanted}: choose another name, or drop it")));
+    }
+    let mut casts = Vec::new();
+    for (column, data_type) in &projected {
+        let Some(before) = type_of(column).filter(|before| data_type != before) else { continue };
+        // Old row versions exist only in the history, so the cast must be lossless.
+        let is_plain = |(index, plain): (usize, &MirrorColumn)| {
+            plain.name == *column && plain.column_type.to_string() == data_type.as_str() && !table.in_key(index)
+        };
+        let may_stay = before == "VARCHAR" && table.columns.iter().enumerate().any(is_plain);
+        let (column, cast) = (ident(column), sql!("CAST({} AS {data_type})", ident(column)));
+        let before = Sql::unchecked(before);
+        let changed = sql!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
+        if session.value(&sql!("SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1"))?.is_some() {
+            if may_stay {
+                continue;
+            }
+            return Err(mapping_error(format!(
+                "{column} of {name} is {before} and can't become {data_type}: choose another name for a new one"
+            )));
+        }
+        casts.push(sql!("{cast} AS {column}"));
+    }
+    let mut added = projected.iter().filter(|(column, _)| type_of(column).is_none());
+    let run = |sql: Sql| session.run(&sql).map(drop).map_err(|error| mapping_error(format!("{name}: {error}")));
+    if casts.is_empty() {
+        return added.try_for_each(|(column, data_type)| {
+            run(sql!("ALTER TABLE {qualified} ADD COLUMN {} {data_type}", ident(column)))
+        });
+    }
+    // DuckLake supports few type changes in ALTER TABLE, so the table is rewritten.
+    let added: Sql = added.map(|(column, data_type)| sql!(", NULL::{data_type} AS {}", ident(column))).collect();
+    run(sql!(
+        "CREATE OR REPLACE TABLE {qualified} AS SELECT * REPLACE ({}){added} FROM {qualified}",
+        casts.iter().joined(", ")
+    ))
+}
+
+/// Copies a history from another mirror. `earlier` has its key columns and the version of an
+/// earlier copy; then only the keys that have changed since are copied.
+pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
+    cx.sink.pin_schema();
+    cx.sink.choose_view_storage(true)?;
+    let Connection { session, target, .. } = cx.sink.connection();
+    let (original, copy) = (from.table(&history.name), target.table(&history.name));
+    let shape = |of: &Target| columns(session, &of.catalog, &of.schema, &history.name);
+    let statements = match earlier.filter(|_| shape(from) == shape(target)) {
+        None => vec![sql!("CREATE OR REPLACE TABLE {copy} AS FROM {original}")],
+        Some((keys, since)) => {
+            let recent = if history.has_versions {
+                sql!("from_version >= {since} OR to_version >= {since}")
+            } else {
+                "true".into()
+            };
+            let changed = sql!("hash({keys}) IN (FROM temp.main._maniac_changed)");
+            vec![
+                sql!(
+                    "CREATE OR REPLACE TEMP TABLE _maniac_changed AS SELECT hash({keys}) \
+                         FROM (FROM {original} WHERE {recent} EXCEPT FROM {copy} WHERE {recent})"
+                ),
+                sql!("DELETE FROM {copy} WHERE {changed}"),
+                sql!("INSERT INTO {copy} FROM {original} WHERE {changed}"),
+            ]
+        }
+    };
+    statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
+    cx.sink.pin_schema();
+    cx.sink.choose_view_storage(false)
+}

@@ -1,0 +1,271 @@
+//! Keeps a mirror's configuration, and the state of its mapped tables, in memory and in the sink.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_host::Session;
+use maniac_model::config::{Config, Document};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, Tables};
+use maniac_model::source::{Commit, SourceTable, TableChange, now_ms};
+use maniac_sink::{Connection, Sink, Target, state};
+use maniac_views::{OLD, SHADOW};
+use serde::{Deserialize, Serialize};
+
+use crate::load::expressions::form;
+
+/// Pairs of source table names: a table, and the table that succeeds it after a schema change.
+pub type Successors = Vec<(String, String)>;
+
+/// The configuration of a mirror and the state of its mappings. Clones share it until one changes.
+#[derive(Clone, Default)]
+pub struct Mapper(Arc<StoredMapper>);
+
+/// The field names are part of the stored format. Skipped fields are stored separately.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct StoredMapper {
+    #[serde(skip)]
+    config: Config,
+    stopped: BTreeMap<String, StoppedTable>,
+    #[serde(skip)]
+    evolutions: Vec<Evolution>,
+    lineage: Lineage,
+    histories_at: u64,
+    resynced_ms: i64,
+}
+
+/// A table that receives no changes, because its mapping fails or it might reveal a column.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct StoppedTable {
+    /// The name in the mirror, if the table exists there.
+    pub table: Option<String>,
+    pub reason: String,
+}
+
+impl Mapper {
+    pub fn new(config: Config) -> Mapper {
+        Mapper(Arc::new(StoredMapper { config, ..StoredMapper::default() }))
+    }
+
+    /// Reads the stored state. Returns `None` if the mirror has never been configured.
+    pub fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
+        let Some((config, stopped)) = state::read_config(session, target)? else { return Ok(None) };
+        // Older mirrors have stored only the stopped tables.
+        let older =
+            |_| serde_json::from_str(&stopped).map(|stopped| StoredMapper { stopped, ..StoredMapper::default() });
+        let stored: StoredMapper = serde_json::from_str(&stopped).or_else(older).map_err(Error::source)?;
+        let evolutions = state::read_evolutions(session, target)?.map(|text| serde_json::from_str(&text));
+        let evolutions = evolutions.transpose().map_err(Error::source)?.unwrap_or_default();
+        Ok(Some(Mapper(Arc::new(StoredMapper { config: Document::stored(&config).read()?, evolutions, ..stored }))))
+    }
+
+    /// Writes everything except the evolutions, in the current transaction.
+    pub fn write(&self, sink: &mut dyn Sink) -> Result<()> {
+        sink.pin_schema();
+        let stopped = serde_json::to_string(&*self.0).map_err(Error::source)?;
+        state::write_config(sink.session(), sink.target(), &self.0.config.to_text(), &stopped)?;
+        sink.pin_schema();
+        Ok(())
+    }
+
+    /// Returns true if nothing has been modified since `earlier` was cloned from this mapper.
+    pub fn is_unchanged_since(&self, earlier: &Mapper) -> bool {
+        Arc::ptr_eq(&self.0, &earlier.0)
+    }
+
+    fn edit(&mut self) -> &mut StoredMapper {
+        Arc::make_mut(&mut self.0)
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.0.config
+    }
+
+    pub fn config_mut(&mut self) -> &mut Config {
+        &mut self.edit().config
+    }
+
+    pub fn mappings(&self) -> &Mappings {
+        &self.0.config.tables
+    }
+
+    /// Returns the mapping of a source table, which is empty if it has none.
+    pub fn mapping_of(&self, table: &str) -> Mapping {
+        self.mappings().get(table).cloned().unwrap_or_default()
+    }
+
+    /// Returns the mirror table for a mapped source table, without reserving its name. Fails with
+    /// `HeldBack` if the table, mapped or not, might reveal a column that a mapping conceals.
+    pub fn map(
+        &self,
+        connection: &Connection,
+        source: &SourceTable,
+        former: Option<&MirrorTable>,
+    ) -> Result<Option<MirrorTable>> {
+        let Connection { session, target, .. } = connection;
+        let form = form(session, target, self.mappings(), source, former)?;
+        match self.0.lineage.leak(self.mappings(), source) {
+            Some(reason) => Err(Error::HeldBack { table: source.name.clone(), reason }),
+            None => Ok(form),
+        }
+    }
+
+    pub fn lineage(&self) -> &Lineage {
+        &self.0.lineage
+    }
+
+    pub fn set_lineage(&mut self, lineage: Lineage) {
+        self.edit().lineage = lineage;
+    }
+
+    /// Records a table's definition in the lineage. A mirror without mappings keeps no lineage.
+    pub fn accept(&mut self, table: &SourceTable) {
+        if !self.mappings().is_empty() {
+            self.edit().lineage.accept(table);
+        }
+    }
+
+    /// Moves mappings to the tables that succeed theirs in a schema change.
+    pub fn move_mappings(&mut self, changes: &[TableChange]) -> Successors {
+        if self.mappings().is_empty() {
+            return Vec::new();
+        }
+        let mapped = self.edit();
+        mapped.lineage.follow(&mut mapped.config.tables, changes)
+    }
+
+    /// Returns the stopped tables by their lower-case source names.
+    pub fn stopped(&self) -> &BTreeMap<String, StoppedTable> {
+        &self.0.stopped
+    }
+
+    pub fn is_stopped(&self, source: &str) -> bool {
+        !self.0.stopped.is_empty() && self.0.stopped.contains_key(&source.to_ascii_lowercase())
+    }
+
+    pub fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
+        tracing::warn!(table = source, "stopping a table; maniac_status has the reason");
+        self.edit().stopped.insert(source.to_ascii_lowercase(), StoppedTable { table, reason: reason.to_string() });
+    }
+
+    /// Removes a table from the stopped ones. Returns its name in the mirror, if it has one.
+    pub fn take_stopped(&mut self, source: &str) -> Option<String> {
+        if !self.is_stopped(source) {
+            return None;
+        }
+        self.edit().stopped.remove(&source.to_ascii_lowercase())?.table
+    }
+
+    pub fn reserve_stopped_names(&self, tables: &mut Tables) {
+        for table in self.0.stopped.values().filter_map(|stopped| stopped.table.as_ref()) {
+            tables.names().keep(table);
+        }
+    }
+
+    pub fn has_histories(&self) -> bool {
+        self.mappings().iter().any(|(_, mapping)| mapping.has_history())
+    }
+
+    /// Returns true if a batch must end with this commit. A history records one version of a row
+    /// per batch.
+    pub fn ends_batch(&self, commit: &Commit) -> bool {
+        let mappings = self.mappings();
+        let has_history = |table: &str| mappings.get(table).is_some_and(Mapping::has_history);
+        let mut tables = commit.changed_tables();
+        self.has_histories() && (commit.schema.is_some() || tables.any(|table| has_history(table)))
+    }
+
+    /// Returns the version up to which inherited histories already contain the changes.
+    pub fn histories_at(&self) -> u64 {
+        self.0.histories_at
+    }
+
+    /// Returns the time of the last resync in ms since 1970. No new history row is older.
+    pub fn resynced_ms(&self) -> i64 {
+        self.0.resynced_ms
+    }
+
+    pub fn set_history_start(&mut self, histories_at: u64, resynced_ms: i64) {
+        let stored = self.edit();
+        (stored.histories_at, stored.resynced_ms) = (histories_at, resynced_ms);
+    }
+
+    /// Returns the latest evolution of each table or view, ordered by their last update.
+    pub fn evolutions(&self) -> &[Evolution] {
+        &self.0.evolutions
+    }
+
+    pub fn evolution_of(&self, table: &str) -> Option<Evolution> {
+        self.0.evolutions.iter().find(|evolution| evolution.table.eq_ignore_ascii_case(table)).cloned()
+    }
+
+    /// Replaces the evolution of a table or view, in memory and in the current transaction.
+    pub fn write_evolution(
+        &mut self,
+        Connection { session, target, .. }: &Connection,
+        evolution: &Evolution,
+    ) -> Result<()> {
+        let evolutions = &mut self.edit().evolutions;
+        evolutions.retain(|other| !other.table.eq_ignore_ascii_case(&evolution.table));
+        evolutions.push(evolution.clone());
+
+        state::write_evolutions(session, target, &serde_json::to_string(evolutions).map_err(Error::source)?)
+    }
+}
+
+/// The stored record of an online change to a table's mapping or a view's query.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Evolution {
+    /// The suffix of the shadow's name.
+    pub number: u64,
+    /// The table's name in the source, or the view's name.
+    pub table: String,
+    /// Whether `table` names a materialized view.
+    pub is_view: bool,
+    /// The mirror started this evolution itself, to replace a large overlay with a full copy.
+    #[serde(default)]
+    pub is_copy: bool,
+    /// The progress of the evolution.
+    pub stage: Stage,
+    /// The shadow's mapping: the new one before the swap, and the old one after it.
+    #[serde(deserialize_with = "maniac_model::config::aliases::stored_mapping")]
+    pub mapping: Mapping,
+    /// How long the old table is kept after the swap, in ms.
+    pub keep_ms: i64,
+    /// The version of the swap, and its time in ms since 1970.
+    pub exchanged: Option<(u64, i64)>,
+}
+
+/// The stage of an evolution. The variant names are part of the stored format.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Stage {
+    /// The shadow is being prepared to replace the live table.
+    Building,
+    /// The tables have been swapped, and the old one is kept for a rollback.
+    Kept,
+    /// The evolution has finished, and the old table is gone.
+    Done,
+    /// The user has cancelled or reverted the evolution.
+    RolledBack,
+    /// The evolution was abandoned for this reason.
+    Failed(String),
+}
+
+impl Evolution {
+    /// Returns the name of the new table before the swap, and of the old table after it.
+    pub(crate) fn shadow_name(&self) -> String {
+        format!("{}{}", if self.exchanged.is_some() { OLD } else { SHADOW }, self.number)
+    }
+
+    /// Returns the record after a swap. A second swap is a rollback.
+    pub(crate) fn exchanged_at(&self, version: Version) -> Evolution {
+        let stage = if self.exchanged.is_some() { Stage::RolledBack } else { Stage::Kept };
+        Evolution { stage, exchanged: Some((version.0, now_ms())), ..self.clone() }
+    }
+
+    /// Returns the time until which a rollback is possible, in ms since 1970.
+    pub fn kept_until_ms(&self) -> Option<i64> {
+        self.exchanged.filter(|_| self.stage == Stage::Kept).map(|(_, time_ms)| time_ms.saturating_add(self.keep_ms))
+    }
+}

@@ -1,0 +1,23 @@
+//! Changes a mirror's tables in transactions.
+//!
+//! `applier` begins, commits and retries the transactions. The work inside one is done by functions
+//! that take a `Context`:
+//!
+//! ```text
+//!   batch    schema changes and net row changes ──┐
+//!   remap    changed mappings ────────────────────┼── loader (whole tables) ── history
+//!   repair   tables that have drifted ────────────┘
+//! ```
+
+pub mod applier;
+mod batch;
+pub mod context;
+pub mod history;
+pub mod loader;
+pub mod mapper;
+pub mod recovery;
+pub mod remap;
+pub mod repair;
+pub mod source_views;
+pub mod state;
+mod transaction;

@@ -1,0 +1,186 @@
+//! Decides how to retry a batch whose transaction has rolled back. This module performs no I/O.
+//!
+//! Each retry records a new fact or changes the state of a view, so the retries terminate.
+
+use std::collections::{BTreeMap, HashSet};
+
+use maniac_model::error::Error;
+use maniac_model::source::{Commit, split_at_schema_changes};
+
+/// The errors of failed mappings, by the lower-case name of the source table after the batch.
+pub type FailedMappings = BTreeMap<String, String>;
+
+#[derive(Debug, PartialEq)]
+pub enum Decision {
+    Retry,
+    Fail,
+}
+
+/// The findings of a batch's failed attempts, which change how the next attempt writes it.
+#[derive(Default)]
+pub struct Recovery {
+    changes_schema: bool,
+    /// The batch has a schema change among several commits. It is split before a table is blamed.
+    must_split_first: bool,
+    has_repaired_sink: bool,
+    repaired_views: u64,
+    is_alter_refused: bool,
+    drifted: HashSet<String>,
+    failed_mappings: FailedMappings,
+}
+
+impl Recovery {
+    pub fn new(commits: &[Commit]) -> Recovery {
+        let changes_schema = commits.iter().any(|commit| commit.schema.is_some());
+        Recovery { changes_schema, must_split_first: changes_schema && commits.len() > 1, ..Recovery::default() }
+    }
+
+    /// Returns true if the sink may try to repair itself, which it may do once per batch.
+    pub fn may_repair_sink(&self) -> bool {
+        !self.has_repaired_sink
+    }
+
+    /// Decides whether to retry after `error`. `find_drifted` returns the batch's tables that
+    /// another client has altered or dropped, and is called only if the answer is needed.
+    pub fn decide(
+        &mut self,
+        error: &Error,
+        is_sink_repaired: bool,
+        has_view_failed: bool,
+        find_drifted: impl FnOnce() -> HashSet<String>,
+    ) -> Decision {
+        if is_sink_repaired {
+            self.has_repaired_sink = true;
+            return Decision::Retry;
+        }
+        if has_view_failed {
+            self.repaired_views += 1;
+            return Decision::Retry;
+        }
+        let is_new_finding = match (error, error.stopped_table()) {
+            (Error::DuplicateKey { table, .. }, _) => self.drifted.insert(table.clone()),
+            _ if self.must_split_first => false,
+            (_, Some(table)) => self.failed_mappings.insert(table.to_ascii_lowercase(), error.to_string()).is_none(),
+            // DuckDB refuses some statements that SQLite allows, such as dropping a column that
+            // precedes an indexed one. The affected tables are reloaded instead.
+            (Error::Database { .. }, _) if !self.is_alter_refused && self.drifted.is_empty() => {
+                self.is_alter_refused = self.changes_schema;
+                self.drifted = find_drifted();
+                self.is_alter_refused || !self.drifted.is_empty()
+            }
+            _ => false,
+        };
+        if is_new_finding { Decision::Retry } else { Decision::Fail }
+    }
+
+    /// Returns true if tables whose schema changes must be reloaded instead of altered.
+    pub fn is_alter_refused(&self) -> bool {
+        self.is_alter_refused
+    }
+
+    /// Returns true if the mirror table of this source table must be reloaded.
+    pub fn has_drifted(&self, source: &str) -> bool {
+        self.drifted.contains(source)
+    }
+
+    /// Returns the tables that must stop.
+    pub fn failed_mappings(&self) -> &FailedMappings {
+        &self.failed_mappings
+    }
+
+    pub fn repaired_views(&self) -> u64 {
+        self.repaired_views
+    }
+}
+
+/// Splits a failed batch, so that the commits before the failing one can be applied. Returns no
+/// parts if splitting cannot help.
+pub fn split<'c>(commits: &'c [Commit], error: &Error, has_mismatch: impl Fn(&Commit) -> bool) -> Vec<&'c [Commit]> {
+    let mut split: Vec<&[Commit]> = match error {
+        Error::Fenced(_) | Error::Expired(_) => Vec::new(),
+        _ if error.is_interrupt() => Vec::new(),
+        _ if commits.iter().any(|commit| commit.schema.is_some()) => split_at_schema_changes(commits).collect(),
+        Error::TypeMismatch { .. } => commits.split(has_mismatch).take(1).collect(),
+        Error::Transform { .. } => commits.chunks(1).collect(),
+        _ => Vec::new(),
+    };
+    split.retain(|part| !part.is_empty() && part.len() < commits.len());
+    split
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{Fail, Retry};
+    use super::*;
+    use crate::fixtures::{commits, database_error, interrupt_error, mismatch_error};
+
+    /// Returns the decisions for the same error twice in a row.
+    fn twice(recovery: &mut Recovery, error: &Error, drifted: &[&str]) -> [Decision; 2] {
+        let drifted = || drifted.iter().map(ToString::to_string).collect();
+        [(); 2].map(|()| recovery.decide(error, false, false, drifted))
+    }
+
+    fn mapping_error(table: &str) -> Error {
+        Error::Mapping { table: table.into(), key: String::new(), message: String::new() }
+    }
+
+    #[test]
+    fn the_sink_is_repaired_once_and_before_views() {
+        let mut recovery = Recovery::new(&commits("r"));
+        let decide = |view| recovery.decide(&database_error(), recovery.may_repair_sink(), view, HashSet::new);
+        assert_eq!([true, true, false].map(decide), [Retry, Retry, Fail]);
+        assert_eq!(recovery.repaired_views(), 1);
+    }
+
+    #[test]
+    fn a_duplicate_key_reloads_its_table_once() {
+        let mut recovery = Recovery::new(&commits("rs"));
+        let error = Error::DuplicateKey { table: "a".into(), message: String::new() };
+        assert_eq!(twice(&mut recovery, &error, &[]), [Retry, Fail]);
+        assert!(recovery.has_drifted("a") && !recovery.has_drifted("b"));
+    }
+
+    #[test]
+    fn each_failing_mapping_stops_its_table() {
+        let mut recovery = Recovery::new(&commits("s"));
+        assert_eq!(twice(&mut recovery, &mapping_error("A"), &[]), [Retry, Fail]);
+        assert_eq!(twice(&mut recovery, &mapping_error("b"), &[]), [Retry, Fail]);
+        assert!(recovery.failed_mappings().keys().eq(["a", "b"]));
+    }
+
+    #[test]
+    fn a_database_error_is_retried_only_if_a_reload_can_help() {
+        let run = |batch, drifted: &[&str]| {
+            let mut recovery = Recovery::new(&commits(batch));
+            (twice(&mut recovery, &database_error(), drifted), recovery.is_alter_refused())
+        };
+        assert_eq!(run("rr", &[]), ([Fail, Fail], false));
+        assert_eq!(run("rr", &["a"]), ([Retry, Fail], false));
+        assert_eq!(run("s", &[]), ([Retry, Fail], true));
+    }
+
+    #[test]
+    fn a_schema_change_is_isolated_before_a_table_is_blamed() {
+        let batch = commits("rrsr");
+        for error in [database_error(), mapping_error("a")] {
+            assert_eq!(twice(&mut Recovery::new(&batch), &error, &["a"]), [Fail, Fail]);
+            assert_eq!(split(&batch, &error, |_| false), [&batch[..2], &batch[2..3], &batch[3..]]);
+        }
+    }
+
+    #[test]
+    fn commits_before_a_type_mismatch_are_applied() {
+        let batch = commits("rrr");
+        let split_at = |version| split(&batch, &mismatch_error(), |commit| commit.version.0 == version);
+        assert_eq!(split_at(3), [&batch[..2]]);
+        assert!(split_at(1).is_empty() && split_at(9).is_empty());
+    }
+
+    #[test]
+    fn fenced_interrupted_and_single_commit_batches_are_not_split() {
+        for (batch, error) in [("rs", Error::Fenced(String::new())), ("rs", interrupt_error()), ("s", database_error())]
+        {
+            assert!(split(&commits(batch), &error, |_| false).is_empty());
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Keeps mapped tables consistent with changes to the configuration and to the source's schema.
+//!
+//! ```text
+//!   an unused column is added or dropped      the table continues unchanged
+//!   its columns change in another way         the table is reloaded
+//!   the mapping uses a dropped column         the table stops; other tables continue
+//! ```
+//!
+//! A stopped table keeps its rows, and is reloaded when its mapping works again.
+
+use std::collections::HashMap;
+
+use maniac_base::Version;
+use maniac_model::config::Config;
+use maniac_model::error::Result;
+use maniac_model::schema::{Lineage, MirrorTable, Tables};
+use maniac_model::source::{SourceTable, TableChange};
+use maniac_sink::state;
+
+use crate::apply::context::Context;
+use crate::apply::loader;
+use crate::apply::loader::Progress;
+use crate::apply::mapper::Successors;
+use crate::apply::recovery::FailedMappings;
+use crate::load::stats::LoadedTable;
+
+/// Replaces the configuration, and reloads the tables that are missing or whose mappings differ.
+pub fn apply_config(
+    cx: &mut Context,
+    config: Config,
+    failed: &FailedMappings,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
+    cx.sink.check_owner()?;
+    cx.sink.pin_schema();
+    let stored = cx.state.tables.clone();
+    let former = std::mem::replace(cx.state.mapper.config_mut(), config).tables;
+    let (mut to_load, sources) = (Vec::new(), cx.selected_tables(cx.state.version)?);
+    start_lineage(cx, cx.state.version)?;
+    loader::drop_all_but(cx, &sources)?;
+    for source in sources {
+        let differs = cx.state.mapper.mappings().get(&source.name) != former.get(&source.name);
+        let key = source.name.to_ascii_lowercase();
+        if let Some(reason) = failed.get(&key) {
+            cx.state.stop(&source.name, &source.name, reason);
+            continue;
+        }
+        if differs {
+            cx.state.mapper.accept(&source);
+        } else if cx.state.tables.position(&key).is_some() {
+            continue;
+        }
+        match cx.state.mapper.map(cx.sink.connection(), &source, None) {
+            Ok(form) => to_load.push((source, form)),
+            Err(error) if !differs && error.stopped_table().is_some() => {
+                if !cx.state.mapper.stopped().contains_key(&key) {
+                    cx.state.stop(&key, &key, &error.to_string());
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    // Drop all tables before creating any, because tables may swap names.
+    for (source, _) in &to_load {
+        cx.state.mapper.accept(source);
+        loader::drop_stopped(cx, &source.name)?;
+        if let Some(table) = cx.state.tables.take(&source.name) {
+            loader::drop_table(cx, &table.name)?;
+        }
+    }
+    to_load.sort_by_key(|(_, form)| form.is_none());
+    let reserved = cx.sink.target().reserved_names();
+    let mut attached = Vec::new();
+    for (source, form) in to_load {
+        let table = match form {
+            Some(form) => cx.state.claim(form)?,
+            None => MirrorTable::of_source(&source, cx.state.tables.names(), &reserved),
+        };
+        let name = table.name.clone();
+        cx.state.tables.add(table);
+        let Some(index) = cx.state.tables.position(&source.name) else { continue };
+        let copied = loader::load(cx, index, cx.state.version, &|counter| progress(&name, counter))?;
+        attached.push(LoadedTable { table: name, copied });
+    }
+    record_renames(cx, &stored, stored.iter().map(|table| (&*table.source, &*table.source)))?;
+
+    state::rebase(cx.sink.connection(), cx.state.version, &cx.options.selection)?;
+    cx.write_tables(&stored)?;
+    cx.state.mapper.write(cx.sink)?;
+    cx.finish_views(true)?;
+    cx.set_commit_message(&format!("mapped at version {}", cx.state.version))?;
+    Ok(attached)
+}
+
+/// Returns true if the mapping of a stopped table binds. The rows that stopped it may be gone.
+pub fn can_restart(cx: &Context) -> Result<bool> {
+    let may_restart = |source: &SourceTable| {
+        cx.state.tables.position(&source.name).is_none()
+            && cx.state.mapper.map(cx.sink.connection(), source, None).is_ok()
+    };
+    Ok(cx.selected_tables(cx.state.version)?.iter().any(may_restart))
+}
+
+/// Returns the mirror tables for the mapped tables that a commit changes, by their new lower-case
+/// source names. Tables in `failed` stop, and are removed from `changes`.
+pub fn map_changes(
+    cx: &mut Context,
+    changes: &mut Vec<TableChange>,
+    failed: &FailedMappings,
+) -> Result<HashMap<String, MirrorTable>> {
+    let mut forms = HashMap::new();
+    if cx.state.mapper.mappings().is_empty() {
+        return Ok(forms);
+    }
+    // A table that one commit drops and recreates has two changes. The drop must come first.
+    changes.sort_by_key(|change| change.after.is_some());
+    for change in std::mem::take(changes) {
+        let reason = change.after.as_ref().and_then(|after| failed.get(&after.name.to_ascii_lowercase()));
+        if let (Some(reason), Some(after)) = (reason, &change.after) {
+            match change.before.as_deref().or(cx.state.mapper.mappings().get(&after.name).map(|_| after.name.as_str()))
+            {
+                Some(before) => cx.state.stop(before, &after.name, reason),
+                // A new table that is held back does not inherit the rows of its namesake.
+                None => cx.state.mapper.set_stopped(&after.name, None, reason),
+            }
+            continue;
+        }
+        if let Some(before) = &change.before {
+            loader::drop_stopped(cx, before)?;
+        }
+        changes.push(change);
+    }
+    for change in changes {
+        let Some(after) = &change.after else { continue };
+        let former = change.before.as_ref().and_then(|before| cx.state.tables.position(before));
+        if let Some(form) =
+            cx.state.mapper.map(cx.sink.connection(), after, former.map(|index| &*cx.state.tables[index]))?
+        {
+            forms.insert(after.name.to_ascii_lowercase(), form);
+        }
+        cx.state.mapper.accept(after);
+    }
+    Ok(forms)
+}
+
+/// Starts the lineage when a mirror gets its first mapping, and clears it after the last one.
+pub fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
+    match (cx.state.mapper.mappings().is_empty(), cx.state.mapper.lineage().is_empty()) {
+        (false, true) => cx.selected_tables(at)?.iter().for_each(|table| cx.state.mapper.accept(table)),
+        (true, false) => cx.state.mapper.set_lineage(Lineage::default()),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Moves mappings for the schema changes of the commit `at`. A table that loses its mapping is
+/// added to the changes as dropped and created.
+pub fn follow_migration(cx: &mut Context, changes: &mut Vec<TableChange>, at: Version) -> Result<Successors> {
+    let kept = changes.iter().filter_map(|change| Some((change.before.clone()?, change.after.as_ref()?.name.clone())));
+    let mut successors: Successors = kept.collect();
+    if changes.is_empty() || cx.state.mapper.mappings().is_empty() {
+        return Ok(successors);
+    }
+    start_lineage(cx, cx.state.version)?;
+    for (old, new) in cx.state.mapper.move_mappings(changes) {
+        if let Some(table) = cx.selected_tables(at)?.into_iter().find(|table| table.name.eq_ignore_ascii_case(&old)) {
+            match changes.iter_mut().find(|change| change.after.as_ref() == Some(&table)) {
+                Some(change) => change.after = None,
+                None => changes.push(TableChange { before: Some(table.name.clone()), after: None }),
+            }
+            changes.push(TableChange { before: None, after: Some(table) });
+        }
+        successors.push((old, new));
+    }
+    Ok(successors)
+}
+
+/// Moves mappings to the tables of a version that the mirror reaches without reading its commits.
+pub fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Successors> {
+    start_lineage(cx, at)?;
+    Ok(cx.state.mapper.move_mappings(&cx.state.mapper.lineage().changes_to(&cx.selected_tables(at)?)))
+}
+
+/// Notifies the materialized views of the tables whose names in the mirror differ from `before`.
+pub fn record_renames<S: AsRef<str>>(
+    cx: &mut Context,
+    before: &Tables,
+    successors: impl IntoIterator<Item = (S, S)>,
+) -> Result<()> {
+    for (old, new) in successors {
+        // A stopped table is not in `tables`, so its name comes from its mapping.
+        let target = cx.state.mapper.mappings().get(new.as_ref()).and_then(|mapping| mapping.target.as_deref());
+        let name = |tables: &Tables, source: &str| {
+            tables.position(source).map_or(target.unwrap_or(source), |index| &tables[index].name).to_string()
+        };
+        let (from, to) = (name(before, old.as_ref()), name(&cx.state.tables, new.as_ref()));
+        if from != to {
+            cx.state.views.table_renamed(&mut *cx.sink, &from, &to)?;
+        }
+    }
+    Ok(())
+}

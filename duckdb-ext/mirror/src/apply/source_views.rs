@@ -1,0 +1,262 @@
+//! Maintains a mirror's plain DuckDB views: translations of the source's views, and aliases that
+//! expose mapped tables in other schemas. A comment distinguishes each of them from a user's view.
+//!
+//! Each view is created in its own transaction, so a failure is reported but never stops a batch.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_base::{Version, checksum};
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Mapping, Selection};
+use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::translate::{Relation, relation_of, translate};
+use maniac_sink::{Connection, Sink, Target};
+use maniac_sqlite_format::Schema;
+
+use crate::apply::state::MirrorState;
+use crate::apply::transaction::in_transaction;
+
+/// The prefix of a translated view's comment.
+const MARK: &str = "view of the source: ";
+
+/// The status of a view of the source, or of an alias that could not be created.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SourceView {
+    /// The view's name. That of an alias includes its schema.
+    pub name: String,
+    /// The view's definition.
+    pub sql: String,
+    /// The reason why the view is not available in the mirror.
+    pub reason: Option<String>,
+}
+
+#[derive(Default)]
+pub struct SourceViews {
+    /// The name and the comment of each translated view, by its lower-case name.
+    created: BTreeMap<String, (String, String)>,
+    /// The lower-case schema and the name of each alias.
+    aliases: BTreeSet<(String, String)>,
+    statuses: Vec<SourceView>,
+    is_stale: bool,
+}
+
+impl SourceViews {
+    /// Finds the views that an earlier applier has created. The query reads all attached databases.
+    pub fn find(session: &Session, target: &Target) -> Result<SourceViews> {
+        let rows = session.query(&sql!(
+            "SELECT view_name, substr(comment, {}) FROM duckdb_views() WHERE lower(database_name) = lower({}) \
+             AND lower(schema_name) = lower({}) AND starts_with(comment, '{MARK}')",
+            MARK.len() + 1,
+            literal(&target.catalog),
+            literal(&target.schema)
+        ))?;
+        let created = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
+            Ok([Some(name), Some(sql)]) => Some((name.to_ascii_lowercase(), (name, sql))),
+            _ => None,
+        });
+        let aliases = session.query(&sql!(
+            "SELECT schema_name, view_name FROM duckdb_views() WHERE lower(database_name) = lower({}) AND comment = {}",
+            literal(&target.catalog),
+            alias_mark(target)
+        ))?;
+        let aliases = aliases.into_iter().filter_map(|row| {
+            let [schema, name] = <[Option<String>; 2]>::try_from(row).ok()?;
+            Some((schema?.to_ascii_lowercase(), name?))
+        });
+        Ok(SourceViews { created: created.collect(), aliases: aliases.collect(), ..SourceViews::default() })
+    }
+
+    pub fn list(&self) -> Vec<SourceView> {
+        self.statuses.clone()
+    }
+
+    /// Records a schema change, after which other views may be translatable.
+    pub fn invalidate(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Drops the view, if any, that has the name of a table which the transaction will create.
+    pub fn drop_conflicting_view(&self, session: &Session, target: &Target, table: &str) -> Result<()> {
+        match self.created.get(&table.to_ascii_lowercase()) {
+            Some((name, _)) => session.run(&drop_statement(target, name)).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Drops all translated views in the current transaction.
+    pub fn clear(&mut self, session: &Session, target: &Target) -> Result<()> {
+        for (name, _) in std::mem::take(&mut self.created).into_values() {
+            session.run(&drop_statement(target, &name))?;
+        }
+        Ok(())
+    }
+
+    pub fn check_alias(&self, connection: &Connection, source: &str, mapping: &Mapping) -> Result<()> {
+        let Connection { session, target, .. } = connection;
+        let name = mapping.target.as_deref().unwrap_or(source);
+        match alias_of(target, mapping, name).filter(|alias| !self.aliases.contains(alias)) {
+            Some((schema, _)) if session.bind(&sql!("FROM {}", target.with_schema(&schema).table(name))).is_ok() => {
+                Err(Error::input(format!(
+                    "{schema}.{name} already exists: drop it, or choose another schema or target"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Updates the views if they are stale. One that fails is retried after the next schema change.
+    pub fn refresh(
+        &mut self,
+        sink: &mut dyn Sink,
+        state: &MirrorState,
+        selection: &Selection,
+    ) -> Option<Vec<SourceView>> {
+        if !std::mem::take(&mut self.is_stale) {
+            return None;
+        }
+        let schema = sink.connection().source.schema(state.version);
+        let schema =
+            schema.inspect_err(|error| tracing::warn!(kind = ?error.kind(), "cannot read the source's views")).ok()?;
+        let rows = schema.rows.iter().filter(|row| row.kind == "view");
+        let views =
+            rows.filter_map(|row| Some(SourceView { name: row.name.clone(), sql: row.sql.clone()?, reason: None }));
+        let (mut views, mut relations) = (views.collect::<Vec<_>>(), BTreeMap::new());
+        // A view may read one that is defined later, so each round retries those that have failed.
+        loop {
+            let count = relations.len();
+            for view in &mut views {
+                let key = view.name.to_ascii_lowercase();
+                if !relations.contains_key(&key) {
+                    view.reason = self
+                        .create(sink, state, selection, view, &schema, &relations)
+                        .map(|relation| relations.insert(key, relation))
+                        .err();
+                }
+            }
+            if relations.len() == count {
+                break;
+            }
+        }
+        let stale: Vec<String> = self.created.keys().filter(|key| !relations.contains_key(*key)).cloned().collect();
+        stale.iter().for_each(|key| self.drop_view(sink, state, key));
+        self.statuses = [views, self.refresh_aliases(sink, state)].concat();
+        Some(self.list())
+    }
+
+    /// Creates a view unless it exists with the same translation. Returns the reason if that fails.
+    fn create(
+        &mut self,
+        sink: &mut dyn Sink,
+        state: &MirrorState,
+        selection: &Selection,
+        view: &SourceView,
+        schema: &Schema,
+        views: &BTreeMap<String, Relation>,
+    ) -> std::result::Result<Relation, String> {
+        let SourceView { name, sql, .. } = view;
+        if !selection.has(name) {
+            return Err("the choice of tables leaves it out".to_string());
+        }
+        if state.tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
+            return Err("a mapped table has its name".to_string());
+        }
+        let translation = translate(name, sql, &|name| match state.tables.position(name).zip(schema.table(name)) {
+            Some((index, definition)) if state.tables[index].projection.is_none() => {
+                Ok(relation_of(&state.tables[index], definition))
+            }
+            Some(_) => Err(format!("it reads {name}, which the mirror shows as its mapping says")),
+            None => views
+                .get(&name.to_ascii_lowercase())
+                .cloned()
+                .ok_or_else(|| format!("it reads {name}, which the mirror does not have")),
+        })?;
+        let comment = format!("{sql}\n-- translation {:016x}", checksum(translation.query.as_bytes()));
+        let Connection { session, target, .. } = sink.connection();
+        let (key, qualified) = (name.to_ascii_lowercase(), target.table(name));
+        let existing = self.created.get(&key);
+        if existing.is_some_and(|(_, known)| *known == comment)
+            && session.bind(&sql!("FROM {qualified} LIMIT 0")).is_ok()
+        {
+            return Ok(translation.relation);
+        }
+        // A view that a user has created is not replaced.
+        let mut statements = Vec::from_iter(existing.map(|_| drop_statement(target, name)));
+        statements.push(sql!("CREATE VIEW {qualified} AS {}", translation.query));
+        statements.push(sql!("COMMENT ON VIEW {qualified} IS {}", literal(&format!("{MARK}{comment}"))));
+        commit_ddl(sink, state.version, &format!("view {name}"), &statements).map_err(|error| error.summary())?;
+        self.created.insert(key, (name.clone(), comment));
+        Ok(translation.relation)
+    }
+
+    fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, key: &str) {
+        let Some((name, _)) = self.created.remove(key) else { return };
+        // If a table has taken the view's name, the view has already been dropped.
+        if !state.tables.iter().any(|table| table.name.to_ascii_lowercase() == *key) {
+            // If this fails, the next attach drops the view.
+            let statement = drop_statement(sink.target(), &name);
+            drop(commit_ddl(sink, state.version, &format!("drop view {name}"), &[statement]));
+        }
+    }
+
+    /// Creates missing aliases and drops obsolete ones. Returns those that cannot be created.
+    fn refresh_aliases(&mut self, sink: &mut dyn Sink, state: &MirrorState) -> Vec<SourceView> {
+        let live = state.tables.iter().map(|table| (&table.source, &table.name));
+        let stopped =
+            state.mapper.stopped().iter().filter_map(|(source, stopped)| Some((source, stopped.table.as_ref()?)));
+        let wanted = live
+            .chain(stopped)
+            .filter_map(|(source, name)| alias_of(sink.target(), state.mapper.mappings().get(source)?, name));
+        let (wanted, created) = (wanted.collect::<BTreeSet<_>>(), self.aliases.clone());
+        let (target, mut refused) = (sink.target().clone(), Vec::new());
+        for alias @ (schema, name) in created.difference(&wanted) {
+            let statement = drop_statement(&target.with_schema(schema), name);
+            if commit_ddl(sink, state.version, &format!("drop view {schema}.{name}"), &[statement]).is_ok() {
+                self.aliases.remove(alias);
+            }
+        }
+        for alias @ (schema, name) in wanted.difference(&created) {
+            let (other, sql) = (target.with_schema(schema), sql!("SELECT * FROM {}", target.table_in_view(name)));
+            let statements = [
+                sql!("CREATE SCHEMA IF NOT EXISTS {}", other.schema_name()),
+                sql!("CREATE VIEW {} AS {sql}", other.table(name)),
+                sql!("COMMENT ON VIEW {} IS {}", other.table(name), alias_mark(&target)),
+            ];
+            let name = format!("{schema}.{name}");
+            match commit_ddl(sink, state.version, &format!("view {name}"), &statements) {
+                Ok(()) => _ = self.aliases.insert(alias.clone()),
+                Err(error) => refused.push(SourceView { name, sql: sql.into(), reason: Some(error.to_string()) }),
+            }
+        }
+        refused
+    }
+}
+
+/// Returns the lower-case schema and the name of the alias that a mapping asks for.
+fn alias_of(target: &Target, mapping: &Mapping, name: &str) -> Option<(String, String)> {
+    let schema = mapping.schema.as_ref().filter(|schema| !schema.eq_ignore_ascii_case(&target.schema))?;
+    Some((schema.to_ascii_lowercase(), name.to_string()))
+}
+
+/// Returns the comment of an alias as a literal.
+fn alias_mark(target: &Target) -> Sql {
+    literal(&format!("table of the mirror {}", target.schema))
+}
+
+fn drop_statement(target: &Target, name: &str) -> Sql {
+    sql!("DROP VIEW IF EXISTS {}", target.table(name))
+}
+
+/// Runs statements in their own transaction, and logs a failure.
+fn commit_ddl(sink: &mut dyn Sink, version: Version, change: &str, statements: &[Sql]) -> Result<()> {
+    let outcome = in_transaction(sink, |sink| {
+        sink.check_owner()?;
+        sink.pin_schema();
+        statements.iter().try_for_each(|statement| sink.session().run(statement).map(drop))?;
+        sink.pin_schema();
+        sink.set_commit_message(change, Some(version))
+    });
+    outcome.inspect_err(|error| tracing::warn!(kind = ?error.kind(), change, "cannot change a view"))?;
+    sink.committed_views();
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! Describes a mirror's contents in memory.
+
+use maniac_base::Version;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{MirrorTable, Tables};
+use maniac_sink::{Connection, state};
+use maniac_views::MaterializedViews;
+
+use crate::apply::mapper::Mapper;
+use crate::load::expressions::{name_taken, project};
+
+/// A column whose type or name in the mirror differs from its declaration in the source.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AlteredColumn {
+    /// The table's name in the source.
+    pub table: String,
+    /// The column's name in the source.
+    pub column: String,
+    /// Distinguishes a rowid key from an ordinary column that is also called `_rowid_`.
+    pub in_key: bool,
+    /// The column's successive types, if it has been widened.
+    pub steps: Option<String>,
+    /// `table.column` in the mirror, if either name differs.
+    pub name: Option<String>,
+}
+
+/// The in-memory state that must commit or roll back together with the sink. A transaction works
+/// on a clone; the tables and the mapper are copied only when they change.
+#[derive(Clone, Default)]
+pub struct MirrorState {
+    /// The tables that receive changes. Stopped tables are not included, but reserve their names.
+    pub tables: Tables,
+    pub mapper: Mapper,
+    pub views: MaterializedViews,
+    /// The source version that the tables contain.
+    pub version: Version,
+}
+
+impl MirrorState {
+    /// Reads the tables from the sink, without applying their mappings.
+    pub fn read_tables(&mut self, connection: &Connection) -> Result<()> {
+        self.tables = state::read_tables(&connection.session, &connection.target)?;
+        self.mapper.reserve_stopped_names(&mut self.tables);
+        Ok(())
+    }
+
+    /// Applies the mappings to tables that were just read. A table whose mapping fails stops.
+    pub fn apply_mappings(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
+        for source in self.tables.iter().map(|table| table.source.clone()).collect::<Vec<_>>() {
+            let (Some(mapping), Some(index)) = (self.mapper.mappings().get(&source), self.tables.position(&source))
+            else {
+                continue;
+            };
+
+            match project(session, target, mapping, self.tables.table(index)) {
+                Err(error @ Error::Mapping { .. }) => self.stop(&source, &source, &error.to_string()),
+                done => done?,
+            }
+        }
+        Ok(())
+    }
+
+    pub fn read_views(&mut self, connection: &Connection) -> Result<()> {
+        self.views = self.views.reload(connection, &mut self.tables)?;
+        Ok(())
+    }
+
+    /// Stops a table: it keeps its rows and receives no more changes. `before` and `after` are its
+    /// source names before and after the commit that stops it.
+    pub fn stop(&mut self, before: &str, after: &str, reason: &str) {
+        let known = self.mapper.take_stopped(before);
+        let table = self.tables.take(before).map(|table| table.name.clone()).or(known);
+        self.mapper.set_stopped(after, table, reason);
+    }
+
+    /// Reserves the name that a mapping gives to its table, or fails if the name is in use.
+    pub fn claim(&mut self, form: MirrorTable) -> Result<MirrorTable> {
+        match self.tables.names().claim(&form.name) == form.name {
+            true => Ok(form),
+            false => Err(name_taken(form)),
+        }
+    }
+
+    /// Returns the name in the mirror of a source table, which may have stopped.
+    pub fn name_of(&self, table: &str) -> Option<String> {
+        let stopped = || self.mapper.stopped().get(&table.to_ascii_lowercase())?.table.clone();
+        self.tables.position(table).map(|index| self.tables[index].name.clone()).or_else(stopped)
+    }
+
+    pub fn history_names(&self) -> Vec<String> {
+        self.tables.iter().filter_map(|table| table.history()).map(|history| history.name.clone()).collect()
+    }
+
+    pub fn altered_columns(&self) -> Vec<AlteredColumn> {
+        let columns = self.tables.iter().flat_map(|table| {
+            table.columns.iter().enumerate().map(move |(index, column)| (table, table.key.contains(&index), column))
+        });
+        let altered = columns.map(|(table, in_key, column)| {
+            // A column that the mapping excludes has no name in the mirror.
+            let is_shown =
+                table.projection.is_none() || table.output_columns().iter().any(|(name, _)| *name == column.name);
+            let same = |one: &str, other: &str| one.eq_ignore_ascii_case(other);
+            let other_name = is_shown && !(same(&table.source, &table.name) && same(&column.source, &column.name));
+            AlteredColumn {
+                table: table.source.clone(),
+                column: column.source.clone(),
+                in_key,
+                steps: (!column.narrower.is_empty()).then(|| column.steps()),
+                name: other_name.then(|| format!("{}.{}", table.name, column.name)),
+            }
+        });
+        altered.filter(|altered| altered.steps.is_some() || altered.name.is_some()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use maniac_model::schema::Names;
+    use maniac_model::source::SourceTable;
+
+    #[test]
+    fn a_stopped_table_keeps_its_name_and_only_the_draft_changes() {
+        let source = SourceTable { name: "Sales".into(), columns: Vec::new(), key: Vec::new(), key_is_rowid: true };
+        let table = MirrorTable::of_source(&source, &mut Names::default(), &Names::default());
+        let committed = MirrorState { tables: [table.clone()].into_iter().collect(), ..MirrorState::default() };
+        let mut draft = committed.clone();
+        assert_eq!(draft.mapper.take_stopped("sales"), None);
+        assert!(draft.mapper.is_unchanged_since(&committed.mapper));
+
+        draft.stop("sales", "sales", "a column is missing");
+        draft.stop("SALES", "Orders", "a column is missing");
+        assert!(draft.tables.is_empty() && draft.claim(table).is_err());
+        assert_eq!((draft.name_of("sales"), draft.name_of("orders")), (None, Some("Sales".into())));
+        assert!(!draft.mapper.is_unchanged_since(&committed.mapper));
+        assert!(committed.tables.len() == 1 && committed.mapper.stopped().is_empty());
+    }
+}

@@ -1,0 +1,12 @@
+//! Brackets work with the beginning and the end of a sink's transaction.
+
+use maniac_model::error::Result;
+use maniac_sink::Sink;
+
+/// Commits if `work` succeeds, and rolls back otherwise. A failed commit may have taken effect.
+pub fn in_transaction<T>(sink: &mut dyn Sink, work: impl FnOnce(&mut dyn Sink) -> Result<T>) -> Result<T> {
+    sink.begin()?;
+    let outcome = work(sink);
+    let ended = sink.end(outcome.is_ok());
+    outcome.and_then(|value| ended.map(|()| value))
+}

@@ -1,0 +1,232 @@
+//! Resolves a mirror's options, and then creates or resumes it.
+
+use std::collections::HashSet;
+
+use maniac_base::Version;
+use maniac_host::Session;
+use maniac_host::sessions::Lease;
+use maniac_model::config::Config;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::Tables;
+use maniac_model::sql::{literal, sql};
+use maniac_sink::state::StoredOptions;
+use maniac_sink::{Connection, MaintenanceSettings, Target, new_owner, state};
+use parking_lot::Mutex;
+
+use crate::apply::applier::Applier;
+use crate::apply::context::Context;
+use crate::apply::loader::Progress;
+use crate::apply::mapper::Mapper;
+use crate::apply::recovery::FailedMappings;
+use crate::apply::remap;
+use crate::apply::source_views::SourceViews;
+use crate::bootstrap::overlay::Overlay;
+use crate::bootstrap::predecessor::Predecessor;
+use crate::bootstrap::{inherit, reload, resume};
+use crate::load::rejects::Rejects;
+use crate::load::stats::LoadedTable;
+use crate::mirror::Mirror;
+use crate::options::MirrorOptions;
+use crate::pipeline::Pipeline;
+use crate::tiers::lake_tier::LakeTier;
+
+/// Resumes the mirror that exists in the target, or creates it by loading all tables at one version
+/// in one transaction. The lake's lock is not held during that load, so other mirrors continue.
+///
+/// # Errors
+/// Returns `Input` if the target has conflicting tables, mirrors another source, or belongs to a
+/// running process. Also returns the errors of mappings, values, the source and DuckDB.
+pub fn attach(
+    session: Lease,
+    mirror: &Mirror,
+    mut options: MirrorOptions,
+    progress: Progress,
+) -> Result<(Pipeline, Vec<LoadedTable>)> {
+    let (source, target) = (mirror.source.clone(), mirror.target.clone());
+    let _span = tracing::error_span!("mirror", name = mirror.name, database = target.catalog).entered();
+    let (schema_exists, state) = session.with_writers_paused(|session| state::find(session, &target))?;
+    let predecessor = (state.is_none() && options.over.is_none())
+        .then(|| session.with_writers_paused(|session| Predecessor::find(session, &target, &source.identity())));
+    let predecessor = predecessor.transpose()?.flatten();
+    if let Some(Predecessor { state, .. }) = &predecessor {
+        if options.selection.is_all() {
+            options.selection = state.selection.clone();
+        }
+        options.on_mismatch = options.on_mismatch.or(Some(state.on_mismatch));
+    }
+    let on_mismatch = options.on_mismatch.or(state.as_ref().map(|state| state.on_mismatch)).unwrap_or_default();
+    let stored = match (&state, &options.config) {
+        (Some(_), None) => session.with_writers_paused(|session| Mapper::read(session, &target))?,
+        _ => None,
+    };
+    let stored = stored.and_then(|mapper| mapper.config().maintenance.direct_writes.clone());
+    let stored = stored.map(|written| written.resolve()).transpose();
+    let stored = stored.map_err(|why| Error::input(format!("config, maintenance.direct_writes: {why}")))?;
+    let direct_writes = options.direct_writes.or(stored).unwrap_or(true);
+    let lake_tier = options.link.clone().filter(|link| link.lake == target).map(LakeTier::new);
+    let connection = Connection { session, target, owner: new_owner(), branch: source.identity(), source };
+    let sink = maniac_sink::open(connection, direct_writes, options.batching.wants_low_lag(), options.link.clone())?;
+    let maintenance = options.maintenance.of(MaintenanceSettings::default());
+    let mut applier =
+        Applier::new(sink, StoredOptions { selection: options.selection.clone(), on_mismatch, maintenance });
+    let bootstrap = Bootstrap { lake_lock: mirror.lake_lock.as_deref(), is_lake_tier: lake_tier.is_some(), progress };
+    let loaded = match state {
+        Some(state) => bootstrap.reopen(&mut applier, &state, options)?,
+        None => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
+    };
+    let cx = applier.context();
+    cx.sink.reload(&cx.state.tables)?;
+    let _lake = bootstrap.lake_lock.map(Mutex::lock);
+    reload::refresh_all_views(&mut applier)?;
+    Ok((Pipeline::new(applier, lake_tier), loaded))
+}
+
+struct Bootstrap<'a> {
+    lake_lock: Option<&'a Mutex<()>>,
+    is_lake_tier: bool,
+    progress: Progress<'a>,
+}
+
+struct InitialLoad<'a> {
+    /// The version to load. `None` means the source's head.
+    at: Option<Version>,
+    over: Option<&'a Overlay>,
+    predecessor: Option<&'a Predecessor>,
+    schema_exists: bool,
+    /// The caller has given the mappings and can fix them, so one that fails is an error.
+    has_own_mappings: bool,
+}
+
+impl Bootstrap<'_> {
+    fn reopen(&self, applier: &mut Applier, state: &state::State, options: MirrorOptions) -> Result<Vec<LoadedTable>> {
+        let _lake = self.lake_lock.map(Mutex::lock);
+        let cx = applier.context();
+        let Connection { session, target, .. } = cx.sink.connection();
+        cx.state.mapper = Mapper::read(session, target)?.unwrap_or_default();
+        if options.config.is_none() && options.link.is_none() {
+            inherit::check_not_superseded(&cx, state.version)?;
+        }
+        *cx.source_views = session.with_writers_paused(|session| SourceViews::find(session, target))?;
+        let loaded = resume::resume(applier, state, options.maintenance, options.resync, self.progress)?;
+        if !self.is_lake_tier {
+            inherit::adopt_backup(applier, self.progress)?;
+        }
+        match options.config {
+            Some(config) if config != *applier.config() => {
+                resume::configure_ahead(applier, config, self.progress)?;
+                resume::row_counts(applier)
+            }
+            _ => Ok(loaded),
+        }
+    }
+
+    fn create(
+        &self,
+        applier: &mut Applier,
+        schema_exists: bool,
+        predecessor: Option<&Predecessor>,
+        options: MirrorOptions,
+    ) -> Result<Vec<LoadedTable>> {
+        let has_own_mappings = options.config.as_ref().is_some_and(|config| !config.tables.is_empty());
+        let has_config = options.config.is_some();
+        applier.context().state.mapper = Mapper::new(options.config.unwrap_or_default());
+        let over = match options.over.map(|fork_tables| fork_tables(&applier.options().selection)).transpose()? {
+            Some(forked) => Overlay::begin(applier, forked, options.on_mismatch)?,
+            None => None,
+        };
+        let cx = &mut applier.context();
+        let has_created_schema = !schema_exists && {
+            let _lake = self.lake_lock.map(Mutex::lock);
+            cx.sink.create_schema()?
+        };
+        // An overlay's difference and a lake's inventory are each valid for one version only.
+        let flushed = options.link.and_then(|link| link.inventory()).map(|inventory| inventory.version);
+        let mut at = over.as_ref().map(Overlay::at).or(flushed);
+        if let Some(Predecessor { definition, .. }) = predecessor {
+            let start = at.map_or_else(|| cx.source.head(), Ok)?;
+            at = Some(inherit::definition(cx, definition, !has_config, self.is_lake_tier, start)?);
+        }
+        let schema_exists = schema_exists || has_created_schema;
+        let loaded =
+            self.load(applier, &InitialLoad { at, over: over.as_ref(), predecessor, schema_exists, has_own_mappings });
+        if loaded.is_err() && has_created_schema {
+            let _lake = self.lake_lock.map(Mutex::lock);
+            drop_empty_schema(applier.connection());
+        }
+        loaded
+    }
+
+    /// Runs the initial load, and takes the lake's lock only for its commit.
+    fn load(&self, applier: &mut Applier, load: &InitialLoad) -> Result<Vec<LoadedTable>> {
+        let mut guard = None;
+        let outcome =
+            applier.transaction(|cx| load.run(cx, self.progress).inspect(|_| guard = self.lake_lock.map(Mutex::lock)));
+        let loaded = match outcome {
+            // Only the commit has failed. A SQLite catalog rejects a transaction that began before
+            // another client's commit. The retry holds the lock, so no other mirror interferes.
+            Err(error) if guard.is_some() => {
+                tracing::warn!(kind = ?error.kind(), "retrying the initial load");
+                applier.transaction(|cx| load.run(cx, self.progress))?
+            }
+            outcome => outcome?,
+        };
+        applier.committed_schema_change();
+        Ok(loaded)
+    }
+}
+
+impl InitialLoad<'_> {
+    fn run(&self, cx: &mut Context, progress: Progress) -> Result<Vec<LoadedTable>> {
+        let at = self.at.map_or_else(|| cx.source.head(), Ok)?;
+        remap::follow_missed_migrations(cx, at)?;
+        let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;
+        if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
+            reload::reject_empty_selection(cx, at)?;
+        }
+        cx.sink.pin_schema();
+        let Connection { session, target, .. } = cx.sink.connection();
+        if self.schema_exists {
+            session.with_writers_paused(|session| check_names_free(session, target, &tables))?;
+        } else {
+            session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
+        }
+        state::create(cx.sink.connection(), at, cx.options)?;
+        Rejects::create(session, target)?;
+        cx.state.views.create_catalog(&mut *cx.sink)?;
+        if *cx.state.mapper.config() != Config::default() {
+            cx.state.mapper.write(cx.sink)?;
+        }
+        self.predecessor.map_or(Ok(()), |predecessor| inherit::histories(cx, predecessor))?;
+        reload::load_tables(cx, tables, at, self.over, progress)
+    }
+}
+
+/// Drops the schema after a failed load, unless another client has created something in it.
+fn drop_empty_schema(Connection { session, target, .. }: &Connection) {
+    let statement = sql!("DROP SCHEMA {}", target.schema_name());
+    if let Err(error) = session.with_writers_paused(|session| session.run(&statement)) {
+        tracing::warn!(kind = ?error.kind(), "cannot drop the schema of a failed initial load");
+    }
+}
+
+/// Fails if an existing schema has a table or view with the name of a mirror table.
+fn check_names_free(session: &Session, target: &Target, tables: &Tables) -> Result<()> {
+    let names_in = |from: &'static str, name: &'static str| {
+        sql!(
+            "SELECT {name} FROM {from}() WHERE lower(database_name) = lower({}) AND lower(schema_name) = lower({})",
+            literal(&target.catalog),
+            literal(&target.schema)
+        )
+    };
+    let sql = sql!("{} UNION ALL {}", names_in("duckdb_tables", "table_name"), names_in("duckdb_views", "view_name"));
+    let taken: HashSet<String> =
+        session.query(&sql)?.into_iter().flatten().flatten().map(|name| name.to_ascii_lowercase()).collect();
+    match tables.iter().find(|table| taken.contains(&table.name.to_ascii_lowercase())) {
+        None => Ok(()),
+        Some(table) => Err(Error::input(format!(
+            "{} has a table {} that is not a mirror's: choose another schema with schema := '...'",
+            target.display_name(),
+            table.name
+        ))),
+    }
+}

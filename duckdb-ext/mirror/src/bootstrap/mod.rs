@@ -1,0 +1,14 @@
+//! Brings a mirror to a state from which batches can be applied.
+//!
+//! ```text
+//!   attach ─┬─ no state row ── inherit (from a predecessor), overlay ── initial load
+//!           └─ state row ───── resume ── reload, if the mirror cannot continue
+//! ```
+
+pub mod attach;
+mod inherit;
+pub mod overlay;
+pub mod predecessor;
+pub mod reload;
+mod resume;
+pub mod summary;

@@ -1,0 +1,181 @@
+//! Starts the mirror of a branch as an overlay: it shares the current tables of a base mirror, and
+//! stores only the rows that differ.
+
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, fit};
+use maniac_model::source::{Commit, Identity, Row};
+use maniac_model::sql::sql;
+use maniac_sink::netting::{Net, Nets};
+use maniac_sink::upsert::Outcome;
+use maniac_sink::{Connection, Fork, delta, state};
+use maniac_views::MaterializedViews;
+
+use crate::apply::applier::Applier;
+use crate::apply::context::Context;
+use crate::load::stats::WriteStats;
+use crate::load::transform::transform;
+use crate::load::whole_rows::complete;
+
+/// If the branches differ in more bytes of pages than this, the tables are loaded in full.
+const MAX_DIFFERING_BYTES: u64 = 64 << 20;
+
+/// Forks the selected tables of the base mirror.
+pub type ForkTables = Box<dyn FnOnce(&Selection) -> Result<ForkedMirror>>;
+
+/// The tables and the definition of a base mirror, frozen at one version.
+pub struct ForkedMirror {
+    of: Identity,
+    version: Version,
+    selection: Selection,
+    on_mismatch: OnMismatch,
+    mappings: Mappings,
+    lineage: Lineage,
+    views: MaterializedViews,
+    tables: Vec<(MirrorTable, Fork)>,
+    /// Keeps the forks alive until the overlays that read them exist.
+    _pin: Arc<()>,
+}
+
+/// Freezes a mirror's tables for the overlay that will be created in the schema `reader`. The
+/// mirror itself continues to apply commits.
+///
+/// # Errors
+/// Fails if the sink cannot fork, or if the transaction fails. The forks may exist nevertheless.
+pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Result<ForkedMirror> {
+    applier.reconcile()?;
+    let selection = if selection.is_all() { applier.options().selection.clone() } else { selection.clone() };
+    let can_fork = |table: &MirrorTable| {
+        let is_whole = applier.sink().is_intact(table) && !applier.rejects().may_have(&table.name);
+        selection.has(&table.source) && delta::is_possible(table) && table.history().is_none() && is_whole
+    };
+    let tables: Vec<MirrorTable> =
+        applier.state().tables.iter().filter(|table| can_fork(table)).map(|table| (**table).clone()).collect();
+    let pin = Arc::new(());
+    let forked = applier.transaction(|cx| {
+        let Connection { session, target, owner, .. } = cx.sink.connection();
+        state::check_owner(session, target, owner)?;
+        let forked = tables.into_iter().map(|table| {
+            let fork = cx.sink.forking()?.fork(&table, reader, &pin)?;
+            Ok((table, fork))
+        });
+        let forked = forked.collect::<Result<Vec<_>>>()?;
+        cx.set_commit_message(&format!("forked for {reader}")).map(|()| forked)
+    });
+    if forked.is_err() {
+        applier.mark_in_doubt();
+    }
+    let tables = forked?;
+    applier.context().sink.invalidate();
+    applier.committed_schema_change();
+    Ok(ForkedMirror {
+        of: applier.source().identity(),
+        version: applier.version(),
+        selection,
+        on_mismatch: applier.options().on_mismatch,
+        mappings: applier.mappings().clone(),
+        lineage: applier.state().mapper.lineage().clone(),
+        views: applier.state().views.as_queries(&applier.connection().target),
+        tables,
+        _pin: pin,
+    })
+}
+
+/// A forked base mirror, and the changes that lead from it to the branch.
+pub struct Overlay {
+    forked: ForkedMirror,
+    differing: Commit,
+}
+
+impl Overlay {
+    /// Adopts the base mirror's options, mappings and views, and compares the branches. Returns
+    /// `None` if the tables should be loaded in full.
+    pub fn begin(applier: &mut Applier, forked: ForkedMirror, asked: Option<OnMismatch>) -> Result<Option<Overlay>> {
+        if let Some(asked) = asked.filter(|asked| *asked != forked.on_mismatch) {
+            return Err(Error::input(format!(
+                "the mirror that base_mirror := names has on_mismatch := '{}', not '{asked}': leave one of the two out",
+                forked.on_mismatch
+            )));
+        }
+        let options = applier.options_mut();
+        (options.selection, options.on_mismatch) = (forked.selection.clone(), forked.on_mismatch);
+        let cx = applier.context();
+        let head = cx.source.head()?;
+        let renamed = cx.source.renamed((&forked.of, forked.version), head)?;
+        if cx.state.mapper.mappings().is_empty() {
+            for (table, mapping) in forked.mappings.iter() {
+                // The base mirror owns the alias in the other schema.
+                cx.state.mapper.config_mut().tables.set(table, Mapping { schema: None, ..mapping.clone() });
+            }
+            cx.state.mapper.set_lineage(forked.lineage.clone());
+            cx.state.mapper.move_mappings(&renamed);
+        }
+        cx.state.views = forked.views.clone();
+        for (from, to) in renamed.into_iter().filter_map(|change| change.before.zip(change.after)) {
+            cx.state.views.add_rename(&from, &to.name);
+        }
+        let differing = cx.source.differing((&forked.of, forked.version), head, MAX_DIFFERING_BYTES)?;
+        Ok(differing.map(|differing| Overlay { forked, differing }))
+    }
+
+    /// Returns the version of the branch that was compared.
+    pub fn at(&self) -> Version {
+        self.differing.version
+    }
+
+    /// Creates a table as an overlay. Returns `None` if the base mirror has no compatible table.
+    pub fn create_table(&self, cx: &mut Context, index: usize) -> Result<Option<WriteStats>> {
+        let table = &cx.state.tables[index];
+        let Overlay { forked, differing } = self;
+        let base = forked.tables.iter().find(|(base, _)| base.source == table.source && is_compatible(base, table));
+        let Some((base, fork)) = base.filter(|_| !differing.unfollowed().any(|name| *name == table.source)) else {
+            return Ok(None);
+        };
+        let mut nets = Nets::default();
+        differing.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
+        let mut changes = nets.finish().pop().map(|(_, changes)| changes).unwrap_or_default();
+        complete(cx.source, table, true, &mut changes, differing.version)?;
+        let fits = |(key, net): &(Row, Net)| {
+            let mut values =
+                key.iter().zip(base.key_columns()).chain(net.row().into_iter().flatten().zip(&base.columns));
+            values.all(|(value, column)| fit(value, column.column_type).is_some())
+        };
+        if !changes.changes.iter().all(fits) {
+            return Ok(None);
+        }
+        let (mut count, mut gone) = (fork.rows + changes.inserted() as u64, changes.deleted() as u64);
+        let columns = base.columns.clone();
+        let table = cx.state.tables.table(index);
+        table.columns = columns;
+        cx.sink.forking()?.create_overlay(fork, table)?;
+        cx.sink.choose_storage(table, &changes)?;
+        let Connection { session, target, .. } = cx.sink.connection();
+        let handle = transform(session, target, table, cx.rejects, &mut changes, forked.on_mismatch, self.at())?;
+        if cx.sink.write(table, &changes)? != Outcome::Applied {
+            return cx.sink.drop_table(&table.name, false).map(|()| None);
+        }
+        if table.projection.as_ref().is_some_and(|projection| projection.condition.is_some()) {
+            let Connection { session, target, .. } = cx.sink.connection();
+            let counted = session.value(&sql!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name)))?;
+            (count, gone) = (counted.and_then(|rows| rows.parse().ok()).unwrap_or(0), 0);
+        }
+        Ok(Some(WriteStats {
+            rows: count - gone,
+            failed: handle.map_or(0, |(_, failed)| failed),
+            ..WriteStats::default()
+        }))
+    }
+}
+
+/// Returns true if two tables have the same key, projection and columns, apart from widening.
+fn is_compatible(base: &MirrorTable, table: &MirrorTable) -> bool {
+    let columns = |table: &MirrorTable| -> Vec<_> {
+        table.columns.iter().map(|column| (column.source.clone(), column.declared.clone())).collect()
+    };
+    table.key_is_rowid == base.key_is_rowid
+        && table.projection == base.projection
+        && base.key == table.key
+        && columns(base) == columns(table)
+}

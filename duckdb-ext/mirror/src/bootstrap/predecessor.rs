@@ -1,0 +1,90 @@
+//! Finds the mappings, views and histories of a mirror with the same name in another database.
+//!
+//! The lake of a tiered mirror keeps a backup of what only the hot tier has, so that it can be the
+//! predecessor of a lost native database. See docs/design/075-mapping-lineage.md.
+
+use maniac_base::Version;
+use maniac_host::{Session, columns};
+use maniac_model::error::Result;
+use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE};
+use maniac_model::source::Identity;
+use maniac_model::sql::{literal, sql};
+use maniac_sink::state::{self, State};
+use maniac_sink::{Target, applied_version};
+use maniac_views::ViewDefinitions;
+use serde::{Deserialize, Serialize};
+
+use crate::apply::mapper::Mapper;
+
+/// The parts of a mirror that cannot be derived from its source.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Definition {
+    /// The version that the mappings were written for, and that the histories have reached.
+    pub version: u64,
+    #[serde(deserialize_with = "maniac_model::config::aliases::stored_mappings")]
+    pub mappings: Mappings,
+    pub lineage: Lineage,
+    pub views: ViewDefinitions,
+    /// See `Mapper::resynced_ms`.
+    pub resynced_ms: i64,
+}
+
+impl Definition {
+    /// Reads a mirror's definition at `version`, or the backup of its hot tier if it has one.
+    pub fn read(session: &Session, target: &Target, version: Version) -> Result<Definition> {
+        if let Some(backup) = Definition::backup(session, target)? {
+            return Ok(backup);
+        }
+        let mapper = Mapper::read(session, target)?.unwrap_or_default();
+        let views = ViewDefinitions::read(session, target)?;
+        Ok(Definition {
+            version: version.0.max(mapper.histories_at()),
+            mappings: mapper.mappings().clone(),
+            lineage: mapper.lineage().clone(),
+            views,
+            resynced_ms: mapper.resynced_ms(),
+        })
+    }
+
+    pub fn backup(session: &Session, lake: &Target) -> Result<Option<Definition>> {
+        state::read_document(session, lake, BACKUP_TABLE)
+    }
+
+    /// Returns the histories that exist in `target`, each with the name of its source table.
+    pub fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
+        let histories = self.mappings.iter().filter_map(|(table, mapping)| Some((table, mapping.history().ok()??)));
+        histories
+            .filter(|(_, history)| columns(session, &target.catalog, &target.schema, &history.name).is_some())
+            .collect()
+    }
+}
+
+pub struct Predecessor {
+    pub target: Target,
+    pub state: State,
+    pub definition: Definition,
+}
+
+impl Predecessor {
+    /// Returns the most recent mirror of the same branch and name. Looks into all databases.
+    pub fn find(session: &Session, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
+        let rows = session.query(&sql!(
+            "SELECT database_name, type FROM duckdb_tables() JOIN duckdb_databases() USING (database_name) \
+             WHERE lower(schema_name) = lower({}) AND table_name = '{STATE_TABLE}' AND database_name <> {} \
+             ORDER BY type DESC, database_name",
+            literal(&target.schema),
+            literal(&target.catalog)
+        ))?;
+        let mut found = Vec::new();
+        for row in rows {
+            let Ok([Some(catalog), Some(kind)]) = <[_; 2]>::try_from(row) else { continue };
+            let target = Target::of_database_type(&kind, catalog, target.schema.clone());
+            let state = state::read(session, &target)?;
+            if (&state.store, state.branch_id) == (&of.store, of.branch_id) {
+                let version = applied_version(session, &target, of, &state)?.unwrap_or(state.version);
+                found.push(Predecessor { definition: Definition::read(session, &target, version)?, target, state });
+            }
+        }
+        Ok(found.into_iter().max_by_key(|found| found.definition.version))
+    }
+}

@@ -1,0 +1,164 @@
+//! Loads all tables of a mirror at one version.
+
+use maniac_base::Version;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, Tables};
+use maniac_model::sql::sql;
+use maniac_sink::{Connection, state};
+
+use crate::apply::applier::Applier;
+use crate::apply::context::{Context, table_filter};
+use crate::apply::loader::Progress;
+use crate::apply::recovery::FailedMappings;
+use crate::apply::{history, loader, remap};
+use crate::bootstrap::overlay::Overlay;
+use crate::load::expressions::name_taken;
+use crate::load::stats::{LoadedTable, WriteStats};
+
+/// Fails with the error for a selection that matches nothing, unless the source has no tables.
+pub fn reject_empty_selection(cx: &Context, at: Version) -> Result<()> {
+    let names: Vec<String> = cx.source.tables(at)?.into_iter().map(|table| table.name).collect();
+    match names.is_empty() {
+        true => Ok(()),
+        false => Err(Error::input(format!(
+            "tables := ... and exclude_tables := ... choose none of the tables of {} ({}): name one of them, or a pattern such as '*'",
+            cx.source.identity().location,
+            names.join(", ")
+        ))),
+    }
+}
+
+/// Returns the selected tables as the mirror creates them. A table whose mapping fails stops, and
+/// a name that is taken gets a number. With `is_strict`, both are errors.
+pub fn plan_tables(cx: &mut Context, at: Version, failed: &FailedMappings, is_strict: bool) -> Result<Tables> {
+    cx.source.check_readable(at, table_filter(cx.options))?;
+    let reserved = cx.sink.target().reserved_names();
+    let (mut forms, mut others) = (Vec::new(), Vec::new());
+    for source in cx.selected_tables(at)? {
+        if let Some(reason) = failed.get(&source.name.to_ascii_lowercase()) {
+            cx.state.stop(&source.name, &source.name, reason);
+            continue;
+        }
+        let form = cx.state.mapper.map(cx.sink.connection(), &source, None);
+        if form.is_ok() {
+            cx.state.mapper.accept(&source);
+            loader::drop_stopped(cx, &source.name)?;
+        }
+        match form {
+            Ok(Some(form)) => forms.push(form),
+            Ok(None) => others.push(source),
+            Err(error) if !is_strict && error.stopped_table().is_some() => {
+                cx.state.stop(&source.name, &source.name, &error.to_string());
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    let mut tables = Tables::default();
+    cx.state.views.reserve_names(&mut tables);
+    cx.state.mapper.reserve_stopped_names(&mut tables);
+    // Mapped tables claim their names first.
+    for form in forms {
+        let is_taken = others.iter().any(|other| other.name.eq_ignore_ascii_case(&form.name));
+        let name = tables.names().claim(&form.name);
+        if is_strict && (is_taken || name != form.name) {
+            return Err(name_taken(form));
+        }
+        tables.add(MirrorTable { name, ..form });
+    }
+    for source in others {
+        let table = MirrorTable::of_source(&source, tables.names(), &reserved);
+        tables.add(table);
+    }
+    Ok(tables)
+}
+
+/// Creates and fills `tables`, which become the mirror's tables at the version `at`.
+pub fn load_tables(
+    cx: &mut Context,
+    tables: Tables,
+    at: Version,
+    over: Option<&Overlay>,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
+    let mut attached = Vec::new();
+    cx.state.tables = tables;
+    for index in 0..cx.state.tables.len() {
+        let name = cx.state.tables[index].name.clone();
+        let shared = match over {
+            Some(over) => over.create_table(cx, index)?,
+            None => {
+                let rows = match cx.sink.tier_mut() {
+                    Some(tier) => tier.load_from_lake(cx.state.tables.table(index), cx.source, at)?,
+                    None => None,
+                };
+                rows.inspect(|_| cx.state.views.table_reloaded(&name))
+                    .map(|rows| WriteStats { rows, ..WriteStats::default() })
+            }
+        };
+        let copied = match shared {
+            Some(copied) => copied,
+            None => loader::load(cx, index, at, &|rows| progress(&name, rows))?,
+        };
+        attached.push(LoadedTable { table: name, copied });
+    }
+    attached.sort_by(|a, b| a.table.cmp(&b.table));
+    let Connection { session, target, .. } = cx.sink.connection();
+    session.run(&sql!("DELETE FROM {}", target.table(COLUMNS_TABLE)))?;
+    state::write_tables(session, target, &Tables::default(), &cx.state.tables)?;
+    cx.sink.set_commit_message(&format!("copied at version {at}"), Some(at))?;
+    cx.state.version = at;
+    Ok(attached)
+}
+
+/// Replaces all tables with those at the source's head. If the source has diverged from the mirror,
+/// `common` is the last version that they share.
+pub fn replace_tables(
+    cx: &mut Context,
+    common: Option<Version>,
+    failed: &FailedMappings,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
+    let (at, before, mapper) = (cx.source.head()?, cx.state.tables.clone(), cx.state.mapper.clone());
+    tracing::info!(version = at.0, "reloading all tables");
+    cx.sink.pin_schema();
+    let Connection { session, target, .. } = cx.sink.connection();
+    cx.source_views.clear(session, target)?;
+    cx.state.views.clear(&mut *cx.sink)?;
+    state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
+    common.map_or(Ok(()), |common| history::abandon_versions(cx, common, at))?;
+    let successors = remap::follow_missed_migrations(cx, at)?;
+    loader::drop_all_but(cx, &cx.selected_tables(at)?)?;
+    let tables = plan_tables(cx, at, failed, false)?;
+    for table in std::mem::take(&mut cx.state.tables).iter() {
+        cx.sink.drop_table(&table.name, true)?;
+    }
+    if !cx.state.mapper.mappings().is_empty() {
+        cx.state.mapper.write(cx.sink)?;
+    }
+    let copied = load_tables(cx, tables, at, None, progress)?;
+    remap::record_renames(cx, &before, successors)?;
+    history::close_dropped(cx, &before, &mapper, at).map(|()| copied)
+}
+
+/// Runs `replace_tables` in its own transaction.
+pub fn start_over(applier: &mut Applier, common: Option<Version>, progress: Progress) -> Result<Vec<LoadedTable>> {
+    let copied = applier
+        .transaction_isolating_failures(&|_, _| false, |cx, failed| replace_tables(cx, common, failed, progress))?;
+    applier.committed_schema_change();
+    Ok(copied)
+}
+
+/// Reloads the tables and views of a running mirror at the source's head.
+pub fn catch_up(applier: &mut Applier) -> Result<()> {
+    start_over(applier, None, &|_, _| ()).inspect_err(|_| applier.mark_in_doubt())?;
+    let cx = applier.context();
+    cx.sink.reload(&cx.state.tables)?;
+    refresh_all_views(applier)
+}
+
+pub fn refresh_all_views(applier: &mut Applier) -> Result<()> {
+    applier.recompute_stale_views(true)?;
+    applier.context().source_views.invalidate();
+    applier.refresh_source_views();
+    Ok(())
+}

@@ -1,0 +1,226 @@
+//! Resumes an existing mirror at its applied version, or reloads it if that is impossible.
+
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_model::config::Config;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Mappings, renew};
+use maniac_model::source::SourceTable;
+use maniac_sink::state::{self, State};
+use maniac_sink::{
+    Connection, Drift, MaintenanceChange, Owner, Target, applied_time, applied_version, is_alive, is_remote, upsert,
+};
+use maniac_views::Functions;
+
+use crate::apply::applier::Applier;
+use crate::apply::context::{Context, table_filter};
+use crate::apply::loader::Progress;
+use crate::apply::{remap, repair};
+use crate::bootstrap::reload;
+use crate::bootstrap::summary::count_rows;
+use crate::load::expressions::form;
+use crate::load::rejects::Rejects;
+use crate::load::stats::LoadedTable;
+
+/// An owner on another machine is presumed dead once it has been compacting for this long.
+const MAX_COMPACTING_SECONDS: i64 = 10 * 60;
+
+pub fn resume(
+    applier: &mut Applier,
+    state: &State,
+    maintenance: MaintenanceChange,
+    resync: bool,
+    progress: Progress,
+) -> Result<Vec<LoadedTable>> {
+    let common = check_source(&mut applier.context(), state, resync)?;
+    let options = applier.options_mut();
+    options.maintenance = maintenance.of(state.maintenance);
+    if options.selection.is_all() {
+        options.selection = state.selection.clone();
+    }
+    let has_new_selection = options.selection != state.selection;
+    let cx = applier.context();
+    if has_new_selection && cx.selected_tables(cx.source.head()?)?.is_empty() {
+        reload::reject_empty_selection(&cx, cx.source.head()?)?;
+    }
+    take_ownership(applier, state)?;
+    if resync {
+        return reload::start_over(applier, common, progress);
+    }
+    // The previous owner may have advanced the mirror until it was fenced.
+    match applier.reread_state() {
+        Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
+        outcome => outcome?,
+    }
+    let drift = repair::find_drift(&mut applier.context())?;
+    if drift.metadata || drift.rejects {
+        let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
+            repair::recreate_internal_tables(cx, true, true)?;
+            reload::replace_tables(cx, None, failed, progress)
+        })?;
+        applier.committed_schema_change();
+        return Ok(loaded);
+    }
+    let version = applier.version();
+    match applier.context().selected_tables(version) {
+        // The mirror was detached for longer than the store's retention.
+        Err(Error::HistoryPruned(_)) => return reload::start_over(applier, None, progress),
+        sources => validate_tables(applier, &sources?, drift, progress)?,
+    }
+    if has_new_selection {
+        applier.source().check_readable(version, table_filter(applier.options()))?;
+    }
+    if has_new_selection || !applier.state().mapper.stopped().is_empty() {
+        applier.configure(applier.config().clone(), progress)?;
+    }
+    row_counts(applier)
+}
+
+/// Reads the applied version. If the source lacks it, fails, or with `resync` returns the last
+/// version that the source and the mirror share.
+fn check_source(cx: &mut Context, state: &State, resync: bool) -> Result<Option<Version>> {
+    let Connection { session, target, branch, .. } = cx.sink.connection();
+    cx.state.version = applied_version(session, target, branch, state)?.unwrap_or(state.version);
+    let common = match divergence(cx.sink.connection(), state, cx.state.version)? {
+        Some((_, reason)) if !resync => {
+            return Err(Error::input(format!(
+                "{} {reason}. Attach it with resync := true, which recopies its tables and keeps its mappings, \
+                     histories and views, or choose another schema with schema := '...'",
+                target.display_name()
+            )));
+        }
+        diverged => diverged.map(|(common, _)| common),
+    };
+    Ok(common)
+}
+
+/// Reads the mirror's metadata, and fences its previous owner.
+fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
+    let cx = applier.context();
+    check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
+    cx.state.read_tables(cx.sink.connection())?;
+    if maniac_views::has_catalog(cx.sink.connection()) {
+        let functions = cx.sink.session().with_writers_paused(Functions::read)?;
+        cx.state.views.set_functions(Arc::new(functions));
+        cx.state.read_views(cx.sink.connection())?;
+    }
+    applier.transaction(|cx| {
+        let Connection { session, target, owner, .. } = cx.sink.connection();
+        state::claim(session, target, owner, state, cx.options)?;
+        cx.sink.fence(&cx.state.tables)?;
+        cx.sink.set_commit_message("attached", None)
+    })?;
+    *applier.context().rejects = Rejects::open(applier.sink().session(), applier.sink().target())?;
+    Ok(())
+}
+
+/// Compares the stored tables with the source and the sink, and reloads those that differ.
+fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift, progress: Progress) -> Result<()> {
+    let cx = applier.context();
+    let stored = cx.state.tables.clone();
+    let target = cx.sink.target();
+    let renewed = renew(&mut cx.state.tables, sources, &target.reserved_names());
+    let known = cx.state.tables.len();
+    cx.state.apply_mappings(cx.sink.connection())?;
+    // Plan the views again, because they may read columns that mappings compute.
+    cx.state.read_views(cx.sink.connection())?;
+    let Connection { session, target, .. } = cx.sink.connection();
+    let mut drifted =
+        session.with_writers_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
+    drifted.extend(renewed);
+    drifted.extend(drift.tables);
+    if !drifted.is_empty() || cx.state.tables.len() < known {
+        applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
+            repair::on_attach(cx, &drifted, failed, &stored, progress)
+        })?;
+        applier.committed_schema_change();
+    }
+    Ok(())
+}
+
+pub fn row_counts(applier: &Applier) -> Result<Vec<LoadedTable>> {
+    count_rows(applier.sink().session(), applier.sink().target(), &applier.state().tables)
+}
+
+/// Applies a configuration that is written for the source's newest schema, which the mirror may
+/// not have reached yet. Until it has:
+///
+/// - a table whose mapping fits only the newer schema stops;
+/// - a table that will be dropped or renamed keeps its mapping;
+/// - a table that will be altered continues to exclude the columns that it excludes now.
+pub fn configure_ahead(applier: &mut Applier, mut config: Config, progress: Progress) -> Result<Vec<LoadedTable>> {
+    let cx = applier.context();
+    let (present, newest) = (cx.selected_tables(cx.state.version)?, cx.selected_tables(cx.source.head()?)?);
+    for source in newest.iter().filter(|source| !present.contains(source)) {
+        let Connection { session, target, .. } = cx.sink.connection();
+        form(session, target, &config.tables, source, None)?;
+    }
+    let has = |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name.eq_ignore_ascii_case(name));
+    for (name, mapping) in
+        cx.state.mapper.mappings().iter().filter(|(name, _)| has(&present, name) && !has(&newest, name))
+    {
+        config.tables.set(name, mapping.clone());
+    }
+    let (unchanged, changing): (Vec<_>, Vec<_>) = present.into_iter().partition(|source| newest.contains(source));
+    for source in &changing {
+        let Some(former) = cx.state.mapper.mappings().get(&source.name) else { continue };
+        let mut mapping = config.tables.get(&source.name).cloned().unwrap_or_default();
+        let (was, is) = (former.chosen(), mapping.chosen());
+        let names = source.columns.iter().map(|column| &column.name);
+        mapping.exclude.extend(names.filter(|name| is.has(name) && !was.has(name)).cloned());
+        config.tables.set(&source.name, mapping);
+    }
+    let is_required =
+        |source: &str, before: &Mappings| has(&unchanged, source) && config.tables.get(source) != before.get(source);
+    applier.reconfigure(&is_required, |cx, failed| remap::apply_config(cx, config.clone(), failed, progress))
+}
+
+/// If the source lacks the mirror's `version`, returns their last common version and a description.
+fn divergence(connection: &Connection, state: &State, version: Version) -> Result<Option<(Version, String)>> {
+    let Connection { session, target, branch: identity, source, .. } = connection;
+    if state.store == identity.store && state.branch_id == identity.branch_id {
+        let (head, location) = (source.head()?, &identity.location);
+        let common = applied_time(session, target, identity, state)?.and_then(|time| source.diverged_at(version, time));
+        return Ok(match version > head {
+            true => Some((
+                common.unwrap_or(head),
+                format!("shows version {version} and {location} is at {head}: the store is older than its mirror"),
+            )),
+            false => common.map(|common| {
+                (
+                    common,
+                    format!(
+                        "shows a version {version} that {location} does not have: the store went back to a backup, \
+                         and has another history"
+                    ),
+                )
+            }),
+        });
+    }
+    let (was, now) = ((&state.branch, &state.location), (&identity.branch, &identity.location));
+    let which = match (was == now, state.store == identity.store) {
+        (true, true) => {
+            format!("a branch {} of {} that has been dropped, not the one of that name that is there now", now.0, now.1)
+        }
+        (true, false) => format!("a store that was at {} before, not the one that is there now", now.1),
+        (false, _) => format!("branch {} of {}, not branch {} of {}", was.0, was.1, now.0, now.1),
+    };
+    Ok(Some((Version(0), format!("mirrors {which}"))))
+}
+
+/// Fails if a running local process owns the mirror, or if a remote one is compacting it.
+fn check_other_owner(target: &Target, state: &State, owner: &Owner) -> Result<()> {
+    let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner) else { return Ok(()) };
+    let (schema, process) = (target.display_name(), other.process);
+    match state.compacting {
+        Some(seconds @ ..MAX_COMPACTING_SECONDS) if is_remote(&other) => Err(Error::input(format!(
+            "process {process} of another machine has been compacting {schema} for {seconds} s, and it can't be taken over \
+             meanwhile: try again, or detach it there"
+        ))),
+        _ if is_alive(&other) => Err(Error::input(format!(
+            "process {process} on this machine applies changes to {schema}: call maniac_detach there first, or end it"
+        ))),
+        _ => Ok(()),
+    }
+}

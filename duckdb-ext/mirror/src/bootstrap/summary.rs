@@ -1,0 +1,57 @@
+//! Reads a running mirror's stored options and row counts without involving its worker.
+
+use maniac_base::Version;
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_model::schema::{OnMismatch, Selection, Tables};
+use maniac_model::source::Identity;
+use maniac_model::sql::sql;
+use maniac_sink::state::{self, State};
+use maniac_sink::{MaintenanceSettings, Target, applied_version};
+
+use crate::load::stats::{LoadedTable, WriteStats};
+
+/// A consistent snapshot of a mirror's stored options, version and table sizes.
+pub struct MirrorSummary {
+    /// The source tables that are mirrored.
+    pub selection: Selection,
+    /// The policy for values that do not fit their column's type.
+    pub on_mismatch: OnMismatch,
+    /// The maintenance schedule and snapshot retention.
+    pub maintenance: MaintenanceSettings,
+    /// The applied version.
+    pub version: Version,
+    /// The tables and their row counts, ordered by name.
+    pub tables: Vec<LoadedTable>,
+}
+
+impl MirrorSummary {
+    /// Reads the summary in one transaction. In a lake, the caller must hold the lake's lock.
+    ///
+    /// # Errors
+    /// Fails if the mirror's metadata or one of its tables cannot be read.
+    pub fn read(session: &Session, target: &Target, of: &Identity) -> Result<MirrorSummary> {
+        session.run("BEGIN")?;
+        let summary = (|| {
+            let state = state::read(session, target)?;
+            let version = applied_version(session, target, of, &state)?.unwrap_or(state.version);
+            let tables = count_rows(session, target, &state::read_tables(session, target)?)?;
+            let State { selection, on_mismatch, maintenance, .. } = state;
+            Ok(MirrorSummary { selection, on_mismatch, maintenance, version, tables })
+        })();
+        // The transaction is read-only, so a failed rollback loses nothing.
+        drop(session.run("ROLLBACK"));
+        summary
+    }
+}
+
+pub fn count_rows(session: &Session, target: &Target, tables: &Tables) -> Result<Vec<LoadedTable>> {
+    let mut counted = Vec::new();
+    for table in tables.iter() {
+        let sql = sql!("SELECT count(*)::VARCHAR FROM {}", target.table(&table.name));
+        let rows = session.value(&sql)?.and_then(|count| count.parse().ok()).unwrap_or(0);
+        counted.push(LoadedTable { table: table.name.clone(), copied: WriteStats { rows, ..WriteStats::default() } });
+    }
+    counted.sort_by(|a, b| a.table.cmp(&b.table));
+    Ok(counted)
+}

@@ -1,0 +1,82 @@
+//! Runs one query on the mirrors of all branches of a store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use maniac_host::sessions::Sessions;
+use maniac_host::{BoundQuery, Fetch, QueryResult, Session};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::Names;
+use maniac_views::references::{references, replace};
+
+use crate::mirror::Mirror;
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+
+/// The union of a query's results on each mirrored branch, with a column that names the branch.
+pub struct AllBranchesQuery {
+    /// The pool that supplies the query's connection.
+    pub sessions: Arc<Sessions>,
+    /// The mirrors, which must all belong to one store.
+    pub mirrors: Vec<Arc<Mirror>>,
+    /// A table's name, or a query.
+    pub asked: String,
+}
+
+impl BoundQuery for AllBranchesQuery {
+    fn execute(&self, wanted: Fetch) -> Result<QueryResult> {
+        let session = self.sessions.lease()?;
+        let known = self.mirrors.iter().map(|mirror| Ok((&**mirror, tables(&session, mirror)?)));
+        let known: Vec<(&Mirror, Vec<String>)> = known.collect::<Result<_>>()?;
+        let has = |tables: &[String], name: &str| tables.iter().any(|table| table.eq_ignore_ascii_case(name));
+        let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
+        if !is_table && !self.asked.contains(char::is_whitespace) {
+            return Err(Error::input(format!("no mirror has a table {}: give a table's name, or a query", self.asked)));
+        }
+        let sql = if is_table { sql!("FROM {}", ident(&self.asked)) } else { Sql::unchecked(&self.asked) };
+        let mut references = references(&session, &sql)?;
+        // Other references are to ordinary tables, and stay as they are.
+        references.retain(|reference| {
+            reference.schema.is_empty() && known.iter().any(|(_, tables)| has(tables, &reference.table))
+        });
+        if references.is_empty() {
+            return Err(Error::input("the query reads no table that a mirror has: name one without a schema"));
+        }
+        let mut branches: BTreeMap<&str, Sql> = BTreeMap::new();
+        for (mirror, tables) in &known {
+            // A branch may have several mirrors.
+            if !branches.contains_key(mirror.branch.as_str())
+                && references.iter().all(|reference| has(tables, &reference.table))
+            {
+                let sources = references.iter().map(|named| (named.clone(), mirror.target.table(&named.table)));
+                let query = replace(sql.trim_end().trim_end_matches(';'), sources.collect())?;
+                // The query may end with a comment.
+                branches.insert(&mirror.branch, sql!("({query}\n)"));
+            }
+        }
+        let mut names = Names::default();
+        for query in branches.values() {
+            let columns = session.query(&sql!("SELECT column_name FROM (DESCRIBE FROM {query})"))?;
+            columns.iter().flatten().flatten().for_each(|column| names.keep(column));
+        }
+        let name = ident(&names.claim("branch"));
+        let rows = branches.iter().map(|(branch, query)| {
+            let branch = literal(branch);
+            sql!("SELECT {branch} AS {name}, * FROM {query}")
+        });
+        let rows = rows.joined(" UNION ALL BY NAME ");
+        match wanted {
+            Fetch::Columns => session.query_result(&sql!("FROM ({rows}) LIMIT 0")),
+            Fetch::Rows => session.query_result(&rows),
+        }
+    }
+}
+
+/// Returns the names of a mirror's tables and views, including views that fail to bind.
+fn tables(session: &Session, mirror: &Mirror) -> Result<Vec<String>> {
+    let (catalog, schema) = (literal(&mirror.target.catalog), literal(&mirror.target.schema));
+    let of = sql!("lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})");
+    let names = session.query(&sql!(
+        "SELECT table_name FROM duckdb_tables() WHERE {of} UNION ALL SELECT view_name FROM duckdb_views() WHERE {of}"
+    ))?;
+    Ok(names.into_iter().flatten().flatten().collect())
+}

@@ -1,0 +1,54 @@
+//! Supplies a batch's old and new rows to materialized views from the source's pages. A lookup
+//! there takes microseconds, whereas the mirror's table would need a scan.
+
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_host::{Handle, Session};
+use maniac_model::schema::{MirrorTable, fit};
+use maniac_model::source::{Row, Source};
+use maniac_model::sql::Sql;
+use maniac_sink::RowsJob;
+use maniac_sink::netting::{Net, NetTable};
+
+/// Returns FROM clauses for the old and the new rows, which are valid while their handles live. The
+/// table's columns must be unchanged since `before`. Returns `None` if the rows must be read from
+/// the mirror's table.
+pub fn register(
+    session: &Session,
+    source: &dyn Source,
+    table: &MirrorTable,
+    changes: &NetTable,
+    before: Version,
+) -> Option<[(Handle, Sql); 2]> {
+    // A computed value would keep its collation, which the table's column does not have.
+    let mut shown = table.projection.iter().flat_map(|projection| &projection.outputs);
+    let may_collate = shown.any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
+    if !table.key_is_rowid || changes.changes.is_empty() || may_collate {
+        return None;
+    }
+    let (mut rowids, mut new) = (Vec::new(), Vec::new());
+    for (key, net) in &changes.changes {
+        match net {
+            Net::Insert(row) | Net::Replace(row) => new.push(row.clone()),
+            Net::Patch(_) => return None,
+            Net::Delete => {}
+        }
+        if !matches!(net, Net::Insert(_)) {
+            rowids.push(key.first()?.as_integer()?);
+        }
+    }
+    let old = source.rows(before, &table.source, &rowids).inspect_err(|error| {
+        tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
+    });
+    let old: Vec<Row> = old.ok()?.into_iter().collect::<Option<_>>()?;
+    // A value that does not fit was rounded or rejected, so the mirror has a different one.
+    let fits =
+        |row: &Row| row.iter().zip(&table.columns).all(|(value, column)| fit(value, column.column_type).is_some());
+    old.iter().all(fits).then(|| {
+        [old, new].map(|rows| {
+            let (handle, from) = Arc::new(RowsJob { table: table.clone(), rows }).register(session);
+            (handle, table.projection.as_ref().map_or_else(|| from.clone(), |projection| projection.table_of(&from)))
+        })
+    })
+}

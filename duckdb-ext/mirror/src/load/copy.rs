@@ -1,0 +1,252 @@
+//! Copies a whole table from the source at one version, for initial loads and reloads.
+//!
+//! DuckDB's threads read and convert the rows: `INSERT INTO t FROM _maniac_copy(job)`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use maniac_base::Version;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{MirrorTable, OnMismatch, ValueProfile};
+use maniac_model::source::{BorrowedValue, Source, TableScan, Value};
+use maniac_model::sql::sql;
+use maniac_sink::{Connection, RowWriter, Target};
+use parking_lot::Mutex;
+
+use crate::load::expressions::bind;
+use crate::load::rejects;
+use crate::load::rejects::Rejects;
+use crate::load::stats::WriteStats;
+use crate::load::transform::reject_failed_rows;
+
+const ROWS_PER_READ: usize = 2048;
+
+/// The row counter and the cancellation flag of a table load.
+#[derive(Debug, Default)]
+pub struct CopyProgress {
+    rows: AtomicU64,
+    is_cancelled: AtomicBool,
+}
+
+impl CopyProgress {
+    /// Returns the number of rows read so far.
+    pub fn rows(&self) -> u64 {
+        self.rows.load(Ordering::Relaxed)
+    }
+
+    /// Makes the load fail at its next chunk of rows.
+    pub(crate) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The state that the threads of one `_maniac_copy` call share.
+pub struct CopyJob {
+    /// The source rows.
+    pub scan: Arc<dyn TableScan>,
+    /// The table to whose column types the rows are converted.
+    pub table: MirrorTable,
+    /// The kind of rows to return.
+    pub output: CopyOutput,
+    on_mismatch: OnMismatch,
+    counter: Arc<CopyProgress>,
+    /// Values that were rounded.
+    rounded: AtomicU64,
+    /// For each column, whether a value did not fit its type.
+    mismatches: Vec<AtomicBool>,
+    /// The first error that has aborted the copy.
+    failure: Mutex<Option<Error>>,
+}
+
+/// The result of a `_maniac_copy` call.
+pub enum CopyOutput {
+    /// The table's rows, with NULL for mismatched values.
+    Rows,
+    /// One row per mismatched value in the columns with these indexes.
+    Mismatches(Vec<usize>),
+}
+
+impl CopyJob {
+    fn new(
+        scan: Arc<dyn TableScan>,
+        table: &MirrorTable,
+        output: CopyOutput,
+        on_mismatch: OnMismatch,
+        counter: Arc<CopyProgress>,
+    ) -> CopyJob {
+        let mismatches = table.columns.iter().map(|_| AtomicBool::new(false)).collect();
+        let (rounded, failure) = (AtomicU64::new(0), Mutex::default());
+        CopyJob { scan, table: table.clone(), output, on_mismatch, counter, rounded, mismatches, failure }
+    }
+
+    /// Creates a job for a query, which reports no progress.
+    pub(crate) fn of_rows(scan: Arc<dyn TableScan>, table: &MirrorTable, on_mismatch: OnMismatch) -> CopyJob {
+        CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, Arc::default())
+    }
+
+    /// Returns the indexes of the columns that had a mismatched value.
+    pub(crate) fn mismatches(&self) -> impl Iterator<Item = usize> {
+        let mismatches = self.mismatches.iter().enumerate().filter(|(_, met)| met.load(Ordering::Relaxed));
+        mismatches.map(|(index, _)| index)
+    }
+
+    /// Returns the error that has aborted the copy, if any.
+    pub(crate) fn take_failure(&self) -> Result<()> {
+        self.failure.lock().take().map_or(Ok(()), Err)
+    }
+
+    /// Returns the replacement for a value that does not fit its column: a rounded value, or NULL.
+    ///
+    /// # Errors
+    /// Fails if the policy is `error`.
+    pub fn on_mismatched_value<'v, K: Iterator<Item = BorrowedValue<'v>>>(
+        &self,
+        column: usize,
+        value: &BorrowedValue<'_>,
+        key: impl FnOnce() -> K,
+    ) -> Result<Value> {
+        if let Some(rounded) = self.on_mismatch.rounded(&self.table.columns[column], self.table.in_key(column), value) {
+            self.rounded.fetch_add(1, Ordering::Relaxed);
+            return Ok(rounded);
+        }
+        if self.on_mismatch != OnMismatch::Error {
+            self.mismatches[column].store(true, Ordering::Relaxed);
+            return Ok(Value::Null);
+        }
+        self.abort(rejects::mismatch_error(&self.table, column, value, key()))
+    }
+
+    /// Adds to the row counter.
+    ///
+    /// # Errors
+    /// Fails if the load has been cancelled.
+    pub fn count(&self, rows: u64) -> Result<()> {
+        self.counter.rows.fetch_add(rows, Ordering::Relaxed);
+        match self.counter.is_cancelled.load(Ordering::Relaxed) {
+            true => self.abort(Error::input(format!(
+                "the mirror was detached while table {} was copied: attach it again to start over",
+                self.table.source
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    fn abort<T>(&self, error: Error) -> Result<T> {
+        // DuckDB returns only the text of one thread's error, so keep the typed error here.
+        let copy = Error::with_kind(error.kind(), &error);
+        self.failure.lock().get_or_insert(error);
+        Err(copy)
+    }
+}
+
+/// Widens `columns` to types that hold all their values. The caller must bind the mapping again.
+pub fn widen(
+    target: &Target,
+    source: &dyn Source,
+    at: Version,
+    table: &mut MirrorTable,
+    columns: &[usize],
+    on_mismatch: OnMismatch,
+) -> Result<()> {
+    let mut reader = source.scan(at, &table.source)?.reader(columns);
+    let census = |index: &usize| {
+        let column = &table.columns[*index];
+        ValueProfile::of(column.column_type, on_mismatch.rounds(column, table.in_key(*index)))
+    };
+    let mut censuses: Vec<ValueProfile> = columns.iter().map(census).collect();
+    while !censuses.iter().all(ValueProfile::is_decided) {
+        let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
+            for (column, census) in censuses.iter_mut().enumerate().filter(|(_, census)| !census.is_decided()) {
+                (0..rows.len()).for_each(|row| census.count(&rows.value(row, column)));
+            }
+            Ok(())
+        })?;
+        if read == 0 {
+            break;
+        }
+    }
+    for (index, census) in columns.iter().zip(censuses) {
+        let column = &mut table.columns[*index];
+        let wider = census.next_type(column, target.has_hugeint());
+        column.widen(wider);
+    }
+    Ok(())
+}
+
+/// Creates and fills a table in the current transaction, and records widened columns in `table`.
+/// The table must have no rejects. `progress` receives the row counter of each pass.
+pub fn copy_table(
+    writer: &mut dyn RowWriter,
+    source: &dyn Source,
+    rejects: &mut Rejects,
+    at: Version,
+    table: &mut MirrorTable,
+    on_mismatch: OnMismatch,
+    progress: &dyn Fn(Arc<CopyProgress>),
+) -> Result<WriteStats> {
+    let mut copied = WriteStats::default();
+    loop {
+        let scan = source.scan(at, &table.source)?;
+        writer.create_table(table, &scan)?;
+        let counter = Arc::new(CopyProgress::default());
+        progress(counter.clone());
+        let job = Arc::new(CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, counter.clone()));
+        let Connection { session, target, .. } = writer.connection();
+        let handle = session.register(job.clone());
+        let rows = table.rows_of(&sql!("_maniac_copy({})", handle.number));
+        let order =
+            table.projection.as_ref().filter(|_| !target.has_layouts()).and_then(|projection| projection.order());
+        // DuckDB reads the pages in parallel only if it need not preserve their order.
+        prefer_order(session, order.is_some())?;
+        let order = order.unwrap_or_default();
+        let fill = sql!("INSERT INTO {} FROM {rows}{order}", target.table(&table.name));
+        let filled = writer.fill(table, source, at, &fill);
+        if let Some(failure) = job.failure.lock().take() {
+            return Err(failure);
+        }
+        copied.rows = filled?;
+        let mismatches = job.mismatches.iter().enumerate().filter(|(_, met)| met.load(Ordering::Relaxed));
+        let (rejected, widened): (Vec<usize>, Vec<usize>) =
+            mismatches.map(|(index, _)| index).partition(|index| on_mismatch.rejects(table.in_key(*index)));
+        if widened.is_empty() {
+            copied.rounded = job.rounded.load(Ordering::Relaxed);
+            writer.filled(table, copied.rows)?;
+            if !rejected.is_empty() {
+                let Connection { session, target, .. } = writer.connection();
+                let scan = source.scan(at, &table.source)?;
+                let output = CopyOutput::Mismatches(rejected);
+                let job = CopyJob::new(scan, table, output, on_mismatch, Arc::default());
+                let handle = session.register(Arc::new(job));
+                let from = sql!("_maniac_copy({})", handle.number);
+                copied.rejected = session.run(&rejects::fill(target, table, at, &from))?;
+            }
+            if table.projection.is_some() {
+                let Connection { session, target, .. } = writer.connection();
+                let scan = || {
+                    let scan = source.scan(at, &table.source)?;
+                    let job = CopyJob::new(scan, table, CopyOutput::Rows, on_mismatch, Arc::default());
+                    let handle = session.register(Arc::new(job));
+                    let from = sql!("_maniac_copy({})", handle.number);
+                    Ok((handle, from))
+                };
+                copied.failed = reject_failed_rows(session, target, table, rejects, on_mismatch, at, &scan)?;
+            }
+            return Ok(copied);
+        }
+        copied.widened += widened.len() as u64;
+        let Connection { session, target, .. } = writer.connection();
+        widen(target, source, at, table, &widened, on_mismatch)?;
+        bind(session, target, table)?;
+        // Start again with the wider types.
+        session.run(&sql!("DROP TABLE {}", target.table(&table.name)))?;
+    }
+}
+
+/// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.
+pub fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
+    match session.value("SELECT current_setting('lock_configuration')::VARCHAR")?.as_deref() {
+        Some("true") => Ok(()),
+        _ => session.set("preserve_insertion_order", is_ordered),
+    }
+}

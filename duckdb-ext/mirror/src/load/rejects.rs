@@ -1,0 +1,275 @@
+//! Handles values that do not fit their column's type, and maintains `_maniac_rejects`.
+//!
+//! That table is written in the same transactions as the data. A value stays in it only as long as
+//! the source row has the value, so the mirror and its rejects together equal the source. Rejects
+//! from an earlier policy are kept up to date too.
+
+use std::collections::HashSet;
+
+use maniac_base::Version;
+use maniac_host::{Session, TableWriter};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{
+    Cell, ColumnType, MirrorTable, OnMismatch, REJECTS_TABLE, Tables, class, fit, reason, show,
+};
+use maniac_model::source::{BorrowedValue, RowChange, TableChanges, Value};
+use maniac_model::sql::{Sql, ident, literal, sql};
+use maniac_sink::netting::{Net, NetTable};
+use maniac_sink::{Target, state};
+
+/// The temporary table that lists the keys and columns whose rejects are to be deleted.
+const RESOLVED_TABLE: &str = "_maniac_settled";
+
+/// The mirror tables that may have rejects; other tables need no statements. Names are never
+/// removed, because a transaction that deletes rejects may roll back.
+#[derive(Debug, Default)]
+pub struct Rejects {
+    tables: HashSet<String>,
+}
+
+/// The result of applying the mismatch policy to a table's changes.
+pub enum Resolution {
+    /// All values fit now, after this many were rounded or rejected.
+    Fitting { rounded: u64, rejected: u64 },
+    /// These columns must be widened. Nothing was written.
+    Widen(Vec<usize>),
+}
+
+impl Rejects {
+    /// Creates the rejects table.
+    pub fn create(session: &Session, target: &Target) -> Result<()> {
+        session.run(&sql!(
+            "CREATE TABLE {} (version BIGINT, table_name VARCHAR, column_name VARCHAR, key JSON, value VARCHAR, \
+             value_type VARCHAR, reason VARCHAR)",
+            target.table(REJECTS_TABLE)
+        ))?;
+        Ok(())
+    }
+
+    /// Reads which tables have rejects.
+    pub fn open(session: &Session, target: &Target) -> Result<Rejects> {
+        let names = session.query(&sql!("SELECT DISTINCT table_name FROM {}", target.table(REJECTS_TABLE)));
+        let names = names.map_err(|error| state::unreadable(session, target, &error))?;
+        Ok(Rejects { tables: names.into_iter().flatten().flatten().collect() })
+    }
+
+    pub fn may_have(&self, table: &str) -> bool {
+        self.tables.contains(table)
+    }
+
+    /// Records that a table may have rejects.
+    pub fn mark(&mut self, table: &str) {
+        self.tables.insert(table.to_string());
+    }
+
+    /// Deletes the rejects of a table that is dropped or reloaded.
+    pub fn delete(&self, session: &Session, target: &Target, table: &str) -> Result<()> {
+        if self.may_have(table) {
+            let name = literal(table);
+            session.run(&sql!("DELETE FROM {} WHERE table_name = {name}", target.table(REJECTS_TABLE)))?;
+        }
+        Ok(())
+    }
+
+    /// Moves the rejects of a renamed table to its new name.
+    pub fn rename(&mut self, session: &Session, target: &Target, from: &str, to: &str) -> Result<()> {
+        if self.may_have(from) {
+            let (rejects, old, new) = (target.table(REJECTS_TABLE), literal(from), literal(to));
+            session.run(&sql!("UPDATE {rejects} SET table_name = {new} WHERE table_name = {old}"))?;
+            self.mark(to);
+        }
+        Ok(())
+    }
+
+    /// Rounds or rejects the mismatched values in `changes`, as the policy says, and deletes the
+    /// earlier rejects of the changed rows.
+    pub fn resolve_mismatches(
+        &mut self,
+        session: &Session,
+        target: &Target,
+        table: &MirrorTable,
+        changes: &mut NetTable,
+        on_mismatch: OnMismatch,
+        at: Version,
+    ) -> Result<Resolution> {
+        let rounded = round(table, changes, on_mismatch);
+        let mismatches = mismatches(table, changes);
+        if let (OnMismatch::Error, Some((change, column))) = (on_mismatch, mismatches.first()) {
+            let (key, net) = &changes.changes[*change];
+            return Err(mismatch_error(table, *column, value_of(net, *column), key.iter().cloned()));
+        }
+        let mut widened: Vec<usize> = mismatches.iter().map(|(_, column)| *column).collect();
+        widened.retain(|column| !on_mismatch.rejects(table.in_key(*column)));
+        widened.sort_unstable();
+        widened.dedup();
+        if !widened.is_empty() {
+            return Ok(Resolution::Widen(widened));
+        }
+        if self.may_have(&table.name) {
+            remove(session, target, table, changes)?;
+        }
+        if !mismatches.is_empty() {
+            add(session, target, table, changes, &mismatches, at)?;
+            self.mark(&table.name);
+        }
+        Ok(Resolution::Fitting { rounded, rejected: mismatches.len() as u64 })
+    }
+}
+
+/// Converts inserted rows to the values that the table would store, without writing rejects.
+pub fn make_fit(table: &MirrorTable, rows: &mut NetTable, on_mismatch: OnMismatch) {
+    round(table, rows, on_mismatch);
+    for (change, column) in mismatches(table, rows) {
+        if let (_, Net::Insert(row)) = &mut rows.changes[change] {
+            row[column] = Value::Null;
+        }
+    }
+}
+
+/// Returns the statement that inserts the mismatches in `from` into the rejects table.
+pub fn fill(target: &Target, table: &MirrorTable, at: Version, from: &Sql) -> Sql {
+    sql!("INSERT INTO {} SELECT {at}, {}, * FROM {from}", target.table(REJECTS_TABLE), literal(&table.name))
+}
+
+/// Returns the error for a mismatched value under the policy `error`.
+pub fn mismatch_error<'v>(
+    table: &MirrorTable,
+    column: usize,
+    value: &BorrowedValue<'_>,
+    key: impl IntoIterator<Item = BorrowedValue<'v>>,
+) -> Error {
+    let shape = &table.columns[column];
+    Error::TypeMismatch {
+        table: table.source.clone(),
+        column: shape.source.clone(),
+        key: table.key_text(key),
+        value: show(value),
+        wanted: shape.column_type.to_string(),
+    }
+}
+
+/// Returns true if the changes contain a value that does not fit its column in the mirror.
+pub fn has_mismatch(tables: &Tables, changes: &TableChanges) -> bool {
+    let Some(table) = tables.position(&changes.table).map(|index| &tables[index]) else { return false };
+    changes.rows.iter().any(|change| match change {
+        RowChange::Insert(row) => row.iter().enumerate().any(|(index, value)| is_mismatch(table, index, value)),
+        RowChange::Update { new, .. } => new
+            .iter()
+            .enumerate()
+            .any(|(index, value)| value.as_ref().is_some_and(|value| is_mismatch(table, index, value))),
+        RowChange::Delete(_) => false,
+    })
+}
+
+fn is_mismatch(table: &MirrorTable, index: usize, value: &BorrowedValue<'_>) -> bool {
+    table.columns.get(index).is_some_and(|column| fit(value, column.column_type).is_none())
+}
+
+/// Rounds the values that do not fit, where the policy wants it, and returns how many there were.
+fn round(table: &MirrorTable, changes: &mut NetTable, on_mismatch: OnMismatch) -> u64 {
+    let rounds = |index: &usize| on_mismatch.rounds(&table.columns[*index], table.in_key(*index)).is_some();
+    let indexes: Vec<usize> = (0..table.columns.len()).filter(rounds).collect();
+    let mut count = 0;
+    for (_, net) in &mut changes.changes {
+        for index in &indexes {
+            let column = &table.columns[*index];
+            let value = value_in(net, *index).filter(|value| fit(value, column.column_type).is_none());
+            let Some(value) = value else { continue };
+            if let Some(rounded) = on_mismatch.rounded(column, false, value) {
+                *value = rounded;
+                count += 1;
+            }
+        }
+    }
+    count
+}
+
+/// Returns the change index and the column index of each mismatched value.
+fn mismatches(table: &MirrorTable, changes: &NetTable) -> Vec<(usize, usize)> {
+    let mut found = Vec::new();
+    for (change, (_, net)) in changes.changes.iter().enumerate() {
+        let mut check = |index: usize, value: &Value| {
+            if is_mismatch(table, index, value) {
+                found.push((change, index));
+            }
+        };
+        match net {
+            Net::Insert(row) | Net::Replace(row) => row.iter().enumerate().for_each(|(at, value)| check(at, value)),
+            Net::Patch(values) => {
+                values.iter().enumerate().for_each(|(at, value)| value.iter().for_each(|value| check(at, value)));
+            }
+            Net::Delete => {}
+        }
+    }
+    found
+}
+
+fn value_of(net: &Net, column: usize) -> &Value {
+    net.value(column).unwrap_or(&Value::Null)
+}
+
+fn value_in(net: &mut Net, column: usize) -> Option<&mut Value> {
+    match net {
+        Net::Insert(row) | Net::Replace(row) => row.get_mut(column),
+        Net::Patch(values) => values.get_mut(column).and_then(Option::as_mut),
+        Net::Delete => None,
+    }
+}
+
+/// Deletes the rejects of deleted rows, replaced rows and updated values.
+fn remove(session: &Session, target: &Target, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} (key VARCHAR, column_name VARCHAR)", ident(RESOLVED_TABLE)))?;
+    let mut writer = TableWriter::open(session, "temp", "main", RESOLVED_TABLE)?;
+    for (key, net) in &changes.changes {
+        let key = table.key_text(key.iter().cloned());
+        let key = || Cell::Bytes(key.as_bytes());
+        match net {
+            Net::Insert(_) => {}
+            Net::Replace(_) | Net::Delete => writer.push([key(), Cell::Null])?,
+            Net::Patch(values) => {
+                for (column, _) in table.columns.iter().zip(values).filter(|(_, value)| value.is_some()) {
+                    writer.push([key(), Cell::Bytes(column.name.as_bytes())])?;
+                }
+            }
+        }
+    }
+    writer.finish()?;
+    session.run(&sql!(
+        "DELETE FROM {} AS r USING temp.main.{} AS s WHERE r.table_name = {} AND r.key::VARCHAR = s.key AND \
+         (s.column_name IS NULL OR s.column_name = r.column_name)",
+        target.table(REJECTS_TABLE),
+        ident(RESOLVED_TABLE),
+        literal(&table.name)
+    ))?;
+    Ok(())
+}
+
+/// Writes the mismatched values to the rejects table, and replaces them with NULL.
+fn add(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    changes: &mut NetTable,
+    mismatches: &[(usize, usize)],
+    at: Version,
+) -> Result<()> {
+    let mut writer = TableWriter::open(session, &target.catalog, &target.schema, REJECTS_TABLE)?;
+    for (change, column) in mismatches {
+        let (key, net) = &mut changes.changes[*change];
+        let shape = &table.columns[*column];
+        let Some(slot) = value_in(net, *column) else { continue };
+        let value = std::mem::take(slot);
+        let (key, reason) = (table.key_text(key.iter().cloned()), reason(&value, shape.column_type));
+        let text = fit(&value, ColumnType::Varchar);
+        writer.push([
+            Cell::Integer(at.0 as i64),
+            Cell::Bytes(table.name.as_bytes()),
+            Cell::Bytes(shape.name.as_bytes()),
+            Cell::Bytes(key.as_bytes()),
+            text.as_ref().map_or(Cell::Null, |text| text.cell()),
+            Cell::Bytes(class(&value).as_bytes()),
+            Cell::Bytes(reason.as_bytes()),
+        ])?;
+    }
+    writer.finish()
+}

@@ -1,0 +1,70 @@
+//! Evaluates a mapping's expressions for the rows of a batch, and handles their failures.
+
+use maniac_base::Version;
+use maniac_host::{Handle, Session};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{MirrorTable, OnMismatch, REJECTS_TABLE};
+use maniac_model::sql::{Sql, literal, sql};
+use maniac_sink::netting::NetTable;
+use maniac_sink::{RowsJob, Target};
+
+use crate::load::rejects::Rejects;
+
+/// Returns a FROM clause for the input rows. Each statement needs a new one.
+pub type Rows<'a> = &'a dyn Fn() -> Result<(Handle, Sql)>;
+
+/// Replaces the complete rows in `changes` with a query that maps them. Returns a handle that must
+/// live until they are written, and the number of failed evaluations.
+pub fn transform(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    rejects: &mut Rejects,
+    changes: &mut NetTable,
+    on_mismatch: OnMismatch,
+    at: Version,
+) -> Result<Option<(Handle, u64)>> {
+    if table.projection.is_none() || changes.inserted() == 0 {
+        return Ok(None);
+    }
+    let job = RowsJob::take(table, changes);
+    let failed = reject_failed_rows(session, target, table, rejects, on_mismatch, at, &|| Ok(job.register(session)))?;
+    let (handle, from) = job.register(session);
+    changes.mapped = Some(table.rows_of(&from));
+    Ok(Some((handle, failed)))
+}
+
+/// Writes a reject for each failed evaluation and returns their number. Under the policy `error`,
+/// fails instead.
+pub fn reject_failed_rows(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    rejects: &mut Rejects,
+    on_mismatch: OnMismatch,
+    at: Version,
+    rows: Rows<'_>,
+) -> Result<u64> {
+    let failures = |from: &Sql| table.projection.as_ref().and_then(|projection| projection.failures(from));
+    if failures(&Sql::default()).is_none() {
+        return Ok(0);
+    }
+    let (_handle, from) = rows()?;
+    let first = failures(&from)
+        .map(|failures| session.query(&sql!("SELECT key::VARCHAR, column_name, reason FROM ({failures}) LIMIT 1")));
+    let first = first.transpose()?.unwrap_or_default().pop().map(<[Option<String>; 3]>::try_from);
+    let Some(Ok([key, column, reason])) = first else { return Ok(0) };
+    if on_mismatch == OnMismatch::Error {
+        let [key, reason]: [String; 2] = [key, reason].map(Option::unwrap_or_default);
+        let column = column.map_or_else(|| "filter".to_string(), |column| format!("column {column}"));
+        return Err(Error::Transform { table: table.name.clone(), column, key, reason });
+    }
+    let (_handle, from) = rows()?;
+    rejects.mark(&table.name);
+    session.run(&sql!(
+        "INSERT INTO {} SELECT {at}, {}, column_name, key, NULL, NULL, reason FROM ({})",
+        target.table(REJECTS_TABLE),
+        literal(&table.name),
+        failures(&from).unwrap_or_default()
+    ))
+}

@@ -1,0 +1,101 @@
+//! Completes the changes that contain only some columns of their row.
+
+use std::collections::HashMap;
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_model::schema::MirrorTable;
+use maniac_model::source::{Source, Value};
+use maniac_sink::netting::{Key, Net, NetTable};
+
+const ROWS_PER_READ: usize = 2048;
+/// Up to this many rows are looked up by key. More are found by a full scan, unless the table has
+/// at least `ROWS_PER_SEEK` rows for each of them.
+const MAX_SEEKS: usize = 2_000;
+const ROWS_PER_SEEK: usize = 50;
+
+/// Reads the unchanged columns of updated rows from the source, which avoids a scan of the mirror.
+/// If the key is not the rowid, leaves that to the sink, unless the table is mapped or composite.
+pub fn complete(
+    source: &dyn Source,
+    table: &MirrorTable,
+    is_composite: bool,
+    changes: &mut NetTable,
+    at: Version,
+) -> Result<()> {
+    if !table.key_is_rowid {
+        return match is_composite || table.projection.is_some() {
+            true => complete_by_key(source, table, changes, at),
+            false => Ok(()),
+        };
+    }
+    let mut indexes = Vec::new();
+    let mut rowids = Vec::new();
+    for (index, (key, net)) in changes.changes.iter().enumerate() {
+        if let (Net::Patch(_), [Value::Integer(rowid)]) = (net, key.as_slice()) {
+            indexes.push(index);
+            rowids.push(*rowid);
+        }
+    }
+    if rowids.is_empty() {
+        return Ok(());
+    }
+    // The row at the batch's last version includes all of the batch's changes.
+    for (index, row) in indexes.into_iter().zip(source.rows(at, &table.source, &rowids)?) {
+        if let Some(row) = row {
+            changes.changes[index].1 = Net::Replace(row);
+        }
+    }
+    Ok(())
+}
+
+/// Completes the rows of a table whose key is not the rowid.
+fn complete_by_key(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable, at: Version) -> Result<()> {
+    let mut partial: Vec<_> = changes.changes.iter_mut().filter(|(_, net)| matches!(net, Net::Patch(_))).collect();
+    if partial.len() > MAX_SEEKS && partial.len() * ROWS_PER_SEEK > source.estimate_rows(at, &table.source)? as usize {
+        partial.clear();
+    }
+    let all: Vec<usize> = (0..table.columns.len()).collect();
+    for (key, net) in partial {
+        let names = table.key_columns().map(|column| column.source.clone());
+        let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
+        // A seek fails on an application-defined collation. The scan below finds such rows.
+        let Ok(row) = source.seek(at, &table.source, &key) else { break };
+        row.reader(&all).read(1, &mut |_, rows| {
+            if !rows.is_empty() {
+                *net = Net::Replace(all.iter().map(|column| rows.value(0, *column).into_owned()).collect());
+            }
+            Ok(())
+        })?;
+    }
+    complete_by_scan(source, table, changes, at)
+}
+
+/// Completes the remaining rows by a full scan.
+fn complete_by_scan(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable, at: Version) -> Result<()> {
+    let partial = changes.changes.iter().enumerate().filter(|(_, (_, net))| matches!(net, Net::Patch(_)));
+    let mut wanted: HashMap<Key, usize> = partial.map(|(index, (key, _))| (Key::of(key), index)).collect();
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let all: Vec<usize> = (0..table.columns.len()).collect();
+    let mut reader = source.scan(at, &table.source)?.reader(&all);
+    let mut key = Vec::new();
+    while !wanted.is_empty() {
+        let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
+            for row in 0..rows.len() {
+                key.clear();
+                key.extend(table.key.iter().map(|index| rows.value(row, *index).into_owned()));
+                if let Some(index) = wanted.remove(&Key::of(&key)) {
+                    let values = all.iter().map(|column| rows.value(row, *column).into_owned());
+                    changes.changes[index].1 = Net::Replace(values.collect());
+                }
+            }
+            Ok(())
+        })?;
+        if read == 0 {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Creates, plans and drops a mirror's incremental materialized views.
+
+use std::sync::Arc;
+
+use maniac_model::error::{Error, Result};
+use maniac_views::{Functions, MaterializedView, OLD, PlannedView, SHADOW, ViewRequest};
+
+use crate::apply::applier::Applier;
+use crate::migration::driver::Migration;
+
+/// Returns how a query would be maintained as a view, without creating one.
+pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> PlannedView {
+    let cx = applier.context();
+    cx.state.views.set_functions(functions);
+    cx.state.views.explain(cx.sink.connection(), &cx.state.tables, sql)
+}
+
+/// Creates a view or replaces its query. Does nothing if the same view exists.
+///
+/// # Errors
+/// Returns `Input` if the name is taken, the view is evolving, or the query is not supported.
+/// Returns DuckDB's error if the view cannot be computed.
+pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Functions>) -> Result<MaterializedView> {
+    let name = asked.name;
+    applier.reconcile()?;
+    applier.context().state.views.set_functions(functions);
+    if !applier.state().views.is_current(applier.connection(), asked) {
+        Migration::check_not_evolving(applier, name)?;
+        let schema = applier.connection().target.display_name();
+        let is_reserved = name.starts_with(SHADOW) || name.starts_with(OLD);
+        if is_reserved || !applier.state().views.contains(name) && !applier.context().state.tables.names().is_free(name)
+        {
+            return Err(Error::input(format!("{schema} has a table {name} already: choose another name for the view")));
+        }
+        let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
+        applier.change_views(&format!("view {name} made"), name, |cx| {
+            cx.state.views.add(&mut *cx.sink, asked, plan.clone())?;
+            cx.finish_views(true).map(drop)
+        })?;
+        let state = applier.context().state;
+        state.views.reserve_names(&mut state.tables);
+    }
+    let created = applier.materialized_views().into_iter().find(|view| view.name.eq_ignore_ascii_case(name));
+    created.ok_or_else(|| Error::input(format!("view {name} was not made")))
+}
+
+/// Drops a view.
+///
+/// # Errors
+/// Returns `Input` if the view does not exist or is evolving, or the error of the transaction.
+pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
+    applier.reconcile()?;
+    Migration::check_not_evolving(applier, name)?;
+    let found =
+        applier.change_views(&format!("view {name} dropped"), name, |cx| cx.state.views.remove(&mut *cx.sink, name))?;
+    match found {
+        true => applier.context().state.tables.names().release(name),
+        false => {
+            let known: Vec<String> = applier.materialized_views().into_iter().map(|view| view.name).collect();
+            let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
+            let schema = applier.connection().target.display_name();
+            return Err(Error::input(format!("{schema} has no view {name} made by maniac_view (there are: {known})")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,359 @@
+//! Starts evolutions, and advances them one step at a time.
+
+use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_host::sessions::PendingValue;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Mapping, Mappings, MirrorTable, Names, keep_widened};
+use maniac_model::source::now_ms;
+use maniac_sink::{Connection, state};
+use maniac_views::{Functions, Readiness, ViewRequest};
+
+use crate::apply::applier::Applier;
+use crate::apply::context::Context;
+use crate::apply::mapper::{Evolution, Stage};
+use crate::apply::{history, loader, remap};
+use crate::load::expressions::{form, name_taken};
+use crate::migration::records;
+use crate::migration::shadow::{Shadow, StepOutcome};
+
+/// An evolution is abandoned after this many failed steps.
+const MAX_FAILURES: u32 = 3;
+/// The longest time for which the verification of a view delays the next batch.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// A row of `maniac_evolve_status`.
+pub struct EvolutionStatus {
+    /// The stored record.
+    pub evolution: Evolution,
+    /// The name of the current phase.
+    pub state: &'static str,
+    /// The version of the shadow that is being built, and the number of rows read for it.
+    pub progress: Option<(Version, u64)>,
+}
+
+/// The in-memory progress of the evolution that is being built. Evolutions run one at a time.
+#[derive(Default)]
+pub struct Migration {
+    shadow: Option<Shadow>,
+    failures: u32,
+    /// The background query that verifies the rows of a view's shadow.
+    view_check: Option<PendingValue>,
+}
+
+impl Migration {
+    /// Starts to give a source table another mapping, and drops what its last evolution has kept.
+    /// After the swap, the old table is kept for the duration `keep`.
+    ///
+    /// # Errors
+    /// Returns `Input` if the table is unknown or evolving, `Mapping` or `HeldBack` if the mapping
+    /// is unusable, or the error of the transaction.
+    pub fn evolve(&mut self, applier: &mut Applier, table: &str, mapping: Mapping, keep: Duration) -> Result<()> {
+        let new = Evolution { mapping, ..begin_evolution(applier, table, keep)? };
+        applier.check_alias(table, &new.mapping)?;
+        let form = evolved_table(&applier.context(), &new)?;
+        let is_own = applier.state().name_of(table).is_some_and(|own| own.eq_ignore_ascii_case(&form.name));
+        if form.projection.is_some() && !is_own && !applier.context().state.tables.names().is_free(&form.name) {
+            return Err(name_taken(form));
+        }
+        self.commit(applier, &new, &|cx| records::drop_shadow(cx, table))
+    }
+
+    /// Starts to give a view another query. Batches maintain its shadow like any other view.
+    ///
+    /// # Errors
+    /// Returns `Input` if the view is unknown or evolving or the query is not supported, or the
+    /// error of the transaction.
+    pub fn evolve_view(
+        &mut self,
+        applier: &mut Applier,
+        asked: &ViewRequest<'_>,
+        functions: Arc<Functions>,
+        keep: Duration,
+    ) -> Result<()> {
+        let (name, new) = (asked.name, Evolution { is_view: true, ..begin_evolution(applier, asked.name, keep)? });
+        if !applier.materialized_views().iter().any(|view| view.name.eq_ignore_ascii_case(name)) {
+            return Err(Error::input(format!("the mirror has no view {name}: make it with maniac_view")));
+        }
+        applier.context().state.views.set_functions(functions);
+        let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
+        self.commit(applier, &new, &|cx| {
+            records::drop_shadow(cx, name)?;
+            cx.state.views.add(&mut *cx.sink, &ViewRequest { name: &new.shadow_name(), ..*asked }, plan.clone())?;
+            cx.state.views.write(&*cx.sink)
+        })
+    }
+
+    /// Cancels an evolution that is being built, or starts to restore the old table.
+    ///
+    /// # Errors
+    /// Returns `Input` if there is nothing to roll back, or the error of the transaction.
+    pub fn roll_back(&mut self, applier: &mut Applier, table: &str) -> Result<()> {
+        applier.reconcile()?;
+        match applier.state().mapper.evolution_of(table) {
+            Some(begun @ Evolution { stage: Stage::Building, exchanged: None, .. }) => {
+                self.end(applier, begun, Stage::RolledBack)
+            }
+            Some(Evolution { stage: Stage::Building, .. }) => Ok(()),
+            Some(kept @ Evolution { stage: Stage::Kept, .. }) => {
+                self.commit(applier, &Evolution { stage: Stage::Building, ..kept }, &|_| Ok(()))
+            }
+            _ => Err(Error::input(format!("no old form of {table} is kept: give it that form with maniac_evolve"))),
+        }
+    }
+
+    /// Checks that a table or view may be redefined.
+    ///
+    /// # Errors
+    /// Returns `Input` if an evolution that the user has started is being built for it.
+    pub fn check_not_evolving(applier: &Applier, table: &str) -> Result<()> {
+        match applier.state().mapper.evolution_of(table) {
+            Some(Evolution { stage: Stage::Building, is_copy: false, .. }) => Err(Error::input(format!(
+                "{table} is evolving: wait until maniac_evolve_status says that it has, or call maniac_evolve_rollback"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the status of the latest evolution of each table and view.
+    pub fn statuses(&self, applier: &Applier) -> Vec<EvolutionStatus> {
+        let statuses = applier.state().mapper.evolutions().iter().map(|evolution| {
+            let shadow = self.shadow.as_ref().filter(|shadow| shadow.table.name == evolution.shadow_name());
+            let mut progress = shadow.map(|shadow| (shadow.version, shadow.rows_read));
+            let state = match evolution.stage {
+                Stage::Building if evolution.is_view => {
+                    match applier.state().views.readiness(&applier.connection().target, &evolution.shadow_name()) {
+                        Readiness::Filling(rows) => {
+                            progress = Some((applier.version(), rows));
+                            "Filling"
+                        }
+                        _ => "Checking",
+                    }
+                }
+                Stage::Building => shadow.map_or("Waiting", Shadow::phase_name),
+                Stage::Kept | Stage::Done => "Done",
+                Stage::RolledBack => "RolledBack",
+                Stage::Failed(_) => "Failed",
+            };
+            EvolutionStatus { evolution: evolution.clone(), state, progress }
+        });
+        statuses.collect()
+    }
+
+    /// Returns true if `step` has work to do.
+    pub(crate) fn is_due(applier: &Applier) -> bool {
+        due_evolution(applier).is_some()
+    }
+
+    /// Releases the shadow, and its snapshot of the source, if a batch has ended its evolution.
+    pub(crate) fn discard_obsolete_shadow(&mut self, applier: &Applier) {
+        let mut building = applier.state().mapper.evolutions().iter().filter(|one| one.stage == Stage::Building);
+        self.shadow.take_if(|shadow| building.all(|one| one.shadow_name() != shadow.table.name));
+    }
+
+    /// Runs one step, and returns true if it has swapped a table or view. The failure of a shadow
+    /// is recorded in its evolution and does not stop the mirror.
+    pub(crate) fn step(&mut self, applier: &mut Applier) -> Result<bool> {
+        applier.reconcile()?;
+        let Some(evolution) = due_evolution(applier).cloned() else { return Ok(false) };
+        // A background copy is obsolete if the table has since been reloaded or remapped.
+        let mut is_wanted = || {
+            records::is_overlay(&applier.context(), &evolution.table)
+                && applier.state().mapper.mapping_of(&evolution.table) == evolution.mapping
+        };
+        if evolution.stage == Stage::Kept || evolution.is_copy && !is_wanted() {
+            return self.end(applier, evolution, Stage::Done).map(|()| false);
+        }
+        let built =
+            if evolution.is_view { self.build_view(applier, &evolution) } else { self.build(applier, &evolution) };
+        let error = match built {
+            Ok(has_exchanged) => return Ok(has_exchanged),
+            Err(error) => error,
+        };
+        applier.mark_in_doubt();
+        applier.reconcile()?;
+        // The connection may have failed after the exchange was committed.
+        if applier.state().mapper.evolution_of(&evolution.table).as_ref() != Some(&evolution) {
+            return Ok(true);
+        }
+        self.failures += 1;
+        tracing::warn!(kind = ?error.kind(), table = evolution.table, failures = self.failures, "evolution step failed");
+        let cx = applier.context();
+        if !cx.sink.recover(&error, cx.state.version)? && error.is_value_error() || self.failures >= MAX_FAILURES {
+            let reason = error.to_string().replace(&evolution.shadow_name(), &evolution.table);
+            self.end(applier, evolution, Stage::Failed(reason))?;
+        }
+        Ok(false)
+    }
+
+    fn build(&mut self, applier: &mut Applier, evolution: &Evolution) -> Result<bool> {
+        let mut shadow = match self.shadow.take().filter(|shadow| shadow.table.name == evolution.shadow_name()) {
+            Some(shadow) => shadow,
+            None => begin_shadow(&applier.context(), evolution, self.failures == 0)?,
+        };
+        let stepped = applier.transaction(|cx| {
+            cx.sink.check_owner()?;
+            let stepped = shadow.step(cx)?;
+            cx.set_commit_message(&format!("{} evolves", evolution.table)).map(|()| stepped)
+        })?;
+        applier.context().sink.invalidate();
+        match stepped {
+            StepOutcome::Ready => return self.swap(applier, evolution, &shadow.table).map(|()| true),
+            StepOutcome::Outdated => shadow = begin_shadow(&applier.context(), evolution, false)?,
+            StepOutcome::Created => applier.committed_schema_change(),
+            StepOutcome::Advanced => {}
+        }
+        self.shadow = Some(shadow);
+        Ok(false)
+    }
+
+    /// Runs one step for a view, and returns true if that was the swap.
+    fn build_view(&mut self, applier: &mut Applier, evolution: &Evolution) -> Result<bool> {
+        let (shadow, check) = (evolution.shadow_name(), self.view_check.take());
+        let Connection { session, target, .. } = applier.connection();
+        let check = match applier.state().views.readiness(target, &shadow) {
+            Readiness::Stopped(reason) => return Err(Error::input(reason)),
+            Readiness::Filled(query) => check.map_or_else(|| session.query_in_background(query), Ok)?,
+            Readiness::Filling(_) => {
+                return applier.change_views(&format!("{} evolves", evolution.table), &shadow, |cx| {
+                    cx.state.views.backfill_slice(&*cx.sink, &cx.state.tables, &shadow)?;
+                    cx.finish_views(false).map(|_| false)
+                });
+            }
+        };
+        let answer = match check.recv_timeout(CHECK_TIMEOUT) {
+            Err(RecvTimeoutError::Timeout) => {
+                self.view_check = Some(check);
+                return Ok(false);
+            }
+            answer => answer.map_err(Error::source)??,
+        };
+        if answer.as_deref() != Some("true") {
+            return Err(Error::source(format!("the rows of {shadow} are not those of its query")));
+        }
+        let next = evolution.exchanged_at(applier.version());
+        let kept_as = evolution.exchanged.is_none().then(|| next.shadow_name());
+        self.commit(applier, &next, &|cx| {
+            cx.state.views.swap(&mut *cx.sink, &evolution.table, &shadow, kept_as.as_deref())?;
+            cx.finish_views(true).map(drop)
+        })?;
+        Ok(true)
+    }
+
+    /// Replaces a table with its shadow.
+    fn swap(&mut self, applier: &mut Applier, evolution: &Evolution, shadow: &MirrorTable) -> Result<()> {
+        let (source, at, rolls_back) = (&shadow.source, applier.version(), evolution.exchanged.is_some());
+        let mapping = applier.state().mapper.mapping_of(source);
+        let next = Evolution { mapping, ..evolution.exchanged_at(at) };
+        self.commit(applier, &next, &|cx| {
+            let stored = cx.state.tables.clone();
+            loader::drop_stopped(cx, source)?;
+            match cx.state.tables.take(source) {
+                Some(old) if !rolls_back && cx.sink.can_alter(&old.name) && cx.sink.is_intact(&old) => {
+                    cx.state.tables.names().release(&old.name);
+                    loader::rename(cx, &old.name, &next.shadow_name())?;
+                }
+                Some(old) => loader::drop_table(cx, &old.name)?,
+                None => {}
+            }
+            let name = evolution.mapping.target.as_ref().unwrap_or(source).clone();
+            let table = match shadow.projection {
+                Some(_) => cx.state.claim(MirrorTable { name, ..shadow.clone() })?,
+                None => MirrorTable { name: cx.state.tables.names().claim(&name), ..shadow.clone() },
+            };
+            loader::rename(cx, &shadow.name, &table.name)?;
+            cx.state.views.table_reloaded(&table.name);
+            cx.state.tables.add(table);
+            cx.state.tables.position(source).map_or(Ok(()), |index| history::record(cx, index, at, None))?;
+            cx.state.mapper.config_mut().tables.set(source, evolution.mapping.clone());
+            remap::start_lineage(cx, at)?;
+            cx.selected_tables(at)?
+                .iter()
+                .filter(|table| table.name == *source)
+                .for_each(|table| cx.state.mapper.accept(table));
+            remap::record_renames(cx, &stored, [(source, source)])?;
+            cx.write_tables(&stored)?;
+            cx.finish_views(true).map(drop)
+        })
+    }
+
+    /// Ends an evolution and drops its shadow.
+    fn end(&mut self, applier: &mut Applier, evolution: Evolution, stage: Stage) -> Result<()> {
+        let name = evolution.shadow_name();
+        self.shadow.take_if(|shadow| shadow.table.name == name);
+        let ended = Evolution { stage, ..evolution };
+        self.commit(applier, &ended, &|cx| records::drop_shadow(cx, &ended.table))
+    }
+
+    /// Runs `work` and stores an evolution's record in the same transaction.
+    fn commit(
+        &mut self,
+        applier: &mut Applier,
+        evolution: &Evolution,
+        work: &dyn Fn(&mut Context) -> Result<()>,
+    ) -> Result<()> {
+        applier.reconfigure(&|_, _| true, |cx, _| {
+            cx.sink.check_owner()?;
+            cx.sink.pin_schema();
+            work(cx)?;
+            cx.state.mapper.write_evolution(cx.sink.connection(), evolution)?;
+            state::persist_watermark(cx.sink.connection(), cx.state.version, false)?;
+            cx.state.mapper.write(cx.sink)?;
+            cx.set_commit_message(&format!("{} evolves", evolution.table))
+        })?;
+        (self.failures, self.view_check) = (0, None);
+        tracing::info!(
+            table = evolution.table,
+            is_swapped = evolution.exchanged.is_some(),
+            "evolution changed its stage"
+        );
+        Ok(())
+    }
+}
+
+fn begin_evolution(applier: &mut Applier, table: &str, keep: Duration) -> Result<Evolution> {
+    applier.reconcile()?;
+    Migration::check_not_evolving(applier, table)?;
+    Ok(records::new_evolution(&mut applier.context(), table, keep))
+}
+
+/// Returns the first evolution that is being built, or whose old table has expired.
+fn due_evolution(applier: &Applier) -> Option<&Evolution> {
+    let is_due =
+        |one: &&Evolution| one.stage == Stage::Building || one.kept_until_ms().is_some_and(|until| until <= now_ms());
+    applier.state().mapper.evolutions().iter().find(is_due)
+}
+
+/// Creates a shadow. With `reuses_old`, a kept old table resumes at the version of the swap.
+fn begin_shadow(cx: &Context, evolution: &Evolution, reuses_old: bool) -> Result<Shadow> {
+    let table = MirrorTable { name: evolution.shadow_name(), ..evolved_table(cx, evolution)? };
+    let kept = evolution.exchanged.filter(|_| reuses_old && cx.sink.is_intact(&table));
+    Ok(Shadow::new(table, kept.map_or(cx.state.version, |(version, _)| Version(version)), kept.is_some()))
+}
+
+/// Returns the mirror table that an evolution's mapping produces, with its name after the swap.
+fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
+    let Evolution { table, mapping, .. } = evolution;
+    let source =
+        cx.selected_tables(cx.state.version)?.into_iter().find(|source| source.name.eq_ignore_ascii_case(table));
+    let source = source
+        .ok_or_else(|| Error::input(format!("the mirror has no table {table} at version {}", cx.state.version)))?;
+    let mut mappings = Mappings::default();
+    mappings.set(table, mapping.clone());
+    if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {
+        return Err(Error::HeldBack { table: source.name, reason });
+    }
+    let Connection { session, target, .. } = cx.sink.connection();
+    let former = cx.state.tables.position(&source.name).map(|index| &*cx.state.tables[index]);
+    Ok(form(session, target, &mappings, &source, former)?.unwrap_or_else(|| {
+        let mut plain = MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
+        // The unused columns of a mapped table have no meaningful types to keep.
+        if let Some(former) = former.filter(|former| former.projection.is_none()) {
+            keep_widened(former, &mut plain);
+        }
+        plain
+    }))
+}

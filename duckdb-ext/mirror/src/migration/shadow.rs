@@ -1,0 +1,280 @@
+//! Builds a shadow table, which has a new mapping and will replace a live table. The shadow has its
+//! own version, and advances in short transactions between batches.
+//!
+//! Its phases are: fill from a snapshot, catch up with the mirror, verify against the source, and
+//! catch up again.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::MirrorTable;
+use maniac_model::source::{Commit, Reader, Row};
+use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_sink::netting::{Net, NetTable, net};
+use maniac_sink::upsert::Outcome;
+use maniac_sink::{Connection, RowsJob};
+
+use crate::apply::context::Context;
+use crate::load::copy::{prefer_order, widen};
+use crate::load::expressions::bind;
+use crate::load::rejects::{Resolution, make_fit};
+use crate::load::transform::{reject_failed_rows, transform};
+use crate::load::whole_rows::complete;
+
+/// A step reads for about this long, and at most one DuckDB row group.
+const STEP_DURATION: Duration = Duration::from_millis(50);
+const MAX_ROWS: usize = 122_880;
+const ROWS_PER_READ: usize = 2048;
+/// If one transaction changes more of the table than this, the shadow is filled again.
+const MAX_FOLLOWED_BYTES: u64 = 64 << 20;
+
+pub struct Shadow {
+    pub table: MirrorTable,
+    /// The version that the shadow contains or is being filled from.
+    pub version: Version,
+    /// The source rows read by the current fill or verification.
+    pub rows_read: u64,
+    phase: Phase,
+}
+
+enum Phase {
+    /// The table must be created, or recreated.
+    Empty,
+    Filling(Box<dyn Reader>),
+    Following {
+        is_checked: bool,
+    },
+    Checking(Box<dyn Reader>, Checksum),
+}
+
+/// A row count and the sum of the rows' hashes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Checksum(u128, u128);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum StepOutcome {
+    /// Rows were written, or only read.
+    Advanced,
+    /// The shadow table was created.
+    Created,
+    /// The shadow is verified and has the mirror's version.
+    Ready,
+    /// The source table's changes cannot be applied row by row, so a new shadow is needed.
+    Outdated,
+}
+
+impl Shadow {
+    /// Creates a shadow. `exists` says that its table already has the rows of `version`.
+    pub fn new(table: MirrorTable, version: Version, exists: bool) -> Shadow {
+        let phase = if exists { Phase::Following { is_checked: false } } else { Phase::Empty };
+        Shadow { table, version, rows_read: 0, phase }
+    }
+
+    pub fn phase_name(&self) -> &'static str {
+        match self.phase {
+            Phase::Empty | Phase::Filling(_) => "Filling",
+            Phase::Following { .. } => "CatchingUp",
+            Phase::Checking(..) => "Checking",
+        }
+    }
+
+    /// Runs one step in the current transaction. After a failure, the shadow must be discarded.
+    pub fn step(&mut self, cx: &mut Context) -> Result<StepOutcome> {
+        // A step that sets no phase restarts the shadow.
+        match std::mem::replace(&mut self.phase, Phase::Empty) {
+            Phase::Empty => {
+                let Connection { session, target, .. } = cx.sink.connection();
+                cx.rejects.delete(session, target, &self.table.name)?;
+                self.create_table(cx)?;
+                self.phase = Phase::Filling(self.reader(cx)?);
+                Ok(StepOutcome::Created)
+            }
+            Phase::Filling(reader) => self.fill(cx, reader),
+            Phase::Following { is_checked } => self.follow(cx, is_checked),
+            Phase::Checking(reader, checksum) => self.check(cx, reader, checksum).map(|()| StepOutcome::Advanced),
+        }
+    }
+
+    fn create_table(&self, cx: &mut Context) -> Result<()> {
+        cx.sink.pin_schema();
+        cx.sink.drop_table(&self.table.name, true)?;
+        cx.sink.create_table(&self.table, &cx.source.scan(self.version, &self.table.source)?)
+    }
+
+    fn reader(&mut self, cx: &Context) -> Result<Box<dyn Reader>> {
+        self.rows_read = 0;
+        let all: Vec<usize> = (0..self.table.columns.len()).collect();
+        Ok(cx.source.scan(self.version, &self.table.source)?.reader(&all))
+    }
+
+    /// Reads the rows for one step. An empty result marks the end of the table.
+    fn read(&mut self, reader: &mut dyn Reader) -> Result<NetTable> {
+        let (began, mut changes) = (Instant::now(), Vec::new());
+        loop {
+            let read = reader.read(ROWS_PER_READ, &mut |_, rows| {
+                for n in 0..rows.len() {
+                    let row: Row =
+                        (0..self.table.columns.len()).map(|column| rows.value(n, column).into_owned()).collect();
+                    changes.push((self.table.key.iter().map(|index| row[*index].clone()).collect(), Net::Insert(row)));
+                }
+                Ok(())
+            })?;
+            if read == 0 || changes.len() >= MAX_ROWS || began.elapsed() >= STEP_DURATION {
+                self.rows_read += changes.len() as u64;
+                return Ok(NetTable { changes, ..NetTable::default() });
+            }
+        }
+    }
+
+    /// Applies the mismatch policy. Returns false if it has widened a column, in which case the
+    /// table must be recreated.
+    fn resolve_mismatches(&mut self, cx: &mut Context, changes: &mut NetTable) -> Result<bool> {
+        cx.sink.choose_storage(&self.table, changes)?;
+        let Connection { session, target, .. } = cx.sink.connection();
+        let resolution = cx.rejects.resolve_mismatches(
+            session,
+            target,
+            &self.table,
+            changes,
+            cx.options.on_mismatch,
+            self.version,
+        )?;
+        let Resolution::Widen(columns) = resolution else { return Ok(true) };
+        widen(target, cx.source, self.version, &mut self.table, &columns, cx.options.on_mismatch)?;
+        bind(session, target, &mut self.table).map(|()| false)
+    }
+
+    fn fill(&mut self, cx: &mut Context, mut reader: Box<dyn Reader>) -> Result<StepOutcome> {
+        let mut rows = self.read(&mut *reader)?;
+        if rows.changes.is_empty() {
+            self.sort(cx)?;
+            cx.sink.filled(&self.table, self.rows_read)?;
+            self.phase = Phase::Following { is_checked: false };
+        } else if self.resolve_mismatches(cx, &mut rows)? {
+            let Connection { session, target, .. } = cx.sink.connection();
+            let (table, job) = (&self.table, RowsJob::take(&self.table, &mut rows));
+            reject_failed_rows(session, target, table, cx.rejects, cx.options.on_mismatch, self.version, &|| {
+                Ok(job.register(session))
+            })?;
+            let (_handle, from) = job.register(session);
+            let fill = sql!("INSERT INTO {} FROM {}", target.table(&table.name), table.rows_of(&from));
+            cx.sink.fill(table, cx.source, self.version, &fill)?;
+            self.phase = Phase::Filling(reader);
+        }
+        Ok(StepOutcome::Advanced)
+    }
+
+    /// Sorts the rows as the mapping asks, unless the sink sorts them itself.
+    fn sort(&self, cx: &mut Context) -> Result<()> {
+        let Connection { session, target, .. } = cx.sink.connection();
+        let order = self.table.projection.as_ref().and_then(|projection| projection.order());
+        let Some(order) = order.filter(|_| !target.has_layouts()) else { return Ok(()) };
+        let (name, columns) = (target.table(&self.table.name), self.positional_names());
+        prefer_order(session, true)?;
+        let names: Vec<Sql> = self.table.output_columns().iter().map(|(name, _)| ident(name)).collect();
+        let sorted = sql!("FROM {name} AS t({columns}){order}");
+        session.run(&sql!("CREATE OR REPLACE TABLE {name} ({}) AS {sorted}", names.iter().joined(", "))).map(drop)
+    }
+
+    fn follow(&mut self, cx: &mut Context, is_checked: bool) -> Result<StepOutcome> {
+        let (commits, has_all) = self.commits(cx)?;
+        let is_ours = |name: &String| name.eq_ignore_ascii_case(&self.table.source);
+        let mut altered = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+        if altered.any(|change| change.before.iter().chain(change.after.as_ref().map(|after| &after.name)).any(is_ours))
+        {
+            return Ok(StepOutcome::Outdated);
+        }
+        let is_unclear = |commit: &Commit| commit.unreadable.is_some() || commit.version > cx.state.version;
+        if commits.iter().any(|commit| is_unclear(commit) || commit.unfollowed().any(is_ours)) {
+            return Ok(StepOutcome::Outdated);
+        }
+        let changes = net(&commits).into_iter().find(|(table, _)| is_ours(table));
+        self.version = commits.last().filter(|_| !has_all).map_or(cx.state.version, |last| last.version);
+        if let Some((_, mut changes)) = changes {
+            complete(cx.source, &self.table, cx.sink.is_composite(&self.table.name), &mut changes, self.version)?;
+            if !self.resolve_mismatches(cx, &mut changes)? {
+                return Ok(StepOutcome::Advanced);
+            }
+            let Connection { session, target, .. } = cx.sink.connection();
+            let _handle = transform(
+                session,
+                target,
+                &self.table,
+                cx.rejects,
+                &mut changes,
+                cx.options.on_mismatch,
+                self.version,
+            )?;
+            if cx.sink.write(&self.table, &changes)? != Outcome::Applied {
+                return Err(Error::source(format!("the rows of {} do not match the source", self.table.name)));
+            }
+        }
+        self.phase = match has_all && !is_checked {
+            true => Phase::Checking(self.reader(cx)?, Checksum::default()),
+            false => Phase::Following { is_checked },
+        };
+        Ok(if has_all && is_checked { StepOutcome::Ready } else { StepOutcome::Advanced })
+    }
+
+    /// Returns the commits for one step, and whether they reach the mirror's version.
+    fn commits(&self, cx: &Context) -> Result<(Vec<Commit>, bool)> {
+        let name = self.table.source.clone();
+        let wanted = Arc::new(move |table: &str| table.eq_ignore_ascii_case(&name));
+        let (began, mut commits) = (Instant::now(), Vec::new());
+        let mut stream = cx.source.commits(self.version, wanted.clone())?;
+        while let Some(commit) =
+            stream.next(&mut |_, table, extent| wanted(table) && extent.bytes <= MAX_FOLLOWED_BYTES)?
+            && commit.first <= cx.state.version
+        {
+            let is_last = commit.version >= cx.state.version;
+            commits.push(commit);
+            if is_last || began.elapsed() >= STEP_DURATION {
+                return Ok((commits, is_last));
+            }
+        }
+        Ok((commits, true))
+    }
+
+    fn check(&mut self, cx: &Context, mut reader: Box<dyn Reader>, expected: Checksum) -> Result<()> {
+        let Connection { session, target, .. } = cx.sink.connection();
+        let mut rows = self.read(&mut *reader)?;
+        if !rows.changes.is_empty() {
+            make_fit(&self.table, &mut rows, cx.options.on_mismatch);
+            let (_handle, from) = RowsJob::take(&self.table, &mut rows).register(session);
+            let more = self.checksum(session, &self.table.rows_of(&from))?;
+            self.phase = Phase::Checking(reader, Checksum(expected.0 + more.0, expected.1 + more.1));
+            return Ok(());
+        }
+        let found = self.checksum(session, &target.table(&self.table.name))?;
+        if found != expected {
+            let (name, version) = (&self.table.name, self.version);
+            return Err(Error::source(format!(
+                "the {} rows of {name} are not the {} that the source has at version {version}",
+                found.0, expected.0
+            )));
+        }
+        self.phase = Phase::Following { is_checked: true };
+        Ok(())
+    }
+
+    fn checksum(&self, session: &Session, rows: &Sql) -> Result<Checksum> {
+        let shown = self.table.output_columns().into_iter().enumerate();
+        let values = shown.map(|(n, (_, data_type))| sql!("c{n}::{data_type}")).joined(", ");
+        let sums = sql!(
+            "SELECT count(*) || ' ' || ifnull(sum(hash({values})), 0) FROM (FROM {rows}) AS t({})",
+            self.positional_names()
+        );
+        let sums = session.value(&sums)?.unwrap_or_default();
+        let checksum =
+            sums.split_once(' ').and_then(|(rows, hashes)| Some(Checksum(rows.parse().ok()?, hashes.parse().ok()?)));
+        checksum.ok_or_else(|| Error::source(format!("\"{sums}\" is not a checksum")))
+    }
+
+    /// Returns `c0, c1, ...` for the table's columns.
+    fn positional_names(&self) -> Sql {
+        (0..self.table.output_columns().len()).map(|n| sql!("c{n}")).joined(", ")
+    }
+}

@@ -1,0 +1,484 @@
+//! Shares a mirror's status and commands between its worker thread and the SQL functions.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock, Weak, mpsc};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_host::sessions::Sessions;
+use maniac_host::{Activity, Args};
+use maniac_model::error::{Error, Result};
+use maniac_model::source::{Identity, Source};
+use maniac_sink::Target;
+use maniac_sink::tiered::TierLink;
+use parking_lot::{Condvar, Mutex};
+
+use crate::apply::applier::Applier;
+use crate::load::copy::CopyProgress;
+use crate::options::BatchOptions;
+use crate::pipeline::Pipeline;
+use crate::report::{Report, State};
+use crate::worker::scheduler::Health;
+
+/// The state that the user has requested for the worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DesiredState {
+    /// Apply commits.
+    Running,
+    /// Run commands, but apply no commits.
+    Paused,
+    /// Detach and exit.
+    Stopped,
+}
+
+/// Work that a caller asks the worker to run between two batches.
+pub type Command = Box<dyn FnOnce(&mut Pipeline) + Send>;
+
+/// The role of a mirror within a tiered mirror.
+pub enum TierRole {
+    /// The hot tier, which users address by name. It holds the lake tier.
+    Hot(Arc<TierLink>, Arc<Mirror>),
+    /// The lake tier.
+    Lake(Arc<TierLink>),
+}
+
+/// The shared handle of an attached mirror. The worker thread owns the [`Pipeline`]; other threads
+/// read the report and send commands.
+///
+/// The lock order is `lake_lock`, the sessions' work guard, then the internal mutexes. The internal
+/// mutexes are never held during a call to DuckDB. A caller must not hold `lake_lock` while it
+/// waits for the worker.
+pub struct Mirror {
+    /// The name by which SQL functions address the mirror.
+    pub name: String,
+    /// The source's location as the user gave it.
+    pub location: String,
+    /// The name of the mirrored branch.
+    pub branch: String,
+    /// The database and schema that hold the tables.
+    pub target: Target,
+    settings: Mutex<BatchOptions>,
+    /// The mirrored branch.
+    pub source: Arc<dyn Source>,
+    /// Serializes the work of this process's mirrors in one lake. `None` for native tables.
+    pub lake_lock: Option<Arc<Mutex<()>>>,
+    /// `None` unless the mirror is tiered.
+    pub tier_role: Option<TierRole>,
+    /// The arguments with which `maniac_resync` attaches it again.
+    pub arguments: OnceLock<Args>,
+    /// Names the materialized view that the thread is computing. Set when the thread starts.
+    pub activity: OnceLock<Arc<Activity>>,
+    inner: Mutex<Inner>,
+    changed: Condvar,
+}
+
+struct Inner {
+    desired_state: DesiredState,
+    /// A caller is waiting for this version, so commits up to it skip the batch interval.
+    urgent: Version,
+    report: Report,
+    /// A caller is waiting, so the worker skips its next retry delay.
+    retry_now: bool,
+    commands: VecDeque<Command>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Inner {
+    fn is_urgent(&self) -> bool {
+        self.urgent > self.report.complete
+    }
+
+    fn has_request(&self) -> bool {
+        self.desired_state != DesiredState::Running || !self.commands.is_empty()
+    }
+}
+
+impl Mirror {
+    /// Creates the handle of a mirror in the state `Copying`.
+    pub fn new(
+        name: String,
+        target: Target,
+        settings: BatchOptions,
+        source: Arc<dyn Source>,
+        lake_lock: Option<Arc<Mutex<()>>>,
+        tier_role: Option<TierRole>,
+    ) -> Mirror {
+        let Identity { location, branch, .. } = source.identity();
+        Mirror {
+            name,
+            location,
+            branch,
+            target,
+            settings: Mutex::new(settings),
+            source,
+            lake_lock,
+            tier_role,
+            activity: OnceLock::new(),
+            arguments: OnceLock::new(),
+            inner: Mutex::new(Inner {
+                desired_state: DesiredState::Running,
+                urgent: Version(0),
+                retry_now: false,
+                report: Report::new(),
+                commands: VecDeque::new(),
+                thread: None,
+            }),
+            changed: Condvar::new(),
+        }
+    }
+
+    /// Returns the link and the lake tier, if this is the hot tier of a tiered mirror.
+    pub fn tiers(&self) -> Option<(&Arc<TierLink>, &Arc<Mirror>)> {
+        match &self.tier_role {
+            Some(TierRole::Hot(link, lake)) => Some((link, lake)),
+            _ => None,
+        }
+    }
+
+    /// Returns this mirror if it is in a lake, or else its lake tier.
+    pub fn in_lake(&self) -> Option<&Mirror> {
+        self.tiers().map(|(_, lake)| &**lake).or(self.target.lake.then_some(self))
+    }
+
+    /// Returns the current batch options.
+    pub fn settings(&self) -> BatchOptions {
+        *self.settings.lock()
+    }
+
+    /// Replaces the batch options.
+    pub fn set_settings(&self, settings: BatchOptions) {
+        *self.settings.lock() = settings;
+    }
+
+    /// Returns a copy of the current status.
+    pub fn report(&self) -> Report {
+        self.inner.lock().report.clone()
+    }
+
+    /// Returns the requested state, which the worker may not have reached yet.
+    pub fn desired_state(&self) -> DesiredState {
+        self.inner.lock().desired_state
+    }
+
+    /// Runs `work` under the lake's lock. Returns `Break` without running it during shutdown.
+    pub(crate) fn with_duckdb<T>(
+        &self,
+        sessions: &Weak<Sessions>,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<ControlFlow<(), T>> {
+        let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
+        let Some(sessions) = sessions.upgrade() else { return Ok(ControlFlow::Break(())) };
+        let Some(_work) = sessions.work() else { return Ok(ControlFlow::Break(())) };
+        work().map(ControlFlow::Continue)
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let inner = self.inner.lock();
+        let Report { state, retry, stuck, .. } = inner.report;
+        Health {
+            state,
+            failures: retry.map_or(0, |retry| retry.failures),
+            is_stuck: stuck.is_some(),
+            is_urgent: inner.is_urgent(),
+        }
+    }
+
+    /// Returns the link to the hot tier, if this is the lake tier of a tiered mirror.
+    pub(crate) fn lake_tier_link(&self) -> Option<&Arc<TierLink>> {
+        match &self.tier_role {
+            Some(TierRole::Lake(link)) => Some(link),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.inner.lock().is_urgent()
+    }
+
+    pub(crate) fn begin_attempt(&self) {
+        self.inner.lock().report.begin_attempt();
+    }
+
+    /// Changes the report and wakes the callers that wait for a change.
+    pub fn update(&self, change: impl FnOnce(&mut Report)) {
+        change(&mut self.inner.lock().report);
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn set_thread(&self, thread: JoinHandle<()>) {
+        self.inner.lock().thread = Some(thread);
+    }
+
+    /// Returns the state for a worker that starts or resumes at the version `complete`.
+    pub(crate) fn initial_state(&self, complete: Version) -> State {
+        match self.source.head() {
+            Ok(head) if head <= complete => State::Streaming,
+            // The worker will meet the source's error itself, and report it.
+            Ok(_) | Err(_) => State::CatchingUp,
+        }
+    }
+
+    /// Pauses or resumes the mirror. A pause returns after the current batch has ended.
+    ///
+    /// # Errors
+    /// Returns `Input` if the mirror is in its initial load, is detaching, or has detached.
+    pub fn set_desired_state(&self, desired_state: DesiredState) -> Result<()> {
+        let initial_state = self.initial_state(self.report().complete);
+        {
+            let mut inner = self.inner.lock();
+            if inner.report.state == State::Detached || inner.report.state == State::Copying {
+                return Err(Error::input(format!("mirror {} is not running: it is {}", self.name, inner.report.state)));
+            }
+            if inner.desired_state == DesiredState::Stopped {
+                return Err(Error::input(format!("mirror {} is being detached by another call", self.name)));
+            }
+            inner.desired_state = desired_state;
+            if desired_state == DesiredState::Running {
+                // Update the state now, so that the next `wait` does not report the pause.
+                inner.report.state = initial_state;
+                inner.report.retry = None;
+            }
+        }
+        self.wake();
+        let mut inner = self.inner.lock();
+        let reached = |report: &Report| match desired_state {
+            DesiredState::Paused => report.is_suspended() || report.state == State::Detached,
+            DesiredState::Running | DesiredState::Stopped => true,
+        };
+        while inner.desired_state == desired_state && !reached(&inner.report) {
+            self.changed.wait(&mut inner);
+        }
+        Ok(())
+    }
+
+    /// Reports the table that is being loaded, and cancels the load if the mirror is stopping.
+    pub fn copying(&self, table: &str, counter: Arc<CopyProgress>) {
+        let mut inner = self.inner.lock();
+        if inner.desired_state == DesiredState::Stopped {
+            counter.cancel();
+        }
+        inner.report.copying = Some((table.to_string(), counter));
+    }
+
+    /// Cancels a reported table load, stops the worker after its current batch, and waits for it.
+    /// Also stops the lake tier.
+    pub fn stop(&self) {
+        let thread = {
+            let mut inner = self.inner.lock();
+            inner.desired_state = DesiredState::Stopped;
+            if let Some((_, counter)) = &inner.report.copying {
+                counter.cancel();
+            }
+            inner.thread.take()
+        };
+        self.wake();
+        match thread {
+            // A thread that panicked has ended too, and has reported it.
+            Some(thread) => drop(thread.join()),
+            // The thread has not started, or another caller is joining it.
+            None => {
+                let mut inner = self.inner.lock();
+                while inner.report.state != State::Detached {
+                    self.changed.wait(&mut inner);
+                }
+            }
+        }
+        self.tiers().into_iter().for_each(|(_, lake)| lake.stop());
+    }
+
+    /// Reports that a mirror whose worker never started has detached.
+    pub fn mark_detached(&self) {
+        self.update(|report| report.state = State::Detached);
+    }
+
+    /// Asks the worker to reach `version` without delay. Returns the number of its latest attempt.
+    pub(crate) fn expedite(&self, version: Version) -> u64 {
+        let since = {
+            let mut inner = self.inner.lock();
+            inner.urgent = inner.urgent.max(version);
+            inner.retry_now = true;
+            inner.report.latest_attempt()
+        };
+        self.wake();
+        since
+    }
+
+    /// Waits until the mirror contains all commits of its branch up to `version`.
+    ///
+    /// # Errors
+    /// Fails if the timeout passes, or if the mirror is paused, detached or failing persistently.
+    pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
+        let deadline = Instant::now() + timeout;
+        let since = self.expedite(version);
+        let mut inner = self.inner.lock();
+        loop {
+            let report = &inner.report;
+            if report.complete >= version {
+                return Ok(report.clone());
+            }
+            let refuse = |why: &str| {
+                Error::input(format!(
+                    "mirror {} does not show version {version} but {}: {why}",
+                    self.name, report.complete
+                ))
+            };
+            match report.state {
+                State::Paused => return Err(refuse(&format!("it is paused; CALL maniac_resume('{}')", self.name))),
+                State::Detached => return Err(refuse("it was detached")),
+                // The worker has yet to read a later commit, which may make the source readable.
+                State::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
+                // Wait for the outcome of the next attempt.
+                State::Error if report.may_have_recovered(since) => {}
+                State::Error => {
+                    return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
+                }
+                _ => {}
+            }
+            if self.changed.wait_until(&mut inner, deadline).timed_out() && inner.report.complete < version {
+                let report = &inner.report;
+                let reason = report.last_error.as_ref().map_or(String::new(), |error| format!("; last error: {error}"));
+                return Err(Error::input(format!(
+                    "mirror {} shows version {} and not yet {version} after {} ms (state {}){reason}. Give it longer \
+                     with timeout := ...",
+                    self.name,
+                    report.complete,
+                    timeout.as_millis(),
+                    report.state
+                )));
+            }
+        }
+    }
+
+    /// Runs `work` on the worker thread between two batches, even if the mirror is paused, and
+    /// waits for its result.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or `Input` if the mirror is in its initial load or detaches.
+    pub fn with_pipeline<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Pipeline) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let answer = Arc::new(Mutex::new(None));
+        let command: Command = {
+            let answer = answer.clone();
+            Box::new(move |pipeline| {
+                let outcome = work(pipeline);
+                *answer.lock() = Some(outcome);
+            })
+        };
+        {
+            let mut inner = self.inner.lock();
+            if inner.report.state == State::Copying {
+                return Err(Error::input(format!("mirror {} is still being copied", self.name)));
+            }
+            inner.commands.push_back(command);
+        }
+        self.wake();
+        let mut inner = self.inner.lock();
+        loop {
+            if let Some(answer) = answer.lock().take() {
+                return answer;
+            }
+            if inner.report.state == State::Detached {
+                inner.commands.clear();
+                return Err(Error::input(format!("mirror {} was detached", self.name)));
+            }
+            self.changed.wait(&mut inner);
+        }
+    }
+
+    /// Runs `work` as [`Mirror::with_pipeline`] does, but passes only the applier.
+    ///
+    /// # Errors
+    /// Fails as `with_pipeline` does.
+    pub fn with_applier<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Applier) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.with_pipeline(|pipeline| work(&mut pipeline.applier))
+    }
+
+    /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view.
+    pub fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
+        const GRACE: Duration = Duration::from_millis(500);
+        let Some(activity) = self.activity.get() else { return request() };
+        std::thread::scope(|scope| {
+            let (_pending, done) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while done.recv_timeout(GRACE / 5) == Err(mpsc::RecvTimeoutError::Timeout) {
+                    activity.interrupt_if(|running, time| {
+                        time > GRACE && view.is_none_or(|view| view.eq_ignore_ascii_case(running))
+                    });
+                }
+            });
+            request()
+        })
+    }
+
+    /// Backs up a tiered mirror's definition in its lake. If that fails, the next flush retries.
+    pub fn back_up(&self) {
+        if let Some((_, lake)) = self.tiers()
+            && let Err(error) = lake.with_pipeline(Pipeline::back_up_hot_tier)
+        {
+            tracing::warn!(kind = ?error.kind(), mirror = self.name, "cannot back up the hot tier");
+            lake.update(|report| report.record_error(&error));
+        }
+    }
+
+    /// Takes the next command. After running it, the worker must call `update` to wake its caller.
+    pub(crate) fn next_command(&self) -> Option<Command> {
+        self.inner.lock().commands.pop_front()
+    }
+
+    /// Returns true if a command, a pause or a stop is pending.
+    pub(crate) fn has_request(&self) -> bool {
+        self.inner.lock().has_request()
+    }
+
+    /// Sleeps until `deadline`, a request, or a call of `expedite`.
+    pub(crate) fn sleep_until(&self, deadline: Instant) {
+        let mut inner = self.inner.lock();
+        while !inner.has_request() && !inner.retry_now && !self.changed.wait_until(&mut inner, deadline).timed_out() {}
+        inner.retry_now = false;
+    }
+
+    /// Sleeps until `deadline` or a request, but not while a caller is waiting for a version.
+    pub(crate) fn sleep_unless_urgent(&self, deadline: Instant) {
+        let mut inner = self.inner.lock();
+        while !inner.has_request() && !inner.is_urgent() && !self.changed.wait_until(&mut inner, deadline).timed_out() {
+        }
+    }
+
+    /// Reports the pause, and sleeps until it ends or a command arrives.
+    pub(crate) fn sleep_while_paused(&self) {
+        let mut inner = self.inner.lock();
+        // Report the pause under the lock and after every wakeup: a caller may have resumed, or
+        // resumed and paused again, in the meantime.
+        while inner.desired_state == DesiredState::Paused && inner.commands.is_empty() {
+            if !inner.report.is_suspended() {
+                inner.report.state = State::Paused;
+                inner.report.retry = None;
+                self.changed.notify_all();
+            }
+            self.changed.wait(&mut inner);
+        }
+    }
+
+    /// Pauses after a permanent error. The report changes under the same lock, so a `maniac_resume`
+    /// by a caller that has seen the error is never lost.
+    pub(crate) fn give_up(&self, change: impl FnOnce(&mut Report)) {
+        let mut inner = self.inner.lock();
+        if inner.desired_state == DesiredState::Running {
+            inner.desired_state = DesiredState::Paused;
+        }
+        change(&mut inner.report);
+        self.changed.notify_all();
+    }
+
+    fn wake(&self) {
+        self.changed.notify_all();
+        self.source.interrupt();
+    }
+}

@@ -1,0 +1,59 @@
+//! Defines the options with which a mirror is attached.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_model::config::Config;
+use maniac_model::schema::{OnMismatch, Selection};
+use maniac_sink::MaintenanceChange;
+use maniac_sink::tiered::TierLink;
+
+use crate::bootstrap::overlay::ForkTables;
+
+/// The longest interval between two batches, unless the user sets one.
+pub const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The options of one `maniac_attach` call. An option that is not set keeps its stored value.
+pub struct MirrorOptions {
+    /// The source tables to mirror. A selection of all tables counts as not set.
+    pub selection: Selection,
+    /// The policy for values that do not fit their column's type.
+    pub on_mismatch: Option<OnMismatch>,
+    /// The maintenance schedule and snapshot retention of a lake.
+    pub maintenance: MaintenanceChange,
+    /// Whether small batches may bypass DuckLake and write to its catalog.
+    pub direct_writes: Option<bool>,
+    /// The batch options of the call, with defaults filled in.
+    pub batching: BatchOptions,
+    /// A configuration that replaces the stored one entirely.
+    pub config: Option<Config>,
+    /// Forks the mirror that a new mirror overlays. It is not called for an existing mirror.
+    pub over: Option<ForkTables>,
+    /// The link between the tiers of a tiered mirror. The lake tier must be attached first.
+    pub link: Option<Arc<TierLink>>,
+    /// Reloads all tables, even if they were loaded from a different source.
+    pub resync: bool,
+}
+
+/// Controls how a running mirror groups and writes commits.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct BatchOptions {
+    /// The maximum number of commits in a batch, unless the mirror is catching up.
+    pub batch_size: usize,
+    /// The minimum interval between batches. `None` adapts it to the cost of a batch.
+    pub batch_timeout: Option<Duration>,
+    /// The effective value of [`MirrorOptions::direct_writes`].
+    pub direct_writes: bool,
+}
+
+impl BatchOptions {
+    /// Returns true if commits are applied without waiting for more.
+    pub fn is_streaming(&self) -> bool {
+        self.batch_timeout == Some(Duration::ZERO)
+    }
+
+    /// Returns true if the user wants less lag than the default, which justifies a slower load.
+    pub(crate) fn wants_low_lag(&self) -> bool {
+        self.batch_timeout.is_some_and(|timeout| timeout < MAX_BATCH_INTERVAL)
+    }
+}

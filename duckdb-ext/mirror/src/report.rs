@@ -1,0 +1,310 @@
+//! Defines the status of a mirror, as `maniac_status` reports it.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::{Kind, Version};
+use maniac_model::error::Error;
+use maniac_model::schema::{Lineage, Mappings};
+use maniac_model::source::now_ms;
+use maniac_sink::{MaintenanceRequest, MaintenanceStep};
+use maniac_views::MaterializedView;
+
+use crate::apply::applier::Applier;
+use crate::apply::source_views::SourceView;
+use crate::apply::state::AlteredColumn;
+use crate::load::copy::CopyProgress;
+use crate::load::stats::WriteStats;
+
+/// The state of a mirror. The variant names are visible in SQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The mirror is being attached, which may include its initial load.
+    Copying,
+    /// The mirror keeps up with its source.
+    Streaming,
+    /// The mirror is applying a backlog.
+    CatchingUp,
+    /// The user has paused the mirror.
+    Paused,
+    /// The last attempt to advance has failed.
+    Error,
+    /// The worker has exited.
+    Detached,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// Waiting callers get an error after this many consecutive failures. Fewer failures are probably
+/// transient conflicts.
+const TOLERATED_FAILURES: u32 = 5;
+
+/// A scheduled retry.
+#[derive(Clone, Copy, Debug)]
+pub struct Retry {
+    /// The number of consecutive failures.
+    pub failures: u32,
+    /// When the thread tries again, in ms since 1970.
+    pub at_ms: i64,
+}
+
+/// A snapshot of a mirror's status. Counters start when the mirror is attached.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The worker's state. Users see [`Report::visible_state`].
+    pub state: State,
+    /// The version of the last applied commit.
+    pub applied: Version,
+    /// The store version up to which all of the branch's commits are applied. Commits on other
+    /// branches make it higher than `applied`.
+    pub complete: Version,
+    /// The commit time of `applied` in ms since 1970, or 0 before the first batch.
+    pub applied_time_ms: i64,
+    /// Source transactions applied.
+    pub transactions: u64,
+    /// Rows written or deleted by batches.
+    pub rows: u64,
+    /// Batches applied.
+    pub batches: u64,
+    /// Columns widened.
+    pub widened: u64,
+    /// The columns that are widened or renamed, including by earlier attachments.
+    pub altered_columns: Vec<AlteredColumn>,
+    /// The source's views.
+    pub views: Vec<SourceView>,
+    /// The materialized views.
+    pub maintained_views: Vec<MaterializedView>,
+    /// Values rounded to fit their column.
+    pub rounded: u64,
+    /// Values moved to the rejects table.
+    pub rejected: u64,
+    /// Failures of mappings' expressions.
+    pub failed: u64,
+    /// The reason for each stopped table.
+    pub stopped: Vec<String>,
+    /// The mappings by the names of their source tables.
+    pub mappings: Mappings,
+    /// The record of how mapped tables were renamed and altered.
+    pub lineage: Arc<Lineage>,
+    /// Tables and views rebuilt after drift or an error.
+    pub repaired: u64,
+    /// Errors, including those that a retry has overcome.
+    pub errors: u64,
+    /// The message of the latest error. A later success does not clear it.
+    pub last_error: Option<String>,
+    /// The kind of `last_error`.
+    pub last_error_kind: Option<Kind>,
+    /// The number of attempts to advance, including those that found no commits.
+    attempts: u64,
+    /// The number of the last attempt that failed.
+    failed_attempt: u64,
+    /// Set while a transient failure is being retried.
+    pub(crate) retry: Option<Retry>,
+    /// Set if all pending commits up to this store version are unreadable.
+    pub(crate) stuck: Option<Version>,
+    /// The table that is being loaded, and its row counter.
+    pub copying: Option<(String, Arc<CopyProgress>)>,
+    /// The time of the last successful maintenance, in ms since 1970.
+    pub maintained_ms: Option<i64>,
+    /// The time of the next scheduled maintenance in ms since 1970, if the last one has failed.
+    pub(crate) maintenance_retry_ms: Option<i64>,
+    /// For a lake, says whether batches may bypass DuckLake, or why they may not.
+    pub direct_writes: Option<String>,
+    /// The time and the transaction count of each batch within `RATE_WINDOW`.
+    recent: VecDeque<(Instant, u64)>,
+}
+
+const RATE_WINDOW: Duration = Duration::from_secs(10);
+
+impl Report {
+    pub(crate) fn new() -> Report {
+        Report {
+            state: State::Copying,
+            applied: Version(0),
+            complete: Version(0),
+            applied_time_ms: 0,
+            transactions: 0,
+            rows: 0,
+            batches: 0,
+            widened: 0,
+            altered_columns: Vec::new(),
+            views: Vec::new(),
+            maintained_views: Vec::new(),
+            rounded: 0,
+            rejected: 0,
+            failed: 0,
+            stopped: Vec::new(),
+            mappings: Mappings::default(),
+            lineage: Arc::default(),
+            repaired: 0,
+            errors: 0,
+            last_error: None,
+            last_error_kind: None,
+            retry: None,
+            stuck: None,
+            copying: None,
+            maintained_ms: None,
+            maintenance_retry_ms: None,
+            direct_writes: None,
+            attempts: 0,
+            failed_attempt: 0,
+            recent: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn begin_attempt(&mut self) {
+        self.attempts += 1;
+    }
+
+    /// Returns the number of the latest attempt, which may still be running.
+    pub(crate) fn latest_attempt(&self) -> u64 {
+        self.attempts
+    }
+
+    /// Returns true if a caller that began to wait during attempt `since` should keep waiting:
+    /// there were few failures, or no later attempt has failed.
+    pub(crate) fn may_have_recovered(&self, since: u64) -> bool {
+        self.retry.is_some_and(|retry| retry.failures < TOLERATED_FAILURES || self.failed_attempt <= since)
+    }
+
+    /// Records an error that keeps the mirror from advancing.
+    pub(crate) fn record_failure(&mut self, error: &Error, retry: Option<Retry>) {
+        self.record_error(error);
+        self.retry = retry;
+        self.failed_attempt = self.attempts;
+        self.stuck = None;
+        self.state = State::Error;
+    }
+
+    /// Records an error without changing the state.
+    pub(crate) fn record_error(&mut self, error: &Error) {
+        self.errors += 1;
+        self.set_last_error(error);
+    }
+
+    pub(crate) fn set_last_error(&mut self, error: &Error) {
+        self.last_error = Some(error.to_string());
+        self.last_error_kind = Some(error.kind());
+    }
+
+    pub(crate) fn record_success(&mut self, state: State) {
+        self.retry = None;
+        self.stuck = None;
+        self.state = state;
+    }
+
+    /// Returns true if the mirror is paused, or has failed and has no retry scheduled.
+    pub(crate) fn is_suspended(&self) -> bool {
+        match self.state {
+            State::Error => self.retry.is_none(),
+            state => state == State::Paused,
+        }
+    }
+
+    /// Returns the state that users see, and the time of the next retry in ms since 1970. Failing
+    /// maintenance counts as `Error`, although batches continue.
+    pub fn visible_state(&self) -> (State, Option<i64>) {
+        match (self.state, self.maintenance_retry_ms) {
+            (State::Streaming | State::CatchingUp, Some(at_ms)) => (State::Error, Some(at_ms)),
+            (state, _) => (state, self.retry.map(|retry| retry.at_ms)),
+        }
+    }
+
+    /// Returns true if the mirror has stopped at an error that the user must resolve.
+    pub fn has_given_up(&self) -> bool {
+        self.state == State::Error && self.retry.is_none() && self.stuck.is_none()
+    }
+
+    /// Records a successful maintenance run.
+    pub fn record_maintenance(&mut self, request: &MaintenanceRequest) {
+        if !request.dry_run {
+            self.maintained_ms = Some(now_ms());
+            if request.steps == MaintenanceStep::ALL {
+                self.maintenance_retry_ms = None;
+            }
+        }
+    }
+
+    pub(crate) fn record_batch(&mut self, transactions: u64, applied: WriteStats) {
+        let now = Instant::now();
+        self.transactions += transactions;
+        self.rows += applied.rows;
+        self.batches += 1;
+        self.widened += applied.widened;
+        self.rounded += applied.rounded;
+        self.rejected += applied.rejected;
+        self.failed += applied.failed;
+        self.repaired += applied.repaired;
+        self.recent.push_back((now, transactions));
+        while self.recent.front().is_some_and(|(at, _)| now.duration_since(*at) > RATE_WINDOW) {
+            self.recent.pop_front();
+        }
+    }
+
+    /// Returns the transactions applied per second over the last ten seconds.
+    pub fn rate(&self) -> f64 {
+        let now = Instant::now();
+        let recent = self.recent.iter().filter(|(at, _)| now.duration_since(*at) <= RATE_WINDOW);
+        recent.map(|(_, transactions)| *transactions).sum::<u64>() as f64 / RATE_WINDOW.as_secs_f64()
+    }
+}
+
+/// Collects the status of an applier's tables, and returns a function that stores it in a report.
+pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
+    let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
+    let stopped = mapper.stopped().values().map(|stopped| stopped.reason.clone()).collect();
+    let (mappings, lineage) = (mapper.mappings().clone(), Arc::new(mapper.lineage().clone()));
+    move |report| {
+        (report.altered_columns, report.stopped, report.mappings, report.lineage) =
+            (altered, stopped, mappings, lineage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_that_began_before_the_wait_is_not_reported() {
+        let fail = |report: &mut Report| {
+            let failures = report.retry.map_or(0, |retry| retry.failures) + 1;
+            report.record_failure(&Error::input("it is detached"), Some(Retry { failures, at_ms: 0 }));
+        };
+        let mut report = Report::new();
+        for _ in 0..10 {
+            report.begin_attempt();
+            fail(&mut report);
+        }
+        // A caller fixes the cause and starts to wait.
+        let since = report.latest_attempt();
+        assert!(report.may_have_recovered(since));
+        report.begin_attempt();
+        fail(&mut report);
+        assert!(!report.may_have_recovered(since), "that try came after it");
+
+        report.begin_attempt();
+        let since = report.latest_attempt();
+        fail(&mut report);
+        assert!(report.may_have_recovered(since), "that try was under way");
+        report.begin_attempt();
+        assert!(report.may_have_recovered(since), "the next one is about to tell");
+        fail(&mut report);
+        assert!(!report.may_have_recovered(since));
+    }
+
+    #[test]
+    fn a_few_failures_are_tolerated() {
+        let mut report = Report::new();
+        for failures in 1..=TOLERATED_FAILURES {
+            report.begin_attempt();
+            report.record_failure(&Error::input("somebody else was first"), Some(Retry { failures, at_ms: 0 }));
+            assert_eq!(report.may_have_recovered(0), failures < TOLERATED_FAILURES);
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Keeps a backup of the hot tier's definition and histories in the lake.
+
+use maniac_host::columns;
+use maniac_model::error::Result;
+use maniac_model::schema::{BACKUP_TABLE, STATE_TABLE};
+use maniac_sink::{Connection, Target, state};
+
+use crate::apply::applier::Applier;
+use crate::apply::context::Context;
+use crate::apply::history;
+use crate::bootstrap::predecessor::Definition;
+
+pub fn update(applier: &mut Applier, hot: &Target) -> Result<()> {
+    applier.reconcile()?;
+    if applier.transaction(|cx| write_backup(cx, hot))? {
+        applier.context().sink.invalidate();
+        applier.committed_schema_change();
+    }
+    Ok(())
+}
+
+/// Returns true if it has changed the lake.
+fn write_backup(cx: &mut Context, hot: &Target) -> Result<bool> {
+    let Connection { session, target, .. } = cx.sink.connection();
+    if columns(session, &hot.catalog, &hot.schema, STATE_TABLE).is_none() {
+        return Ok(false);
+    }
+    let current = Definition::read(session, hot, state::read(session, hot)?.version)?;
+    let saved = Definition::read(session, target, cx.state.version)?;
+    let histories = current.histories(session, hot);
+    let (since, is_same) = (saved.version, Definition { version: current.version, ..saved } == current);
+    if is_same && (histories.is_empty() || since == current.version && Definition::backup(session, target)?.is_some()) {
+        return Ok(false);
+    }
+    let tables = state::read_tables(session, hot)?;
+    cx.sink.check_owner()?;
+    for (table, history) in histories {
+        if cx
+            .state
+            .tables
+            .iter()
+            .all(|own| !own.name.eq_ignore_ascii_case(&history.name) && own.history() != Some(&history))
+        {
+            let keys = tables
+                .position(table)
+                .filter(|_| is_same && since <= current.version)
+                .map(|index| tables[index].key_list().into());
+            history::copy_from(cx, hot, &history, keys.map(|keys| (keys, since)))?;
+        }
+    }
+    cx.sink.pin_schema();
+    state::write_document(cx.sink.connection(), BACKUP_TABLE, &current)?;
+    cx.sink.pin_schema();
+    cx.set_commit_message("hot tier backed up").map(|()| true)
+}
+
+/// Returns the tables that make up the backup.
+pub fn table_names(Connection { session, target, .. }: &Connection) -> Result<Vec<String>> {
+    let Some(backup) = Definition::backup(session, target)? else { return Ok(Vec::new()) };
+    Ok(backup
+        .histories(session, target)
+        .into_iter()
+        .map(|(_, history)| history.name)
+        .chain([BACKUP_TABLE.into()])
+        .collect())
+}

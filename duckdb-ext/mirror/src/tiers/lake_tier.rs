@@ -1,0 +1,102 @@
+//! Runs the lake tier's work between batches.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use maniac_model::config::Config;
+use maniac_model::error::{Error, Result};
+use maniac_sink::tiered::{LakeInventory, LakeTable, TierLink};
+use maniac_sink::{CatalogFiles, Connection, Target, snapshot_at_version};
+
+use crate::apply::applier::Applier;
+use crate::tiers::backup;
+use crate::tiers::planner::TierPlanner;
+
+/// The event after which the lake tier publishes its inventory.
+#[derive(Clone, Copy, PartialEq)]
+pub enum InventoryTrigger {
+    /// A flush. The tiering rules are not evaluated again.
+    Flush,
+    /// Maintenance. The rules are evaluated, and may use cached ranges.
+    Maintenance,
+    /// A user's call. The rules are evaluated without the cache.
+    Call,
+}
+
+pub struct LakeTier {
+    link: Arc<TierLink>,
+    /// Files with this id or a higher one were written after the last inventory.
+    next_file: i64,
+    planner: TierPlanner,
+}
+
+impl LakeTier {
+    pub fn new(link: Arc<TierLink>) -> LakeTier {
+        LakeTier { link, next_file: i64::MAX, planner: TierPlanner::default() }
+    }
+
+    pub fn hot_target(&self) -> &Target {
+        &self.link.hot
+    }
+
+    pub fn publish_inventory(&mut self, applier: &mut Applier, trigger: InventoryTrigger) -> Result<()> {
+        applier.reconcile()?;
+        let connection = applier.connection();
+        let (Connection { session, target, .. }, link) = (connection, &self.link);
+        let snapshot = snapshot_at_version(connection, applier.version())?;
+        let CatalogFiles { mut files, written, next_id } =
+            CatalogFiles::read(session, target, &applier.state().tables, &link.rules.age_by, self.next_file)?;
+        self.next_file = next_id;
+        let last = link.inventory();
+        let tables = applier.state().tables.iter().map(|table| {
+            let last = last.as_ref().and_then(|last| last.table(&table.source));
+            let (old, mut sums) = last.map(|last| (last.old.clone(), last.written)).unwrap_or_default();
+            let sum =
+                if trigger == InventoryTrigger::Maintenance { &mut sums.by_compactions } else { &mut sums.by_flushes };
+            *sum += written.get(&table.name).unwrap_or(&0);
+            let (files, has_rejects) =
+                (files.remove(&table.name).unwrap_or_default(), applier.rejects().may_have(&table.name));
+            let lake = LakeTable { table: (**table).clone(), has_rejects, files, old, written: sums };
+            (table.source.to_ascii_lowercase(), lake)
+        });
+        let mut tables: HashMap<String, LakeTable> = tables.collect();
+        if trigger == InventoryTrigger::Call {
+            self.planner = TierPlanner::default();
+        }
+        let decided = match trigger {
+            InventoryTrigger::Flush => Ok(()),
+            _ => self.planner.decide(connection, applier.source(), link, &mut tables),
+        };
+        link.publish(LakeInventory { snapshot, version: applier.version(), tables });
+        decided
+    }
+
+    /// Adopts the hot tier's mappings. If the lake has changed, updates the backup and inventory.
+    pub fn sync(&mut self, applier: &mut Applier) -> Result<()> {
+        let link = &self.link;
+        let mut has_changed = link.inventory().is_none_or(|inventory| inventory.version != applier.version());
+        let mut mapped = Ok(());
+        let with_schema = |tables| (tables, applier.source().tables(applier.version()).unwrap_or_default());
+        let attempt = link.pending_mappings(applier.version()).map(with_schema);
+        if let Some(attempt) = attempt.filter(|attempt| link.rejected_mappings().as_ref() != Some(attempt)) {
+            let tables = &attempt.0;
+            if tables != applier.mappings() {
+                mapped = applier
+                    .configure(Config { tables: tables.clone(), ..applier.config().clone() }, &|_, _| ())
+                    .map(drop);
+                has_changed = true;
+            }
+            match &mapped {
+                // Tables that the lake cannot map stay hot until the source's schema changes.
+                Err(Error::Mapping { .. }) => link.reject_mappings(attempt),
+                Err(error) if !error.is_final() => {}
+                _ => link.accept_mappings(tables),
+            }
+        }
+        if has_changed {
+            mapped.and(backup::update(applier, &link.hot)).and(self.publish_inventory(applier, InventoryTrigger::Flush))
+        } else {
+            mapped
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Decides which rows may leave the hot tier: those that are old, match no active warm-up rule, and
+//! are rarely read.
+
+use std::collections::HashMap;
+
+use maniac_model::error::{Error, Result};
+use maniac_model::source::{Source, now_ms};
+use maniac_model::sql::{Sql, literal, sql};
+use maniac_sink::tiered::{DataFile, LakeTable, TierLink, TieringKey, WarmUpRule, time_column, time_in};
+use maniac_sink::{Connection, Ranges};
+
+/// The ranges of a warm-up rule are cached for this long, because finding them may scan the table.
+const WARM_UP_CACHE_MS: i64 = 60 * 60 * 1000;
+
+/// What the applier of the lake keeps between two surveys.
+#[derive(Default)]
+pub struct TierPlanner {
+    /// For each table, the ranges of its active warm-up rule and the time when they were computed.
+    warm_ranges: HashMap<String, (Ranges, i64)>,
+}
+
+impl TierPlanner {
+    /// Sets each table's `old` ranges. A table whose rules fail gets none and stays as it is; the
+    /// first such error is returned.
+    pub fn decide(
+        &mut self,
+        connection: &Connection,
+        source: &dyn Source,
+        link: &TierLink,
+        tables: &mut HashMap<String, LakeTable>,
+    ) -> Result<()> {
+        let mut outcome = Ok(());
+        for lake in tables.values_mut() {
+            let old = self.old(connection, source, link, lake);
+            lake.old = old.as_ref().ok().cloned();
+            outcome = outcome.and(old.map(drop));
+        }
+        if let Some(tracker) = &link.tracker {
+            let mut tracker = tracker.lock();
+            let slices =
+                |lake: &LakeTable| TieringKey::of(&link.rules, &lake.table).map(|tiering_key| lake.slices(tiering_key));
+            tracker.set_tables(tables.iter().filter_map(|(name, lake)| Some((name.clone(), slices(lake)?))));
+            let has_some = |old: &Ranges, keys| old.without(&Ranges::from_iter([keys])) != *old;
+            tracker.evaluate(|name, keys| tables[name].old.as_ref().is_some_and(|old| has_some(old, keys)), now_ms());
+            for (name, lake) in tables {
+                lake.old = lake.old.as_ref().map(|old| old.without(&tracker.hot(name)));
+            }
+        }
+        outcome
+    }
+
+    fn old(
+        &mut self,
+        connection: &Connection,
+        source: &dyn Source,
+        link: &TierLink,
+        lake: &LakeTable,
+    ) -> Result<Ranges> {
+        let (rules, name, now) = (&link.rules, &lake.table.name, now_ms());
+        let young_ms = now - rules.hot.as_millis() as i64;
+        let time = rules.age_by.get(name).map(|column| {
+            time_column(&lake.table, column).ok_or_else(|| {
+                Error::input(format!("age_column: {name} has no DATE or TIMESTAMP that is called {column}"))
+            })
+        });
+        let (time, Some(tiering_key)) = (time.transpose()?, TieringKey::of(rules, &lake.table)) else {
+            return Ok(Ranges::default());
+        };
+        // Rows above the lake's maximum key stay hot until they are flushed.
+        let max = lake.span().map(|(_, max)| max);
+        let old = match (tiering_key, time) {
+            (TieringKey::Rowid, None) => Ranges::up_to(max.min(source.last_rowid(young_ms, &lake.table.source)?)),
+            (TieringKey::Rowid, Some(time)) => {
+                let is_young = sql!("{} > make_timestamp({})", time_in(&lake.table, time), young_ms * 1000);
+                Ranges::up_to(max).without(&ranges_where(connection, lake, tiering_key, &is_young)?)
+            }
+            (TieringKey::Time(_), _) => {
+                let last_old = |file: &DataFile| match file.times {
+                    Some((oldest, newest)) => (oldest <= young_ms).then_some(newest.min(young_ms)),
+                    None => (!file.has_only_null_times).then_some(young_ms),
+                };
+                Ranges::up_to(lake.files.iter().filter_map(last_old).max())
+            }
+            (TieringKey::Whole, _) => Ranges::up_to(max.map(|_| i64::MAX)),
+        };
+        let rule = rules.warm_up.0.iter().find(|(table, _)| table.eq_ignore_ascii_case(name));
+        let Some((_, rule)) = rule else { return Ok(old) };
+        let warm_up_ranges =
+            self.warm_up_ranges(connection, lake, tiering_key, rule, now).map_err(|error| match error {
+                Error::Database { .. } => {
+                    let reason = error.summary();
+                    Error::input(format!("keep_hot: {} fails on {name}: {reason}", literal(rule.condition.trim())))
+                }
+                error => error,
+            })?;
+        Ok(old.without(&warm_up_ranges))
+    }
+
+    fn warm_up_ranges(
+        &mut self,
+        connection: &Connection,
+        lake: &LakeTable,
+        tiering_key: TieringKey,
+        rule: &WarmUpRule,
+        now: i64,
+    ) -> Result<Ranges> {
+        let name = &lake.table.name;
+        if !rule.has(now) {
+            // Bind the condition of an inactive rule too, so that a mistake is reported early.
+            return ranges_where(
+                connection,
+                lake,
+                tiering_key,
+                &sql!("false AND ({}\n)", Sql::unchecked(&rule.condition)),
+            );
+        }
+        if let Some((keys, _)) = self.warm_ranges.get(name).filter(|(_, looked)| now - looked < WARM_UP_CACHE_MS) {
+            return Ok(keys.clone());
+        }
+        let keys = ranges_where(connection, lake, tiering_key, &Sql::unchecked(&rule.condition))?;
+        self.warm_ranges.insert(name.clone(), (keys.clone(), now));
+        Ok(keys)
+    }
+}
+
+/// Returns key ranges that cover all rows matching a condition. Ranges in adjacent slices are
+/// merged.
+fn ranges_where(
+    Connection { session, target, .. }: &Connection,
+    lake: &LakeTable,
+    tiering_key: TieringKey,
+    condition: &Sql,
+) -> Result<Ranges> {
+    let (table, bits) = (&lake.table, lake.slice_bits());
+    let key = tiering_key.position(table);
+    let rows = session.query(&sql!(
+        "SELECT min({key})::VARCHAR, max({key})::VARCHAR FROM {} WHERE ({condition}\n) GROUP BY {key} >> {bits} ORDER BY min({key})",
+        target.table(&table.name)
+    ))?;
+    let number = |text: &Option<String>| text.as_ref()?.parse::<i64>().ok();
+    let found: Vec<(i64, i64)> = rows.iter().filter_map(|row| number(&row[0]).zip(number(&row[1]))).collect();
+    let between =
+        found.windows(2).map(|pair| (pair[0].1, pair[1].0)).filter(|(last, next)| (last >> bits) + 1 == next >> bits);
+    Ok(between.chain(found.iter().copied()).collect())
+}

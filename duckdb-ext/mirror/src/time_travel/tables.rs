@@ -1,0 +1,172 @@
+//! Derives the tables that a mirror would have at an earlier version.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{History, Mapping, MirrorTable, Names, OnMismatch, Tables, keep_widened};
+use maniac_model::source::Source;
+use maniac_model::sql::Sql;
+use maniac_sink::{Target, state};
+use parking_lot::Mutex;
+
+use crate::load::copy::{CopyJob, widen};
+use crate::load::expressions::{bind, form};
+use crate::mirror::Mirror;
+use crate::time_travel::history;
+
+pub struct PastTables {
+    source: Arc<dyn Source>,
+    target: Target,
+    pub at: Version,
+    on_mismatch: OnMismatch,
+    tables: Tables,
+    /// The lower-case names of the mirror's current tables and views.
+    present: HashSet<String>,
+    /// The mirror's histories, each with its current table.
+    histories: Vec<(History, Arc<MirrorTable>)>,
+    applied: Version,
+}
+
+/// A table at an earlier version, which `_maniac_copy` can scan several times.
+pub struct PastTable {
+    /// The table's names, types and projection.
+    pub table: MirrorTable,
+    source: Arc<dyn Source>,
+    at: Version,
+    on_mismatch: OnMismatch,
+    /// The scans so far, which record their type mismatches.
+    reads: Mutex<Vec<Arc<CopyJob>>>,
+}
+
+impl PastTable {
+    /// Starts a scan.
+    ///
+    /// # Errors
+    /// Fails if the version has been pruned or the table cannot be read.
+    pub fn read(&self) -> Result<Arc<CopyJob>> {
+        let scan = self.source.scan(self.at, &self.table.source)?;
+        let job = Arc::new(CopyJob::of_rows(scan, &self.table, self.on_mismatch));
+        self.reads.lock().push(job.clone());
+        Ok(job)
+    }
+}
+
+impl PastTables {
+    /// Applies the mirror's current column types and mappings to the source tables at `at`. Omits
+    /// the tables that their mappings do not fit.
+    pub fn of(session: &Session, mirror: &Mirror, at: Version) -> Result<PastTables> {
+        let (source, target, report) = (&mirror.source, &mirror.target, mirror.report());
+        let (state, now) = (state::read(session, target)?, state::read_tables(session, target)?);
+        let reserved = target.reserved_names();
+        let mut tables = Tables::default();
+        let mut chosen: Vec<_> =
+            source.tables(at)?.into_iter().filter(|table| state.selection.has(&table.name)).collect();
+        // Assign names as the mirror does: existing tables first, then mapped tables.
+        chosen.sort_by_key(|table| (now.position(&table.name).is_none(), report.mappings.get(&table.name).is_none()));
+        // A table that was renamed since has the mapping, and the name, that it has now.
+        let mut mappings = report.mappings.clone();
+        for table in chosen.iter().filter(|table| report.mappings.get(&table.name).is_none()) {
+            let current = report
+                .lineage
+                .current_name(&table.name)
+                .filter(|name| chosen.iter().all(|other| !other.name.eq_ignore_ascii_case(name)));
+            if let Some((name, mapping)) = current.and_then(|name| Some((name, report.mappings.get(name)?.clone()))) {
+                mappings.set(&table.name, Mapping { target: mapping.target.clone().or(Some(name.into())), ..mapping });
+            }
+        }
+        for table in chosen.iter().filter(|table| report.lineage.leak(&mappings, table).is_none()) {
+            let former = now.position(&table.name).map(|index| &*now[index]);
+            let past = match form(session, target, &mappings, table, former) {
+                Ok(Some(form)) => form,
+                Ok(None) => {
+                    let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
+                    former.into_iter().for_each(|former| keep_widened(former, &mut past));
+                    past
+                }
+                Err(Error::Mapping { .. }) => continue,
+                Err(error) => return Err(error),
+            };
+            let name = tables.names().claim(former.map_or(&past.name, |former| &former.name));
+            tables.add(MirrorTable { name, ..past });
+        }
+        let present = now.iter().map(|table| &table.name);
+        let present = present.chain(report.views.iter().map(|view| &view.name));
+        let present = present.chain(report.maintained_views.iter().map(|view| &view.name));
+        // The mappings also name the stopped tables.
+        let mapped = report.mappings.iter().map(|(source, mapping)| mapping.target.as_deref().unwrap_or(source));
+        let present = present.map(String::as_str).chain(mapped).map(str::to_ascii_lowercase).collect();
+        let with_history =
+            |table: &Arc<MirrorTable>| Some((report.mappings.get(&table.source)?.history().ok()??, table.clone()));
+        let histories = now.iter().filter_map(with_history).collect();
+        let (source, target) = (source.clone(), target.clone());
+        Ok(PastTables {
+            source,
+            target,
+            at,
+            on_mismatch: state.on_mismatch,
+            tables,
+            present,
+            histories,
+            applied: report.complete,
+        })
+    }
+
+    /// Returns true if the mirror currently has a table or view with this name.
+    pub fn is_present(&self, name: &str) -> bool {
+        self.present.contains(&name.to_ascii_lowercase())
+    }
+
+    /// Finds a table by its name in the mirror, or else by a source name that no history has.
+    pub fn table(&self, name: &str) -> Option<Arc<PastTable>> {
+        let named =
+            |of: fn(&MirrorTable) -> &str| self.tables.iter().find(|table| of(table).eq_ignore_ascii_case(name));
+        let table = named(|table| &table.name)
+            .or_else(|| named(|table| &table.source).filter(|_| self.history_named(name).is_none()))?;
+        let (table, source) = ((**table).clone(), self.source.clone());
+        Some(Arc::new(PastTable { table, source, at: self.at, on_mismatch: self.on_mismatch, reads: Mutex::default() }))
+    }
+
+    fn history_named(&self, name: &str) -> Option<&(History, Arc<MirrorTable>)> {
+        self.histories.iter().find(|(history, _)| history.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns a FROM clause for the history with this name, if there is one.
+    pub fn history(&self, session: &Session, name: &str) -> Result<Option<Sql>> {
+        match self.history_named(name) {
+            Some((history, table)) => history::rows_at(&self.target, table, history, self.at, self.applied).map(Some),
+            None => history::refuse_ended(session, &self.target, name).map(|()| None),
+        }
+    }
+
+    pub fn names(&self) -> String {
+        let mut names: Vec<&str> = self.tables.iter().map(|table| table.name.as_str()).collect();
+        names.sort_unstable();
+        if names.is_empty() { "none".to_string() } else { names.join(", ") }
+    }
+
+    /// Widens the columns in which the scans of `read` found mismatches. Returns true if the query
+    /// must run again.
+    pub fn widen(&mut self, session: &Session, read: &PastTable) -> Result<bool> {
+        let Some(index) = self.tables.position(&read.table.source) else { return Ok(false) };
+        let mut columns = Vec::new();
+        for job in read.reads.lock().iter() {
+            job.take_failure()?;
+            columns.extend(job.mismatches());
+        }
+        columns.retain(|column| !self.on_mismatch.rejects(read.table.in_key(*column)));
+        columns.sort_unstable();
+        columns.dedup();
+        // Another reference to the table may have widened it already.
+        columns.retain(|column| self.tables[index].columns[*column] == read.table.columns[*column]);
+        if columns.is_empty() {
+            return Ok(self.tables[index].columns != read.table.columns);
+        }
+        let table = self.tables.table(index);
+        widen(&self.target, &*self.source, self.at, table, &columns, self.on_mismatch)?;
+        bind(session, &self.target, table)?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,162 @@
+//! Reads the next batch from the source. For each table it chooses the cheaper of decoding the
+//! changes and reloading the table, by the sink's cost model.
+
+use std::ops::ControlFlow;
+
+use maniac_base::Version;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::OnMismatch;
+use maniac_model::source::{Coalesce, Commit, Extent};
+use maniac_sink::copy_cost::{
+    CopyCosts, MIN_ROWS_FOR_COPY, RESIZE_PERCENT, Size, Strategy, is_large, is_worth_joining,
+};
+
+use crate::apply::applier::Applier;
+use crate::apply::context::table_filter;
+
+/// The memory limit for the changes of a batch. A larger transaction is applied alone.
+const MAX_BATCH_BYTES: usize = 96 << 20;
+/// The batch size during a backlog. Fewer, larger transactions let the mirror catch up.
+const CATCH_UP_COMMITS: usize = 20_000;
+
+#[derive(Default)]
+pub struct BatchReader {
+    copy_costs: CopyCosts,
+}
+
+impl BatchReader {
+    /// Returns the next batch, and whether more commits follow it. Unreadable commits are skipped
+    /// if a readable one follows, because that one includes their changes.
+    pub fn read(&mut self, applier: &Applier, batch_size: usize, behind: bool) -> Result<(Vec<Commit>, bool)> {
+        let limit = if behind { batch_size.max(CATCH_UP_COMMITS) } else { batch_size };
+        let mut batch: Vec<Commit> = Vec::new();
+        let mut coalesce = Coalesce::new(applier.sink().capabilities().renames_altered);
+        let mut memory = 0;
+        let mut unreadable = None;
+        self.copy_costs.begin(behind, applier.sink().capabilities().costs);
+        if behind && let Some(squashed) = self.squash_backlog(applier)? {
+            return Ok((vec![squashed], false));
+        }
+        let mut commits = applier.source().commits(applier.version(), table_filter(applier.options()))?;
+        while let Some(commit) =
+            commits.next(&mut |at, table, extent| self.strategy(applier, at, table, extent) == Strategy::Follow)?
+        {
+            if let Some(reason) = commit.unreadable {
+                unreadable.get_or_insert(Error::Unreadable { version: commit.version, reason });
+                continue;
+            }
+            unreadable = None;
+            let more = commit.memory();
+            let full = !batch.is_empty() && (batch.len() >= limit || memory + more > MAX_BATCH_BYTES);
+            if full || !coalesce.takes(&commit) {
+                return Ok((batch, true));
+            }
+            memory += more;
+            if !commit.left_out.is_empty() {
+                for table in &commit.left_out {
+                    batch.iter_mut().for_each(|earlier| earlier.leave_out(table));
+                }
+                memory = batch.iter().map(Commit::memory).sum::<usize>() + more;
+            }
+            self.count(&commit);
+            let (version, ends_batch) = (commit.version, applier.state().mapper.ends_batch(&commit));
+            batch.push(commit);
+            if ends_batch {
+                return Ok((batch, applier.source().pending(version, 1)?.0 > 0));
+            }
+        }
+        if let Some(error) = unreadable {
+            return if batch.is_empty() { Err(error) } else { Ok((batch, true)) };
+        }
+        Ok((batch, false))
+    }
+
+    /// Records that a batch has failed. Returns true if it should be read again row by row, so that
+    /// the mirror stops exactly before the transaction that introduced a bad value.
+    pub fn should_reread(&mut self, commits: &[Commit], error: &Error) -> bool {
+        let squashed = commits.iter().find(|commit| commit.transactions > 1);
+        if let Some(commit) = squashed {
+            self.copy_costs.each = commit.version;
+        }
+        let is_coarse = squashed.is_some() || commits.iter().any(|commit| !commit.left_out.is_empty());
+        let rereads = is_coarse && error.is_value_error();
+        self.copy_costs.follow_next |= rereads;
+        rereads
+    }
+
+    /// Returns the whole backlog as one commit, if that is cheaper than reading each transaction.
+    fn squash_backlog(&mut self, applier: &Applier) -> Result<Option<Commit>> {
+        if self.copy_costs.follow_all
+            || applier.version() < self.copy_costs.each
+            || applier.state().mapper.has_histories()
+        {
+            return Ok(None);
+        }
+        let head = applier.source().head()?;
+        // After an error, commits are read one by one, so those before the bad one are applied.
+        let squashed = self
+            .try_squash(applier)
+            .inspect_err(|error| tracing::debug!(kind = ?error.kind(), "cannot squash the backlog"))
+            .unwrap_or_default();
+        match &squashed {
+            Some(commit) => self.count(commit),
+            None => {
+                self.copy_costs.each = head;
+                self.copy_costs.tables.values_mut().for_each(|table| (table.size, table.copied) = (None, false));
+            }
+        }
+        Ok(squashed)
+    }
+
+    fn try_squash(&mut self, applier: &Applier) -> Result<Option<Commit>> {
+        match applier.source().backlog(applier.version())? {
+            Some(backlog) if is_worth_joining(backlog.bytes(), backlog.page_bytes()) => {
+                backlog.squash(&mut |at, table, extent| match self.strategy(applier, at, table, extent) {
+                    Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
+                    Strategy::Copy => ControlFlow::Continue(false),
+                    Strategy::Follow | Strategy::TooLarge => ControlFlow::Break(()),
+                })
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Chooses the strategy for a table's changes in one commit and in the batch before it.
+    fn strategy(&mut self, applier: &Applier, at: Version, table: &str, extent: Extent) -> Strategy {
+        let costs = applier.sink().capabilities().costs;
+        let known = applier.state().tables.position(table).map(|index| &applier.state().tables[index]);
+        // A reload would fail on the values that an earlier policy has moved to the rejects.
+        let must_follow = known.is_some_and(|known| {
+            applier.options().on_mismatch == OnMismatch::Error && applier.rejects().may_have(&known.name)
+        });
+        if self.copy_costs.follow_all || must_follow {
+            return Strategy::Follow;
+        }
+        let estimate = self.copy_costs.tables.entry(table.to_ascii_lowercase()).or_default();
+        let rows = estimate.rows + extent.rows;
+        if estimate.copied || rows < MIN_ROWS_FOR_COPY {
+            return if estimate.copied { Strategy::Copy } else { Strategy::Follow };
+        }
+        if estimate.size.is_none_or(|size| rows > size.at + size.at * RESIZE_PERCENT / 100) {
+            // An unreadable table fails later, where the error can be reported.
+            let size = |at| applier.source().estimate_rows(at, table).unwrap_or(u64::MAX);
+            let before = estimate.size.map_or_else(|| size(applier.version()), |size| size.before);
+            estimate.size = Some(Size { before, after: size(at), at: rows });
+        }
+        let copy = estimate.size.is_some_and(|size| costs.prefer_copy(estimate.spent, rows, size));
+        // An unknown table needs no changes: it is not mirrored, or this batch will load it.
+        estimate.copied = known.is_none() || copy || is_large(extent);
+        match (estimate.copied, known.is_none() || copy) {
+            (false, _) => Strategy::Follow,
+            (true, true) => Strategy::Copy,
+            (true, false) => Strategy::TooLarge,
+        }
+    }
+
+    fn count(&mut self, commit: &Commit) {
+        for changes in &commit.tables {
+            let estimate = self.copy_costs.tables.entry(changes.table.to_ascii_lowercase()).or_default();
+            estimate.rows += changes.rows.len() as u64;
+        }
+    }
+}

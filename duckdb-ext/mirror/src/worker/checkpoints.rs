@@ -1,0 +1,69 @@
+//! Forces checkpoints of a DuckDB database that is queried continuously (design note 067).
+//!
+//! DuckDB cannot checkpoint while a transaction is open that began before an update, and every
+//! batch is an update. Under continuous queries its write-ahead log would grow without bound. The
+//! mirrors of the database therefore pause until the running queries have ended, and one of them
+//! requests a checkpoint. Queries never wait.
+
+use std::ops::ControlFlow;
+use std::sync::Weak;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use maniac_host::Session;
+use maniac_host::sessions::Sessions;
+use maniac_model::error::Result;
+use maniac_sink::Wal;
+
+use crate::mirror::Mirror;
+
+/// A checkpoint is overdue when the log exceeds DuckDB's threshold by this factor.
+const OVERDUE_FACTOR: u64 = 4;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// The longest first pause. After an unsuccessful pause, the log must double before the next one,
+/// which may last twice as long.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_DOUBLINGS: u32 = 4;
+
+/// Checkpoints after a batch if necessary. Waits while another mirror of the database does so.
+pub fn run_if_overdue(sessions: &Weak<Sessions>, mirror: &Mirror, session: &Session, wal: &Wal) -> Result<()> {
+    let Some(shared) = sessions.upgrade().map(|sessions| sessions.checkpoints(&mirror.target.catalog)) else {
+        return Ok(());
+    };
+    let mut attempts = loop {
+        match shared.try_lock_for(RETRY_INTERVAL) {
+            Some(attempts) => break attempts,
+            None if mirror.has_request() => return Ok(()),
+            None => {}
+        }
+    };
+    if attempts.looked.is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL) {
+        return Ok(());
+    }
+    attempts.looked = Some(Instant::now());
+    let ControlFlow::Continue(threshold) = mirror.with_duckdb(sessions, || Wal::threshold(session))? else {
+        return Ok(());
+    };
+    let size = wal.size();
+    if size < attempts.size {
+        (attempts.size, attempts.failures) = (0, 0);
+    }
+    let overdue = threshold.saturating_mul(OVERDUE_FACTOR).max(2 * attempts.size);
+    // A caller that waits for a version may hold the very transaction that blocks the checkpoint,
+    // so prefer a later time.
+    if size <= overdue || mirror.is_urgent() && size / 2 <= overdue {
+        return Ok(());
+    }
+    let deadline = Instant::now() + FIRST_PAUSE * (1 << attempts.failures.min(MAX_DOUBLINGS));
+    (attempts.size, attempts.failures) = (size, attempts.failures + 1);
+    tracing::info!(wal_bytes = size, attempt = attempts.failures, "pausing for an overdue DuckDB checkpoint");
+    while Instant::now() < deadline && !mirror.has_request() {
+        if mirror.with_duckdb(sessions, || wal.checkpoint(session))? != ControlFlow::Continue(false) {
+            (attempts.size, attempts.failures) = (0, 0);
+            break;
+        }
+        thread::sleep(RETRY_INTERVAL);
+    }
+    Ok(())
+}

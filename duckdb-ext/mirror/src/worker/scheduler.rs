@@ -1,0 +1,253 @@
+//! Decides what a mirror's worker does next. The scheduler performs no I/O and reads no clock.
+//!
+//! A batch costs DuckDB milliseconds however few rows it has, and a busy machine takes that time
+//! from writers and queries. Unless the user has set an interval, the scheduler therefore spaces
+//! batches by their cost (design note 069).
+
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_model::error::Error;
+
+use crate::options::MAX_BATCH_INTERVAL;
+use crate::report::State;
+
+/// The longest time for which a worker does not poll its source. Commits and commands wake it at
+/// once, except on a file system that does not share memory between machines.
+pub const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which a lake tier checks whether a flush is due.
+pub const LAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The batch interval is this multiple of the CPU time of the last batch.
+const INTERVAL_PER_CPU_TIME: u32 = 3;
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// The retry delay doubles with each consecutive failure, including the first.
+const BASE_RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A mirror is idle if no batch has started for this long.
+const IDLE_AFTER: Duration = Duration::from_secs(4);
+
+/// The part of a mirror's status that affects scheduling.
+#[derive(Clone, Copy)]
+pub struct Health {
+    pub state: State,
+    /// The number of consecutive failures that are being retried.
+    pub failures: u32,
+    /// The next commit is unreadable, and only a later commit can change that.
+    pub is_stuck: bool,
+    /// A caller is waiting for a version that the mirror has not reached.
+    pub is_urgent: bool,
+}
+
+/// Pending work other than new commits.
+#[derive(Clone, Copy, Default)]
+pub struct PendingWork {
+    /// The time until the next flush. Only a lake tier has one.
+    pub flush_in: Option<Duration>,
+    /// The time until a view is refreshed or a stopped table is restarted.
+    pub refresh_in: Option<Duration>,
+    pub has_migration_step: bool,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    Maintain,
+    /// Sleep without waking for commits.
+    Sleep(Duration),
+    /// Wait up to `timeout` for a commit newer than `after`, then apply what is pending.
+    Poll {
+        after: Version,
+        timeout: Duration,
+    },
+}
+
+/// The worker's reaction to a failed action.
+#[derive(Debug, PartialEq)]
+pub enum Reaction {
+    /// Wait for a commit newer than this version.
+    AwaitCommit(Version),
+    RetryNow,
+    RetryAfter(Duration),
+    /// Pause until the user resumes the mirror.
+    GiveUp,
+}
+
+pub struct Scheduler {
+    /// The store's version up to which nothing is pending. Zero makes the next poll return at once.
+    seen: Version,
+    /// The start and the CPU time of the last batch.
+    last_batch: Option<(Instant, Duration)>,
+    /// Every batch leaves a snapshot in the sink, so even cheap batches should be rare.
+    keeps_snapshots: bool,
+    /// Zero disables scheduled maintenance.
+    maintenance_interval: Duration,
+    last_maintenance: Instant,
+}
+
+impl Scheduler {
+    pub fn new(maintenance_interval: Duration, keeps_snapshots: bool, now: Instant) -> Scheduler {
+        Scheduler { seen: Version(0), last_batch: None, keeps_snapshots, maintenance_interval, last_maintenance: now }
+    }
+
+    pub fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
+        if !self.maintenance_interval.is_zero() && now - self.last_maintenance >= self.maintenance_interval {
+            return Action::Maintain;
+        }
+        let may_sleep = !health.is_urgent && health.state == State::Streaming;
+        if let Some(left) = work.flush_in.filter(|left| may_sleep && !left.is_zero()) {
+            return Action::Sleep(left.min(LAKE_POLL_INTERVAL));
+        }
+        let flushes = work.flush_in.is_some() && !health.is_stuck;
+        let timeout = match flushes || health.failures > 0 || work.has_migration_step {
+            true => Duration::ZERO,
+            false => work.refresh_in.map_or(MAX_POLL_INTERVAL, |left| left.min(MAX_POLL_INTERVAL)),
+        };
+        Action::Poll { after: self.seen, timeout }
+    }
+
+    /// Returns the time until which commits should accumulate, or `None` to apply them at once.
+    /// `interval` is the batch interval that the user has set.
+    pub fn batch_deadline(&self, state: State, interval: Option<Duration>, now: Instant) -> Option<Instant> {
+        let (start, cpu_time) = self.last_batch.filter(|_| state != State::CatchingUp)?;
+        Some(start + batch_interval(interval, self.keeps_snapshots, cpu_time)).filter(|deadline| *deadline > now)
+    }
+
+    /// Chooses the reaction to an error. `failures` counts consecutive failures including this one.
+    pub fn on_error(&mut self, error: &Error, failures: u32, has_request: bool) -> Reaction {
+        match error {
+            Error::Unreadable { .. } => Reaction::AwaitCommit(self.seen),
+            // The request has interrupted the batch, which is retried right after it.
+            _ if error.is_interrupt() && has_request => {
+                self.poll_at_once();
+                Reaction::RetryNow
+            }
+            _ if error.is_final() => Reaction::GiveUp,
+            _ => Reaction::RetryAfter(BASE_RETRY_DELAY.saturating_mul(1 << failures.min(16)).min(MAX_RETRY_DELAY)),
+        }
+    }
+
+    pub fn is_idle(&self, now: Instant) -> bool {
+        self.last_batch.is_none_or(|(start, _)| now - start >= IDLE_AFTER)
+    }
+
+    pub fn poll_at_once(&mut self) {
+        self.seen = Version(0);
+    }
+
+    pub fn record_seen(&mut self, version: Version) {
+        self.seen = version;
+    }
+
+    pub fn record_batch(&mut self, start: Instant, cpu_time: Duration) {
+        self.last_batch = Some((start, cpu_time));
+    }
+
+    /// Records a maintenance run, successful or not, and returns the time until the next one.
+    pub fn record_maintenance(&mut self, now: Instant) -> Duration {
+        self.last_maintenance = now;
+        self.maintenance_interval
+    }
+}
+
+fn batch_interval(chosen: Option<Duration>, keeps_snapshots: bool, cpu_time: Duration) -> Duration {
+    match chosen {
+        Some(chosen) => chosen,
+        None if keeps_snapshots => MAX_BATCH_INTERVAL,
+        None => (cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::interrupt_error;
+
+    const STREAMING: Health = Health { state: State::Streaming, failures: 0, is_stuck: false, is_urgent: false };
+    const NO_WORK: PendingWork = PendingWork { flush_in: None, refresh_in: None, has_migration_step: false };
+
+    fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn poll(after: u64, timeout_ms: u64) -> Action {
+        Action::Poll { after: Version(after), timeout: ms(timeout_ms) }
+    }
+
+    fn at_version_7(maintenance_ms: u64) -> (Scheduler, Instant) {
+        let now = Instant::now();
+        let mut scheduler = Scheduler::new(ms(maintenance_ms), false, now);
+        scheduler.record_seen(Version(7));
+        (scheduler, now)
+    }
+
+    #[test]
+    fn pending_work_shortens_the_poll() {
+        let (scheduler, now) = at_version_7(0);
+        let next = |work| scheduler.next(STREAMING, work, now);
+        assert_eq!(next(NO_WORK), poll(7, 5_000));
+        assert_eq!(next(PendingWork { refresh_in: Some(ms(30)), ..NO_WORK }), poll(7, 30));
+        assert_eq!(next(PendingWork { refresh_in: Some(ms(60_000)), ..NO_WORK }), poll(7, 5_000));
+        assert_eq!(next(PendingWork { has_migration_step: true, ..NO_WORK }), poll(7, 0));
+        assert_eq!(scheduler.next(Health { failures: 1, ..STREAMING }, NO_WORK, now), poll(7, 0));
+    }
+
+    #[test]
+    fn a_lake_tier_sleeps_until_a_flush_is_needed() {
+        let (scheduler, now) = at_version_7(0);
+        let next = |health, left| scheduler.next(health, PendingWork { flush_in: Some(ms(left)), ..NO_WORK }, now);
+        assert_eq!(next(STREAMING, 300), Action::Sleep(ms(300)));
+        assert_eq!(next(STREAMING, 60_000), Action::Sleep(ms(1_000)));
+        assert_eq!(next(STREAMING, 0), poll(7, 0));
+        assert_eq!(next(Health { is_urgent: true, ..STREAMING }, 300), poll(7, 0));
+        assert_eq!(next(Health { state: State::CatchingUp, ..STREAMING }, 300), poll(7, 0));
+        assert_eq!(next(Health { state: State::Error, is_stuck: true, ..STREAMING }, 0), poll(7, 5_000));
+    }
+
+    #[test]
+    fn the_maintenance_interval_starts_when_the_last_run_ends() {
+        let (mut scheduler, start) = at_version_7(100);
+        let is_due = |scheduler: &Scheduler, at| scheduler.next(STREAMING, NO_WORK, start + ms(at)) == Action::Maintain;
+        assert_eq!([99, 100].map(|at| is_due(&scheduler, at)), [false, true]);
+        scheduler.record_maintenance(start + ms(150));
+        assert_eq!([249, 250].map(|at| is_due(&scheduler, at)), [false, true]);
+    }
+
+    #[test]
+    fn commits_accumulate_only_after_a_recent_batch() {
+        let (mut scheduler, now) = at_version_7(0);
+        assert_eq!(scheduler.batch_deadline(State::Streaming, None, now), None);
+        scheduler.record_batch(now, ms(10));
+        assert_eq!(scheduler.batch_deadline(State::Streaming, None, now), Some(now + ms(30)));
+        assert_eq!(scheduler.batch_deadline(State::Streaming, None, now + ms(30)), None);
+        assert_eq!(scheduler.batch_deadline(State::CatchingUp, None, now), None);
+        assert_eq!([3_999, 4_000].map(|at| scheduler.is_idle(now + ms(at))), [false, true]);
+    }
+
+    #[test]
+    fn costly_batches_are_further_apart_unless_the_user_has_chosen() {
+        let intervals = |chosen: Option<u64>, keeps_snapshots| {
+            [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), keeps_snapshots, ms(cpu_time)).as_millis())
+        };
+        assert_eq!(intervals(None, false), [20, 48, 100]);
+        assert_eq!(intervals(None, true), [100; 3]);
+        assert_eq!(intervals(Some(0), false), [0; 3]);
+        assert_eq!(intervals(Some(5_000), true), [5_000; 3]);
+    }
+
+    #[test]
+    fn only_transient_errors_are_retried_with_backoff() {
+        let (mut scheduler, _) = at_version_7(0);
+        let reactions = [1, 2, 99].map(|failures| scheduler.on_error(&Error::source("busy"), failures, false));
+        assert_eq!(reactions, [40, 80, 5_000].map(ms).map(Reaction::RetryAfter));
+        assert_eq!(scheduler.on_error(&Error::Gone(String::new()), 1, true), Reaction::GiveUp);
+        let unreadable = Error::Unreadable { version: Version(6), reason: String::new() };
+        assert_eq!(scheduler.on_error(&unreadable, 1, false), Reaction::AwaitCommit(Version(7)));
+    }
+
+    #[test]
+    fn a_batch_that_a_request_interrupts_is_retried_at_once() {
+        let (mut scheduler, now) = at_version_7(0);
+        assert_eq!(scheduler.on_error(&interrupt_error(), 1, false), Reaction::RetryAfter(ms(40)));
+        assert_eq!(scheduler.on_error(&interrupt_error(), 1, true), Reaction::RetryNow);
+        assert_eq!(scheduler.next(STREAMING, NO_WORK, now), poll(0, 5_000));
+    }
+}

@@ -1,0 +1,12 @@
+//! The data model of a mirror. This crate does not depend on DuckDB.
+
+#![warn(missing_docs)]
+
+pub mod backoff;
+pub mod config;
+pub mod error;
+pub mod field;
+pub mod schema;
+pub mod source;
+pub mod sql;
+pub mod translate;

@@ -1,0 +1,139 @@
+//! The partitioning and sort order of a mapped table.
+
+use super::mapping::{Mapping, MappingError};
+use crate::sql::{Joined, Sql, sql};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Layout {
+    /// The partition keys, which apply only in lakes.
+    pub partitions: Vec<Term>,
+    pub order: Vec<Term>,
+}
+
+/// A partition key or sort key: a column index with its surrounding SQL, as in `year("day")`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Term {
+    before: Sql,
+    column: usize,
+    after: &'static str,
+}
+
+/// The partition transforms for dates and timestamps.
+const PARTS: [&str; 4] = ["year", "month", "day", "hour"];
+
+impl Layout {
+    pub fn of(mapping: &Mapping, names: &[&str]) -> Result<Layout, MappingError> {
+        let partitions = mapping.partition_by.iter().map(|text| partition(text.trim(), names));
+        let order = mapping.sort_by.iter().map(|text| ordered(text.trim(), names));
+        let of_key = |key: &'static str| move |message| MappingError::new(key, message);
+        Ok(Layout {
+            partitions: partitions.collect::<Result<_, _>>().map_err(of_key("partition_by"))?,
+            order: order.collect::<Result<_, _>>().map_err(of_key("sort_by"))?,
+        })
+    }
+
+    /// Fails if a time transform is applied to a column of another type. DuckLake would report that
+    /// only when it writes a file.
+    pub fn check_types(&self, shown: &[(&str, Sql)]) -> Result<(), MappingError> {
+        for Term { before, column, .. } in &self.partitions {
+            let (name, data_type) = &shown[*column];
+            let is_time = ["DATE", "TIMESTAMP"].iter().any(|time| data_type.starts_with(time));
+            if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
+                let message = format!("{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}");
+                return Err(MappingError::new("partition_by", message));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Term {
+    fn sql(&self, column: &Sql) -> Sql {
+        sql!("{}{column}{}", self.before, self.after)
+    }
+}
+
+/// Formats the terms as a list. `name` maps a column index to its name.
+pub fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
+    terms.iter().map(|term| term.sql(&name(term.column))).joined(", ")
+}
+
+fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
+    if let Some(column) = position(text, names) {
+        return Ok(Term { before: Sql::default(), column, after: "" });
+    }
+    let Some((function, column)) = text.split_once('(').and_then(|(name, rest)| Some((name, rest.strip_suffix(')')?)))
+    else {
+        return Err(unknown(text, names));
+    };
+    let function = function.trim().to_ascii_lowercase();
+    let (before, column) = match column.split_once(',') {
+        None if let Some(part) = PARTS.into_iter().find(|part| *part == function) => (sql!("{part}("), column),
+        Some((count, column))
+            if function == "bucket"
+                && let Ok(count @ 1..) = count.trim().parse::<u16>() =>
+        {
+            (sql!("bucket({count}, "), column)
+        }
+        _ => {
+            return Err(format!(
+                "{text} is no partition: give a column, or year(column), month(column), day(column), hour(column) or \
+                 bucket(16, column)"
+            ));
+        }
+    };
+    let column = column.trim();
+    Ok(Term { before, column: position(column, names).ok_or_else(|| unknown(column, names))?, after: ")" })
+}
+
+fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
+    let (column, after) = match text.rsplit_once(' ') {
+        Some((column, order)) if order.eq_ignore_ascii_case("desc") => (column.trim(), " DESC"),
+        Some((column, order)) if order.eq_ignore_ascii_case("asc") => (column.trim(), " ASC"),
+        _ => (text, " ASC"),
+    };
+    let column = position(column, names).ok_or_else(|| unknown(column, names))?;
+    Ok(Term { before: Sql::default(), column, after })
+}
+
+fn position(name: &str, names: &[&str]) -> Option<usize> {
+    names.iter().position(|known| known.eq_ignore_ascii_case(name))
+}
+
+fn unknown(name: &str, names: &[&str]) -> String {
+    format!("the mapped table has no column {name}, only {}", names.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sql::ident;
+
+    #[test]
+    fn terms_are_read_or_refused() {
+        let shown = [("id", "BIGINT"), ("a day", "DATE"), ("label", "VARCHAR")];
+        let (names, shown) = (shown.map(|(name, _)| name), shown.map(|(name, of)| (name, Sql::new(of))));
+        let named = |position: usize| ident(names[position]);
+        let layout = |partition: &str, sort: &str| {
+            let lists = [partition, sort].map(|text| text.split(';').map(str::to_string).collect());
+            let [partition_by, sort_by] = lists;
+            Layout::of(&Mapping { partition_by, sort_by, ..Mapping::default() }, &names)
+        };
+        let read = layout("Year( a day );bucket(16, ID);label", "a day desc;label").unwrap();
+        assert_eq!(listed(&read.partitions, named), r#"year("a day"), bucket(16, "id"), "label""#);
+        assert_eq!(listed(&read.order, named), r#""a day" DESC, "label" ASC"#);
+        assert_eq!(read.check_types(&shown), Ok(()));
+        let message = layout("year(label)", "id").unwrap().check_types(&shown).unwrap_err().message;
+        assert_eq!(message, "year(label) needs a DATE or a TIMESTAMP, and label is VARCHAR");
+        for (partition, sort, key) in [
+            ("week(a day)", "id", "partition_by"),
+            ("bucket(0, id)", "id", "partition_by"),
+            ("bucket(id)", "id", "partition_by"),
+            ("year(day)", "id", "partition_by"),
+            ("day", "id", "partition_by"),
+            ("id", "day", "sort_by"),
+        ] {
+            assert_eq!(layout(partition, sort).unwrap_err().key, key, "{partition}; {sort}");
+        }
+    }
+}

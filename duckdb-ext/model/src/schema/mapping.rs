@@ -1,0 +1,258 @@
+//! Mappings as the user wrote them. `mapped_table` resolves them against a table.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::selection::Selection;
+use crate::source::TableChange;
+
+/// A transformation of one table: selected, renamed and computed columns, and a row filter.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Mapping {
+    /// The table's name in the mirror, if it differs from the source's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// Another schema that exposes the table through a view.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
+    /// Names or patterns of the columns to include. An empty list includes all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub columns: Vec<String>,
+    /// The columns to leave out, in the same form.
+    #[serde(rename = "exclude_columns", skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
+    /// An expression that is true for the rows to show.
+    #[serde(rename = "filter", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// The partition keys: output columns or transforms of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub partition_by: Vec<String>,
+    /// Columns of the mapped table, with `DESC` or without, in whose order its rows are written.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sort_by: Vec<String>,
+    /// The name of the history table.
+    #[serde(rename = "history_table", skip_serializing_if = "Option::is_none")]
+    pub history: Option<String>,
+    /// The name of the soft-delete table.
+    #[serde(rename = "soft_delete_table", skip_serializing_if = "Option::is_none")]
+    pub soft_deletes: Option<String>,
+    /// Columns' names in the source, and in the mirror.
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    pub rename: Pairs,
+    /// Columns' names in the mirror, and the expressions that give their values.
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    pub computed: Pairs,
+}
+
+impl Mapping {
+    /// Returns the selection of source columns. Key columns are included regardless.
+    pub fn chosen(&self) -> Selection {
+        Selection { tables: self.columns.clone(), exclude: self.exclude.clone() }
+    }
+
+    /// Returns true if the mapping has a history table or a soft-delete table.
+    pub fn has_history(&self) -> bool {
+        self.history.is_some() || self.soft_deletes.is_some()
+    }
+
+    /// Returns the history table or soft-delete table.
+    ///
+    /// # Errors
+    /// Fails if the mapping names both.
+    pub fn history(&self) -> Result<Option<History>, MappingError> {
+        match (self.history.clone(), self.soft_deletes.clone()) {
+            (Some(_), Some(_)) => {
+                let message = "a history has the deleted rows too, where is_last is true: leave one of the two out";
+                Err(MappingError::new("soft_delete_table", message))
+            }
+            (Some(name), None) => Ok(Some(History { name, has_versions: true })),
+            (None, name) => Ok(name.map(|name| History { name, has_versions: false })),
+        }
+    }
+
+    /// Returns each expression with the name of its option.
+    pub fn expressions(&self) -> impl Iterator<Item = (String, &str)> {
+        let computed =
+            self.computed.0.iter().map(|(name, expression)| (format!("computed.{name}"), expression.as_str()));
+        computed.chain(self.condition.as_deref().map(|condition| ("filter".to_string(), condition)))
+    }
+}
+
+/// A table that keeps earlier or deleted rows of a mapped table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct History {
+    /// The name in the mirror.
+    pub name: String,
+    /// True for a history table, and false for a soft-delete table.
+    pub has_versions: bool,
+}
+
+impl History {
+    /// Returns the name of the mapping option that declares the table.
+    pub fn key(&self) -> &'static str {
+        if self.has_versions { "history_table" } else { "soft_delete_table" }
+    }
+}
+
+/// The reason why a mapping cannot be applied to its table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MappingError {
+    /// The offending option.
+    pub key: String,
+    /// The explanation.
+    pub message: String,
+}
+
+impl MappingError {
+    /// Creates an error for the option `key`.
+    pub fn new(key: impl Into<String>, message: impl Into<String>) -> MappingError {
+        MappingError { key: key.into(), message: message.into() }
+    }
+}
+
+/// The mappings of a mirror, by the tables' names in the source. Tables without one are shown as
+/// they are.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Mappings(BTreeMap<String, Mapping>);
+
+impl Mappings {
+    /// Returns true if no table is mapped.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the source table names with their mappings.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Mapping)> {
+        self.0.iter().map(|(table, mapping)| (table.as_str(), mapping))
+    }
+
+    /// Returns a table's mapping, ignoring ASCII case.
+    pub fn get(&self, table: &str) -> Option<&Mapping> {
+        self.iter().find(|(name, _)| name.eq_ignore_ascii_case(table)).map(|(_, mapping)| mapping)
+    }
+
+    /// Sets a table's mapping. An empty mapping removes it.
+    pub fn set(&mut self, table: &str, mapping: Mapping) {
+        self.take(table);
+        if mapping != Mapping::default() {
+            self.0.insert(table.to_string(), mapping);
+        }
+    }
+
+    /// Returns the mappings without their history tables and soft-delete tables.
+    pub fn without_histories(&self) -> Mappings {
+        let mut without = Mappings::default();
+        for (table, mapping) in self.iter() {
+            without.set(table, Mapping { history: None, soft_deletes: None, ..mapping.clone() });
+        }
+        without
+    }
+
+    fn take(&mut self, table: &str) -> Option<Mapping> {
+        let name = self.0.keys().find(|name| name.eq_ignore_ascii_case(table))?.clone();
+        self.0.remove(&name)
+    }
+
+    /// Returns the mappings under the new names of their tables, or `None` if no mapped table was
+    /// renamed.
+    pub fn renamed(&self, changes: &[TableChange]) -> Option<Mappings> {
+        let renamed = changes.iter().filter_map(|change| {
+            let (before, after) = (change.before.as_deref()?, &change.after.as_ref()?.name);
+            (before != after && self.get(before).is_some()).then_some((before, after))
+        });
+        let renamed: Vec<(&str, &String)> = renamed.collect();
+        let mut mappings = self.clone();
+        // All mappings are removed first, because tables may swap names.
+        let taken: Vec<Option<Mapping>> = renamed.iter().map(|(before, _)| mappings.take(before)).collect();
+        for ((_, after), mapping) in renamed.iter().zip(taken) {
+            if let Some(mapping) = mapping.filter(|_| mappings.get(after).is_none()) {
+                mappings.set(after, mapping);
+            }
+        }
+        (!renamed.is_empty()).then_some(mappings)
+    }
+}
+
+/// A map that preserves the order in which its entries were written.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Pairs<T = String>(pub Vec<(String, T)>);
+
+impl<T> Default for Pairs<T> {
+    fn default() -> Pairs<T> {
+        Pairs(Vec::new())
+    }
+}
+
+impl<T> Pairs<T> {
+    /// Returns true if there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Pairs {
+    /// Returns the value for a name, ignoring ASCII case.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, text)| text.as_str())
+    }
+}
+
+impl<T: Serialize> Serialize for Pairs<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, text)| (name, text)))
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Pairs<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Pairs<T>, D::Error> {
+        struct Entries<T>(PhantomData<T>);
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for Entries<T> {
+            type Value = Pairs<T>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("names with a text each")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Pairs<T>, A::Error> {
+                let mut pairs = Vec::new();
+                while let Some(pair) = map.next_entry()? {
+                    pairs.push(pair);
+                }
+                Ok(Pairs(pairs))
+            }
+        }
+        deserializer.deserialize_map(Entries(PhantomData))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::SourceTable;
+
+    #[test]
+    fn mappings_follow_their_tables() {
+        let mapping = |target: &str| Mapping { target: Some(target.to_string()), ..Mapping::default() };
+        let mut mappings = Mappings::default();
+        mappings.set("a", mapping("x"));
+        mappings.set("b", mapping("y"));
+        let table = |name: &str| SourceTable {
+            name: name.to_string(),
+            columns: Vec::new(),
+            key: Vec::new(),
+            key_is_rowid: true,
+        };
+        let change = |before: &str, after: &str| TableChange { before: Some(before.into()), after: Some(table(after)) };
+        let swapped = mappings.renamed(&[change("a", "b"), change("b", "a")]).unwrap();
+        assert_eq!((swapped.get("A"), swapped.get("b")), (Some(&mapping("y")), Some(&mapping("x"))));
+        assert_eq!(mappings.renamed(&[change("a", "a"), change("c", "d")]), None);
+        mappings.set("A", Mapping::default());
+        assert_eq!(mappings.iter().count(), 1);
+    }
+}

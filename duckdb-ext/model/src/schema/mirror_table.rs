@@ -1,0 +1,227 @@
+//! The definitions of mirrored tables, and the names of a mirror's metadata tables.
+
+use std::sync::Arc;
+
+use maniac_base::JsonObject;
+
+use super::mapping::History;
+use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection};
+use crate::source::{BorrowedValue, SourceTable};
+use crate::sql::{Joined, Sql, ident, sql};
+
+/// Holds the source, the applied version and the owner.
+pub const STATE_TABLE: &str = "_maniac_state";
+/// Holds the names and types of the mirrored columns.
+pub const COLUMNS_TABLE: &str = "_maniac_columns";
+/// Holds rejected values and failed expressions.
+pub const REJECTS_TABLE: &str = "_maniac_rejects";
+/// Holds the definitions of materialized views.
+pub const VIEWS_TABLE: &str = "_maniac_views";
+/// Holds the configuration.
+pub const CONFIG_TABLE: &str = "_maniac_config";
+/// Holds the state of evolutions.
+pub const EVOLUTIONS_TABLE: &str = "_maniac_evolutions";
+/// Lists the forks that a base mirror keeps for other branches.
+pub const FORKS_TABLE: &str = "_maniac_forks";
+/// Lists the tables that are overlays on a base mirror.
+pub const OVERLAYS_TABLE: &str = "_maniac_overlays";
+/// Holds, in a lake, the backup of a hot tier's definitions.
+pub const BACKUP_TABLE: &str = "_maniac_backup";
+/// Holds the table renames that materialized views follow.
+pub const RENAMES_TABLE: &str = "_maniac_renames";
+/// Holds the placement of rows in tiers.
+pub const TIERS_TABLE: &str = "_maniac_tiers";
+
+/// A source column and its representation in the mirror.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct MirrorColumn {
+    /// The name in the source.
+    pub source: String,
+    /// The name in the mirror.
+    pub name: String,
+    /// The declared type in SQLite.
+    pub declared: String,
+    /// The current type in the mirror.
+    pub column_type: ColumnType,
+    /// The earlier types, from which the column was widened.
+    pub narrower: Vec<ColumnType>,
+}
+
+impl MirrorColumn {
+    /// Changes the type, and records the previous one.
+    pub fn widen(&mut self, column_type: ColumnType) {
+        self.narrower.push(std::mem::replace(&mut self.column_type, column_type));
+    }
+
+    /// Formats the earlier and current types, as in `BIGINT -> DOUBLE`.
+    pub fn steps(&self) -> String {
+        let steps = self.narrower.iter().chain([&self.column_type]).map(ToString::to_string);
+        steps.collect::<Vec<_>>().join(ARROW)
+    }
+
+    /// Parses the output of `steps` into the earlier types and the current one.
+    pub fn parse_steps(text: &str) -> Option<(Vec<ColumnType>, ColumnType)> {
+        let mut types = text.split(ARROW).map(|step| step.parse().ok()).collect::<Option<Vec<_>>>()?;
+        let present = types.pop()?;
+        Some((types, present))
+    }
+}
+
+/// The separator in `steps`.
+const ARROW: &str = " -> ";
+
+/// A source table and its representation in the mirror.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MirrorTable {
+    /// The name in the source.
+    pub source: String,
+    /// The name in the mirror.
+    pub name: String,
+    /// The source columns. Without a projection, they are also the output columns.
+    pub columns: Vec<MirrorColumn>,
+    /// The indexes of the key columns.
+    pub key: Vec<usize>,
+    /// True if the key is the rowid: one integer that is never NULL.
+    pub key_is_rowid: bool,
+    /// The resolved mapping, if the table has one.
+    pub projection: Option<Arc<Projection>>,
+}
+
+impl MirrorTable {
+    /// Creates an unmapped table. It claims its name from `names`, and avoids `reserved` column
+    /// names.
+    pub fn of_source(table: &SourceTable, names: &mut Names, reserved: &Names) -> MirrorTable {
+        let mut column_names = reserved.clone();
+        let columns = table
+            .columns
+            .iter()
+            .map(|column| MirrorColumn {
+                source: column.name.clone(),
+                name: column_names.claim(&column.name),
+                declared: column.declared.clone(),
+                column_type: ColumnType::of_declared(&column.declared),
+                narrower: Vec::new(),
+            })
+            .collect();
+        let (key, key_is_rowid) = (table.key.clone(), table.key_is_rowid);
+        let (source, name) = (table.name.clone(), names.claim(&table.name));
+        MirrorTable { source, name, columns, key, key_is_rowid, projection: None }
+    }
+
+    /// Returns the names and types of the output columns.
+    pub fn output_columns(&self) -> Vec<(&str, Sql)> {
+        match &self.projection {
+            None => self.columns.iter().map(|column| (column.name.as_str(), sql!("{}", column.column_type))).collect(),
+            Some(projection) => {
+                projection.outputs.iter().map(|column| (column.name.as_str(), column.data_type.clone())).collect()
+            }
+        }
+    }
+
+    /// Returns true if an output column contains floating-point numbers, possibly nested.
+    pub fn has_floats(&self) -> bool {
+        self.output_columns().iter().any(|(_, data_type)| data_type.contains("DOUBLE") || data_type.contains("FLOAT"))
+    }
+
+    /// Returns the index of the first key column among the output columns.
+    pub fn output_key_index(&self) -> usize {
+        let key = self.key.first().map(|index| self.columns[*index].name.as_str());
+        self.output_columns().iter().position(|(name, _)| Some(*name) == key).unwrap_or(0)
+    }
+
+    /// Returns the key columns in key order.
+    pub fn key_columns(&self) -> impl Iterator<Item = &MirrorColumn> {
+        self.key.iter().map(|index| &self.columns[*index])
+    }
+
+    /// Returns the key columns as a comma-separated list.
+    pub fn key_list(&self) -> Sql {
+        self.key_columns().map(|column| ident(&column.name)).joined(", ")
+    }
+
+    /// Returns true if distinct source keys may be equal in the mirror, such as 1 and '1' in a
+    /// VARCHAR.
+    pub fn keys_may_clash(&self) -> bool {
+        !self.key_columns().all(|column| column.column_type.is_injective())
+    }
+
+    /// Returns the history table or soft-delete table, if there is one.
+    pub fn history(&self) -> Option<&History> {
+        self.projection.as_ref()?.history.as_ref()
+    }
+
+    /// Returns the columns of a source scan. For a mapped table they end with the row's key as
+    /// JSON.
+    pub fn scanned(&self) -> Vec<(String, ColumnType)> {
+        let columns = self.columns.iter();
+        match &self.projection {
+            None => columns.map(|column| (column.name.clone(), column.column_type)).collect(),
+            Some(projection) => {
+                let columns = projection.inputs.iter().cloned().zip(columns.map(|column| column.column_type));
+                columns.chain([(KEY_COLUMN.to_string(), ColumnType::Json)]).collect()
+            }
+        }
+    }
+
+    /// Returns a FROM item with the table's rows, given a source scan.
+    pub fn rows_of(&self, from: &Sql) -> Sql {
+        self.projection.as_ref().map_or_else(|| from.clone(), |projection| projection.rows_of(from))
+    }
+
+    /// Returns true if the column with this index is part of the key.
+    pub fn in_key(&self, index: usize) -> bool {
+        self.key.contains(&index)
+    }
+
+    /// Formats the values of the key columns as a JSON object.
+    pub fn key_text<'v>(&self, values: impl IntoIterator<Item = BorrowedValue<'v>>) -> String {
+        let mut object = JsonObject::default();
+        for (index, value) in self.key.iter().zip(values) {
+            let name = &self.columns[*index].name;
+            match (&value, super::fit(&value, ColumnType::Varchar)) {
+                // Invalid UTF-8 is written in the mirror's escaped notation.
+                (BorrowedValue::Text(_), Some(Fitted::Made(shown))) => object.add(name, &BorrowedValue::text(&shown)),
+                _ => object.add(name, &value),
+            }
+        }
+        object.finish()
+    }
+
+    /// Returns the types of the source columns in the mirror.
+    pub fn types(&self) -> Vec<ColumnType> {
+        self.columns.iter().map(|column| column.column_type).collect()
+    }
+
+    /// The names in use in the table.
+    pub fn column_names(&self, reserved: &Names) -> Names {
+        let mut names = reserved.clone();
+        for column in &self.columns {
+            names.claim(&column.name);
+        }
+        names
+    }
+}
+
+/// The names in use in a mirror's schema.
+pub fn names_of(tables: &[MirrorTable]) -> Names {
+    let mut names = Names::default();
+    for name in [
+        STATE_TABLE,
+        COLUMNS_TABLE,
+        REJECTS_TABLE,
+        VIEWS_TABLE,
+        CONFIG_TABLE,
+        EVOLUTIONS_TABLE,
+        FORKS_TABLE,
+        OVERLAYS_TABLE,
+        TIERS_TABLE,
+        BACKUP_TABLE,
+        RENAMES_TABLE,
+    ]
+    .into_iter()
+    .chain(tables.iter().map(|table| table.name.as_str()))
+    {
+        names.claim(name);
+    }
+    names
+}

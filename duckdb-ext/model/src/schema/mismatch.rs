@@ -1,0 +1,92 @@
+//! Policies for type mismatches.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::convert::fit;
+use super::decimal::Decimal;
+use super::{ColumnType, MirrorColumn};
+use crate::source::BorrowedValue as Value;
+
+/// The policy for a value that its mirror column cannot hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnMismatch {
+    /// The column is widened.
+    #[default]
+    Widen,
+    /// The mirror stops before the transaction.
+    Error,
+    /// A declared DECIMAL is rounded to its scale. Other columns are widened, and so are key
+    /// columns, because rounding could merge two keys.
+    Round,
+    /// The column gets NULL, and the value goes to the rejects table. Key columns are widened,
+    /// because a row with a NULL key could not be found.
+    Null,
+}
+
+impl OnMismatch {
+    /// Returns true if a mismatching value goes to the rejects table.
+    pub fn rejects(self, in_key: bool) -> bool {
+        self == OnMismatch::Null && !in_key
+    }
+
+    /// Returns the scale to which the column's values are rounded, if they are.
+    pub fn rounds(self, column: &MirrorColumn, in_key: bool) -> Option<u32> {
+        let declared = ColumnType::of_declared(&column.declared);
+        match (declared, column.column_type) {
+            (ColumnType::Decimal { .. }, ColumnType::Decimal { scale, .. }) if self == OnMismatch::Round && !in_key => {
+                Some(scale.into())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the rounded value, if the policy rounds this column and the result fits.
+    pub fn rounded(self, column: &MirrorColumn, in_key: bool, value: &Value<'_>) -> Option<crate::source::Value> {
+        let scale = self.rounds(column, in_key)?;
+        let rounded = Value::Real(Decimal::of(value)?.rounded(scale).to_real());
+        fit(&rounded, column.column_type).is_some().then_some(rounded)
+    }
+}
+
+impl fmt::Display for OnMismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            OnMismatch::Widen => "widen",
+            OnMismatch::Error => "error",
+            OnMismatch::Round => "round",
+            OnMismatch::Null => "null",
+        })
+    }
+}
+
+/// Reads what `Display` wrote.
+impl FromStr for OnMismatch {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        [OnMismatch::Widen, OnMismatch::Error, OnMismatch::Round, OnMismatch::Null]
+            .into_iter()
+            .find(|policy| policy.to_string() == text)
+            .ok_or(())
+    }
+}
+
+/// The storage class of a value, as SQLite's `typeof` names it.
+pub fn class(value: &Value<'_>) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Integer(_) => "integer",
+        Value::Real(_) => "real",
+        Value::Text(_) => "text",
+        Value::Blob(_) => "blob",
+    }
+}
+
+/// Returns the reason that the rejects table records for a value.
+pub fn reason(value: &Value<'_>, column: ColumnType) -> String {
+    format!("a {column} cannot hold this {}", class(value))
+}

@@ -1,0 +1,38 @@
+//! Converts source names, types and values to DuckDB's, and plans schema changes.
+
+mod convert;
+mod decimal;
+mod json;
+mod jsonb;
+mod layout;
+mod lineage;
+mod mapped_table;
+mod mapping;
+mod mirror_table;
+mod mismatch;
+mod names;
+mod plan;
+mod projection;
+mod selection;
+mod tables;
+pub mod time;
+mod types;
+mod widen;
+
+pub use convert::{Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show, typed_literal};
+pub use decimal::{DISPLAYED_DIGITS, has_short_text};
+pub use lineage::Lineage;
+pub use mapped_table::map_table;
+pub use mapping::{History, Mapping, MappingError, Mappings, Pairs};
+pub use mirror_table::{
+    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn, MirrorTable,
+    OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE, TIERS_TABLE, VIEWS_TABLE, names_of,
+};
+pub use mismatch::{OnMismatch, class, reason};
+pub use names::Names;
+pub use plan::{Step, keep_widened, plan, renew};
+pub use projection::{KEY_COLUMN, Projection, null_on_error};
+pub use selection::Selection;
+pub use tables::Tables;
+pub use types::ColumnType;
+pub use widen::ValueProfile;

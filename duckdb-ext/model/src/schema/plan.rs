@@ -1,0 +1,284 @@
+//! Plans the DDL by which a mirror follows a schema change.
+//!
+//! Renamed tables and added, dropped or renamed columns become ALTER statements. Any other change,
+//! such as a new key or type, reloads the table.
+//!
+//! The source determines which new table corresponds to which old one, because the commit's row
+//! changes depend on that. Columns are matched by name, or by position and type if renamed.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use super::{ColumnType, MirrorColumn, MirrorTable, Names, Tables};
+use crate::source::{SourceTable, TableChange, Value};
+
+/// One DDL statement. Names are those in the mirror.
+#[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs, reason = "the variants are named after their statements")]
+pub enum Step {
+    Drop { table: String },
+    RenameTable { from: String, to: String },
+    RenameColumn { table: String, from: String, to: String },
+    DropColumn { table: String, column: String },
+    AddColumn { table: String, column: MirrorColumn, default: Value },
+}
+
+impl Step {
+    /// Returns the name of the affected table before the step.
+    pub fn table(&self) -> &str {
+        let (Step::Drop { table }
+        | Step::RenameTable { from: table, .. }
+        | Step::RenameColumn { table, .. }
+        | Step::DropColumn { table, .. }
+        | Step::AddColumn { table, .. }) = self;
+        table
+    }
+
+    /// Returns the same step for another table.
+    pub fn of_table(&self, other: String) -> Step {
+        let mut step = self.clone();
+        let (Step::Drop { table }
+        | Step::RenameTable { from: table, .. }
+        | Step::RenameColumn { table, .. }
+        | Step::DropColumn { table, .. }
+        | Step::AddColumn { table, .. }) = &mut step;
+        *table = other;
+        step
+    }
+
+    /// Returns the table if the step changes or removes existing columns. Adding a column does not.
+    pub fn changed(&self) -> Option<&str> {
+        (!matches!(self, Step::AddColumn { .. })).then(|| self.table())
+    }
+}
+
+/// Applies a commit's schema changes to `tables`, and returns the DDL steps in order.
+///
+/// - `copies` receives the lower-case source names of tables that must be reloaded. They are absent
+///   from the target until all commits of the batch have been planned.
+/// - `mapped` holds the new definitions of mapped tables, by the same names. Such a table is
+///   reloaded if its output changes.
+/// - `refused` returns true for a table that must be reloaded instead of altered.
+/// - `reserved` lists names that new columns must not get.
+pub fn plan(
+    tables: &mut Tables,
+    copies: &mut HashSet<String>,
+    changes: &[TableChange],
+    mapped: &HashMap<String, MirrorTable>,
+    refused: &dyn Fn(&MirrorTable) -> bool,
+    reserved: &Names,
+) -> Vec<Step> {
+    let mut steps = Vec::new();
+    // All tables are removed first, because they may swap names.
+    let before: Vec<Option<Before>> = changes
+        .iter()
+        .map(|change| {
+            let table = tables.take(change.before.as_deref()?)?;
+            Some(Before { in_target: !copies.remove(&table.source.to_ascii_lowercase()), table })
+        })
+        .collect();
+    for (before, _) in before.iter().zip(changes).filter(|(_, change)| change.after.is_none()) {
+        before.iter().for_each(|before| before.drop(tables, &mut steps));
+    }
+    let mut copied = Vec::new();
+    for (before, change) in before.iter().zip(changes) {
+        let Some(after) = &change.after else { continue };
+        let Some(before) = before else {
+            copied.push((None, after));
+            continue;
+        };
+        let followed = match (mapped.get(&after.name.to_ascii_lowercase()), &before.table) {
+            _ if !before.in_target => None,
+            (None, table) if table.projection.is_none() => follow(table, after, tables.names(), reserved),
+            (Some(form), table) if form.has_same_output(table) => {
+                Some((Vec::new(), MirrorTable { name: table.name.clone(), ..form.clone() }))
+            }
+            _ => None,
+        };
+        match followed.filter(|(steps, _)| steps.is_empty() || !refused(&before.table)) {
+            Some((statements, table)) => {
+                if table.name != before.table.name {
+                    tables.names().release(&before.table.name);
+                    tables.names().claim(&table.name);
+                }
+                steps.extend(statements);
+                tables.add(table);
+            }
+            None => {
+                before.drop(tables, &mut steps);
+                copied.push((Some(&before.table), after));
+            }
+        }
+    }
+    // New names are claimed after all old ones are released. Names that the user chose come first.
+    copied.sort_by_key(|(_, after)| !mapped.contains_key(&after.name.to_ascii_lowercase()));
+    for (before, after) in copied {
+        let key = after.name.to_ascii_lowercase();
+        let table = match mapped.get(&key) {
+            Some(form) => MirrorTable { name: tables.names().claim(&form.name), ..form.clone() },
+            None => {
+                let mut table = MirrorTable::of_source(after, tables.names(), reserved);
+                // A mapped table's unused columns are VARCHAR, which must not be inherited as a
+                // widening.
+                if let Some(before) = before.filter(|before| before.projection.is_none()) {
+                    keep_widened(before, &mut table);
+                }
+                table
+            }
+        };
+        copies.insert(key);
+        tables.add(table);
+    }
+    steps
+}
+
+/// A table that a commit changed.
+struct Before {
+    table: Arc<MirrorTable>,
+    /// False if the table is still waiting to be loaded.
+    in_target: bool,
+}
+
+impl Before {
+    fn drop(&self, tables: &mut Tables, steps: &mut Vec<Step>) {
+        tables.names().release(&self.table.name);
+        if self.in_target {
+            steps.push(Step::Drop { table: self.table.name.clone() });
+        }
+    }
+}
+
+/// Returns the ALTER steps and the new definition, or `None` if the table must be reloaded.
+fn follow(
+    before: &MirrorTable,
+    table: &SourceTable,
+    names: &Names,
+    reserved: &Names,
+) -> Option<(Vec<Step>, MirrorTable)> {
+    if before.key_is_rowid != table.key_is_rowid || before.key.len() != table.key.len() {
+        return None;
+    }
+    let mut after = before.clone();
+    let mut steps = Vec::new();
+    if before.source != table.name {
+        after.source.clone_from(&table.name);
+        if !same(&before.name, &table.name) {
+            if !names.is_free(&table.name) {
+                // Another table still has the name, as in a swap.
+                return None;
+            }
+            after.name.clone_from(&table.name);
+            steps.push(Step::RenameTable { from: before.name.clone(), to: after.name.clone() });
+        }
+    }
+    let name = after.name.clone();
+    let is = |column: &MirrorColumn, index: usize| {
+        table.columns.get(index).is_some_and(|new| new.name == column.source && new.declared == column.declared)
+    };
+    let same_prefix = after.columns.iter().enumerate().take_while(|(index, column)| is(column, *index)).count();
+    if table.columns.len() == after.columns.len() {
+        for (index, new) in table.columns.iter().enumerate().skip(same_prefix) {
+            if new.declared != after.columns[index].declared {
+                return None;
+            }
+            if new.name == after.columns[index].source {
+                continue;
+            }
+            // The name belonged to another column, so the columns were reordered.
+            if before
+                .columns
+                .iter()
+                .any(|column| same(&column.source, &new.name) && column.source != after.columns[index].source)
+            {
+                return None;
+            }
+            let mut column_names = after.column_names(reserved);
+            let column = &mut after.columns[index];
+            column.source.clone_from(&new.name);
+            if !same(&column.name, &new.name) {
+                let to = column_names.claim(&new.name);
+                let from = std::mem::replace(&mut column.name, to.clone());
+                steps.push(Step::RenameColumn { table: name.clone(), from, to });
+            }
+        }
+    } else if same_prefix == after.columns.len() {
+        for new in &table.columns[same_prefix..] {
+            let column = MirrorColumn {
+                source: new.name.clone(),
+                name: after.column_names(reserved).claim(&new.name),
+                declared: new.declared.clone(),
+                column_type: ColumnType::of_declared(&new.declared),
+                narrower: Vec::new(),
+            };
+            let default = new.default.clone()?;
+            super::typed_literal(&default, column.column_type)?;
+            steps.push(Step::AddColumn { table: name.clone(), column: column.clone(), default });
+            after.columns.push(column);
+        }
+    } else {
+        // The only remaining case is that columns were dropped.
+        let mut index = 0;
+        let mut left = Vec::new();
+        for column in &after.columns {
+            if is(column, index) {
+                index += 1;
+                left.push(column.clone());
+            } else {
+                steps.push(Step::DropColumn { table: name.clone(), column: column.name.clone() });
+            }
+        }
+        if index != table.columns.len() {
+            return None;
+        }
+        after.columns = left;
+    }
+    let key_names = |table: &MirrorTable, key: &[usize]| -> Vec<Option<String>> {
+        key.iter().map(|index| table.columns.get(*index).map(|column| column.name.clone())).collect()
+    };
+    let renamed_key = table.columns.len() == before.columns.len() && before.key == table.key;
+    if !renamed_key && key_names(before, &before.key) != key_names(&after, &table.key) {
+        return None;
+    }
+    after.key.clone_from(&table.key);
+    Some((steps, after))
+}
+
+/// Redefines the tables whose columns differ from the source's, and returns their source names.
+/// Older versions of the extension omitted some columns.
+pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<String> {
+    let mut renewed = HashSet::new();
+    for source in sources {
+        let Some(index) = tables.position(&source.name) else { continue };
+        let table = &tables[index];
+        if source.columns.iter().map(|column| &column.name).eq(table.columns.iter().map(|column| &column.source)) {
+            continue;
+        }
+        let mut fresh = MirrorTable::of_source(source, &mut Names::default(), reserved);
+        keep_widened(table, &mut fresh);
+        fresh.name.clone_from(&table.name);
+        renewed.insert(fresh.source.clone());
+        tables.add(fresh);
+    }
+    renewed
+}
+
+/// Carries widened types over to a reloaded table, which probably still has the values that needed
+/// them.
+pub fn keep_widened(before: &MirrorTable, copy: &mut MirrorTable) {
+    for column in &mut copy.columns {
+        let former = before.columns.iter().find(|old| old.source == column.source && old.declared == column.declared);
+        if let Some(former) = former {
+            column.column_type = former.column_type;
+            column.narrower.clone_from(&former.narrower);
+        }
+    }
+}
+
+/// Compares names as SQLite does.
+fn same(a: &str, b: &str) -> bool {
+    a.eq_ignore_ascii_case(b)
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

@@ -1,0 +1,137 @@
+//! Builds the SQL that computes a mapped table from source rows.
+//!
+//! ```text
+//!   orders          id, customer, note, created           rename id, exclude note, computed day = "created::DATE"
+//!   orders_facts    order_id, customer, created, day      SELECT "id", "customer", "created", TRY((created::DATE))
+//! ```
+//!
+//! `mapped_table` makes one of a mapping.
+
+use std::collections::BTreeSet;
+
+use super::layout::{Layout, listed};
+use super::mapping::History;
+use crate::sql::{Joined, Sql, ident, literal, sql};
+
+/// The extra column of a source scan that holds the row's key as JSON.
+pub const KEY_COLUMN: &str = "_maniac_key";
+
+/// A mapping resolved against the columns of its source table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Projection {
+    /// The names by which expressions refer to the source columns, in source order.
+    pub inputs: Vec<String>,
+    /// The output columns.
+    pub outputs: Vec<OutputColumn>,
+    /// The row filter.
+    pub condition: Option<Sql>,
+    /// The inputs that are output or read by an expression, in lower case.
+    pub needed: BTreeSet<String>,
+    /// The names that its expressions read, in lower case.
+    pub read: BTreeSet<String>,
+    /// The partitioning and sort order.
+    pub layout: Layout,
+    /// The history table or soft-delete table.
+    pub history: Option<History>,
+}
+
+/// A column of the mapped table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OutputColumn {
+    pub name: String,
+    pub expression: Sql,
+    /// False if the column is an unchanged source column.
+    pub is_computed: bool,
+    /// DuckDB's name for the type. It is empty until the expression has been bound.
+    pub data_type: Sql,
+}
+
+impl Projection {
+    /// Returns a FROM item that projects the source rows `from` to the columns `c0`, `c1` and so
+    /// on.
+    pub fn rows_of(&self, from: &Sql) -> Sql {
+        self.named(from, (0..self.outputs.len()).map(|index| sql!("c{index}")).collect())
+    }
+
+    /// Returns the ORDER BY clause for loading a native table from `rows_of`.
+    pub fn order(&self) -> Option<Sql> {
+        let order = listed(&self.layout.order, |index| sql!("c{index}"));
+        (!order.is_empty()).then(|| sql!(" ORDER BY {order}"))
+    }
+
+    /// Returns the ALTER TABLE clauses that set the partitioning and sort order in a lake.
+    pub fn lake_layout(&self) -> Vec<Sql> {
+        let Layout { partitions, order } = &self.layout;
+        let terms = [("PARTITIONED", partitions), ("SORTED", order)].into_iter().filter(|(_, terms)| !terms.is_empty());
+        terms
+            .map(|(what, terms)| sql!("SET {what} BY ({})", listed(terms, |index| ident(&self.outputs[index].name))))
+            .collect()
+    }
+
+    /// Like `rows_of`, with the real names of the output columns.
+    pub fn table_of(&self, from: &Sql) -> Sql {
+        let names = self.outputs.iter().map(|column| ident(&column.name)).collect();
+        sql!("(FROM {})", self.named(from, names))
+    }
+
+    fn named(&self, from: &Sql, names: Vec<Sql>) -> Sql {
+        // DuckDB 1.5 hoists common subexpressions out of TRY, but not out of CASE. The key provides
+        // an uncomputed column for a condition that is always true.
+        let known = self
+            .outputs
+            .iter()
+            .find(|column| !column.is_computed)
+            .map_or(Sql::new("true"), |column| column.expression.clone());
+        let values = self.outputs.iter().map(|column| match column.is_computed {
+            true => sql!("CASE WHEN ({known} IS NULL) IS NOT NULL THEN {} END", null_on_error(&column.expression)),
+            false => column.expression.clone(),
+        });
+        let values = values.joined(", ");
+        let condition = self.condition().map(|condition| sql!(" WHERE {}", null_on_error(&condition)));
+        sql!("(SELECT {values} FROM {from}{}) AS shown({})", condition.unwrap_or_default(), names.iter().joined(", "))
+    }
+
+    /// Returns the filter cast to BOOLEAN. The cast may fail for some rows.
+    pub fn condition(&self) -> Option<Sql> {
+        self.condition.as_ref().map(|condition| sql!("({condition}\n)::BOOLEAN"))
+    }
+
+    /// Returns a query for the key, column and reason of each failing expression, or `None` if
+    /// there are no expressions.
+    pub fn failures(&self, from: &Sql) -> Option<Sql> {
+        let is_included = self.condition().as_ref().map_or("true".into(), null_on_error);
+        let computed = self.outputs.iter().filter(|column| column.is_computed);
+        let mut failures: Vec<(Sql, Sql, Sql)> = computed
+            .map(|column| {
+                let reason = format!("{} fails on this row", column.expression.trim());
+                (sql!("{} AND {is_included}", failed(&column.expression)), literal(&column.name), literal(&reason))
+            })
+            .collect();
+        if let (Some(written), Some(condition)) = (&self.condition, self.condition()) {
+            let reason = format!("{} fails on this row, which is left out", written.trim());
+            failures.push((failed(&condition), "NULL".into(), literal(&reason)));
+        }
+        if failures.is_empty() {
+            return None;
+        }
+        let any = failures.iter().map(|(failed, ..)| sql!("({failed})")).joined(" OR ");
+        let failure = failures.iter().map(|(failed, column, reason)| {
+            sql!("CASE WHEN {failed} THEN {{'column': {column}::VARCHAR, 'reason': {reason}}} END")
+        });
+        let failure = failure.joined(", ");
+        Some(sql!(
+            "SELECT key, failure.column AS column_name, failure.reason AS reason \
+             FROM (SELECT {KEY_COLUMN} AS key, unnest([{failure}]) AS failure FROM {from} WHERE {any}) WHERE failure IS NOT NULL"
+        ))
+    }
+}
+
+/// Wraps an expression so that it yields NULL instead of an error. Its text may end in a comment.
+pub fn null_on_error(expression: &Sql) -> Sql {
+    sql!("TRY(({expression}\n))")
+}
+
+/// Returns a condition that is true if the expression fails. IS NULL itself never yields NULL.
+fn failed(expression: &Sql) -> Sql {
+    sql!("TRY(({expression}\n) IS NULL) IS NULL")
+}

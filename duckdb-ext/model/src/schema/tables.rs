@@ -1,0 +1,100 @@
+//! The tables of a mirror, found by their names in the source.
+
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::{MirrorTable, Names, names_of};
+
+/// A copy-on-write set of tables. They are unordered, and a removal may change the indexes of
+/// others.
+#[derive(Clone, Debug)]
+pub struct Tables(Arc<Inner>);
+
+#[derive(Clone, Debug)]
+struct Inner {
+    list: Vec<Arc<MirrorTable>>,
+    /// Indexes into `list`, keyed by the lower-case source name.
+    indexes: HashMap<String, usize>,
+    names: Names,
+}
+
+impl Default for Tables {
+    fn default() -> Tables {
+        Tables(Arc::new(Inner { list: Vec::new(), indexes: HashMap::new(), names: names_of(&[]) }))
+    }
+}
+
+impl FromIterator<MirrorTable> for Tables {
+    /// Collects tables whose mirror names are already unique.
+    fn from_iter<I: IntoIterator<Item = MirrorTable>>(tables: I) -> Tables {
+        let mut all = Tables::default();
+        for table in tables {
+            all.names().claim(&table.name);
+            all.add(table);
+        }
+        all
+    }
+}
+
+impl Deref for Tables {
+    type Target = [Arc<MirrorTable>];
+
+    fn deref(&self) -> &[Arc<MirrorTable>] {
+        &self.0.list
+    }
+}
+
+impl Tables {
+    /// Returns the index of the table with this source name.
+    pub fn position(&self, source: &str) -> Option<usize> {
+        self.0.indexes.get(&source.to_ascii_lowercase()).copied()
+    }
+
+    /// Adds a table, or replaces the one with the same source name. Its name must have been
+    /// claimed.
+    pub fn add(&mut self, table: MirrorTable) {
+        let inner = Arc::make_mut(&mut self.0);
+        let key = table.source.to_ascii_lowercase();
+        table.history().into_iter().for_each(|history| inner.names.keep(&history.name));
+        match inner.indexes.get(&key) {
+            Some(position) => inner.list[*position] = Arc::new(table),
+            None => {
+                inner.indexes.insert(key, inner.list.len());
+                inner.list.push(Arc::new(table));
+            }
+        }
+    }
+
+    /// Removes a table. Its name remains claimed.
+    pub fn take(&mut self, source: &str) -> Option<Arc<MirrorTable>> {
+        let position = self.position(source)?;
+        let inner = Arc::make_mut(&mut self.0);
+        inner.indexes.remove(&source.to_ascii_lowercase());
+        let table = inner.list.swap_remove(position);
+        if let Some(moved) = inner.list.get(position) {
+            inner.indexes.insert(moved.source.to_ascii_lowercase(), position);
+        }
+        Some(table)
+    }
+
+    /// Returns a table for modification. The caller must not change its names.
+    pub fn table(&mut self, position: usize) -> &mut MirrorTable {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.0).list[position])
+    }
+
+    /// The names in the mirror's schema.
+    pub fn names(&mut self) -> &mut Names {
+        &mut Arc::make_mut(&mut self.0).names
+    }
+
+    /// Returns the tables that are missing or different in `others`.
+    pub fn unlike<'a>(&'a self, others: &'a Tables) -> impl Iterator<Item = &'a Arc<MirrorTable>> {
+        let same = |table: &Arc<MirrorTable>| {
+            let other = others.position(&table.source).map(|position| &others[position]);
+            other.is_some_and(|other| Arc::ptr_eq(table, other) || table == other)
+        };
+        let all_same = Arc::ptr_eq(&self.0, &others.0);
+        self.iter().filter(move |table| !all_same && !same(table))
+    }
+}

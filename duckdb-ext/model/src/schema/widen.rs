@@ -1,0 +1,232 @@
+//! Chooses a wider type for a column that cannot hold a value.
+//!
+//! ```text
+//!   BOOLEAN ── BIGINT ── DOUBLE ── HUGEINT ── DECIMAL, ever wider ──┐
+//!   DECIMAL, ever wider ── DOUBLE ──────────────────────────────────┼── VARCHAR
+//!   DATE ── TIMESTAMP ──────────────────────────────────────────────┘
+//! ```
+//!
+//! A DATE, TIME or TIMESTAMP column that holds only numbers, such as the milliseconds that Prisma
+//! writes, is widened like a BIGINT.
+//! numbers to everybody but Prisma.
+//!
+//! A column takes the first later type that holds all its values. `load::narrow` may undo that.
+//! A DOUBLE holds integers up to 2^53.
+
+use super::convert::{EXACT_IN_DOUBLE, fit};
+use super::decimal::{Decimal, MAX_WIDTH};
+use super::{ColumnType, MirrorColumn};
+use crate::source::BorrowedValue as Value;
+
+/// The number of integer digits in a DECIMAL that replaces a BIGINT.
+const BIGINT_DIGITS: u32 = 19;
+
+/// Statistics of a column's values, from which its next type is chosen.
+#[derive(Debug)]
+pub struct ValueProfile {
+    family: Family,
+    rounded: Option<u32>,
+    /// True if a value is not a number.
+    strangers: bool,
+    /// True if a value is not a valid TIMESTAMP.
+    untimely: bool,
+    /// The maximum absolute value of the integers.
+    max: u64,
+    fractions: bool,
+    infinite: bool,
+    /// The maximum numbers of digits before and after the decimal point.
+    whole: u32,
+    scale: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Family {
+    /// Numeric types, and time types, whose values may all be numbers.
+    Numbers,
+    /// DATE, which widens to TIMESTAMP if possible, and otherwise like a number.
+    Dates,
+    None,
+}
+
+impl ValueProfile {
+    /// Creates empty statistics for a column. `rounded` is the scale to which its numbers are
+    /// rounded.
+    pub fn of(column: ColumnType, rounded: Option<u32>) -> ValueProfile {
+        use ColumnType as T;
+        let family = match column {
+            T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Decimal { .. } => Family::Numbers,
+            T::Time | T::Timestamp => Family::Numbers,
+            T::Date => Family::Dates,
+            _ => Family::None,
+        };
+        ValueProfile {
+            family,
+            rounded,
+            strangers: false,
+            untimely: false,
+            max: 0,
+            fractions: false,
+            infinite: false,
+            whole: 0,
+            scale: 0,
+        }
+    }
+
+    /// Returns true if further values cannot change the result.
+    pub fn is_decided(&self) -> bool {
+        match self.family {
+            Family::Numbers => self.strangers,
+            Family::Dates => self.strangers && self.untimely,
+            Family::None => true,
+        }
+    }
+
+    /// Adds a value.
+    pub fn count(&mut self, value: &Value<'_>) {
+        match value {
+            Value::Null => return,
+            Value::Integer(_) | Value::Real(_) => self.count_number(value),
+            _ => self.strangers = true,
+        }
+        self.untimely |= self.family == Family::Dates && fit(value, ColumnType::Timestamp).is_none();
+    }
+
+    fn count_number(&mut self, value: &Value<'_>) {
+        match value {
+            Value::Integer(number) => self.max = self.max.max(number.unsigned_abs()),
+            _ => self.fractions = true,
+        }
+        match Decimal::of(value) {
+            None => self.infinite = true,
+            Some(decimal) => {
+                let decimal = self.rounded.map_or(decimal, |scale| decimal.rounded(scale));
+                self.whole = self.whole.max(decimal.whole_digits());
+                self.scale = self.scale.max(decimal.scale());
+            }
+        }
+    }
+
+    /// Returns the narrowest later type that holds all values. `has_hugeint` is true if the target
+    /// stores HUGEINT exactly.
+    pub fn next_type(&self, column: &MirrorColumn, has_hugeint: bool) -> ColumnType {
+        use ColumnType as T;
+        let (declared, current) = (ColumnType::of_declared(&column.declared), column.column_type);
+        if current == T::Date && !self.untimely {
+            return T::Timestamp;
+        }
+        let steps = match (declared, current) {
+            (T::Decimal { .. }, T::Decimal { width, scale }) => {
+                let wider = self.decimal(u32::from(width - scale), u32::from(scale));
+                wider.into_iter().chain([T::Double]).collect()
+            }
+            (T::Decimal { .. }, _) => Vec::new(),
+            (_, T::Decimal { width, scale }) => {
+                Vec::from_iter(self.decimal(u32::from(width - scale), u32::from(scale)))
+            }
+            (_, T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Date | T::Time | T::Timestamp) => {
+                let steps = [T::Boolean, T::BigInt, T::Double, T::HugeInt];
+                let own = steps.iter().position(|step| *step == current).unwrap_or(0);
+                let known = steps[own + 1..].iter().copied().filter(|step| has_hugeint || *step != T::HugeInt);
+                known.chain(self.decimal(BIGINT_DIGITS, 0)).collect()
+            }
+            _ => Vec::new(),
+        };
+        steps.into_iter().find(|step| self.fits(*step)).unwrap_or(T::Varchar)
+    }
+
+    /// Returns a DECIMAL that holds all numbers, with at least `scale` fractional digits and, if
+    /// the width allows, `whole` integer digits.
+    fn decimal(&self, whole: u32, scale: u32) -> Option<ColumnType> {
+        let scale = self.scale.max(scale);
+        let whole = self.whole.max(whole).min(u32::from(MAX_WIDTH).checked_sub(scale)?);
+        let (width, scale) = (u8::try_from(whole + scale).ok()?, u8::try_from(scale).ok()?);
+        (whole >= self.whole).then_some(ColumnType::Decimal { width, scale })
+    }
+
+    fn fits(&self, step: ColumnType) -> bool {
+        use ColumnType as T;
+        !self.strangers
+            && match step {
+                T::BigInt => !self.fractions,
+                T::Double => self.max <= EXACT_IN_DOUBLE,
+                T::HugeInt => !self.infinite && self.scale == 0 && self.whole <= u32::from(MAX_WIDTH),
+                T::Decimal { .. } => !self.infinite,
+                _ => true,
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn next(declared: &str, current: &str, values: &[Value<'_>]) -> String {
+        let column_type = current.parse().unwrap();
+        let column = MirrorColumn { declared: declared.into(), column_type, ..MirrorColumn::default() };
+        let mut profile = ValueProfile::of(column_type, None);
+        values.iter().for_each(|value| profile.count(value));
+        profile.next_type(&column, true).to_string()
+    }
+
+    #[test]
+    fn numbers_stay_numbers() {
+        let (integer, real) = (|n: i64| Value::Integer(n), |n: f64| Value::Real(n));
+        let (large, fraction) = (integer(9_007_199_254_740_993), real(1.5));
+        for (declared, current, values, expected) in [
+            ("BOOLEAN", "BOOLEAN", vec![integer(2), Value::Null], "BIGINT"),
+            ("BOOLEAN", "BOOLEAN", vec![integer(1), real(0.5)], "DOUBLE"),
+            ("INT", "BIGINT", vec![integer(1), fraction.clone()], "DOUBLE"),
+            ("INT", "BIGINT", vec![integer(1), real(1e300), real(f64::INFINITY)], "DOUBLE"),
+            ("INT", "BIGINT", vec![large.clone(), real(1e19)], "HUGEINT"),
+            ("INT", "BIGINT", vec![large.clone(), fraction.clone()], "DECIMAL(20,1)"),
+            ("INT", "BIGINT", vec![large.clone(), real(1e-20)], "DECIMAL(38,20)"),
+            ("INT", "BIGINT", vec![large.clone(), real(1e-23)], "VARCHAR"),
+            ("INT", "BIGINT", vec![large.clone(), real(1e300)], "VARCHAR"),
+            ("INT", "BIGINT", vec![large.clone(), real(f64::NEG_INFINITY)], "VARCHAR"),
+            ("INT", "DOUBLE", vec![large.clone(), fraction.clone()], "DECIMAL(20,1)"),
+            ("INT", "HUGEINT", vec![large.clone(), fraction.clone()], "DECIMAL(20,1)"),
+            ("INT", "DECIMAL(20,1)", vec![large.clone(), real(0.125)], "DECIMAL(22,3)"),
+            ("INT", "DECIMAL(20,1)", vec![real(1e30)], "DECIMAL(32,1)"),
+            ("INT", "DECIMAL(20,1)", vec![real(1e300)], "VARCHAR"),
+            ("NUMERIC", "DOUBLE", vec![large.clone()], "HUGEINT"),
+            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1.234)], "DECIMAL(7,3)"),
+            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![integer(123_456)], "DECIMAL(8,2)"),
+            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1.0 / 3.0)], "DECIMAL(19,15)"),
+            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1e-40)], "DOUBLE"),
+            ("DECIMAL(6,2)", "DECIMAL(6,2)", vec![real(1e-40), large.clone()], "VARCHAR"),
+            ("DECIMAL(6,2)", "DOUBLE", vec![large.clone()], "VARCHAR"),
+        ] {
+            assert_eq!(next(declared, current, &values), expected, "{declared} {current} {values:?}");
+        }
+    }
+
+    #[test]
+    fn rounded_numbers_keep_the_scale() {
+        let column_type = ColumnType::Decimal { width: 5, scale: 2 };
+        let column = MirrorColumn { declared: "DECIMAL(5,2)".into(), column_type, ..MirrorColumn::default() };
+        let mut profile = ValueProfile::of(column_type, Some(2));
+        [1.2345, 999.995].into_iter().for_each(|number| profile.count(&Value::Real(number)));
+        assert_eq!(profile.next_type(&column, true).to_string(), "DECIMAL(6,2)");
+    }
+
+    #[test]
+    fn non_numbers_widen_to_text() {
+        let (text, blob) = (Value::text("many"), Value::Blob(vec![1].into()));
+        for stranger in [text.clone(), blob] {
+            for current in ["BOOLEAN", "BIGINT", "DOUBLE", "HUGEINT", "DECIMAL(20,1)", "TIME", "UUID", "BLOB"] {
+                assert_eq!(next("INT", current, &[Value::Integer(1), stranger.clone()]), "VARCHAR", "{current}");
+            }
+        }
+        let noon = Value::text("2024-02-29 12:00");
+        let (unix_ms, year) = (Value::Integer(1_704_067_200_000), Value::Integer(1984));
+        assert_eq!(next("DATE", "DATE", &[noon.clone(), Value::Integer(1_704_067_200)]), "TIMESTAMP");
+        assert_eq!(next("DATE", "DATE", &[Value::Null, year.clone()]), "BIGINT");
+        assert_eq!(next("DATE", "DATE", &[noon.clone(), year.clone()]), "VARCHAR");
+        assert_eq!(next("DATETIME", "TIMESTAMP", &[unix_ms.clone(), year]), "BIGINT");
+        assert_eq!(next("DATETIME", "TIMESTAMP", &[unix_ms, noon.clone()]), "VARCHAR");
+        assert_eq!(next("TIME", "TIME", &[Value::Real(0.5)]), "DOUBLE");
+        assert_eq!(next("DATE", "DATE", &[Value::text("2024-02-29"), noon.clone()]), "TIMESTAMP");
+        assert_eq!(next("DATE", "DATE", &[noon, text]), "VARCHAR");
+        assert_eq!(next("DATE", "TIMESTAMP", &[Value::text("some day")]), "VARCHAR");
+    }
+}

@@ -1,0 +1,345 @@
+//! Defines the source of a mirror: a branch, read as tables at a version and as a stream of
+//! commits.
+
+mod coalesce;
+
+pub use coalesce::{Coalesce, split_at_schema_changes};
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use maniac_base::Version;
+pub use maniac_diff::Extent;
+use maniac_sqlite_format::Schema;
+
+use crate::error::Result;
+
+/// A value that owns its bytes.
+pub type Value = maniac_base::Value<'static>;
+
+/// A value that may borrow its bytes from a page.
+pub type BorrowedValue<'a> = maniac_base::Value<'a>;
+
+/// A block of borrowed rows with the requested columns.
+pub type RowsView<'a> = maniac_sqlite_format::BlockRows<'a>;
+
+/// The values of a key with their column names. Empty names mean that the values are in key order.
+pub type Key = [(String, Value)];
+
+/// A row with the columns of its `SourceTable`.
+pub type Row = Vec<Value>;
+
+/// A column of a source table.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SourceColumn {
+    /// The column's name.
+    pub name: String,
+    /// The declared type, which may be empty. A generated column's ends in `GENERATED ALWAYS`.
+    pub declared: String,
+    /// The value in rows that predate the column. `None` if it must be read from the source.
+    pub default: Option<Value>,
+}
+
+/// A source table. If it declares no primary key, its first column is the key `_rowid_`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SourceTable {
+    /// The table's name.
+    pub name: String,
+    /// The stored columns. Virtual generated columns are omitted.
+    pub columns: Vec<SourceColumn>,
+    /// The indexes of the key columns.
+    pub key: Vec<usize>,
+    /// Whether the key is the rowid (`_rowid_` or an INTEGER PRIMARY KEY): one integer, never NULL.
+    pub key_is_rowid: bool,
+}
+
+/// A change of one row.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RowChange {
+    /// An inserted row.
+    Insert(Row),
+    /// A deleted row. Values outside the key may be `None`.
+    Delete(Vec<Option<Value>>),
+    /// An updated row, with `None` for unchanged values. A change of the key is a delete and an
+    /// insert instead.
+    Update {
+        /// The key and the old values.
+        old: Vec<Option<Value>>,
+        /// The key and the new values.
+        new: Vec<Option<Value>>,
+    },
+}
+
+impl RowChange {
+    fn memory(&self) -> usize {
+        // A text or a blob is an allocation of its own.
+        const ALLOCATION: usize = 16;
+        let value = |value: &Value| match value.bytes() {
+            0 => size_of::<Value>(),
+            bytes => size_of::<Value>() + ALLOCATION + bytes,
+        };
+        let values = |values: &[Option<Value>]| {
+            values.iter().map(|known| known.as_ref().map_or(size_of::<Value>(), value)).sum::<usize>()
+        };
+        size_of::<RowChange>()
+            + match self {
+                RowChange::Insert(row) => row.iter().map(value).sum(),
+                RowChange::Delete(old) => values(old),
+                RowChange::Update { old, new } => values(old) + values(new),
+            }
+    }
+}
+
+/// The changes of one table in one commit, with columns as they are after it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TableChanges {
+    /// The table's name after the commit.
+    pub table: String,
+    /// The indexes of the key columns.
+    pub key: Vec<usize>,
+    /// The changed rows.
+    pub rows: Vec<RowChange>,
+}
+
+/// A table that a commit has created, dropped, renamed or altered.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TableChange {
+    /// The old name. `None` for a new table, even if it replaces one with the same name.
+    pub before: Option<String>,
+    /// The new definition. `None` for a dropped table.
+    pub after: Option<SourceTable>,
+}
+
+/// A committed transaction of the branch, or several squashed into one.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Commit {
+    /// The version of the last transaction.
+    pub version: Version,
+    /// The version of the first transaction.
+    pub first: Version,
+    /// The number of transactions.
+    pub transactions: u64,
+    /// The commit time in ms since 1970.
+    pub time_ms: i64,
+    /// Set if the schema has changed. The list is empty if no table is affected, as with an index.
+    pub schema: Option<Vec<TableChange>>,
+    /// The reason why the changes cannot be read. The next readable commit includes them.
+    pub unreadable: Option<String>,
+    /// The decoded row changes.
+    pub tables: Vec<TableChanges>,
+    /// Tables with changes to rows whose key contains NULL, which a mirror cannot look up.
+    pub unkeyed: Vec<String>,
+    /// Tables whose changes were not decoded.
+    pub left_out: Vec<String>,
+}
+
+impl Commit {
+    /// Returns a commit without changes.
+    pub fn empty(version: Version, time_ms: i64) -> Commit {
+        Commit {
+            version,
+            first: version,
+            transactions: 1,
+            time_ms,
+            schema: None,
+            unreadable: None,
+            tables: Vec::new(),
+            unkeyed: Vec::new(),
+            left_out: Vec::new(),
+        }
+    }
+
+    /// Returns the changed tables that must be reloaded, because `tables` lacks their changes.
+    pub fn unfollowed(&self) -> impl Iterator<Item = &String> {
+        self.unkeyed.iter().chain(&self.left_out)
+    }
+
+    /// Returns the names of all tables whose rows have changed, decoded or not.
+    pub fn changed_tables(&self) -> impl Iterator<Item = &String> {
+        self.tables.iter().map(|changes| &changes.table).chain(self.unfollowed())
+    }
+
+    /// Discards a table's row changes, if it has any, and adds the table to `left_out`.
+    pub fn leave_out(&mut self, table: &str) {
+        let before = self.tables.len();
+        self.tables.retain(|changes| changes.table != table);
+        if self.tables.len() < before {
+            self.left_out.push(table.to_string());
+        }
+    }
+
+    /// Estimates the memory of the row changes in bytes.
+    pub fn memory(&self) -> usize {
+        self.tables.iter().flat_map(|changes| &changes.rows).map(RowChange::memory).sum()
+    }
+}
+
+/// Identifies the store and the branch of a source.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Identity {
+    /// The store's own random identity, in hexadecimal.
+    pub store: String,
+    /// The branch's id, which distinguishes it from a dropped branch with the same name.
+    pub branch_id: u32,
+    /// The branch's name.
+    pub branch: String,
+    /// The location as the user gave it, for messages.
+    pub location: String,
+    /// The device and the inode of a local store's directory.
+    pub directory: Option<(u64, u64)>,
+}
+
+impl Identity {
+    /// Returns true if both are branches of one store. A copied directory keeps the store's id but
+    /// diverges, so it counts as another store. Cluster nodes and bucket replicas do not.
+    pub fn is_same_store(&self, other: &Identity) -> bool {
+        let is_copy = self.directory.is_some() && other.directory.is_some() && self.directory != other.directory;
+        self.store == other.store && !is_copy
+    }
+}
+
+/// Decides whether to decode a table's changes, given their version and estimated size.
+pub type DecodeFilter<'f> = &'f mut dyn FnMut(Version, &str, Extent) -> bool;
+
+/// A [`DecodeFilter`] for a backlog, which can also cancel the squash with `Break`.
+pub type SquashFilter<'f> = &'f mut dyn FnMut(Version, &str, Extent) -> ControlFlow<(), bool>;
+
+/// Several pending commits that have not been decoded.
+pub trait Backlog {
+    /// Estimates the bytes to read for decoding each commit separately.
+    fn bytes(&self) -> u64;
+
+    /// Returns the size of the pages that differ between the start and the end of the backlog.
+    fn page_bytes(&self) -> u64;
+
+    /// Returns the net changes as one commit, or `None` if the commits must be read separately.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn squash(self: Box<Self>, filter: SquashFilter<'_>) -> Result<Option<Commit>>;
+}
+
+/// Selects tables by name.
+pub type TableFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// Commits in version order.
+pub trait Commits: Send {
+    /// Returns the next commit. Tables that `follows` declines are listed in `left_out`. The filter
+    /// may be called several times for one table.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or has pruned the commit.
+    fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>>;
+}
+
+/// A parallel scan of a table at a version. Each row goes to exactly one of its readers.
+pub trait TableScan: Send + Sync {
+    /// Returns the maximum useful number of readers.
+    fn parts(&self) -> usize;
+
+    /// Returns a scan of a few evenly spaced ranges of the table.
+    fn sample(&self) -> Arc<dyn TableScan>;
+
+    /// Returns a reader for the columns with these indexes in the `SourceTable`.
+    fn reader(self: Arc<Self>, columns: &[usize]) -> Box<dyn Reader>;
+}
+
+/// One thread's cursor in a [`TableScan`].
+pub trait Reader: Send {
+    /// Passes up to `limit` rows to `each` in blocks, with each block's row offset within this
+    /// call. Returns the number of rows, which is 0 at the end.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read, or if `each` fails.
+    fn read(&mut self, limit: usize, each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>) -> Result<usize>;
+}
+
+/// One branch of a store. Methods may be called from several threads, and never change the branch.
+///
+/// # Errors
+/// Fallible methods return `HistoryPruned` if a version is no longer retained, `Gone` if the branch
+/// was dropped, `NewerFormat` if the store needs a newer release, and `Source` for other read
+/// errors.
+pub trait Source: Send + Sync {
+    /// Returns the identity of the store and the branch.
+    fn identity(&self) -> Identity;
+
+    /// Returns the version of the branch's newest commit.
+    fn head(&self) -> Result<Version>;
+
+    /// Waits until the source has all commits that any machine made before the call.
+    fn catch_up(&self) -> Result<()>;
+
+    /// Fails if replication to this source is interrupted. Its existing data remains readable.
+    fn check_contact(&self) -> Result<()>;
+
+    /// Waits until any branch has a commit after `after`, `done` returns true, or the timeout
+    /// passes. Returns the store's newest version.
+    fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version>;
+
+    /// Makes the callers of `wait` evaluate `done` again.
+    fn interrupt(&self);
+
+    /// Returns the commits after `after`. They include all tables, but count as unreadable only if
+    /// a `wanted` table is. Those tables must be readable at `after`.
+    fn commits(&self, after: Version, wanted: TableFilter) -> Result<Box<dyn Commits>>;
+
+    /// Returns the changes from a version of another branch to `to` as one commit. Returns `None`
+    /// if more than `max_bytes` of pages differ, or if `from` has been pruned.
+    fn differing(&self, from: (&Identity, Version), to: Version, max_bytes: u64) -> Result<Option<Commit>>;
+
+    /// Returns the tables renamed between `from` and `to`, or none if `from` has been pruned.
+    fn renamed(&self, from: (&Identity, Version), to: Version) -> Result<Vec<TableChange>>;
+
+    /// Returns the commits after `after`, if there are several.
+    fn backlog(&self, after: Version) -> Result<Option<Box<dyn Backlog>>>;
+
+    /// Returns the tables at a version, except virtual tables and SQLite's internal ones.
+    fn tables(&self, at: Version) -> Result<Vec<SourceTable>>;
+
+    /// Returns the definitions of all tables and views at a version.
+    fn schema(&self, at: Version) -> Result<Arc<Schema>>;
+
+    /// Fails if a `wanted` table is unreadable at `at`, so that its later changes cannot be
+    /// decoded.
+    fn check_readable(&self, at: Version, wanted: TableFilter) -> Result<()>;
+
+    /// Opens a table at a version for reading by several threads.
+    fn scan(&self, at: Version, table: &str) -> Result<Arc<dyn TableScan>>;
+
+    /// Returns a scan of the row with this key, if it exists. Fails with `Input` if `key` does not
+    /// match the table's key columns.
+    fn seek(&self, at: Version, table: &str, key: &Key) -> Result<Arc<dyn TableScan>>;
+
+    /// Returns the row for each rowid, or `None` for a missing one. The key must be the rowid.
+    fn rows(&self, at: Version, table: &str, rowids: &[i64]) -> Result<Vec<Option<Row>>>;
+
+    /// Estimates a table's row count at a version. Returns 0 if the table does not exist.
+    fn estimate_rows(&self, at: Version, table: &str) -> Result<u64>;
+
+    /// Returns a table's maximum rowid at a time in ms since 1970, or at the oldest retained
+    /// version if that is later. Returns `None` if the table was empty or did not exist.
+    fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>>;
+
+    /// Resolves a reference, such as a version number or a time in ISO 8601, to a version.
+    fn resolve(&self, reference: &str) -> Result<Version>;
+
+    /// Returns a version's commit time in ms since 1970, if the store still has that commit.
+    fn time_of(&self, version: Version) -> Option<i64> {
+        self.pending(Version(version.0.checked_sub(1)?), 1).ok()?.1
+    }
+
+    /// If the store was restored and certainly lacks the commit with this version and time, returns
+    /// the branch's last version before that time.
+    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version>;
+
+    /// Counts the commits after `after` up to `limit`, and returns the first one's time in ms.
+    fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)>;
+}
+
+/// Returns the current time in ms since 1970-01-01 UTC.
+pub fn now_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_millis() as i64
+}

@@ -1,0 +1,169 @@
+//! Resolves the names in a query.
+
+use std::cell::{Cell, RefCell};
+
+use sqlite3_parser::ast::{Expr, IndexedColumn, WindowDef};
+
+use super::value::{Class, Outcome, Value};
+use crate::sql::{Sql, sql};
+
+/// Limits that keep the translation of any statement within the stack, memory and time of a mirror.
+const MAX_DEPTH: usize = 100;
+const MAX_BYTES: usize = 16 << 20;
+const TOO_LARGE: &str = "it is too large to translate";
+
+/// Resolves the name of a table or view.
+pub type Catalog<'a> = &'a dyn Fn(&str) -> Outcome<Relation>;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Column {
+    /// The alias of its table in a FROM clause.
+    pub table: String,
+    pub name: String,
+    pub value: Value,
+    /// `*` omits it, as it does `rowid`.
+    pub is_hidden: bool,
+    /// USING has merged it into an earlier column, so only a qualified name refers to it.
+    pub is_merged: bool,
+}
+
+impl Column {
+    pub fn new(name: &str, value: Value) -> Column {
+        Column { table: String::new(), name: name.into(), value, is_hidden: false, is_merged: false }
+    }
+
+    pub fn is_named(&self, name: &str) -> bool {
+        self.name.eq_ignore_ascii_case(name)
+    }
+
+    pub fn is_in(&self, table: Option<&str>) -> bool {
+        table.map_or(!self.is_merged, |table| self.table.eq_ignore_ascii_case(table))
+    }
+}
+
+/// A table, view or subquery: the text that follows FROM, and its columns.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Relation {
+    pub(super) sql: Sql,
+    pub(super) columns: Vec<Column>,
+}
+
+impl Relation {
+    /// Applies the column list of a view or a common table expression.
+    pub(super) fn renamed(mut self, names: Option<&[IndexedColumn<'_>]>) -> Outcome<Relation> {
+        if names.is_some_and(|names| names.len() != self.columns.len()) {
+            return Err("its column list does not match its query".into());
+        }
+        for (column, name) in self.columns.iter_mut().zip(names.unwrap_or_default()) {
+            column.name = unquote(name.col_name.0);
+        }
+        Ok(self)
+    }
+}
+
+/// Counts the work spent on one statement.
+#[derive(Default)]
+pub struct Budget {
+    depth: Cell<usize>,
+    bytes: Cell<usize>,
+    aliases: Cell<usize>,
+}
+
+impl Budget {
+    /// Runs one level of a recursive translation. `sql` returns the text that it has produced.
+    pub fn nested<T>(&self, work: impl FnOnce() -> Outcome<T>, sql: fn(&T) -> &str) -> Outcome<T> {
+        if self.depth.get() >= MAX_DEPTH || self.bytes.get() > MAX_BYTES {
+            return Err(TOO_LARGE.into());
+        }
+        self.depth.update(|depth| depth + 1);
+        let done = work();
+        self.depth.update(|depth| depth - 1);
+        let done = done?;
+        self.bytes.update(|bytes| bytes + sql(&done).len());
+        if self.bytes.get() > MAX_BYTES { Err(TOO_LARGE.into()) } else { Ok(done) }
+    }
+
+    /// Returns an alias that is unique in the statement.
+    pub fn alias(&self) -> Sql {
+        self.aliases.update(|aliases| aliases + 1);
+        sql!("_maniac_{}", self.aliases.get())
+    }
+}
+
+/// The aggregates that one SELECT calls.
+#[derive(Default)]
+pub struct Aggregates {
+    pub any: Cell<bool>,
+    /// The order whose first row has the result of the last `min` or `max`.
+    pub extreme: RefCell<Option<Sql>>,
+}
+
+/// How an aggregate query reads a column outside of an aggregate.
+pub struct Grouping {
+    pub keys: Vec<Sql>,
+    /// Other columns come from any row of the group, or from the first in this ORDER BY clause
+    /// (<https://sqlite.org/lang_select.html#bareagg>).
+    pub order: Sql,
+}
+
+/// The names that are visible at one point of a statement.
+#[derive(Clone, Copy)]
+pub struct Scope<'a> {
+    pub statement: &'a str,
+    /// Resolves tables and views. `catalog` looks at common table expressions first.
+    pub stored: Catalog<'a>,
+    pub catalog: Catalog<'a>,
+    pub budget: &'a Budget,
+    pub outer: Option<&'a Scope<'a>>,
+    pub columns: &'a [Column],
+    pub aliases: &'a [(String, &'a Expr<'a>)],
+    pub windows: &'a [WindowDef<'a>],
+    pub aggregates: Option<&'a Aggregates>,
+    pub grouping: Option<&'a Grouping>,
+}
+
+impl<'a> Scope<'a> {
+    pub fn new(statement: &'a str, catalog: Catalog<'a>, budget: &'a Budget) -> Scope<'a> {
+        Scope {
+            statement,
+            stored: catalog,
+            catalog,
+            budget,
+            outer: None,
+            columns: &[],
+            aliases: &[],
+            windows: &[],
+            aggregates: None,
+            grouping: None,
+        }
+    }
+
+    /// Resolves a column, or else a result's alias, from the innermost query outwards.
+    pub fn resolve(&self, table: Option<&str>, name: &str) -> Option<Outcome<Value>> {
+        let mut found = self.columns.iter().filter(|column| column.is_in(table) && column.is_named(name));
+        let alias = self.aliases.iter().find(|(alias, _)| table.is_none() && alias.eq_ignore_ascii_case(name));
+        match (found.next(), found.next(), alias) {
+            (Some(column), None, _) => Some(self.read(column)),
+            (Some(_), Some(_), _) => Some(Err(format!("the column name {name} is ambiguous"))),
+            (None, _, Some((_, expression))) => Some(Scope { aliases: &[], ..*self }.value(expression)),
+            (None, _, None) => self.outer?.resolve(table, name),
+        }
+    }
+
+    pub fn read(&self, Column { name, value, .. }: &Column) -> Outcome<Value> {
+        match self.grouping.filter(|grouping| !grouping.keys.contains(&value.sql)) {
+            _ if value.class == Class::Missing => Err(format!("it reads the column {name}, which is not mirrored")),
+            Some(Grouping { order, .. }) => Ok(Value { sql: sql!("first({}{order})", value.sql), ..value.clone() }),
+            None => Ok(value.clone()),
+        }
+    }
+}
+
+/// Removes the quotes of an identifier or a string literal.
+pub fn unquote(token: &str) -> String {
+    match token.chars().next() {
+        Some('[') => token[1..token.len() - 1].to_string(),
+        Some('"' | '`' | '\'') => token[1..token.len() - 1].replace(&token[..1].repeat(2), &token[..1]),
+        _ => token.to_string(),
+    }
+}

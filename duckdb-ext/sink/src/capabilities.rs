@@ -1,0 +1,27 @@
+//! Describes a sink as data, so that callers can plan without knowing its kind.
+
+/// The properties of a sink. They do not change after it is opened.
+#[derive(Debug)]
+pub struct Capabilities {
+    /// The estimated costs of applying changes and of reloading a table.
+    pub costs: &'static Costs,
+    /// True if one transaction can alter a table and then rename it.
+    pub renames_altered: bool,
+    /// For `maniac_status`: `on` if small inserts may bypass the DuckLake extension, otherwise
+    /// `off: ` and the reason. `None` if the sink is not a lake.
+    pub direct_writes: Option<String>,
+}
+
+/// Costs in nanoseconds, measured by `bench/run.sh large` and `updates` on a table with one
+/// numeric and one text column. Only their ratios matter, because more columns raise all of them.
+#[derive(Debug)]
+pub struct Costs {
+    /// Decoding one row change.
+    pub decode: u64,
+    /// Writing one net change.
+    pub write: u64,
+    /// Copying one row during a table load.
+    pub copy: u64,
+    /// The fixed overhead of a table load.
+    pub table: u64,
+}

@@ -1,0 +1,172 @@
+//! Chooses the cheaper of two ways to bring a table up to date.
+//!
+//! - *Follow*: decode and net the changes, then find, delete and insert each changed row.
+//! - *Copy*: reload the table at the batch's last version, without decoding its changes.
+//!
+//! The choice is made from estimated row counts, before a commit is decoded. While a mirror lags,
+//! the cost of following a table accumulates over batches. A backlog therefore never spends more on
+//! following a table than one copy would cost.
+
+use std::collections::HashMap;
+
+use maniac_base::Version;
+
+use crate::Costs;
+use maniac_model::source::Extent;
+
+/// Tables with fewer changed rows are always followed, which is quick and does not replace the
+/// table. The test feature `copy-all` copies tables whenever possible.
+pub const MIN_ROWS_FOR_COPY: u64 = if cfg!(feature = "copy-all") { 1 } else { 10_000 };
+
+/// The memory limit in bytes for one transaction's decoded changes to one table.
+const MAX_MEMORY: u64 = 96 << 20;
+/// The estimated memory overhead of a decoded row, in bytes.
+const ROW_MEMORY: u64 = 300;
+
+/// Returns true if the changes are too large to decode into memory.
+pub fn is_large(extent: Extent) -> bool {
+    extent.rows.saturating_mul(ROW_MEMORY).saturating_add(extent.bytes) > MAX_MEMORY
+}
+
+/// A table's size is estimated again when its changed rows have grown by this percentage.
+pub const RESIZE_PERCENT: u64 = 25;
+
+/// Returns true if a backlog should be applied as one diff of its first and last snapshots, rather
+/// than from its changesets. Both arguments are in bytes. Reading a changeset byte takes ten times
+/// as long as comparing a page byte.
+pub fn is_worth_joining(changesets: u64, pages: u64) -> bool {
+    cfg!(feature = "copy-all") || changesets > 1 << 20 && changesets.saturating_mul(10) > pages
+}
+
+/// The cost accounting since the mirror was last up to date.
+#[derive(Debug, Default)]
+pub struct CopyCosts {
+    /// The changed tables, by lowercase source name.
+    pub tables: HashMap<String, TableCost>,
+    /// True if the current batch must not choose to copy any table.
+    pub follow_all: bool,
+    /// Becomes `follow_all` when the next batch begins.
+    pub follow_next: bool,
+    /// Transactions up to this version are read individually and not as one diff.
+    pub each: Version,
+}
+
+/// The way in which a batch updates a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Strategy {
+    /// Apply the changes row by row.
+    Follow,
+    /// Reload the table.
+    Copy,
+    /// Following would be cheaper, but would exceed the memory limit.
+    TooLarge,
+}
+
+/// The cost accounting of one table.
+#[derive(Debug, Default)]
+pub struct TableCost {
+    /// The number of changed rows in the current batch.
+    pub rows: u64,
+    /// The estimated nanoseconds spent on following earlier batches of the backlog.
+    pub spent: u64,
+    /// The table's size, if it has been estimated for this batch.
+    pub size: Option<Size>,
+    /// True if the current batch reloads the table.
+    pub copied: bool,
+}
+
+/// The estimated row count of a table.
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
+    /// The rows before the batch.
+    pub before: u64,
+    /// The rows after the commits read so far.
+    pub after: u64,
+    /// The number of changed rows at the time of the estimate.
+    pub at: u64,
+}
+
+impl Costs {
+    fn follow(&self, rows: u64, size: Size) -> u64 {
+        // Appended rows count only if they double the table. Otherwise a steady writer would add
+        // enough rows during each copy to trigger the next, and the lag would grow with the table.
+        let growth = size.after.saturating_sub(size.before);
+        let rows = if growth < size.before { rows.saturating_sub(growth) } else { rows };
+        rows.saturating_mul(self.decode).saturating_add(written(rows, size).saturating_mul(self.write))
+    }
+
+    fn copy(&self, size: Size) -> u64 {
+        size.after.saturating_mul(self.copy).saturating_add(self.table)
+    }
+
+    /// Returns true if a copy costs less than following `rows` changes plus the `spent`
+    /// nanoseconds.
+    pub fn prefer_copy(&self, spent: u64, rows: u64, size: Size) -> bool {
+        cfg!(feature = "copy-all")
+            || written(rows, size) >= MIN_ROWS_FOR_COPY
+                && spent.saturating_add(self.follow(rows, size)) > self.copy(size)
+    }
+}
+
+/// Estimates how many changes remain after netting.
+fn written(rows: u64, size: Size) -> u64 {
+    rows.min(size.before.max(size.after))
+}
+
+impl CopyCosts {
+    /// Starts a batch. Earlier costs carry over only if the mirror is `behind`.
+    pub fn begin(&mut self, behind: bool, costs: &Costs) {
+        self.follow_all = std::mem::take(&mut self.follow_next);
+        if !behind {
+            self.tables.clear();
+        }
+        self.tables.retain(|_, table| !table.copied);
+        for table in self.tables.values_mut() {
+            let any = Size { before: table.rows, after: table.rows, at: 0 };
+            table.spent = table.spent.saturating_add(costs.follow(table.rows, table.size.unwrap_or(any)));
+            (table.rows, table.size) = (0, None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ducklake::COSTS as LAKE;
+    use crate::native::COSTS as NATIVE;
+
+    fn copies(costs: &Costs, rows: u64, before: u64, after: u64) -> bool {
+        costs.prefer_copy(0, rows, Size { before, after, at: rows })
+    }
+
+    #[cfg(not(feature = "copy-all"))]
+    #[test]
+    fn a_table_of_which_much_changes_is_copied() {
+        for costs in [&NATIVE, &LAKE] {
+            assert!(copies(costs, 3_000_000, 0, 3_000_000), "insert");
+            assert!(copies(costs, 3_000_000, 3_000_000, 3_000_000), "update");
+            assert!(copies(costs, 3_000_000, 3_000_000, 0), "delete");
+            assert!(copies(costs, 400_000, 3_000_000, 3_000_000));
+            assert!(!copies(costs, 100_000, 3_000_000, 3_000_000));
+            assert!(!copies(costs, 1_400_000, 1_600_000, 3_000_000), "new rows that don't double it");
+            assert!(!copies(costs, 9_000, 9_000, 9_000), "that takes no time");
+            assert!(!copies(costs, 1_000_000, 100, 100), "few rows change again and again");
+        }
+    }
+
+    #[cfg(not(feature = "copy-all"))]
+    #[test]
+    fn a_backlog_is_followed_for_as_long_as_a_copy_takes() {
+        let mut costs = CopyCosts::default();
+        let size = Size { before: 3_000_000, after: 3_000_000, at: 1 };
+        let batches = (0..).take_while(|_| {
+            costs.begin(true, &NATIVE);
+            let table = costs.tables.entry("t".to_string()).or_default();
+            (table.rows, table.size) = (50_000, Some(size));
+            !NATIVE.prefer_copy(table.spent, table.rows, size)
+        });
+        assert_eq!(batches.count(), 4, "one twentieth of a table at a time");
+        costs.begin(false, &NATIVE);
+        assert!(costs.tables.is_empty());
+    }
+}

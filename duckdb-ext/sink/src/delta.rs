@@ -1,0 +1,131 @@
+//! Delta tables, which override rows of a base table.
+//!
+//! A delta has the column `_maniac_gone`, followed by the base table's columns. Each delta row
+//! hides the base rows with the same key.
+
+use std::iter::once;
+
+use super::netting::{Net, NetTable};
+use super::upsert::{self, Outcome, Search};
+use crate::Connection;
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable};
+use maniac_model::source::{Row, Value};
+use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
+
+/// The column that is true for a tombstone.
+pub(crate) const GONE: &str = "_maniac_gone";
+
+/// Returns true if the table can have a delta, which requires that no column is named
+/// `_maniac_gone`.
+pub fn is_possible(table: &MirrorTable) -> bool {
+    !table.output_columns().iter().any(|(name, _)| name.eq_ignore_ascii_case(GONE))
+}
+
+pub(crate) fn create(connection: &Connection, table: &MirrorTable, name: &str) -> Result<()> {
+    create_with(connection, table, name, ColumnType::Boolean)
+}
+
+/// Creates a delta whose `GONE` column has the given type.
+pub(crate) fn create_with(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    name: &str,
+    gone: ColumnType,
+) -> Result<()> {
+    let typed: Vec<Sql> = table.output_columns().iter().map(|(name, kind)| sql!("{} {kind}", ident(name))).collect();
+    session.run(&sql!("CREATE TABLE {} ({GONE} {gone}, {})", target.table(name), typed.iter().joined(", "))).map(drop)
+}
+
+/// Inserts a tombstone for each key.
+pub(crate) fn hide(connection: &Connection, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
+    add_keys(connection, table, name, keys, (ColumnType::Boolean, 1), "")
+}
+
+/// Inserts a tombstone for each key that is not in the delta yet.
+pub(crate) fn hide_new(connection: &Connection, table: &MirrorTable, name: &str, keys: &[&[Value]]) -> Result<()> {
+    let join = sql!("ANTI JOIN {} USING ({})", connection.target.table(name), table.key_list());
+    add_keys(connection, table, name, keys, (ColumnType::Boolean, 1), &join)
+}
+
+/// Inserts the keys with the given `GONE` value. `join` is an optional clause that filters them.
+pub(crate) fn add_keys(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    name: &str,
+    keys: &[&[Value]],
+    (kind, gone): (ColumnType, i64),
+    join: impl AsSql,
+) -> Result<()> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let rows = keys.iter().map(|key| once(Value::Integer(gone)).chain(key.iter().cloned()).collect()).collect();
+    let (_handle, from) = upsert::register_rows(session, delta_table(table, name, kind, table.key_columns()), rows)?;
+    let insert = sql!("INSERT INTO {} ({GONE}, {}) FROM {from} {join}", target.table(name), table.key_list());
+    if target.lake || !join.as_sql().is_empty() { session.run(&insert) } else { session.run_recurring(&insert) }
+        .map(drop)
+}
+
+/// Describes a keyless table that consists of `GONE` and `columns`.
+fn delta_table<'t>(
+    table: &MirrorTable,
+    name: &str,
+    column_type: ColumnType,
+    columns: impl Iterator<Item = &'t MirrorColumn>,
+) -> MirrorTable {
+    let gone = MirrorColumn { name: GONE.to_string(), column_type, ..MirrorColumn::default() };
+    let (source, columns) = (table.source.clone(), once(gone).chain(columns.cloned()).collect());
+    MirrorTable { source, name: name.to_string(), columns, key: Vec::new(), key_is_rowid: false, projection: None }
+}
+
+/// Returns true if the table's mapping may omit rows of the source.
+pub(crate) fn has_row_filter(table: &MirrorTable) -> bool {
+    table.projection.as_ref().is_some_and(|projection| projection.condition.is_some())
+}
+
+/// Returns the table's visible columns as a select list.
+pub fn columns_of(table: &MirrorTable) -> Sql {
+    table.output_columns().iter().map(|(name, _)| ident(name)).joined(", ")
+}
+
+/// Applies a table's changes to its delta.
+pub(crate) fn write(
+    connection: &Connection,
+    table: &MirrorTable,
+    name: &str,
+    search: Search,
+    changes: &NetTable,
+) -> Result<Outcome> {
+    // A patch remains only if its full row was not found in the source.
+    if changes.has_patches() {
+        return Ok(Outcome::Diverged);
+    }
+    let keys = changes.keys(|_| true);
+    if keys.is_empty() {
+        return Ok(Outcome::Applied);
+    }
+    upsert::delete_by(connection, &MirrorTable { name: name.to_string(), ..table.clone() }, search, &keys)?;
+    if table.projection.is_none() {
+        return append(connection, table, name, changes).map(|()| Outcome::Applied);
+    }
+    hide(connection, table, name, &changes.keys(|net| matches!(net, Net::Delete) || has_row_filter(table)))?;
+    if let Some(rows) = &changes.mapped {
+        connection.session.run(&sql!("INSERT INTO {} SELECT false, * FROM {rows}", connection.target.table(name)))?;
+    }
+    Ok(Outcome::Applied)
+}
+
+/// Inserts the new rows, and a tombstone for each deletion.
+fn append(connection: &Connection, table: &MirrorTable, name: &str, changes: &NetTable) -> Result<()> {
+    let row = |(key, net): &(Row, Net)| -> Row {
+        let value = |index: usize| match net.row() {
+            Some(row) => row.get(index),
+            None => key.get(table.key.iter().position(|part| *part == index)?),
+        };
+        let values = (0..table.columns.len()).map(|index| value(index).cloned().unwrap_or(Value::Null));
+        once(Value::Integer(net.row().is_none().into())).chain(values).collect()
+    };
+    let rows: Vec<Row> = changes.changes.iter().map(row).collect();
+    upsert::append(connection, &delta_table(table, name, ColumnType::Boolean, table.columns.iter()), rows.iter())
+}

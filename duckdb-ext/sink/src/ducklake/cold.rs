@@ -1,0 +1,67 @@
+//! Moves a data file to cold storage by copying it and updating its path in the catalog.
+//!
+//! The file keeps its id, so row ids, deletions and snapshots remain valid. An interrupted move
+//! leaves an unreferenced copy. The `clean` step later deletes the original.
+
+use super::connection::LakeConnection;
+use super::files::require_catalog;
+use crate::Connection;
+use crate::tiered::DataFile;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::now_ms;
+use maniac_model::sql::{literal, sql};
+
+/// Added to the id under which the original is scheduled for deletion. After deleting a file,
+/// DuckLake removes all scheduled deletions with that id, which could include that of the copy.
+const DELETION_ID_OFFSET: i64 = 1 << 62;
+
+pub fn move_file(lake: &mut LakeConnection, table: &str, file: &DataFile, directory: &str) -> Result<()> {
+    let Connection { session, target, .. } = &lake.connection;
+    let (catalog, id) = (require_catalog(session, target)?, file.id);
+    let name = file.path.rsplit('/').next().unwrap_or_default();
+    let old = session.value(&sql!(
+        "SELECT data_file FROM ducklake_list_files({}, {}, schema => {}) WHERE ends_with(data_file, {})",
+        literal(&target.catalog),
+        literal(table),
+        literal(&target.schema),
+        literal(name)
+    ))?;
+    // Another client has compacted it meanwhile.
+    let Some(old) = old.as_deref().map(literal) else { return Ok(()) };
+    // The timestamp keeps the new path distinct from earlier ones, which will be deleted. The
+    // directory alone does not ensure that, because it may be the same one spelled differently.
+    let own_name = name.find("ducklake-").map_or(name, |start| &name[start..]);
+    let new = format!("{directory}/{}-{own_name}", now_ms());
+    if !directory.contains("://") {
+        std::fs::create_dir_all(directory).map_err(|error| Error::input(format!("{directory}: {error}")))?;
+    }
+    let copy = literal(&new);
+    let mut content = sql!("SELECT content FROM read_blob({old})");
+    if old.to_ascii_lowercase().contains("/content=") {
+        // A Hive partition named `content` would shadow the bytes that `read_blob` returns. Adding
+        // an unpartitioned file to the list turns partition detection off.
+        session.run(&sql!("COPY (SELECT ''::BLOB) TO {copy} (FORMAT blob)"))?;
+        content = sql!("SELECT content FROM read_blob([{old}, {copy}]) WHERE filename = {old}");
+    }
+    session.run(&sql!("COPY ({content}) TO {copy} (FORMAT blob)"))?;
+    let bytes = session.value(&sql!("SELECT size::VARCHAR FROM read_blob({copy})"))?;
+    if bytes != Some(file.bytes.to_string()) {
+        return Err(Error::input(format!(
+            "the cold storage copy {new} does not have the expected size of {} bytes",
+            file.bytes
+        )));
+    }
+    lake.transaction(|lake| {
+        let session = &lake.connection.session;
+        let updated = session.run(&sql!(
+            "UPDATE {catalog}.ducklake_data_file SET path = {copy}, path_is_relative = false \
+             WHERE data_file_id = {id} AND path = {}",
+            literal(&file.path)
+        ))?;
+        if updated > 0 {
+            let list = sql!("{catalog}.ducklake_files_scheduled_for_deletion");
+            session.run(&sql!("INSERT INTO {list} VALUES ({}, {old}, false, now())", id + DELETION_ID_OFFSET))?;
+        }
+        Ok(())
+    })
+}

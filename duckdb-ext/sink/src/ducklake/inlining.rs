@@ -1,0 +1,92 @@
+//! Decides whether rows are inlined in the lake's catalog or written to Parquet files.
+
+use maniac_base::Version;
+
+use super::ducklake_1_5::{
+    Faults, has_placeholder, is_rounded, placeholder_conditions, rounded_columns, rounded_conditions,
+};
+use crate::netting::{Net, NetTable};
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_model::schema::MirrorTable;
+use maniac_model::source::Source;
+use maniac_model::sql::{Joined, Sql, sql};
+
+/// The most rows or deletions to inline at once. Up to this limit, inlining costs no more than a
+/// file, and queries read fewer files.
+const INLINED_ROWS: usize = 200;
+/// The most bytes to inline at once. DuckLake takes half a second per megabyte of inlined blobs.
+pub const INLINED_BYTES: usize = 1 << 20;
+
+/// The session's inlining setting. Options of the lake, schema or table take precedence over it.
+pub struct Inlining {
+    is_on: bool,
+    is_allowed: bool,
+}
+
+impl Inlining {
+    pub fn new(session: &Session, is_allowed: bool) -> Result<Inlining> {
+        let mut inlining = Inlining { is_on: !is_allowed, is_allowed };
+        inlining.set(session, true)?;
+        Ok(inlining)
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    pub fn set(&mut self, session: &Session, is_on: bool) -> Result<()> {
+        let is_on = is_on && self.is_allowed;
+        if self.is_on != is_on {
+            let rows = if is_on { INLINED_ROWS } else { 0 };
+            session.set("ducklake_default_data_inlining_row_limit", rows)?;
+            self.is_on = is_on;
+        }
+        Ok(())
+    }
+}
+
+/// Returns true if the changes are too large to inline, or if inlining would corrupt a value.
+pub fn changes_need_files(faults: Faults, table: &MirrorTable, changes: &NetTable) -> bool {
+    let doubles = rounded_columns(faults, table);
+    let is_unsafe = |net: &Net| match net {
+        Net::Insert(row) | Net::Replace(row) => {
+            doubles.iter().any(|index| row.get(*index).is_some_and(is_rounded))
+                || row.iter().any(|value| has_placeholder(faults, value))
+        }
+        // `rows_need_files` checks patched rows after they are completed.
+        Net::Patch(_) | Net::Delete => false,
+    };
+    changes.bytes() > INLINED_BYTES || changes.changes.iter().any(|(_, net)| is_unsafe(net))
+}
+
+/// Returns true if inlining would corrupt a value in `rows`, a relation with the columns `c0`,
+/// `c1`, ...
+pub fn rows_need_files(faults: Faults, session: &Session, table: &MirrorTable, rows: &Sql) -> Result<bool> {
+    let condition =
+        [rounded_conditions(faults, table), placeholder_conditions(faults, table)].concat().iter().joined(" OR ");
+    Ok(!condition.is_empty() && session.value(&sql!("SELECT 'a row' FROM {rows} WHERE {condition} LIMIT 1"))?.is_some())
+}
+
+/// Returns true if inlining must be turned off to load the table, because of large or unsafe
+/// values.
+pub fn load_needs_files(faults: Faults, source: &dyn Source, at: Version, table: &MirrorTable) -> Result<bool> {
+    let (indexes, doubles): (Vec<usize>, _) = ((0..table.columns.len()).collect(), rounded_columns(faults, table));
+    let mut reader = source.scan(at, &table.source)?.reader(&indexes);
+    let (mut rows, mut bytes, mut is_unsafe) = (0, 0, false);
+    while rows <= INLINED_ROWS && bytes <= INLINED_BYTES {
+        let read = reader.read(INLINED_ROWS + 1 - rows, &mut |_, rows| {
+            for row in 0..rows.len() {
+                bytes += indexes.iter().map(|index| rows.value(row, *index).bytes()).sum::<usize>();
+                is_unsafe |= doubles.iter().any(|index| is_rounded(&rows.value(row, *index)));
+                is_unsafe |= indexes.iter().any(|index| has_placeholder(faults, &rows.value(row, *index)));
+            }
+            Ok(())
+        })?;
+        if read == 0 {
+            break;
+        }
+        rows += read;
+    }
+    Ok(bytes > INLINED_BYTES || is_unsafe && rows <= INLINED_ROWS)
+}

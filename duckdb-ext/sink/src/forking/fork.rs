@@ -1,0 +1,31 @@
+//! The identity of a fork, and the names of its tables.
+
+/// A frozen version of a mirror table, which the mirror of another branch reads.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fork {
+    /// The schema of the mirror that owns the table.
+    pub schema: String,
+    /// An id that is never reused within a schema of that name.
+    pub number: i64,
+    /// The table's row count when it was forked.
+    pub rows: u64,
+}
+
+impl Fork {
+    /// Returns the name of the view of the base table. `kept` overrides its changed rows.
+    pub(crate) fn unchanged(&self) -> String {
+        format!("_maniac_fork_{}", self.number)
+    }
+
+    /// Returns the name of the delta, in the base schema, with the original versions of changed
+    /// rows.
+    pub(crate) fn kept(&self) -> String {
+        format!("_maniac_kept_{}", self.number)
+    }
+
+    /// Returns the name of the delta, in the reader's schema, with the branch's own changes. The
+    /// fork is in use while this table exists.
+    pub(crate) fn own(&self) -> String {
+        format!("_maniac_own_{}_{}", self.number, self.schema)
+    }
+}

@@ -1,0 +1,209 @@
+//! Preserves versions of a mirror's tables for other branches, by copy on write.
+//!
+//! ```text
+//!   shop.orders   rows up to the maximum key at the fork ── _maniac_fork_3 (view) ─┐
+//!                 original versions of changed rows ─────── _maniac_kept_3 ────────┴─ overlay
+//! ```
+//!
+//! A row is saved before it first changes. The view is materialized before the table is dropped or
+//! altered. Each mirror writes only to its own schema, so the two never conflict.
+
+use std::sync::{Arc, Weak};
+
+use crate::forking::Fork;
+use crate::netting::{Net, NetTable};
+use crate::{Connection, delta, upsert};
+use maniac_host::columns;
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnType, FORKS_TABLE, MirrorTable};
+use maniac_model::source::Value;
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+
+#[derive(Clone, Debug, Default)]
+pub struct Forks {
+    list: Vec<ForkEntry>,
+    /// Fork numbers with guards that stay alive while the reading mirror is being created.
+    guards: Vec<(i64, Weak<()>)>,
+}
+
+#[derive(Clone, Debug)]
+struct ForkEntry {
+    fork: Fork,
+    /// The schema of the mirror that reads it.
+    reader: String,
+    /// The base table, or `None` once the fork has been materialized.
+    table: Option<String>,
+    /// The maximum of the first key column at the fork, or `i64::MAX` if it is not an integer.
+    bound: i64,
+}
+
+impl Forks {
+    /// Loads the list of forks from the mirror's schema.
+    pub fn read(&mut self, Connection { session, target, .. }: &Connection) -> Result<()> {
+        self.list.clear();
+        if columns(session, &target.catalog, &target.schema, FORKS_TABLE).is_none() {
+            return Ok(());
+        }
+        let rows = session.query(&sql!(
+            "SELECT number::VARCHAR, reader, table_name, bound::VARCHAR FROM {}",
+            target.table(FORKS_TABLE)
+        ))?;
+        for row in rows {
+            if let Ok([Some(number), Some(reader), table, Some(bound)]) = <[Option<String>; 4]>::try_from(row)
+                && let (Ok(number), Ok(bound)) = (number.parse(), bound.parse())
+            {
+                let fork = Fork { schema: target.schema.clone(), number, rows: 0 };
+                self.list.push(ForkEntry { fork, reader, table, bound });
+            }
+        }
+        Ok(())
+    }
+
+    /// Forks a table. The fork is kept at least until `guard` is dropped.
+    pub fn add(
+        &mut self,
+        connection @ Connection { session, target, .. }: &Connection,
+        table: &MirrorTable,
+        reader: &str,
+        guard: &Arc<()>,
+    ) -> Result<Fork> {
+        let list = target.table(FORKS_TABLE);
+        session.run(&sql!(
+            "CREATE TABLE IF NOT EXISTS {list} (number BIGINT, reader VARCHAR, table_name VARCHAR, bound BIGINT)"
+        ))?;
+        let first = table.key_columns().next().filter(|first| first.column_type == ColumnType::BigInt);
+        let (first, name) = (first.map(|first| ident(&first.name)), target.table(&table.name));
+        let number = |sql: &Sql| -> Result<Option<i64>> { Ok(session.value(sql)?.and_then(|text| text.parse().ok())) };
+        let number_of_rows = number(&sql!("SELECT count(*)::VARCHAR FROM {name}"))?.unwrap_or(0);
+        let (bound, within) = match first {
+            None => (i64::MAX, Sql::new("true")),
+            Some(first) => {
+                let bound = number(&sql!("SELECT max({first})::VARCHAR FROM {name}"))?.unwrap_or(i64::MIN);
+                let or_null = if table.key_is_rowid { Sql::default() } else { sql!(" OR {first} IS NULL") };
+                (bound, sql!("{first} <= {bound}{or_null}"))
+            }
+        };
+        // The clock prevents reuse of a number even after the schema was dropped and recreated. An
+        // overlay may still refer to the old number.
+        let unused = sql!("SELECT greatest(max(number) + 1, epoch_us(now()))::VARCHAR FROM {list}");
+        let unused = number(&unused)?.unwrap_or_default();
+        let fork = Fork { schema: target.schema.clone(), number: unused, rows: number_of_rows as u64 };
+        session.run(&sql!(
+            "INSERT INTO {list} VALUES ({}, {}, {}, {bound})",
+            fork.number,
+            literal(reader),
+            literal(&table.name)
+        ))?;
+        delta::create(connection, table, &fork.kept())?;
+        let names = delta::columns_of(table);
+        let rows = sql!("SELECT {names} FROM {} WHERE {within}", target.table_in_view(&table.name));
+        session.run(&sql!("CREATE VIEW {} AS {rows}", target.table(&fork.unchanged())))?;
+        self.guards.push((fork.number, Arc::downgrade(guard)));
+        let (reader, table) = (reader.to_string(), Some(table.name.clone()));
+        self.list.push(ForkEntry { fork: fork.clone(), reader, table, bound });
+        Ok(fork)
+    }
+
+    pub fn has(&self, table: &str) -> bool {
+        self.list.iter().any(|entry| entry.table.as_deref() == Some(table))
+    }
+
+    pub fn tables(&self) -> Vec<String> {
+        let filled = self.list.iter().filter(|entry| entry.table.is_none()).map(|entry| entry.fork.unchanged());
+        self.list.iter().map(|entry| entry.fork.kept()).chain(filled).collect()
+    }
+
+    /// Returns the forks that no mirror reads any more.
+    pub fn idle(&mut self, Connection { session, target, .. }: &Connection) -> Vec<Fork> {
+        // Check the guards first: once a guard is gone, its mirror's tables are visible below.
+        self.guards.retain(|(_, guard)| guard.strong_count() > 0);
+        let is_idle = |entry: &&ForkEntry| {
+            let is_guarded = self.guards.iter().any(|(number, _)| *number == entry.fork.number);
+            !is_guarded && columns(session, &target.catalog, &entry.reader, &entry.fork.own()).is_none()
+        };
+        self.list.iter().filter(is_idle).map(|entry| entry.fork.clone()).collect()
+    }
+
+    pub fn remove(&mut self, connection: &Connection, forks: &[Fork]) -> Result<()> {
+        let mut removed = self.list.extract_if(.., |entry| forks.contains(&entry.fork));
+        removed.try_for_each(|entry| entry.remove(connection))
+    }
+
+    /// Saves the rows that are about to change in each fork of the table.
+    pub fn preserve_rows(&self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+        let mut forks = self.list.iter().filter(|entry| entry.table.as_ref() == Some(&table.name));
+        forks.try_for_each(|entry| entry.preserve_rows(connection, table, changes))
+    }
+
+    /// Makes the forks independent of a table that is about to be dropped or altered. If its rows
+    /// cannot be trusted (`is_valid` is false), removes the forks instead.
+    pub fn detach(&mut self, connection: &Connection, table: &str, is_valid: bool) -> Result<()> {
+        let mut left = Vec::new();
+        for mut entry in std::mem::take(&mut self.list) {
+            if entry.table.as_deref() == Some(table) {
+                if !is_valid || !entry.materialize(connection)? {
+                    entry.remove(connection)?;
+                    continue;
+                }
+                entry.table = None;
+            }
+            left.push(entry);
+        }
+        self.list = left;
+        Ok(())
+    }
+}
+
+impl ForkEntry {
+    fn preserve_rows(
+        &self,
+        connection @ Connection { session, target, .. }: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+    ) -> Result<()> {
+        let keys = |wanted: &dyn Fn(&Net) -> bool| {
+            let mut keys = changes.keys(wanted);
+            keys.retain(|key| key.first().and_then(Value::as_integer).is_none_or(|first| first <= self.bound));
+            keys
+        };
+        // After type conversion, a new key may equal that of an existing row.
+        let (with_rows, kept) = (keys(&|net| net.was_there() || table.keys_may_clash()), self.fork.kept());
+        if !with_rows.is_empty() {
+            // Use the delta's columns after `GONE`. The table may have gained columns since the
+            // fork.
+            let columns = columns(session, &target.catalog, &target.schema, &kept).unwrap_or_default();
+            let columns: Vec<Sql> = columns.into_iter().skip(1).map(|(name, _)| ident(&name)).collect();
+            let (names, key, kept) = (columns.iter().joined(", "), table.key_list(), target.table(&kept));
+            // The anti join keeps only the first saved version of each row.
+            upsert::of_keys(session, target, table, &with_rows, |rows| {
+                session.run(&sql!(
+                    "INSERT INTO {kept} SELECT false, {names} FROM (SELECT t.* FROM {rows}) ANTI JOIN {kept} USING ({key})"
+                ))
+            })?;
+        }
+        delta::hide_new(connection, table, &kept, &keys(&|net| !net.was_there() || delta::has_row_filter(table)))
+    }
+
+    /// Replaces the view with a table. Returns false if the view cannot be copied, for example
+    /// because a user dropped the base table.
+    fn materialize(&self, Connection { session, target, .. }: &Connection) -> Result<bool> {
+        let (name, filled) = (target.table(&self.fork.unchanged()), target.table("_maniac_filled"));
+        if let Err(error) = session.run(&sql!("CREATE TABLE {filled} AS FROM {name}")) {
+            tracing::warn!(reader = self.reader, kind = ?error.kind(), "could not materialize a fork");
+            return Ok(false);
+        }
+        session.run(&sql!("DROP VIEW {name}"))?;
+        session.run(&sql!("ALTER TABLE {filled} RENAME TO {}", ident(&self.fork.unchanged())))?;
+        let list = target.table(FORKS_TABLE);
+        session.run(&sql!("UPDATE {list} SET table_name = NULL WHERE number = {}", self.fork.number))?;
+        Ok(true)
+    }
+
+    fn remove(&self, Connection { session, target, .. }: &Connection) -> Result<()> {
+        let kind = if self.table.is_some() { "VIEW" } else { "TABLE" };
+        session.run(&sql!("DROP {kind} IF EXISTS {}", target.table(&self.fork.unchanged())))?;
+        session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(&self.fork.kept())))?;
+        session.run(&sql!("DELETE FROM {} WHERE number = {}", target.table(FORKS_TABLE), self.fork.number))?;
+        Ok(())
+    }
+}

@@ -1,0 +1,15 @@
+//! Tables that the mirrors of two branches share, in any kind of sink. See
+//! docs/design/056-branches-over-others.md.
+//!
+//! - `fork`, `forks`: frozen versions of this mirror's tables
+//! - `overlays`: this mirror's tables on top of another mirror's forks
+//! - `tables`: the operations through which a sink maintains both
+
+mod fork;
+mod forks;
+mod overlays;
+mod tables;
+
+pub use fork::Fork;
+pub use overlays::catalog_fingerprint;
+pub use tables::SharedTables;

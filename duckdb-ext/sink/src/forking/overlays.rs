@@ -1,0 +1,173 @@
+//! Overlays: views over another mirror's forks that store only the rows that differ.
+//!
+//! ```text
+//!   a fork of shop.orders          rows whose keys are not in the delta ─┐
+//!   shop__dev._maniac_own_3_shop   the branch's rows and tombstones ─────┴─ shop__dev.orders
+//! ```
+//!
+//! An overlay is replaced by a full copy when its columns change or too many of its rows differ.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::delta::{self, GONE};
+use crate::forking::Fork;
+use crate::netting::{Net, NetTable};
+use crate::upsert::{Outcome, Search};
+use crate::{Connection, Target, upsert};
+use maniac_host::{Session, columns};
+use maniac_model::error::Result;
+use maniac_model::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE};
+use maniac_model::sql::{Sql, literal, sql};
+
+/// An overlay of any size may have this many differing rows.
+const TOLERATED: u64 = 100_000;
+/// In a large overlay, one row in this many may differ.
+const ROWS_PER_DIFFERING: u64 = 10;
+
+/// The fork under each overlay, by mirror table name.
+#[derive(Clone, Debug, Default)]
+pub struct Overlays(HashMap<String, Fork>);
+
+impl Overlays {
+    /// Loads the list of overlays from the mirror's schema.
+    pub fn read(Connection { session, target, .. }: &Connection) -> Result<Overlays> {
+        if columns(session, &target.catalog, &target.schema, OVERLAYS_TABLE).is_none() {
+            return Ok(Overlays::default());
+        }
+        let rows = session.query(&sql!(
+            "SELECT table_name, fork_schema, fork_number::VARCHAR, fork_rows::VARCHAR FROM {}",
+            target.table(OVERLAYS_TABLE)
+        ))?;
+        let overlays = rows.into_iter().filter_map(|row| {
+            let [table, schema, number, rows] = <[Option<String>; 4]>::try_from(row).ok()?;
+            Some((table?, Fork { schema: schema?, number: number?.parse().ok()?, rows: rows?.parse().ok()? }))
+        });
+        Ok(Overlays(overlays.collect()))
+    }
+
+    /// Returns the fork under a table, if the table is an overlay.
+    pub fn fork(&self, table: &str) -> Option<&Fork> {
+        self.0.get(table)
+    }
+
+    pub fn tables(&self) -> Vec<String> {
+        self.0.values().map(Fork::own).collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the overlays whose forks no longer exist. With `bind_views`, also returns those
+    /// whose views are unreadable.
+    pub fn lost(
+        &self,
+        connection @ Connection { session, target, .. }: &Connection,
+        bind_views: bool,
+    ) -> Result<HashSet<&str>> {
+        let mut forks: HashMap<&str, HashSet<String>> = HashMap::new();
+        for fork in self.0.values().filter(|fork| !forks.contains_key(fork.schema.as_str())).collect::<Vec<_>>() {
+            let known = match columns(session, &target.catalog, &fork.schema, FORKS_TABLE) {
+                Some(_) => {
+                    let list = target.with_schema(&fork.schema).table(FORKS_TABLE);
+                    session.query(&sql!("SELECT number::VARCHAR FROM {list}"))?
+                }
+                None => Vec::new(),
+            };
+            forks.insert(&fork.schema, known.into_iter().flatten().flatten().collect());
+        }
+        let is_known =
+            |fork: &Fork| forks.get(fork.schema.as_str()).is_some_and(|known| known.contains(&fork.number.to_string()));
+        let is_lost =
+            |(table, fork): &(&String, &Fork)| !is_known(fork) || bind_views && !is_readable(connection, table);
+        Ok(self.0.iter().filter(is_lost).map(|(table, _)| table.as_str()).collect())
+    }
+
+    /// Creates an overlay on a fork.
+    pub fn add(
+        &mut self,
+        connection @ Connection { session, target, .. }: &Connection,
+        table: &MirrorTable,
+        fork: &Fork,
+    ) -> Result<()> {
+        let list = target.table(OVERLAYS_TABLE);
+        session.run(&sql!(
+            "CREATE TABLE IF NOT EXISTS {list} (table_name VARCHAR, fork_schema VARCHAR, fork_number BIGINT, \
+             fork_rows BIGINT)"
+        ))?;
+        session.run(&sql!(
+            "INSERT INTO {list} VALUES ({}, {}, {}, {})",
+            literal(&table.name),
+            literal(&fork.schema),
+            fork.number,
+            fork.rows
+        ))?;
+        delta::create(connection, table, &fork.own())?;
+        session.run(&sql!("CREATE VIEW {} AS {}", target.table(&table.name), view(target, table, fork)))?;
+        self.0.insert(table.name.clone(), fork.clone());
+        Ok(())
+    }
+
+    /// Drops a table if it is an overlay, and returns whether it was.
+    pub fn remove(&mut self, Connection { session, target, .. }: &Connection, table: &str) -> Result<bool> {
+        let Some(fork) = self.0.remove(table) else { return Ok(false) };
+        session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(table)))?;
+        session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(&fork.own())))?;
+        let list = target.table(OVERLAYS_TABLE);
+        session.run(&sql!("DELETE FROM {list} WHERE table_name = {}", literal(table)))?;
+        Ok(true)
+    }
+}
+
+/// Writes the changes of an overlay.
+pub fn write(connection: &Connection, table: &MirrorTable, fork: &Fork, changes: &NetTable) -> Result<Outcome> {
+    match table.keys_may_clash() && hides_others(connection, table, changes)? {
+        true => Ok(Outcome::Clashed),
+        false => delta::write(connection, table, &fork.own(), Search::Scan, changes),
+    }
+}
+
+/// Returns true if a changed key collides with the key of another row, which the change would hide.
+fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
+    let found = |keys: &[&_]| if keys.is_empty() { Ok(0) } else { upsert::count(connection, table, keys) };
+    let (new, old) = (changes.keys(|net| !net.was_there()), changes.keys(Net::was_there));
+    Ok(found(&new)? > 0 || found(&old)? > old.len() as u64)
+}
+
+/// Returns a value that changes whenever a schema or view is created or dropped in any database.
+pub fn catalog_fingerprint(session: &Session) -> Result<Option<String>> {
+    session.value(
+        "SELECT concat((SELECT sum(hash(database_name, oid)) FROM duckdb_schemas()), ' ', \
+         (SELECT sum(hash(database_name, view_oid)) FROM duckdb_views()))",
+    )
+}
+
+/// Returns true if the overlay's view and everything it depends on exist.
+pub fn is_readable(Connection { session, target, .. }: &Connection, table: &str) -> bool {
+    session.bind(&sql!("FROM {}", target.table(table))).is_ok()
+}
+
+/// Returns true if so many rows differ that a full copy should replace the overlay.
+pub fn is_worth_copying(Connection { session, target, .. }: &Connection, fork: &Fork) -> Result<bool> {
+    let kept = target.with_schema(&fork.schema).table(&fork.kept());
+    let own = target.table(&fork.own());
+    let differing =
+        session.value(&sql!("SELECT ((SELECT count(*) FROM {own}) + (SELECT count(*) FROM {kept}))::VARCHAR"))?;
+    let differing = differing.and_then(|count| count.parse().ok()).unwrap_or(0);
+    Ok(differing > (fork.rows / ROWS_PER_DIFFERING).max(TOLERATED))
+}
+
+/// Returns the view's query. A single anti join removes the base rows that either delta hides.
+fn view(target: &Target, table: &MirrorTable, fork: &Fork) -> Sql {
+    let key = table.key_list();
+    let names = delta::columns_of(table);
+    let below = target.with_schema(&fork.schema);
+    let (unchanged, kept) = (below.table_in_view(&fork.unchanged()), below.table_in_view(&fork.kept()));
+    let own = target.table_in_view(&fork.own());
+    sql!(
+        "SELECT {names} FROM {unchanged} \
+         ANTI JOIN (SELECT {key} FROM {kept} UNION ALL SELECT {key} FROM {own}) USING ({key}) \
+         UNION ALL SELECT {names} FROM {kept} ANTI JOIN {own} USING ({key}) WHERE NOT {GONE} \
+         UNION ALL SELECT {names} FROM {own} WHERE NOT {GONE}"
+    )
+}

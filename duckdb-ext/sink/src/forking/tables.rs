@@ -1,0 +1,90 @@
+//! Keeps a mirror's forks and overlays consistent while its tables change.
+
+use std::collections::HashSet;
+
+use super::forks::Forks;
+use super::overlays::{self, Overlays};
+use crate::Connection;
+use crate::netting::NetTable;
+use crate::upsert::{self, Outcome};
+use maniac_model::error::Result;
+use maniac_model::schema::{MirrorTable, Step, Tables};
+use maniac_model::sql::sql;
+
+#[derive(Clone, Default)]
+pub struct SharedTables {
+    pub forks: Forks,
+    pub overlays: Overlays,
+}
+
+impl SharedTables {
+    pub fn read(&mut self, connection: &Connection) -> Result<()> {
+        self.forks.read(connection)?;
+        self.overlays = Overlays::read(connection)?;
+        Ok(())
+    }
+
+    pub fn is_overlay(&self, table: &str) -> bool {
+        self.overlays.fork(table).is_some()
+    }
+
+    pub fn has(&self, table: &str) -> bool {
+        self.is_overlay(table) || self.forks.has(table)
+    }
+
+    /// Returns the names of the auxiliary tables of all forks and overlays.
+    pub fn tables(&self) -> Vec<String> {
+        [self.forks.tables(), self.overlays.tables()].concat()
+    }
+
+    pub fn is_intact(&self, connection: &Connection, table: &MirrorTable) -> bool {
+        match self.is_overlay(&table.name) {
+            true => overlays::is_readable(connection, &table.name),
+            false => upsert::is_intact(connection, table),
+        }
+    }
+
+    /// Returns the source names of the overlays whose forks are missing or unreadable.
+    pub fn lost(&self, connection: &Connection, tables: &Tables, bind_views: bool) -> Result<HashSet<String>> {
+        let lost = self.overlays.lost(connection, bind_views)?;
+        Ok(tables.iter().filter(|table| lost.contains(table.name.as_str())).map(|table| table.source.clone()).collect())
+    }
+
+    /// Returns true if the table is an overlay that a full copy should replace.
+    pub fn is_worth_copying(&self, connection: &Connection, table: &str) -> Result<bool> {
+        self.overlays.fork(table).map_or(Ok(false), |fork| overlays::is_worth_copying(connection, fork))
+    }
+
+    /// Executes a schema change step, whether or not the table is shared.
+    pub fn alter(&mut self, connection: &Connection, step: &Step) -> Result<()> {
+        match step {
+            Step::Drop { table } => return self.drop_table(connection, table, true),
+            Step::RenameTable { from: table, .. }
+            | Step::RenameColumn { table, .. }
+            | Step::DropColumn { table, .. } => {
+                self.forks.detach(connection, table, true)?;
+            }
+            // Forks list their columns explicitly, so a new column does not affect them.
+            Step::AddColumn { .. } => {}
+        }
+        connection.session.run(&connection.target.statement(step)?).map(drop)
+    }
+
+    /// Drops a table or overlay. Its forks survive only if `is_valid` is true.
+    pub fn drop_table(&mut self, connection: &Connection, table: &str, is_valid: bool) -> Result<()> {
+        self.forks.detach(connection, table, is_valid)?;
+        match self.overlays.remove(connection, table)? {
+            true => Ok(()),
+            // A user may have dropped the table already.
+            false => connection.session.run(&sql!("DROP TABLE IF EXISTS {}", connection.target.table(table))).map(drop),
+        }
+    }
+
+    /// Saves the affected rows for the table's forks. For an overlay, also writes the changes and
+    /// returns the outcome. Otherwise the caller must write them.
+    pub fn write(&self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<Option<Outcome>> {
+        self.forks.preserve_rows(connection, table, changes)?;
+        let fork = self.overlays.fork(&table.name);
+        fork.map(|fork| overlays::write(connection, table, fork, changes)).transpose()
+    }
+}

@@ -1,0 +1,62 @@
+//! Writes a mirror's tables to a DuckDB database, a DuckLake, or both.
+//!
+//! An applier calls [`open`] and then uses only the [`Sink`] trait. To add a kind of sink,
+//! implement that trait in a new folder and select it in `open`.
+//!
+//! ```text
+//!   traits, capabilities   the interface of a sink
+//!   native/                tables in a DuckDB database
+//!   ducklake/              tables in a DuckLake
+//!   tiered/                native tables for hot rows, on top of a lake
+//!
+//!   target, connection     the database and schema of a mirror, and its session
+//!   state, owner           the metadata tables: applied version, owning process, columns
+//!   netting                reduces a batch to one change per key
+//!   copy_cost              chooses between applying changes and reloading a table
+//!   upsert                 turns net changes into statements, using key_filter and rows_job
+//!   delta                  tables that override rows of another table
+//!   forking/               tables shared between the mirrors of two branches
+//!   maintenance            maintenance settings, requests and reports
+//!   ranges                 sets of rowids or timestamps
+//!   wal                    checkpoints DuckDB's write-ahead log
+//! ```
+
+#![warn(missing_docs)]
+
+mod capabilities;
+mod connection;
+pub mod copy_cost;
+pub mod delta;
+mod ducklake;
+mod forking;
+mod key_filter;
+mod maintenance;
+mod native;
+pub mod netting;
+mod open;
+mod owner;
+mod ranges;
+mod rows_job;
+pub mod state;
+mod target;
+pub mod tiered;
+mod traits;
+pub mod upsert;
+mod wal;
+
+pub use capabilities::{Capabilities, Costs};
+pub use connection::Connection;
+pub use ducklake::{CatalogFiles, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};
+pub use forking::Fork;
+pub use key_filter::{KEY_FILTER, KeyFilter};
+pub use maintenance::{MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport};
+pub use open::open;
+pub use owner::{Owner, is_alive, is_remote, new_owner};
+pub use ranges::Ranges;
+pub use rows_job::RowsJob;
+pub use target::Target;
+pub use tiered::PROBE;
+pub use traits::{
+    Batch, Committed, Drift, Forking, Maintain, Prepared, RowWriter, SchemaWriter, Sink, Tier, Transactional, versions,
+};
+pub use wal::Wal;

@@ -1,0 +1,127 @@
+//! Updates rows in place, writing only the changed columns.
+//!
+//! Deleting and reinserting a row takes two statements and two index updates. DuckDB's planner also
+//! counts dead rows, so it mistakes a small, busy table for a large one and joins it last (design
+//! note 066).
+
+use std::collections::HashMap;
+
+use crate::Connection;
+use crate::key_filter::KeyFilter;
+use crate::netting::{Net, NetTable};
+use crate::upsert::{self, Outcome, Search};
+use maniac_host::Texts;
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnType, MirrorTable, cast_text};
+use maniac_model::source::Value;
+use maniac_model::sql::{Joined, ident, sql};
+
+/// The most values that an update may force the next checkpoint to write. DuckDB rewrites a whole
+/// column in each row group in which it changed.
+const MAX_VALUES: u64 = 2_500_000;
+/// The weight of a string towards `MAX_VALUES`.
+const VALUES_PER_TEXT: u64 = 25;
+/// Strings longer than this many bytes are stored out of line, and leave garbage when overwritten.
+const SHORT_TEXT: usize = 12;
+
+/// An in-place update of one table.
+pub struct Update<'c> {
+    table: &'c MirrorTable,
+    changes: &'c NetTable,
+    keys: Vec<&'c [Value]>,
+    columns: Vec<Column<'c>>,
+}
+
+struct Column<'c> {
+    index: usize,
+    /// The keys of the rows in which this column is assigned, including assignments of NULL.
+    keys: Vec<&'c [Value]>,
+    texts: HashMap<i64, String>,
+}
+
+impl<'c> Update<'c> {
+    /// Plans the update for a table with `rows` rows. Returns `None` if no row is updated, or if
+    /// the rows should be deleted and reinserted instead.
+    pub fn of(table: &'c MirrorTable, rows: u64, changes: &'c NetTable) -> Option<Update<'c>> {
+        let has_numbers = table.key_columns().map(|column| column.column_type).eq([ColumnType::BigInt]);
+        let indexes =
+            (0..table.columns.len()).filter(|index| !table.in_key(*index) && !changes.unchanged.contains(index));
+        let values: u64 = indexes.clone().map(|index| weight(table.columns[index].column_type)).sum::<Option<u64>>()?;
+        if !has_numbers || table.projection.is_some() || values == 0 || values * rows > MAX_VALUES {
+            return None;
+        }
+        let mut keys = Vec::new();
+        let mut columns: Vec<Column<'_>> =
+            indexes.map(|index| Column { index, keys: Vec::new(), texts: HashMap::new() }).collect();
+        for (key, net) in changes.changes.iter().filter(|(_, net)| matches!(net, Net::Replace(_) | Net::Patch(_))) {
+            let number = key.first()?.as_integer()?;
+            keys.push(key.as_slice());
+            for column in &mut columns {
+                let Some(value) = net.value(column.index) else { continue };
+                column.keys.push(key);
+                if *value != Value::Null {
+                    column.texts.insert(number, cast_text(value, table.columns[column.index].column_type)?);
+                }
+            }
+        }
+        columns.retain(|column| !column.keys.is_empty());
+        (!columns.is_empty()).then_some(Update { table, changes, keys, columns })
+    }
+
+    /// Estimates how many rows leave an overwritten long string as garbage.
+    pub fn long_text_rows(&self) -> u64 {
+        let of_texts = self.columns.iter().filter(|column| is_text(self.table.columns[column.index].column_type));
+        let long = |column: &Column<'_>| column.texts.values().filter(|text| text.len() > SHORT_TEXT).count();
+        of_texts.map(long).max().unwrap_or(0) as u64
+    }
+
+    /// Applies all changes of the table, inside the session's transaction.
+    pub fn apply(
+        self,
+        connection @ Connection { session, target, .. }: &Connection,
+        search: Search,
+    ) -> Result<Outcome> {
+        let Update { table, changes, keys, columns } = self;
+        let gone = changes.keys(|net| *net == Net::Delete);
+        let mut found = upsert::delete_by(connection, table, search, &gone)?;
+        let key = sql!("t.{}", table.key_list());
+        let (mut handles, mut assignments) = (Vec::new(), Vec::new());
+        for column in columns {
+            let (name, kind) = (ident(&table.columns[column.index].name), table.columns[column.index].column_type);
+            let texts = Texts::register(session, column.texts);
+            let given = (column.keys.len() < keys.len()).then(|| KeyFilter::new(session, &column.keys)).flatten();
+            let value = sql!("CAST({} AS {kind})", texts.of(&key));
+            assignments.push(match &given {
+                Some(given) => sql!("{name} = CASE WHEN {} THEN {value} ELSE t.{name} END", given.condition(&key)),
+                None => sql!("{name} = {value}"),
+            });
+            handles.push((texts, given));
+        }
+        let update = sql!("UPDATE {} AS t SET {}", target.table(&table.name), assignments.iter().joined(", "));
+        // The plan of a statement that reads the updated column must not be cached.
+        let reads = handles.iter().any(|(_, given)| given.is_some());
+        let search = if reads && search == Search::Recurring { Search::Scan } else { search };
+        for part in search.parts(&keys) {
+            found += search.change(session, (target, table), &update, part).unwrap_or(Ok(0))?;
+        }
+        if found != changes.deleted() as u64 {
+            return Ok(Outcome::Diverged);
+        }
+        let new = changes.changes.iter().filter(|(_, net)| !net.was_there());
+        upsert::append(connection, table, new.filter_map(|(_, net)| net.row()))?;
+        Ok(Outcome::Applied)
+    }
+}
+
+fn is_text(column: ColumnType) -> bool {
+    matches!(column, ColumnType::Varchar | ColumnType::Blob)
+}
+
+/// Returns the weight of a value towards `MAX_VALUES`. Returns `None` for types whose source text
+/// DuckDB might parse differently than the extension does.
+fn weight(column: ColumnType) -> Option<u64> {
+    match column {
+        ColumnType::Json | ColumnType::Time => None,
+        _ => Some(if is_text(column) { VALUES_PER_TEXT } else { 1 }),
+    }
+}

@@ -1,0 +1,228 @@
+//! Decides when a native table gets its primary key.
+//!
+//! A small table gets it during its load. A large table gets it once scans have cost about as much
+//! as building the index will. Indexing ten million rows takes a third of their load time, and the
+//! index stays in memory. An append-only table never needs it. Neither does a table that changes in
+//! large batches, because one scan is cheaper than thousands of lookups and index updates.
+//!
+//! Until the key exists, a query checks new rows for duplicates. That is almost free for ascending
+//! keys.
+
+use std::collections::HashMap;
+
+use crate::netting::{Net, NetTable};
+use crate::upsert::{self, Search};
+use crate::{Batch, Connection, Target};
+use maniac_model::error::Result;
+use maniac_model::schema::{MirrorColumn, MirrorTable};
+use maniac_model::source::{RowChange, Value};
+use maniac_model::sql::{Sql, ident, sql};
+
+/// Tables with up to this many rows are indexed during their load, which takes milliseconds.
+const EAGER_KEY_ROWS: u64 = 100_000;
+/// The limit in low-lag mode. Indexing later would delay a batch by 0.5 s per million rows.
+const LOW_LAG_EAGER_KEY_ROWS: u64 = 5_000_000;
+/// One change through the index (14 us) costs as much as scanning this many keys (0.006 us each).
+const READ_PER_CHANGE: u64 = 2_300;
+/// Building the index (0.2 us per row) costs as much as this many full key scans.
+const READS_PER_INDEX: u64 = 32;
+
+/// Index lookups (8 us per key) beat a scan (0.006 us per row) above this many rows per changed
+/// key.
+const ROWS_PER_LISTED_KEY: u64 = 1_000;
+/// The fixed cost of an index scan, expressed in key lookups.
+const KEYS_PER_LIST: u64 = 100;
+/// Planning a statement costs as much as scanning this many keys.
+const ROWS_PER_PLAN: u64 = 50_000;
+
+/// Tracks which native tables still lack their primary key.
+#[derive(Clone, Debug)]
+pub struct PrimaryKeys {
+    eager_key_rows: u64,
+    /// The tables that could have a key but have none, by mirror name.
+    unindexed: HashMap<String, Unindexed>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Unindexed {
+    rows: u64,
+    /// The keys scanned so far, minus the equivalent cost of using an index.
+    wasted_reads: u64,
+}
+
+impl Unindexed {
+    fn record_lookup(&mut self, keys: usize) {
+        if keys > 0 {
+            self.wasted_reads += self.rows.saturating_sub(keys as u64 * READ_PER_CHANGE);
+        }
+    }
+
+    fn is_worth_a_key(&self) -> bool {
+        self.wasted_reads >= self.rows * READS_PER_INDEX
+    }
+}
+
+impl PrimaryKeys {
+    pub fn new(low_lag: bool) -> PrimaryKeys {
+        let eager_key_rows = if low_lag { LOW_LAG_EAGER_KEY_ROWS } else { EAGER_KEY_ROWS };
+        PrimaryKeys { eager_key_rows, unindexed: HashMap::new() }
+    }
+
+    /// Reads which tables lack a key, and their sizes, keeping the accumulated costs. Each table is
+    /// queried by name, because listing tables would access every attached database.
+    pub fn refresh(&mut self, Connection { session, target, .. }: &Connection, tables: &[&MirrorTable]) -> Result<()> {
+        let before = std::mem::take(&mut self.unindexed);
+        for table in tables.iter().filter(|table| key_column(table).is_some()) {
+            let name = target.table(&table.name);
+            // pragma_table_info is unsuitable, because it loses quotes within a name. A dropped
+            // table is ignored here and detected when it is next written.
+            let rows = session.value(&sql!(
+                "SELECT count(*)::VARCHAR FROM {name} WHERE NOT (SELECT bool_or(key IS NOT DISTINCT FROM 'PRI') \
+                 FROM (DESCRIBE {name}))"
+            ));
+            let rows = rows.unwrap_or_else(|error| {
+                tracing::debug!(table = table.name, kind = ?error.kind(), "could not check for a primary key");
+                None
+            });
+            if let Some(rows) = rows.and_then(|rows| rows.parse().ok()).filter(|rows| *rows > 0) {
+                let wasted_reads = before.get(&table.name).map_or(0, |unindexed| unindexed.wasted_reads);
+                self.unindexed.insert(table.name.clone(), Unindexed { rows, wasted_reads });
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the key to a newly loaded table if it is small, and otherwise starts tracking it.
+    pub fn filled(
+        &mut self,
+        Connection { session, target, .. }: &Connection,
+        table: &MirrorTable,
+        rows: u64,
+    ) -> Result<()> {
+        self.unindexed.remove(&table.name);
+        match add_key(target, table) {
+            Some(statement) if rows <= self.eager_key_rows => drop(session.run(&statement)?),
+            Some(_) => drop(self.unindexed.insert(table.name.clone(), Unindexed { rows, wasted_reads: 0 })),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Records that a table was renamed, or dropped if `to` is `None`.
+    pub fn renamed(&mut self, from: &str, to: Option<&str>) {
+        if let (Some(unindexed), Some(to)) = (self.unindexed.remove(from), to) {
+            self.unindexed.insert(to.to_string(), unindexed);
+        }
+    }
+
+    /// Chooses how to find `keys` keys among `rows` rows. `rows` is 0 if unknown.
+    pub fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
+        let has_key = key_column(table).is_some() && !self.unindexed.contains_key(&table.name);
+        match rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST {
+            _ if (1..=ROWS_PER_PLAN).contains(&rows) => Search::Recurring,
+            true => Search::Scan,
+            false if has_key => Search::Index,
+            false => Search::Statistics,
+        }
+    }
+
+    /// Adds the keys that have become worthwhile, counting the lookups of `batch`.
+    ///
+    /// Call this outside a transaction. If the same transaction also deletes rows, DuckDB 1.5.5
+    /// logs an index that it cannot replay once those keys are reused, and the database no longer
+    /// opens.
+    ///
+    /// DuckDB may refuse a key, for example while a reader still sees deleted rows. It is then
+    /// retried after more lookups.
+    pub fn add_due(&mut self, Connection { session, target, .. }: &Connection, batch: &Batch<'_>) {
+        if self.unindexed.is_empty() {
+            return;
+        }
+        for table in batch.tables.iter() {
+            let Some(unindexed) = self.unindexed.get_mut(&table.name) else { continue };
+            let changes = batch.commits.iter().flat_map(|commit| &commit.tables);
+            let of_table = changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
+            let known = of_table.flat_map(|changes| &changes.rows).filter(|row| !matches!(row, RowChange::Insert(_)));
+            unindexed.record_lookup(known.count() + (batch.view_lookups)(table));
+            if !unindexed.is_worth_a_key() {
+                continue;
+            }
+            match add_key(target, table).is_some_and(|statement| session.run(&statement).is_ok()) {
+                true => {
+                    tracing::info!(table = table.name, "primary key added");
+                    self.unindexed.remove(&table.name);
+                }
+                false => {
+                    tracing::debug!(table = table.name, "could not add the primary key; will retry");
+                    unindexed.wasted_reads /= 2;
+                }
+            }
+        }
+    }
+
+    /// Returns false if an inserted key already exists in an unindexed table, which indicates
+    /// drift. In an indexed table, DuckDB detects the duplicate itself.
+    pub fn check(&mut self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
+        let Some(unindexed) = self.unindexed.get_mut(&table.name) else { return Ok(true) };
+        let new = changes.changes.iter().filter(|(_, net)| matches!(net, Net::Insert(_)));
+        let new: Vec<&[Value]> = new.map(|(key, _)| key.as_slice()).collect();
+        unindexed.rows += new.len() as u64;
+        let within = is_within(connection, table, &new)?;
+        if within {
+            unindexed.record_lookup(new.len());
+        }
+        Ok(!within || upsert::count(connection, table, &new)? == 0)
+    }
+}
+
+/// Returns the column that can be the primary key. Only a rowid qualifies, because other SQLite
+/// keys may contain NULL or mixed types.
+fn key_column(table: &MirrorTable) -> Option<&MirrorColumn> {
+    match table.key.as_slice() {
+        [index] if table.key_is_rowid => table.columns.get(*index),
+        _ => None,
+    }
+}
+
+/// Returns the statement that adds the key, if the table can have one. Indexing after a load costs
+/// half as much as indexing during it.
+fn add_key(target: &Target, table: &MirrorTable) -> Option<Sql> {
+    let column = key_column(table)?;
+    Some(sql!("ALTER TABLE {} ADD PRIMARY KEY ({})", target.table(&table.name), ident(&column.name)))
+}
+
+/// Returns true if the table has a row between the smallest and the largest of the keys, which is
+/// rare.
+fn is_within(Connection { session, target, .. }: &Connection, table: &MirrorTable, keys: &[&[Value]]) -> Result<bool> {
+    let numbers = || keys.iter().filter_map(|key| key.first().and_then(Value::as_integer));
+    let (Some(min), Some(max), Some(index)) = (numbers().min(), numbers().max(), table.key.first()) else {
+        return Ok(false);
+    };
+    let column = ident(&table.columns[*index].name);
+    let found = session.value(&sql!(
+        "SELECT 'yes' FROM {} WHERE {column} BETWEEN {min} AND {max} LIMIT 1",
+        target.table(&table.name)
+    ))?;
+    Ok(found.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_small_lookups_justify_a_key() {
+        let lookups = |rows: u64, keys: usize| {
+            let mut unindexed = Unindexed { rows, wasted_reads: 0 };
+            (1..1000).find(|_| {
+                unindexed.record_lookup(keys);
+                unindexed.is_worth_a_key()
+            })
+        };
+        assert_eq!(lookups(10_000_000, 1), Some(33));
+        assert_eq!(lookups(10_000_000, 2_000), Some(60));
+        assert_eq!(lookups(10_000_000, 5_000), None, "reading all keys costs less");
+        assert_eq!(lookups(10_000_000, 0), None);
+        assert_eq!(lookups(50_000_000, 5_000), Some(42));
+    }
+}

@@ -1,0 +1,220 @@
+//! Writes batches into tables of a DuckDB database.
+
+use std::sync::Arc;
+
+use super::bloat::Bloat;
+use super::compression::fsst_columns;
+use super::in_place::Update;
+use super::primary_key::PrimaryKeys;
+use super::triggers::Triggers;
+use crate::forking::{SharedTables, catalog_fingerprint};
+use crate::netting::NetTable;
+use crate::state::{self, VersionChange};
+use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Transactional};
+use crate::upsert::{self, Outcome};
+use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork, Prepared};
+use maniac_model::error::Result;
+use maniac_model::schema::{MirrorTable, Step, Tables};
+use maniac_model::source::{Source, TableScan};
+use maniac_model::sql::{Sql, sql};
+
+pub const COSTS: Costs = Costs { decode: 1_000, write: 3_500, copy: 350, table: 10_000_000 };
+static CAPABILITIES: Capabilities = Capabilities { costs: &COSTS, renames_altered: true, direct_writes: None };
+
+/// The sink for a DuckDB database.
+pub struct NativeSink {
+    connection: Connection,
+    state: TableState,
+    /// The value of `state` to restore on rollback.
+    before: TableState,
+    bloat: Bloat,
+    triggers: Triggers,
+    /// The catalog's fingerprint when all overlays were last found readable.
+    checked_fingerprint: Option<String>,
+}
+
+/// The cached state that must be rolled back with a transaction.
+#[derive(Clone)]
+struct TableState {
+    keys: PrimaryKeys,
+    shared: SharedTables,
+}
+
+impl NativeSink {
+    pub fn new(connection: Connection, low_lag: bool) -> Result<NativeSink> {
+        let state = TableState { keys: PrimaryKeys::new(low_lag), shared: SharedTables::default() };
+        let mut writer = NativeSink {
+            triggers: Triggers::new(&connection.session),
+            connection,
+            before: state.clone(),
+            state,
+            bloat: Bloat::default(),
+            checked_fingerprint: None,
+        };
+        writer.state.shared.read(&writer.connection)?;
+        Ok(writer)
+    }
+
+    /// Returns true if the table has forks or is an overlay.
+    pub fn is_shared(&self, table: &str) -> bool {
+        self.state.shared.has(table)
+    }
+
+    /// Rebuilds a table from its own rows if it is bloated. The transaction must do nothing else.
+    pub fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
+        let Some(rows) = self.bloat.recount(&self.connection, table)? else { return Ok(()) };
+        tracing::info!(table = table.name, rows, "rebuilding a bloated table");
+        let (name, key) = (self.connection.target.table(&table.name), table.output_key_index() + 1);
+        self.connection.session.run(&sql!("CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name} ORDER BY {key}"))?;
+        self.filled(table, rows)
+    }
+}
+
+impl SchemaWriter for NativeSink {
+    fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    fn is_intact(&self, table: &MirrorTable) -> bool {
+        self.state.shared.is_intact(&self.connection, table)
+    }
+
+    fn can_alter(&self, table: &str) -> bool {
+        !self.state.shared.is_overlay(table)
+    }
+
+    fn is_composite(&self, table: &str) -> bool {
+        self.state.shared.is_overlay(table)
+    }
+
+    fn alter(&mut self, step: &Step) -> Result<()> {
+        match step {
+            Step::Drop { table } => self.state.keys.renamed(table, None),
+            Step::RenameTable { from, to } => self.state.keys.renamed(from, Some(to)),
+            _ => {}
+        }
+        self.triggers.suspend(&self.connection, step.table())?;
+        self.state.shared.alter(&self.connection, step)
+    }
+
+    fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+        self.state.keys.renamed(table, None);
+        self.triggers.suspend(&self.connection, table)?;
+        self.state.shared.drop_table(&self.connection, table, is_valid)
+    }
+
+    fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
+        self.bloat.forget(&table.name);
+        let fsst = match table.projection {
+            None => fsst_columns(&self.connection, table, scan)?,
+            Some(_) => Vec::new(),
+        };
+        self.connection.session.run(&self.connection.target.create_table(table, &fsst)).map(drop)
+    }
+}
+
+impl RowWriter for NativeSink {
+    fn fill(&mut self, _: &MirrorTable, _: &dyn Source, _: maniac_base::Version, statement: &Sql) -> Result<u64> {
+        self.connection.session.run(statement)
+    }
+
+    fn filled(&mut self, table: &MirrorTable, rows: u64) -> Result<()> {
+        self.state.keys.filled(&self.connection, table, rows)
+    }
+
+    fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
+        match self.state.shared.is_overlay(&table.name) {
+            true => self.state.shared.is_worth_copying(&self.connection, &table.name),
+            false => self.bloat.count(&self.connection, table, changes),
+        }
+    }
+
+    fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        let TableState { keys, shared } = &mut self.state;
+        if !shared.is_overlay(&table.name) && !keys.check(&self.connection, table, changes)? {
+            return Ok(Outcome::Diverged);
+        }
+        if let Some(outcome) = shared.write(&self.connection, table, changes)? {
+            return Ok(outcome);
+        }
+        let rows = self.bloat.rows(&table.name);
+        let search = keys.search(table, rows, changes.deleted());
+        if let Some(update) = Update::of(table, rows, changes) {
+            self.bloat.overwrite(&table.name, update.long_text_rows());
+            return update.apply(&self.connection, search);
+        }
+        let mut insert = |_: &Sql, statement: &Sql| self.connection.session.run(statement).map(drop);
+        upsert::apply(&self.connection, table, search, changes, &mut insert)
+    }
+}
+
+impl Transactional for NativeSink {
+    fn begin(&mut self) -> Result<()> {
+        self.before = self.state.clone();
+        self.connection.begin()
+    }
+
+    fn end(&mut self, commit: bool) -> Result<()> {
+        let ended = self.triggers.end(&self.connection, commit);
+        if !commit || ended.is_err() {
+            self.state = self.before.clone();
+        }
+        ended
+    }
+
+    fn advance(&mut self, change: VersionChange, _: bool) -> Result<()> {
+        state::advance(&self.connection, change)
+    }
+}
+
+impl Sink for NativeSink {
+    fn capabilities(&self) -> &Capabilities {
+        &CAPABILITIES
+    }
+
+    fn reload(&mut self, tables: &Tables) -> Result<()> {
+        let TableState { keys, shared } = &mut self.state;
+        shared.read(&self.connection)?;
+        let own = tables.iter().filter(|table| !shared.is_overlay(&table.name));
+        let own: Vec<&MirrorTable> = own.map(|table| &**table).collect();
+        keys.refresh(&self.connection, &own)
+    }
+
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
+        let idle = self.state.shared.forks.idle(&self.connection);
+        if !idle.is_empty() {
+            self.begin()?;
+            let removed = self.state.shared.forks.remove(&self.connection, &idle);
+            self.end(removed.is_ok()).and(removed)?;
+        }
+        self.state.keys.add_due(&self.connection, batch);
+        Ok(Prepared::Ready)
+    }
+
+    /// Reports the overlays whose forks are missing.
+    fn find_drift(&mut self, tables: &Tables, _: maniac_base::Version) -> Result<Drift> {
+        if self.state.shared.overlays.is_empty() {
+            return Ok(Drift::default());
+        }
+        // Binding a view takes a millisecond, so it is skipped while the catalog is unchanged.
+        let fingerprint = catalog_fingerprint(&self.connection.session)?;
+        let tables = self.state.shared.lost(&self.connection, tables, fingerprint != self.checked_fingerprint)?;
+        // Keep no fingerprint if there is drift, so that a failed repair is retried.
+        self.checked_fingerprint = fingerprint.filter(|_| tables.is_empty());
+        Ok(Drift { tables, ..Drift::default() })
+    }
+
+    fn forking(&mut self) -> Result<&mut dyn Forking> {
+        Ok(self)
+    }
+}
+
+impl Forking for NativeSink {
+    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
+        self.state.shared.forks.add(&self.connection, table, reader, guard)
+    }
+
+    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
+        self.state.shared.overlays.add(&self.connection, table, fork)
+    }
+}

@@ -1,0 +1,39 @@
+//! Selects the kind of sink for a target.
+
+use std::sync::Arc;
+
+use super::ducklake::DuckLakeSink;
+use super::native::NativeSink;
+use super::tiered::TierLink;
+use super::tiered::{MergedTable, TieredSink};
+use super::{Connection, Sink};
+use maniac_model::error::{Error, Result};
+
+/// Opens the sink for the connection's target.
+///
+/// - `direct_writes` lets small inserts bypass the DuckLake extension.
+/// - `low_lag` indexes larger native tables during their load.
+/// - `link` makes the sink one tier of a tiered mirror.
+///
+/// # Errors
+/// Returns an input error if the target has rows in a lake tier but `link` is `None`. Also fails if
+/// DuckDB rejects a statement.
+pub fn open(
+    connection: Connection,
+    direct_writes: bool,
+    low_lag: bool,
+    link: Option<Arc<TierLink>>,
+) -> Result<Box<dyn Sink>> {
+    if connection.target.lake {
+        return Ok(Box::new(DuckLakeSink::new(connection, direct_writes, link)?));
+    }
+    let merged = MergedTable::read(&connection)?;
+    match link {
+        Some(link) => Ok(Box::new(TieredSink::new(NativeSink::new(connection, low_lag)?, merged, link))),
+        None if merged.is_empty() => Ok(Box::new(NativeSink::new(connection, low_lag)?)),
+        None => Err(Error::input(format!(
+            "{} is a tiered mirror, and some of its rows exist only in a lake: pass lake := '...' and hot_for := '...'",
+            connection.target.display_name()
+        ))),
+    }
+}

@@ -1,0 +1,36 @@
+//! Exposes in-memory rows to SQL statements.
+
+use std::sync::Arc;
+
+use super::netting::{Net, NetTable};
+use maniac_host::{Handle, Session};
+use maniac_model::schema::MirrorTable;
+use maniac_model::source::Row;
+use maniac_model::sql::{Sql, sql};
+
+/// Source rows that the table function `_maniac_rows` returns.
+pub struct RowsJob {
+    /// The table that defines the columns and their types.
+    pub table: MirrorTable,
+    /// The rows, with the source's values.
+    pub rows: Vec<Row>,
+}
+
+impl RowsJob {
+    /// Moves the whole rows out of `changes`, leaving the keys.
+    pub fn take(table: &MirrorTable, changes: &mut NetTable) -> Arc<RowsJob> {
+        let rows = changes.changes.iter_mut().filter_map(|(_, net)| match net {
+            Net::Insert(row) | Net::Replace(row) => Some(std::mem::take(row)),
+            Net::Patch(_) | Net::Delete => None,
+        });
+        Arc::new(RowsJob { rows: rows.collect(), table: table.clone() })
+    }
+
+    /// Registers the rows for one statement. Returns a handle and a FROM item that is valid until
+    /// the handle is dropped.
+    pub fn register(self: &Arc<Self>, session: &Session) -> (Handle, Sql) {
+        let handle = session.register_reusable(self.clone());
+        let from = sql!("_maniac_rows({})", handle.number);
+        (handle, from)
+    }
+}

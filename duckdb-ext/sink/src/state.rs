@@ -1,0 +1,530 @@
+//! Reads and writes a mirror's metadata tables, which commit atomically with its data.
+//!
+//! `_maniac_state` has one row with the source, the applied version and the owner.
+//! `_maniac_columns` describes the mirrored columns.
+//!
+//! The state row guarantees that each batch is applied exactly once. A batch updates it only if it
+//! holds the expected version and the applier's token. A repeated batch, or one from a previous
+//! owner, matches no row or conflicts, and is rolled back. A lake updates the row only
+//! periodically; see `ducklake/watermark.rs`.
+
+use std::time::Duration;
+
+use maniac_base::Version;
+
+use super::{Connection, MaintenanceSettings, Owner, Target};
+use maniac_host::{Session, TableWriter, Texts, columns};
+use maniac_model::error::{DatabaseCause, Error, Result};
+use maniac_model::schema::{
+    COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch, STATE_TABLE, Selection,
+    Tables,
+};
+use maniac_model::sql::{Joined, Sql, literal, sql};
+
+/// The state row.
+#[derive(Clone, Debug, PartialEq)]
+pub struct State {
+    /// The id of the source store.
+    pub store: String,
+    /// The id of the mirrored branch.
+    pub branch_id: u32,
+    /// The name of the mirrored branch.
+    pub branch: String,
+    /// The path or URL of the source.
+    pub location: String,
+    /// The applied version, or a lower bound of it if `open_since` is set.
+    pub version: Version,
+    /// The commit time of `version` in Unix milliseconds. It distinguishes versions that have the
+    /// same number in diverged histories.
+    pub committed_ms: Option<i64>,
+    /// In a lake, the snapshot after which snapshots may record newer versions.
+    pub open_since: Option<i64>,
+    /// The seconds since the owner began to compact, or `None` if it is not compacting.
+    pub compacting: Option<i64>,
+    /// The maintenance settings.
+    pub maintenance: MaintenanceSettings,
+    /// The owner's token. Empty after a clean detach.
+    pub owner: String,
+    /// The source tables that are mirrored.
+    pub selection: Selection,
+    /// The policy for type mismatches.
+    pub on_mismatch: OnMismatch,
+}
+
+/// The options of a mirror that are stored in its state row.
+pub struct StoredOptions {
+    /// The source tables that are mirrored.
+    pub selection: Selection,
+    /// The policy for type mismatches.
+    pub on_mismatch: OnMismatch,
+    /// The maintenance settings.
+    pub maintenance: MaintenanceSettings,
+}
+
+/// The versions before and after a batch.
+#[derive(Clone, Copy)]
+pub struct VersionChange {
+    /// The applied version before the batch.
+    pub from: Version,
+    /// The last version of the batch.
+    pub to: Version,
+    /// The commit time of `to`, in Unix milliseconds.
+    pub time_ms: i64,
+}
+
+impl VersionChange {
+    fn assignments(self) -> Sql {
+        sql!("version = {}, committed = make_timestamp({})", self.to, self.time_ms.saturating_mul(1000))
+    }
+}
+
+/// Returns whether the target's schema exists, and the mirror's state if it has one. This accesses
+/// the catalogs of all attached databases.
+///
+/// # Errors
+/// Fails if a catalog or the state row cannot be read.
+pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)> {
+    let in_schema = |column: &'static str| {
+        sql!(
+            "lower(database_name) = lower({}) AND lower({column}) = lower({})",
+            literal(&target.catalog),
+            literal(&target.schema)
+        )
+    };
+    let schema = session.value(&sql!("SELECT schema_name FROM duckdb_schemas() WHERE {}", in_schema("schema_name")))?;
+    if schema.is_none() {
+        return Ok((false, None));
+    }
+    let table = sql!(
+        "SELECT table_name FROM duckdb_tables() WHERE {} AND table_name = {}",
+        in_schema("schema_name"),
+        literal(STATE_TABLE)
+    );
+    match session.value(&table)? {
+        Some(_) => Ok((true, Some(read(session, target)?))),
+        None => Ok((true, None)),
+    }
+}
+
+/// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn write_config(session: &Session, target: &Target, config: &str, stopped: &str) -> Result<()> {
+    let name = target.table(CONFIG_TABLE);
+    session.run(&sql!("CREATE TABLE IF NOT EXISTS {name} (number BIGINT, config VARCHAR, stopped VARCHAR)"))?;
+    let (config, stopped) = (literal(config), literal(stopped));
+    session.run(&sql!("INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {config}, {stopped} FROM {name}"))?;
+    Ok(())
+}
+
+/// Returns the values of the last [`write_config`], if any.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String, String)>> {
+    if columns(session, &target.catalog, &target.schema, CONFIG_TABLE).is_none() {
+        return Ok(None);
+    }
+    let name = target.table(CONFIG_TABLE);
+    let rows = session.query(&sql!("SELECT config, stopped FROM {name} ORDER BY number DESC LIMIT 1"))?;
+    Ok(rows.into_iter().next().and_then(|row| match <[Option<String>; 2]>::try_from(row) {
+        Ok([Some(config), Some(stopped)]) => Some((config, stopped)),
+        _ => None,
+    }))
+}
+
+/// Appends the state of the mirror's evolutions, as JSON.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn write_evolutions(session: &Session, target: &Target, evolutions: &str) -> Result<()> {
+    let (name, evolutions) = (target.table(EVOLUTIONS_TABLE), literal(evolutions));
+    session.run(&sql!("CREATE TABLE IF NOT EXISTS {name} (number BIGINT, evolutions VARCHAR)"))?;
+    session.run(&sql!("INSERT INTO {name} SELECT ifnull(max(number), 0) + 1, {evolutions} FROM {name}")).map(drop)
+}
+
+/// Returns the value of the last [`write_evolutions`], if any.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<String>> {
+    if columns(session, &target.catalog, &target.schema, EVOLUTIONS_TABLE).is_none() {
+        return Ok(None);
+    }
+    session.value(&sql!("SELECT arg_max(evolutions, number) FROM {}", target.table(EVOLUTIONS_TABLE)))
+}
+
+/// Replaces the JSON document in the single row of a table, which is created if necessary.
+///
+/// # Errors
+/// Fails if the document cannot be serialized or written.
+pub fn write_document(
+    Connection { session, target, .. }: &Connection,
+    table: &str,
+    document: &impl serde::Serialize,
+) -> Result<()> {
+    let (table, document) = (target.table(table), literal(&serde_json::to_string(document).map_err(Error::source)?));
+    session.run(&sql!("CREATE TABLE IF NOT EXISTS {table} (document VARCHAR)"))?;
+    session.run(&sql!("DELETE FROM {table}"))?;
+    session.run(&sql!("INSERT INTO {table} VALUES ({document})")).map(drop)
+}
+
+/// Returns the document that [`write_document`] stored, if any.
+///
+/// # Errors
+/// Fails if the document cannot be read or parsed.
+pub fn read_document<T: serde::de::DeserializeOwned>(
+    session: &Session,
+    target: &Target,
+    table: &str,
+) -> Result<Option<T>> {
+    if columns(session, &target.catalog, &target.schema, table).is_none() {
+        return Ok(None);
+    }
+    let document = session.value(&sql!("SELECT document FROM {}", target.table(table)))?;
+    document.map(|document| serde_json::from_str(&document)).transpose().map_err(Error::source)
+}
+
+/// Records the source, the selection and the version of a mirror whose tables were reloaded. The
+/// version may be lower than before.
+///
+/// # Errors
+/// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
+/// statement.
+pub fn rebase(connection: &Connection, version: Version, selection: &Selection) -> Result<()> {
+    let (identity, committed) = (&connection.branch, committed(connection, version));
+    let [location, store, branch, selection] =
+        [&identity.location, &identity.store, &identity.branch, &selection.to_text()].map(|text| literal(text));
+    let set = sql!(
+        "source = {location}, store = {store}, branch = {branch}, branch_id = {}, selection = {selection}, \
+         version = {version}, committed = {committed}, open_since = NULL, compacting = NULL",
+        identity.branch_id
+    );
+    update_row(connection, &set, Version(u64::MAX))
+}
+
+/// Reads the state row of an existing mirror.
+///
+/// # Errors
+/// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
+/// unreadable or invalid.
+pub fn read(session: &Session, target: &Target) -> Result<State> {
+    let rows = session.query(&sql!(
+        "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
+         open_since::VARCHAR, \
+         (epoch(now())::BIGINT - compacting)::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
+         owner, selection, on_mismatch FROM {}",
+        target.table(STATE_TABLE)
+    ));
+    let rows = rows.map_err(|error| unreadable(session, target, &error))?;
+    let invalid = || {
+        Error::input(format!(
+            "{} does not hold the state of a mirror: drop the schema {} to start over",
+            target.table(STATE_TABLE),
+            target.display_name()
+        ))
+    };
+    let [row] = rows.as_slice() else { return Err(invalid()) };
+    let [
+        Some(store),
+        Some(branch_id),
+        Some(branch),
+        Some(location),
+        Some(version),
+        committed,
+        open_since,
+        compacting,
+        every,
+        keep,
+        owner,
+        Some(selection),
+        Some(on_mismatch),
+    ] = row.as_slice()
+    else {
+        return Err(invalid());
+    };
+    let seconds = |text: &Option<String>| Some(Duration::from_secs(text.as_ref()?.parse().ok()?));
+    Ok(State {
+        store: store.clone(),
+        branch_id: branch_id.parse().map_err(|_| invalid())?,
+        branch: branch.clone(),
+        location: location.clone(),
+        version: Version(version.parse().map_err(|_| invalid())?),
+        committed_ms: committed.as_ref().and_then(|time| time.parse().ok()),
+        open_since: open_since.as_ref().map(|since| since.parse()).transpose().map_err(|_| invalid())?,
+        compacting: compacting.as_ref().and_then(|seconds| seconds.parse().ok()),
+        maintenance: MaintenanceSettings {
+            every: seconds(every).ok_or_else(invalid)?,
+            keep: seconds(keep).ok_or_else(invalid)?,
+        },
+        owner: owner.clone().unwrap_or_default(),
+        selection: Selection::from_text(selection).ok_or_else(invalid)?,
+        on_mismatch: on_mismatch.parse().map_err(|()| invalid())?,
+    })
+}
+
+/// Turns a failure to read a metadata table into an error that explains the remedy.
+pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
+    let attached = "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower";
+    let attached = session.value(&sql!("{attached}({})", literal(&target.catalog)));
+    match attached {
+        Ok(Some(count)) if count == "0" => Error::input(format!(
+            "the state of the mirror cannot be read: {error}. {} is detached: attach it again, and the mirror resumes",
+            target.catalog
+        )),
+        Ok(_)
+            if matches!(
+                error.database_cause(),
+                Some(DatabaseCause::MissingObject | DatabaseCause::MissingInlinedTable)
+            ) =>
+        {
+            Error::Gone(format!(
+                "the state of the mirror is gone: {error}. CALL maniac_detach('{}') if the mirror is attached, drop what is \
+             left of the schema {}, and attach again, which reloads the tables",
+                target.schema,
+                target.display_name()
+            ))
+        }
+        _ => Error::input(format!("the state of the mirror cannot be read: {error}")),
+    }
+}
+
+/// Creates `_maniac_state` and `_maniac_columns` for a mirror loaded at `version`.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn create(connection: &Connection, version: Version, options: &StoredOptions) -> Result<()> {
+    let Connection { session, target, owner, branch: identity, .. } = connection;
+    session.run(&sql!(
+        "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
+         open_since BIGINT, compacting BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
+         committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR)",
+        target.table(STATE_TABLE)
+    ))?;
+    session.run(&sql!(
+        "CREATE TABLE {} (table_name VARCHAR, mirror_table VARCHAR, position BIGINT, column_name VARCHAR, \
+         mirror_column VARCHAR, declared_type VARCHAR, mirror_type VARCHAR, key_position BIGINT, rowid_key BOOLEAN)",
+        target.table(COLUMNS_TABLE)
+    ))?;
+    session.run(&sql!(
+        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, NULL, {}, {}, {}, {}, {}, {})",
+        target.table(STATE_TABLE),
+        literal(&identity.location),
+        literal(&identity.store),
+        literal(&identity.branch),
+        identity.branch_id,
+        options.maintenance.every.as_secs(),
+        options.maintenance.keep.as_secs(),
+        committed(connection, version),
+        literal(&owner.token()),
+        literal(&options.selection.to_text()),
+        literal(&options.on_mismatch.to_string()),
+    ))?;
+    Ok(())
+}
+
+/// Returns the expression for the column `committed`.
+fn committed(connection: &Connection, version: Version) -> Sql {
+    connection.source.time_of(version).map_or("NULL".into(), |time| sql!("epoch_ms({time})"))
+}
+
+/// Advances a native mirror's version. Fails with `Fenced` if the version or the owner differs.
+pub(crate) fn advance(Connection { session, target, owner, .. }: &Connection, change: VersionChange) -> Result<()> {
+    let from = change.from.0 as i64;
+    let values = [change.to.to_string(), change.time_ms.saturating_mul(1000).to_string(), owner.token()];
+    let handles = values.map(|value| Texts::register(session, [(from, value)].into()));
+    // Each expression is NULL unless the row's version is `from`.
+    let [to, time, token] = handles.each_ref().map(|value| value.of("version"));
+    let updated = session.run_recurring(&sql!(
+        "UPDATE {} SET version = {to}::BIGINT, committed = make_timestamp({time}::BIGINT), open_since = NULL \
+         WHERE owner = {token}",
+        target.table(STATE_TABLE)
+    ))?;
+    if updated == 1 { Ok(()) } else { Err(fenced(target)) }
+}
+
+/// Advances a lake's state row, and marks it as open since snapshot `since`.
+pub(crate) fn advance_open(connection: &Connection, change: VersionChange, since: i64) -> Result<()> {
+    let set = sql!("{}, open_since = {since}", change.assignments());
+    update_row(connection, &set, change.from)
+}
+
+/// Advances a lake's state row, and marks it as closed.
+pub(crate) fn advance_closed(connection: &Connection, change: VersionChange) -> Result<()> {
+    update_row(connection, &sql!("{}, open_since = NULL", change.assignments()), change.from)
+}
+
+/// Writes the applied version to the state row, so that no snapshot is needed to determine it.
+///
+/// # Errors
+/// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
+/// statement.
+pub fn persist_watermark(connection: &Connection, version: Version, compacting: bool) -> Result<()> {
+    let committed = committed(connection, version);
+    let compacting = if compacting { "epoch(now())::BIGINT" } else { "NULL" };
+    let set = sql!("version = {version}, committed = {committed}, open_since = NULL, compacting = {compacting}");
+    update_row(connection, &set, version)
+}
+
+/// Updates the state row, provided that this applier owns it and it is not newer than `version`.
+fn update_row(Connection { session, target, owner, .. }: &Connection, set: &Sql, version: Version) -> Result<()> {
+    let updated = session.run(&sql!(
+        "UPDATE {} SET {set} WHERE version <= {version} AND owner = {}",
+        target.table(STATE_TABLE),
+        literal(&owner.token()),
+    ))?;
+    if updated == 1 { Ok(()) } else { Err(fenced(target)) }
+}
+
+/// Verifies that `owner` owns the mirror.
+///
+/// # Errors
+/// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
+/// statement.
+pub fn check_owner(session: &Session, target: &Target, owner: &Owner) -> Result<()> {
+    let now = session.value(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?;
+    if now == Some(owner.token()) { Ok(()) } else { Err(fenced(target)) }
+}
+
+/// Returns the error for an applier that no longer owns its mirror.
+pub fn fenced(target: &Target) -> Error {
+    Error::Fenced(format!(
+        "{} is no longer applied by this process: another one attached it, or its state was changed. Call maniac_detach, \
+         or attach again to take it back",
+        target.display_name()
+    ))
+}
+
+/// Makes `owner` the mirror's owner, and stores the maintenance settings and mismatch policy.
+///
+/// # Errors
+/// Returns an input error if the owner or the compaction flag has changed since `read`. Also fails
+/// if DuckDB rejects the statement.
+pub fn claim(session: &Session, target: &Target, owner: &Owner, read: &State, options: &StoredOptions) -> Result<()> {
+    let updated = session.run(&sql!(
+        "UPDATE {} SET owner = {}, compacting = NULL, maintain_every_s = {}, keep_snapshots_s = {}, \
+         on_mismatch = {} WHERE owner = {} AND (compacting IS NULL) = {}",
+        target.table(STATE_TABLE),
+        literal(&owner.token()),
+        options.maintenance.every.as_secs(),
+        options.maintenance.keep.as_secs(),
+        literal(&options.on_mismatch.to_string()),
+        literal(&read.owner),
+        read.compacting.is_none()
+    ))?;
+    match updated {
+        1 => Ok(()),
+        _ => Err(Error::input(format!(
+            "{} was just attached, detached or compacted by another process: try again",
+            target.display_name()
+        ))),
+    }
+}
+
+/// Stores the version and clears the owner, so that the next applier needs no liveness check. Does
+/// nothing if another applier owns the mirror.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn release(connection @ Connection { session, target, owner, .. }: &Connection, version: Version) -> Result<()> {
+    let committed = committed(connection, version);
+    session.run(&sql!(
+        "UPDATE {} SET owner = '', version = {version}, committed = {committed}, open_since = NULL WHERE owner = {}",
+        target.table(STATE_TABLE),
+        literal(&owner.token())
+    ))?;
+    Ok(())
+}
+
+/// Updates `_maniac_columns` for the tables that differ between `before` and `tables`.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn write_tables(session: &Session, target: &Target, before: &Tables, tables: &Tables) -> Result<()> {
+    let gone: Vec<Sql> = before.unlike(tables).map(|table| literal(&table.source)).collect();
+    if !gone.is_empty() {
+        let name = target.table(COLUMNS_TABLE);
+        session.run(&sql!("DELETE FROM {name} WHERE table_name IN ({})", gone.iter().joined(", ")))?;
+    }
+    let mut new = tables.unlike(before).peekable();
+    if new.peek().is_none() {
+        return Ok(());
+    }
+    let mut writer = TableWriter::open(session, &target.catalog, &target.schema, COLUMNS_TABLE)?;
+    for table in new {
+        for (index, column) in table.columns.iter().enumerate() {
+            let key = table.key.iter().position(|key| *key == index).map_or(0, |at| at + 1);
+            let types = column.steps();
+            writer.push([
+                Cell::Bytes(table.source.as_bytes()),
+                Cell::Bytes(table.name.as_bytes()),
+                Cell::Integer(index as i64),
+                Cell::Bytes(column.source.as_bytes()),
+                Cell::Bytes(column.name.as_bytes()),
+                Cell::Bytes(column.declared.as_bytes()),
+                Cell::Bytes(types.as_bytes()),
+                Cell::Integer(key as i64),
+                Cell::Bool(table.key_is_rowid),
+            ])?;
+        }
+    }
+    writer.finish()
+}
+
+/// Reads the tables from `_maniac_columns`, in no particular order.
+///
+/// # Errors
+/// Fails if that table is unreadable or names an unknown type.
+pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
+    let rows = session.query(&sql!(
+        "SELECT table_name, mirror_table, column_name, mirror_column, declared_type, mirror_type, \
+         key_position::VARCHAR, rowid_key::VARCHAR FROM {} ORDER BY table_name, position",
+        target.table(COLUMNS_TABLE)
+    ));
+    let rows = rows.map_err(|error| unreadable(session, target, &error))?;
+    let mut tables: Vec<MirrorTable> = Vec::new();
+    let mut keys: Vec<Vec<(usize, usize)>> = Vec::new();
+    for row in rows {
+        let row: Vec<String> = row.into_iter().map(Option::unwrap_or_default).collect();
+        let [source, name, column, mirror_column, declared, mirror_type, key, rowid] = row.as_slice() else { continue };
+        let (narrower, column_type) = MirrorColumn::parse_steps(mirror_type).ok_or_else(|| {
+            Error::input(format!(
+                "{} names the unknown type {mirror_type}: it was written by another version of the extension. \
+                 Drop the schema {} to start over",
+                target.table(COLUMNS_TABLE),
+                target.display_name()
+            ))
+        })?;
+        if tables.last().is_none_or(|table| table.source != *source) {
+            let (source, name) = (source.clone(), name.clone());
+            let key_is_rowid = rowid == "true";
+            tables.push(MirrorTable {
+                source,
+                name,
+                columns: Vec::new(),
+                key: Vec::new(),
+                key_is_rowid,
+                projection: None,
+            });
+            keys.push(Vec::new());
+        }
+        let (Some(table), Some(keys)) = (tables.last_mut(), keys.last_mut()) else { continue };
+        match key.parse::<usize>() {
+            Ok(position) if position > 0 => keys.push((position, table.columns.len())),
+            _ => {}
+        }
+        table.columns.push(MirrorColumn {
+            source: column.clone(),
+            name: mirror_column.clone(),
+            declared: declared.clone(),
+            column_type,
+            narrower,
+        });
+    }
+    for (table, mut keys) in tables.iter_mut().zip(keys) {
+        keys.sort_unstable();
+        table.key = keys.into_iter().map(|(_, index)| index).collect();
+    }
+    Ok(tables.into_iter().collect())
+}

@@ -1,0 +1,247 @@
+//! Locates a mirror, and builds its qualified names and DDL statements.
+
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+
+/// The schema that holds a mirror, in a DuckDB database or a DuckLake.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Target {
+    /// The name of the attached database.
+    pub catalog: String,
+    /// The name of the schema.
+    pub schema: String,
+    /// True if the database is a DuckLake.
+    pub lake: bool,
+    /// True if the rows reach a lake: the target is a lake or a hot tier.
+    pub has_lake: bool,
+}
+
+impl Target {
+    /// Resolves the named lake, the named database, or else the default database.
+    ///
+    /// # Errors
+    /// Returns an input error if both are named, or if the database is not attached, is read-only,
+    /// or has an unsupported type.
+    pub fn find(session: &Session, lake: Option<&str>, database: Option<&str>, schema: &str) -> Result<Target> {
+        if lake.is_some() && database.is_some() {
+            return Err(Error::input("lake := and database := name two targets; give one of them"));
+        }
+        let rows = session.query(
+            "SELECT database_name, type, readonly::VARCHAR FROM duckdb_databases() WHERE NOT internal ORDER BY 1",
+        )?;
+        let databases: Vec<(String, String, bool)> = rows
+            .into_iter()
+            .filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
+                Ok([Some(name), Some(kind), readonly]) => Some((name, kind, readonly.as_deref() == Some("true"))),
+                _ => None,
+            })
+            .collect();
+        let wanted = match lake.or(database) {
+            Some(name) => name.to_string(),
+            None => session.value("SELECT current_database()")?.unwrap_or_default(),
+        };
+        let known = || {
+            let of_kind = databases.iter().filter(|(_, kind, _)| (kind == "ducklake") == lake.is_some());
+            let names: Vec<&str> = of_kind.map(|(name, ..)| name.as_str()).collect();
+            if names.is_empty() { "none".to_string() } else { names.join(", ") }
+        };
+        let Some((catalog, kind, readonly)) = databases.iter().find(|(name, ..)| name.eq_ignore_ascii_case(&wanted))
+        else {
+            return Err(Error::input(match lake {
+                Some(_) => format!(
+                    "no DuckLake named \"{wanted}\" is attached (attached: {}): run ATTACH 'ducklake:<path>' AS {} first",
+                    known(),
+                    ident(&wanted)
+                ),
+                None => format!("no database named \"{wanted}\" is attached (attached: {})", known()),
+            }));
+        };
+        match (lake, kind.as_str()) {
+            (Some(_), "ducklake") | (None, "duckdb" | "ducklake") => {}
+            (Some(_), _) => {
+                return Err(Error::input(format!(
+                    "{catalog} is not a DuckLake but a database of type {kind}; use database := '{catalog}' for tables in it"
+                )));
+            }
+            (None, _) => {
+                return Err(Error::input(format!(
+                    "{catalog} is of type {kind}, which cannot hold a mirror: give a DuckDB database or a DuckLake"
+                )));
+            }
+        }
+        if *readonly {
+            return Err(Error::input(format!("{catalog} is attached read only, and a mirror has to write to it")));
+        }
+        Ok(Target::of_database_type(kind, catalog.clone(), schema.to_string()))
+    }
+
+    /// Returns an untiered target in a database whose type in `duckdb_databases()` is `kind`.
+    pub fn of_database_type(kind: &str, catalog: String, schema: String) -> Target {
+        let lake = kind == "ducklake";
+        Target { catalog, schema, lake, has_lake: lake }
+    }
+
+    /// Returns true if every transaction leaves a snapshot.
+    pub fn keeps_snapshots(&self) -> bool {
+        self.lake
+    }
+
+    /// Returns true if a mapping may partition its table.
+    pub fn has_partitions(&self) -> bool {
+        self.has_lake
+    }
+
+    /// Returns the reason why a column cannot have this type, or `None` if it can.
+    pub fn unsupported_type(&self, data_type: &str) -> Option<&'static str> {
+        Target::unsupported_in_lake(data_type).filter(|_| self.has_lake)
+    }
+
+    /// Returns the reserved column names of the tier that later receives this target's rows.
+    pub fn downstream_reserved_names(&self) -> Option<Names> {
+        (self.has_lake && !self.lake).then(|| Names::of_columns(true))
+    }
+
+    /// Returns the fully qualified name of a table.
+    pub fn table(&self, name: &str) -> Sql {
+        sql!("{}.{}", self.schema_name(), ident(name))
+    }
+
+    /// Returns the name by which a view definition should refer to a table.
+    ///
+    /// The database is omitted, because its file may later be attached under another name, unless
+    /// it has the same name as the schema. The schema is included so that a temporary table cannot
+    /// shadow the table.
+    pub fn table_in_view(&self, name: &str) -> Sql {
+        match self.schema.eq_ignore_ascii_case(&self.catalog) {
+            true => self.table(name),
+            false => sql!("{}.{}", ident(&self.schema), ident(name)),
+        }
+    }
+
+    /// Returns the target for another schema of the same database.
+    pub fn with_schema(&self, schema: &str) -> Target {
+        Target { schema: schema.to_string(), ..self.clone() }
+    }
+
+    /// Returns the qualified name of a lake's function. It includes `main`, because the lake's name
+    /// alone could also denote a schema of the default database.
+    pub fn function(&self, name: &'static str) -> Sql {
+        sql!("{}.main.{name}", ident(&self.catalog))
+    }
+
+    /// Returns the default name under which DuckLake attaches the lake's catalog.
+    pub fn metadata_database(&self) -> String {
+        format!("__ducklake_metadata_{}", self.catalog)
+    }
+
+    /// Returns the path of the database or of the lake's catalog, or `None` if it is in memory.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn file(&self, session: &Session) -> Result<Option<String>> {
+        let name = literal(&self.catalog);
+        let path = session.value(&sql!("SELECT path FROM duckdb_databases() WHERE database_name = {name}"))?;
+        Ok(path.map(|path| path.strip_prefix("duckdb:").unwrap_or(&path).to_owned()))
+    }
+
+    /// Returns the qualified name of the schema.
+    pub fn schema_name(&self) -> Sql {
+        sql!("{}.{}", ident(&self.catalog), ident(&self.schema))
+    }
+
+    /// Returns an unquoted name for messages, such as `lake.shop`.
+    pub fn display_name(&self) -> String {
+        format!("{}.{}", self.catalog, self.schema)
+    }
+
+    /// Returns the names that columns cannot have.
+    pub fn reserved_names(&self) -> Names {
+        Names::of_columns(self.lake)
+    }
+
+    /// Returns true if columns can be HUGEINT. Parquet files would store them as DOUBLE.
+    pub fn has_hugeint(&self) -> bool {
+        !self.has_lake
+    }
+
+    /// Runs a DELETE, UPDATE or MERGE, and returns the number of changed rows. A lake takes a
+    /// separate path, because DuckLake lists the table's files whenever it plans a statement.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn change(&self, session: &Session, sql: &Sql) -> Result<u64> {
+        if self.lake { session.run_on_files(sql) } else { session.run(sql) }
+    }
+
+    /// Returns the reason and a remedy if a lake cannot store the type.
+    pub fn unsupported_in_lake(kind: &str) -> Option<&'static str> {
+        const REFUSED: [(&str, &str); 3] = [
+            ("HUGEINT", "a lake's files have no HUGEINT: cast it to DECIMAL(38, 0), DOUBLE or VARCHAR"),
+            ("UNION(", "a lake has no UNION: cast it to VARCHAR"),
+            ("INTERVAL", "a lake's files have no exact INTERVAL: take its epoch(), or cast it to VARCHAR"),
+        ];
+        REFUSED.into_iter().find(|(refused, _)| kind.contains(refused)).map(|(_, why)| why)
+    }
+
+    /// Returns true if tables can have indexes.
+    pub fn has_indexes(&self) -> bool {
+        !self.lake
+    }
+
+    /// Returns true if tables can declare partitions and a sort order. Otherwise rows stay in
+    /// insertion order.
+    pub fn has_layouts(&self) -> bool {
+        self.lake
+    }
+
+    /// Returns the CREATE TABLE statement. `fsst_columns` are the indexes of the columns to
+    /// compress with FSST.
+    pub fn create_table(&self, table: &MirrorTable, fsst_columns: &[usize]) -> Sql {
+        let columns = table.output_columns().into_iter().enumerate().map(|(index, (name, data_type))| {
+            let method = if fsst_columns.contains(&index) { " USING COMPRESSION fsst" } else { "" };
+            sql!("{} {data_type}{method}", ident(name))
+        });
+        sql!("CREATE TABLE {} ({})", self.table(&table.name), columns.joined(", "))
+    }
+
+    /// Returns the statement for a schema change step.
+    ///
+    /// # Errors
+    /// Fails if the default of an added column does not fit its type.
+    pub fn statement(&self, step: &Step) -> Result<Sql> {
+        let alter = |table: &str| sql!("ALTER TABLE {}", self.table(table));
+        Ok(match step {
+            // A user may have dropped the table already.
+            Step::Drop { table } => sql!("DROP TABLE IF EXISTS {}", self.table(table)),
+            Step::RenameTable { from, to } => sql!("{} RENAME TO {}", alter(from), ident(to)),
+            Step::RenameColumn { table, from, to } => {
+                sql!("{} RENAME COLUMN {} TO {}", alter(table), ident(from), ident(to))
+            }
+            Step::DropColumn { table, column } => sql!("{} DROP COLUMN {}", alter(table), ident(column)),
+            Step::AddColumn { table, column, default } => {
+                let value = typed_literal(default, column.column_type).ok_or_else(|| {
+                    let (name, default) = (&column.name, maniac_model::schema::show(default));
+                    Error::source(format!("column {name} of table {table} cannot have the default {default}"))
+                })?;
+                let value = default_for(&value, column.column_type);
+                sql!("{} ADD COLUMN {} {}{value}", alter(table), ident(&column.name), column.column_type)
+            }
+        })
+    }
+}
+
+/// Returns the DEFAULT clause of an added column, without any outer cast.
+///
+/// DuckLake accepts only plain literals. DuckDB 1.5 turns a cast into an UPDATE of all rows, and
+/// cannot replay a cast to JSON from its write-ahead log, so the database would not open after a
+/// crash.
+fn default_for(value: &Sql, column: ColumnType) -> Sql {
+    if value == "NULL" {
+        return Sql::default();
+    }
+    let suffix = format!(" AS {column})");
+    let plain = value.strip_prefix("CAST(").and_then(|rest| rest.strip_suffix(&suffix)).unwrap_or(value);
+    sql!(" DEFAULT {}", Sql::unchecked(plain))
+}

@@ -1,0 +1,197 @@
+//! The state shared by the two tiers of a mirror.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use parking_lot::Mutex;
+
+use super::inventory::LakeInventory;
+use super::rules::TierRules;
+use super::temperature::AccessTracker;
+use crate::Target;
+use maniac_host::{FilterFunction, NumberSet};
+use maniac_model::schema::Mappings;
+use maniac_model::source::{SourceTable, now_ms};
+
+/// Connects the threads of the hot tier and the lake tier.
+///
+/// The methods hold an internal lock only briefly, and take no other lock while they hold it.
+pub struct TierLink {
+    /// The user's tiering options.
+    pub rules: TierRules,
+    /// The location of the lake tier.
+    pub lake: Target,
+    /// The location of the hot tier.
+    pub hot: Target,
+    /// The access statistics, if a temperature policy is set.
+    pub tracker: Option<Mutex<AccessTracker>>,
+    exchange: Mutex<Exchange>,
+}
+
+#[derive(Default)]
+struct Exchange {
+    inventory: Option<Arc<LakeInventory>>,
+    /// Superseded inventories that another thread may still use.
+    earlier: Vec<Weak<LakeInventory>>,
+    /// The snapshots that views read.
+    pinned: BTreeSet<i64>,
+    /// The last version, row count and apply time of each batch that the lake lacks.
+    unflushed: VecDeque<(Version, u64, Instant)>,
+    unflushed_rows: u64,
+    /// The unflushed rows that arrived after the last flush request.
+    unrequested_rows: u64,
+    /// The hot tier's mappings and their starting version, which is cleared when the lake has them.
+    mappings: Option<(Mappings, Option<Version>)>,
+    /// Mappings that the lake could not apply, and the source's schema at that time.
+    rejected: Option<(Mappings, Vec<SourceTable>)>,
+}
+
+impl TierLink {
+    /// Creates a link that has no inventory yet.
+    pub fn new(rules: TierRules, lake: Target, hot: Target) -> TierLink {
+        let tracker = rules.temperature.map(AccessTracker::new).map(Mutex::new);
+        TierLink { rules, lake, hot, tracker, exchange: Mutex::default() }
+    }
+
+    /// Returns the most recently published inventory.
+    pub fn inventory(&self) -> Option<Arc<LakeInventory>> {
+        self.exchange.lock().inventory.clone()
+    }
+
+    /// Publishes an inventory, and marks the batches up to its version as flushed.
+    pub fn publish(&self, inventory: LakeInventory) {
+        let exchange = &mut *self.exchange.lock();
+        while let Some((_, rows, _)) = exchange.unflushed.pop_front_if(|(version, ..)| *version <= inventory.version) {
+            exchange.unflushed_rows -= rows;
+        }
+        exchange.unrequested_rows = exchange.unrequested_rows.min(exchange.unflushed_rows);
+        exchange.earlier.extend(exchange.inventory.replace(Arc::new(inventory)).as_ref().map(Arc::downgrade));
+        exchange.earlier.retain(|earlier| earlier.strong_count() > 0);
+    }
+
+    pub(crate) fn pin(&self, snapshots: BTreeSet<i64>) {
+        self.exchange.lock().pinned = snapshots;
+    }
+
+    /// Returns the snapshots that must not expire, because views read them or soon may.
+    pub(crate) fn snapshots_in_use(&self) -> BTreeSet<i64> {
+        let exchange = self.exchange.lock();
+        let inventories = exchange.earlier.iter().filter_map(Weak::upgrade).chain(exchange.inventory.clone());
+        inventories.map(|inventory| inventory.snapshot).chain(exchange.pinned.iter().copied()).collect()
+    }
+
+    /// Records a batch of the hot tier. Returns true if enough rows have changed to request a
+    /// flush.
+    pub fn record_batch(&self, version: Version, rows: u64) -> bool {
+        let exchange = &mut *self.exchange.lock();
+        if exchange.inventory.as_ref().is_some_and(|inventory| inventory.version >= version) {
+            return false;
+        }
+        exchange.unflushed.push_back((version, rows, Instant::now()));
+        exchange.unflushed_rows += rows;
+        exchange.unrequested_rows += rows;
+        let is_due = exchange.unrequested_rows >= self.rules.flush_rows;
+        if is_due {
+            exchange.unrequested_rows = 0;
+        }
+        is_due
+    }
+
+    /// Returns the number of unflushed rows, and the time at which the oldest was applied.
+    pub fn unflushed(&self) -> (u64, Option<Instant>) {
+        let exchange = self.exchange.lock();
+        (exchange.unflushed_rows, exchange.unflushed.front().map(|(.., since)| *since))
+    }
+
+    /// Returns the minimum time until `flush_after` triggers a flush.
+    pub fn until_flush(&self) -> Duration {
+        self.rules.flush_after.saturating_sub(self.unflushed().1.map_or(Duration::ZERO, |since| since.elapsed()))
+    }
+
+    /// Records the hot tier's mappings at `version`. Returns true if they have changed.
+    pub fn set_mappings(&self, mappings: &Mappings, version: Version) -> bool {
+        // A history table would require one lake snapshot per commit.
+        let (known, mappings) = (&mut self.exchange.lock().mappings, mappings.without_histories());
+        let has_changed = known.as_ref().is_none_or(|(known, _)| *known != mappings);
+        if has_changed {
+            *known = Some((mappings, Some(version)));
+        }
+        has_changed
+    }
+
+    /// Returns the mappings that the lake has yet to adopt, once `applied` has reached their
+    /// version.
+    pub fn pending_mappings(&self, applied: Version) -> Option<Mappings> {
+        let exchange = self.exchange.lock();
+        exchange
+            .mappings
+            .as_ref()
+            .filter(|(_, since)| since.is_some_and(|since| since <= applied))
+            .map(|(new, _)| new.clone())
+    }
+
+    /// Returns the attempt recorded by [`TierLink::reject_mappings`], if any.
+    pub fn rejected_mappings(&self) -> Option<(Mappings, Vec<SourceTable>)> {
+        self.exchange.lock().rejected.clone()
+    }
+
+    /// Records that the lake could not apply these mappings to this source schema.
+    pub fn reject_mappings(&self, attempt: (Mappings, Vec<SourceTable>)) {
+        self.exchange.lock().rejected = Some(attempt);
+    }
+
+    /// Marks the mappings as no longer pending, and clears any rejection.
+    pub fn accept_mappings(&self, mappings: &Mappings) {
+        let exchange = &mut *self.exchange.lock();
+        exchange.rejected = None;
+        if let Some((_, since)) = exchange.mappings.as_mut().filter(|(known, _)| known == mappings) {
+            *since = None;
+        }
+    }
+}
+
+/// The function `_maniac_read(position, handle)`, which counts rows as read and returns true. It
+/// ignores unknown handles, because a view outlives the process that created it.
+pub static READ_FILTER: FilterFunction = FilterFunction {
+    name: "_maniac_read",
+    set: |handles, number| Some(handles.get::<ReadCounter>(number).unwrap_or_default()),
+};
+
+/// Counts the reads of one merged table's view.
+#[derive(Default)]
+pub struct ReadCounter {
+    /// The link that holds the statistics.
+    pub link: Weak<TierLink>,
+    /// The table's lowercase source name.
+    pub table: String,
+    /// The names of the view's columns.
+    pub columns: Vec<String>,
+    /// True if the table has a single slice, so that reads are counted per query without a filter.
+    pub is_whole: bool,
+}
+
+impl ReadCounter {
+    fn count(&self, count: impl FnOnce(&mut AccessTracker)) {
+        if let Some(tracker) = self.link.upgrade().as_ref().and_then(|link| link.tracker.as_ref()) {
+            count(&mut tracker.lock());
+        }
+    }
+
+    /// Counts a query that reads the columns with these indexes.
+    pub fn count_query(&self, indexes: &[usize]) {
+        let columns = indexes.iter().filter_map(|index| self.columns.get(*index));
+        self.count(|counts| {
+            columns.for_each(|column| counts.count_column(&self.table, column, false, now_ms()));
+            counts.count_rows(&self.table, self.is_whole.then_some(0).into_iter(), false, now_ms());
+        });
+    }
+}
+
+impl NumberSet for ReadCounter {
+    fn mark(&self, numbers: &[i64], marks: &mut [bool]) {
+        marks.fill(true);
+        self.count(|counts| counts.count_rows(&self.table, numbers.iter().copied(), false, now_ms()));
+    }
+}

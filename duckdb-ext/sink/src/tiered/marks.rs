@@ -1,0 +1,99 @@
+//! Tracks changes to a merged table whose key is not its rowid.
+//!
+//! Such a table is tiered by time, so a key does not determine its row's tier. The hot table holds
+//! all rows outside the lake's ranges, and all rows changed after the lake's version. The delta
+//! holds only *marks*: changed keys, with the batch's version in the `GONE` column. A mark hides
+//! the lake's row and prevents eviction of the hot row.
+
+use maniac_base::Version;
+
+use crate::Connection;
+use crate::delta::{self, GONE};
+use crate::netting::{Net, NetTable};
+use crate::upsert::{self, Outcome};
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnType, MirrorTable, is_plain};
+use maniac_model::source::Source;
+use maniac_model::sql::{Joined, Sql, ident, sql};
+
+const ROWS_AT_ONCE: usize = 2048;
+
+/// Returns true if every key is stored without conversion, so that a mark hides exactly one row.
+/// For example, 1 and '1' would collide in a VARCHAR column.
+pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> Result<bool> {
+    if !table.keys_may_clash() {
+        return Ok(true);
+    }
+    let (mut reader, mut are_plain) = (source.scan(at, &table.source)?.reader(&table.key), true);
+    while are_plain {
+        let read = reader.read(ROWS_AT_ONCE, &mut |_, rows| {
+            for (part, column) in table.key_columns().enumerate() {
+                are_plain &= (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
+            }
+            Ok(())
+        })?;
+        if read == 0 {
+            break;
+        }
+    }
+    Ok(are_plain)
+}
+
+/// Returns true if every changed key is stored without conversion.
+pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
+    let keys = changes.changes.iter().map(|(key, _)| key).chain(&changes.transient);
+    let mut parts = keys.flat_map(|key| key.iter().zip(table.key_columns()));
+    parts.all(|(part, column)| is_plain(part, column.column_type))
+}
+
+pub fn create(connection: &Connection, table: &MirrorTable, marks: &str) -> Result<()> {
+    delta::create_with(connection, table, marks, ColumnType::BigInt)
+}
+
+/// Applies the changes of a batch that ends with version `at`.
+pub fn write(
+    connection: &Connection,
+    hot: &MirrorTable,
+    marks: &str,
+    changes: &NetTable,
+    at: Version,
+) -> Result<Outcome> {
+    // A patch remains only if its full row was not found in the source.
+    if changes.has_patches() {
+        return Ok(Outcome::Diverged);
+    }
+    if !changes_plain_keys(hot, changes) {
+        return Ok(Outcome::Clashed);
+    }
+    delta::add_keys(connection, hot, marks, &changes.keys(|_| true), (ColumnType::BigInt, at.0 as i64), "")?;
+    // The number of deleted rows is not checked, because some rows exist only in the lake.
+    let gone = changes.keys(Net::was_there);
+    if !gone.is_empty() {
+        upsert::delete(connection, hot, &gone)?;
+    }
+    match &changes.mapped {
+        Some(rows) => {
+            connection.session.run(&sql!("INSERT INTO {} FROM {rows}", connection.target.table(&hot.name)))?;
+        }
+        None => upsert::append(connection, hot, changes.rows())?,
+    }
+    Ok(Outcome::Applied)
+}
+
+/// Removes the marks up to `version`. Recreates the table, because DELETE would not free space.
+pub fn forget_up_to(Connection { session, target, .. }: &Connection, marks: &str, version: Version) -> Result<()> {
+    let marks = target.table(marks);
+    session.run(&sql!("CREATE OR REPLACE TABLE {marks} AS FROM {marks} WHERE {GONE} > {version}")).map(drop)
+}
+
+/// Deletes the hot rows that meet a condition and have no mark.
+pub fn evict(Connection { session, target, .. }: &Connection, hot: &MirrorTable, marks: &str, old: &Sql) -> Result<()> {
+    let same = hot.key_columns().map(|column| sql!("m.{0} = t.{0}", ident(&column.name)));
+    session.run(&sql!(
+        "DELETE FROM {} AS t WHERE {old} AND NOT EXISTS (FROM {} AS m WHERE {})",
+        target.table(&hot.name),
+        target.table(marks),
+        same.joined(" AND ")
+    ))?;
+    Ok(())
+}

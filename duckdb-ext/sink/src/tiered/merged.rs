@@ -1,0 +1,327 @@
+//! Merged tables: views that combine hot rows with ranges from the lake (merge on read).
+//!
+//! ```text
+//!   _maniac_hot_7      rows outside the ranges ───────────────────────┐
+//!   _maniac_delta_7    changes within the ranges since the snapshot ──┼── view shop.orders
+//!   lake.shop.orders   other rows within the ranges, at the snapshot ─┘
+//! ```
+//!
+//! The view names a fixed snapshot, and is replaced in the same transaction that trims the delta. A
+//! reader therefore always sees a matching view and delta, however far the lake has advanced.
+//!
+//! This describes rowid tables. See `marks` for other keys.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::marks;
+use crate::delta::{self, GONE};
+use crate::key_filter::KeyFilter;
+use crate::ranges::Ranges;
+use crate::tiered::{LakeInventory, LakeTable, READ_FILTER, TieringKey, time_position, time_within};
+use crate::{Connection, Target};
+use maniac_host::{Session, columns};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, typed_literal};
+use maniac_model::source::Value;
+use maniac_model::sql::{AsSql, Joined, Sql, ident, literal, sql};
+
+/// The name of the table function `_maniac_probe(handle, columns)`, which returns no rows and
+/// counts the columns that a query reads.
+pub const PROBE: &str = "_maniac_probe";
+
+/// The definition of a merged table. It is stored as JSON, so the field names must not change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct MergedTable {
+    /// The suffix of the native tables' names.
+    number: i64,
+    /// The first key column.
+    key: String,
+    /// Present unless the key is the rowid.
+    #[serde(default)]
+    marked: Option<MarkedKey>,
+    columns: Vec<Column>,
+    /// The ranges that are read from the lake.
+    pub ranges: Ranges,
+    /// The table's name in the lake at `snapshot`, whose applied version is `version`.
+    lake_table: String,
+    pub snapshot: i64,
+    version: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Column {
+    name: String,
+    data_type: Sql,
+    /// The column's expression at the snapshot: its name there, or its default if it was added
+    /// later.
+    in_lake: Sql,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct MarkedKey {
+    /// All columns of the key.
+    key: Vec<String>,
+    /// The time column when the snapshot was pinned, or `None` for `TieringKey::Whole`.
+    time: Option<Column>,
+}
+
+impl MergedTable {
+    /// Reads the mirror's merged tables, by name.
+    pub fn read(Connection { session, target, .. }: &Connection) -> Result<BTreeMap<String, MergedTable>> {
+        if columns(session, &target.catalog, &target.schema, TIERS_TABLE).is_none() {
+            return Ok(BTreeMap::new());
+        }
+        let rows = session.query(&sql!("SELECT table_name, parts FROM {}", target.table(TIERS_TABLE)))?;
+        let merged = rows.into_iter().map(|row| {
+            let mut row = row.into_iter().map(Option::unwrap_or_default);
+            let (name, parts) = (row.next().unwrap_or_default(), row.next().unwrap_or_default());
+            Ok((name, serde_json::from_str(&parts).map_err(Error::source)?))
+        });
+        merged.collect()
+    }
+
+    /// Creates the delta of a new merged table, which has no ranges and must be pinned next.
+    pub fn begin(connection: &Connection, table: &MirrorTable, number: i64) -> Result<MergedTable> {
+        let key: Vec<String> = table.key_columns().map(|column| column.name.clone()).collect();
+        let merged = MergedTable {
+            number,
+            key: key[0].clone(),
+            marked: (!table.key_is_rowid).then_some(MarkedKey { key, time: None }),
+            ..MergedTable::default()
+        };
+        let list = connection.target.table(TIERS_TABLE);
+        connection.session.run(&sql!("CREATE TABLE IF NOT EXISTS {list} (table_name VARCHAR, parts VARCHAR)"))?;
+        match merged.marked {
+            None => delta::create(connection, table, &merged.delta())?,
+            Some(_) => marks::create(connection, table, &merged.delta())?,
+        }
+        Ok(merged)
+    }
+
+    /// Returns the tiering key, or `None` if its column has been dropped.
+    pub fn tiering_key(&self) -> Option<TieringKey> {
+        match &self.marked {
+            None => Some(TieringKey::Rowid),
+            Some(MarkedKey { time: None, .. }) => Some(TieringKey::Whole),
+            Some(MarkedKey { time: Some(time), .. }) => {
+                self.columns.iter().position(|column| column.in_lake == time.in_lake).map(TieringKey::Time)
+            }
+        }
+    }
+
+    pub fn number(&self) -> i64 {
+        self.number
+    }
+
+    pub fn hot(&self) -> String {
+        format!("_maniac_hot_{}", self.number)
+    }
+
+    pub fn delta(&self) -> String {
+        format!("_maniac_delta_{}", self.number)
+    }
+
+    pub fn column_names(&self) -> Vec<String> {
+        self.columns.iter().map(|column| column.name.clone()).collect()
+    }
+
+    /// Returns the definition of the hot table.
+    pub fn hot_table(&self, table: &MirrorTable) -> MirrorTable {
+        MirrorTable { name: self.hot(), ..table.clone() }
+    }
+
+    /// Switches to the inventory's snapshot, at which the lake's table must have the same columns.
+    /// `changed` lists the keys changed after its version. The tiering key may change only while
+    /// there are no ranges.
+    pub fn pin(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        (inventory, lake, tiering_key): (&LakeInventory, &LakeTable, TieringKey),
+        changed: &[i64],
+    ) -> Result<()> {
+        let columns = table.output_columns().into_iter().zip(lake.table.output_columns());
+        let columns = columns.map(|((name, data_type), (there, _))| Column {
+            name: name.into(),
+            data_type,
+            in_lake: ident(there),
+        });
+        self.columns = columns.collect();
+        (self.lake_table, self.snapshot, self.version) =
+            (lake.table.name.clone(), inventory.snapshot, inventory.version.0);
+        if let Some(marked) = &mut self.marked {
+            marked.time =
+                if let TieringKey::Time(index) = tiering_key { Some(self.columns[index].clone()) } else { None };
+            marks::forget_up_to(connection, &self.delta(), inventory.version)?;
+            return self.evict(connection, table, &self.ranges.clone(), changed);
+        }
+        // Recreate the delta, because DELETE would not free space.
+        let (delta, filter) = (connection.target.table(&self.delta()), filter_of(&connection.session, changed));
+        let kept = filter.as_ref().map_or(Sql::new("false"), |filter| filter.condition(&ident(&self.key)));
+        connection.session.run(&sql!("CREATE OR REPLACE TABLE {delta} AS FROM {delta} WHERE {kept}")).map(drop)
+    }
+
+    /// Removes `ranges` from the hot table and reads them from the lake instead. The table must
+    /// have been pinned with its current columns. `changed` is as for `pin`.
+    pub fn evict(
+        &mut self,
+        connection @ Connection { session, target, .. }: &Connection,
+        table: &MirrorTable,
+        ranges: &Ranges,
+        changed: &[i64],
+    ) -> Result<()> {
+        self.ranges = self.ranges.with(ranges);
+        if let Some(marked) = &self.marked {
+            let old = marked.within(ranges, |time| ident(&time.name));
+            return marks::evict(connection, &self.hot_table(table), &self.delta(), &old);
+        }
+        let (hot, delta, key) = (target.table(&self.hot()), target.table(&self.delta()), ident(&self.key));
+        let changed: Vec<i64> = changed.iter().copied().filter(|key| ranges.contains(*key)).collect();
+        if let Some(filter) = filter_of(session, &changed) {
+            let keys: Vec<[Value; 1]> = changed.iter().map(|key| [Value::Integer(*key)]).collect();
+            let keys: Vec<&[Value]> = keys.iter().map(|key| &key[..]).collect();
+            delta::hide(connection, table, &self.delta(), &keys)?;
+            session.run(&sql!("INSERT INTO {delta} SELECT false, * FROM {hot} WHERE {}", filter.condition(&key)))?;
+        }
+        session.run(&sql!("DELETE FROM {hot} WHERE {}", ranges.condition(&key))).map(drop)
+    }
+
+    /// Copies `ranges` from the lake to the hot table. Returns the number of rows.
+    pub fn fetch(
+        &mut self,
+        Connection { session, target, .. }: &Connection,
+        lake: &Target,
+        ranges: &Ranges,
+    ) -> Result<u64> {
+        let rows = self.lake_rows_query(target, lake, ranges, "true");
+        let rows = session.run(&sql!("INSERT INTO {} FROM ({rows})", target.table(&self.hot())))?;
+        if self.marked.is_none() {
+            let (delta, within) = (target.table(&self.delta()), ranges.condition(&ident(&self.key)));
+            session.run(&sql!("DELETE FROM {delta} WHERE {within}"))?;
+        }
+        self.ranges = self.ranges.without(ranges);
+        Ok(rows)
+    }
+
+    /// Applies a column change to the definition. Returns the steps for the two native tables.
+    pub fn alter(&mut self, step: &Step) -> [Step; 2] {
+        match step {
+            Step::RenameColumn { from, to, .. } => {
+                let names = self.columns.iter_mut().map(|column| &mut column.name).chain([&mut self.key]);
+                let names = names.chain(self.marked.iter_mut().flat_map(|marked| &mut marked.key));
+                names.filter(|name| *name == from).for_each(|name| name.clone_from(to));
+            }
+            Step::DropColumn { column, .. } => self.columns.retain(|known| known.name != *column),
+            Step::AddColumn { column, default, .. } => {
+                let value = typed_literal(default, column.column_type).unwrap_or_else(|| "NULL".into());
+                let (name, data_type) = (column.name.clone(), sql!("{}", column.column_type));
+                self.columns.push(Column { in_lake: sql!("CAST({value} AS {data_type})"), name, data_type });
+            }
+            Step::Drop { .. } | Step::RenameTable { .. } => {}
+        }
+        [self.hot(), self.delta()].map(|part| step.of_table(part))
+    }
+
+    /// Returns true if the pinned snapshot is unused, or still holds the expected version. A user
+    /// may have expired it or replaced the lake.
+    pub fn has_valid_snapshot(&self, Connection { session, branch, .. }: &Connection, lake: &Target) -> bool {
+        let query = sql!(
+            "SELECT 'yes' FROM {} AT (VERSION => {}) WHERE store = {} AND branch_id = {} AND version = {}",
+            lake.table(STATE_TABLE),
+            self.snapshot,
+            literal(&branch.store),
+            branch.branch_id,
+            self.version
+        );
+        self.ranges.is_empty() || matches!(session.value(&query), Ok(Some(_)))
+    }
+
+    /// Stores the definition and creates or replaces the view. `reads` is the handle of the read
+    /// counter, if any.
+    pub fn create_view(
+        &self,
+        Connection { session, target, .. }: &Connection,
+        lake: &Target,
+        name: &str,
+        reads: Option<i64>,
+    ) -> Result<()> {
+        let counted = reads.zip(self.position()).map(|(reads, at)| sql!("{}({at}, {reads})", READ_FILTER.name));
+        let counted = counted.unwrap_or_else(|| Sql::new("true"));
+        let mut parts =
+            vec![sql!("SELECT {} FROM {} WHERE {counted}", self.listed(), target.table_in_view(&self.hot()))];
+        parts.extend((!self.ranges.is_empty()).then(|| self.lake_rows_query(target, lake, &self.ranges, &counted)));
+        parts.extend(reads.map(|reads| {
+            let columns = self.columns.iter().enumerate().map(|(index, column)| sql!("c{index}::{}", column.data_type));
+            sql!("SELECT {} FROM {PROBE}({reads}, {})", columns.joined(", "), self.columns.len())
+        }));
+        session.run(&sql!(
+            "CREATE OR REPLACE VIEW {} AS {}",
+            target.table(name),
+            parts.iter().joined(" UNION ALL ")
+        ))?;
+        let (list, name) = (target.table(TIERS_TABLE), literal(name));
+        let parts = literal(&serde_json::to_string(self).map_err(Error::source)?);
+        if session.run(&sql!("UPDATE {list} SET parts = {parts} WHERE table_name = {name}"))? == 0 {
+            session.run(&sql!("INSERT INTO {list} VALUES ({name}, {parts})"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the expression for a row's position, unless it is constant or unavailable.
+    fn position(&self) -> Option<Sql> {
+        match self.tiering_key()? {
+            TieringKey::Rowid => Some(ident(&self.key)),
+            TieringKey::Time(index) => {
+                Some(time_position(&ident(&self.columns[index].name), &self.columns[index].data_type))
+            }
+            TieringKey::Whole => None,
+        }
+    }
+
+    /// Drops the view and deletes the stored definition.
+    pub fn drop_view(Connection { session, target, .. }: &Connection, name: &str) -> Result<()> {
+        session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
+        session.run(&sql!("DELETE FROM {} WHERE table_name = {}", target.table(TIERS_TABLE), literal(name))).map(drop)
+    }
+
+    /// Returns the query for the rows in `ranges` that are not in the hot table.
+    fn lake_rows_query(&self, target: &Target, lake: &Target, ranges: &Ranges, counted: impl AsSql) -> Sql {
+        let (names, key, delta) = (self.listed(), ident(&self.key), target.table_in_view(&self.delta()));
+        let there = self.columns.iter().map(|column| sql!("{} AS {}", column.in_lake, ident(&column.name)));
+        let there = there.joined(", ");
+        let (table, snapshot) = (lake.table(&self.lake_table), self.snapshot);
+        if let Some(marked) = &self.marked {
+            let within = marked.within(ranges, |time| sql!("there.{}", time.in_lake));
+            let key = marked.key.iter().map(|name| ident(name)).joined(", ");
+            let rows = sql!("SELECT {there} FROM {table} AS there AT (VERSION => {snapshot}) WHERE {within}");
+            return sql!("SELECT {names} FROM (FROM ({rows}) WHERE {counted}) ANTI JOIN {delta} USING ({key})");
+        }
+        let within = ranges.condition(&key);
+        sql!(
+            "SELECT {names} FROM (FROM (SELECT {there} FROM {table} AT (VERSION => {snapshot})) WHERE {within} AND {counted}) \
+             ANTI JOIN {delta} USING ({key}) UNION ALL SELECT {names} FROM {delta} WHERE NOT {GONE} AND {within}"
+        )
+    }
+
+    fn listed(&self) -> Sql {
+        self.columns.iter().map(|column| ident(&column.name)).joined(", ")
+    }
+}
+
+impl MarkedKey {
+    /// Returns a predicate for the rows in `ranges`. `named` returns the time column's expression.
+    fn within(&self, ranges: &Ranges, named: impl Fn(&Column) -> Sql) -> Sql {
+        match &self.time {
+            Some(time) => time_within(ranges, &named(time), &time.data_type),
+            None => sql!("{}", ranges.contains(0)),
+        }
+    }
+}
+
+/// Returns `None` if there are no keys.
+fn filter_of(session: &Session, keys: &[i64]) -> Option<KeyFilter> {
+    let keys: Vec<[Value; 1]> = keys.iter().map(|key| [Value::Integer(*key)]).collect();
+    KeyFilter::new(session, &keys.iter().map(|key| &key[..]).collect::<Vec<_>>())
+}

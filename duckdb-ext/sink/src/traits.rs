@@ -1,0 +1,340 @@
+//! The interface between an applier and the storage of its mirror.
+//!
+//! Every sink implements four traits, each of which extends the previous one: [`SchemaWriter`],
+//! [`RowWriter`], [`Transactional`] and [`Sink`]. Code that runs inside its caller's transaction
+//! takes a `RowWriter`. [`Maintain`], [`Forking`] and [`Tier`] are optional.
+//!
+//! ```text
+//!   prepare ── begin ── alter, create_table, fill, write ── advance ── end ── committed
+//!      └── may write the batch itself, in which case the other steps are skipped
+//! ```
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+
+use super::netting::NetTable;
+use super::state::VersionChange;
+use super::upsert::Outcome;
+use super::{Capabilities, Connection, Fork, MaintenanceRequest, StepReport, Target};
+use maniac_host::sessions::Lease;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{MirrorTable, Step, Tables};
+use maniac_model::source::{Commit, Source, TableScan};
+use maniac_model::sql::Sql;
+
+/// A batch that is about to be written.
+pub struct Batch<'b> {
+    /// The source's commits, in version order.
+    pub commits: &'b [Commit],
+    /// The net changes by source table name. Empty if the batch changes the schema.
+    pub rows: &'b [(String, NetTable)],
+    /// The mirror's tables before the batch.
+    pub tables: &'b Tables,
+    /// Returns true if writing the named mirror table may also change its rejects or a
+    /// materialized view.
+    pub has_side_effects: &'b dyn Fn(&str) -> bool,
+    /// Estimates how many rows of a table materialized views will look up by key.
+    pub view_lookups: &'b dyn Fn(&MirrorTable) -> usize,
+}
+
+/// Describes the versions of a batch for a commit message, such as `versions 3 to 7`.
+pub fn versions(commits: &[Commit]) -> String {
+    match (commits.first(), commits.last()) {
+        (Some(first), Some(last)) if first.first < last.version => {
+            format!("versions {} to {}", first.first, last.version)
+        }
+        (_, Some(only)) => format!("version {}", only.version),
+        _ => "no version".to_string(),
+    }
+}
+
+/// The result of [`Sink::prepare`].
+pub enum Prepared {
+    /// The caller must write the batch in a transaction.
+    Ready,
+    /// The sink has already committed the batch, which had this many rows.
+    Written(u64),
+    /// The sink tried to commit the batch, and the outcome is unknown. The caller must read the
+    /// applied version before it continues.
+    InDoubt,
+}
+
+/// The effects of a committed batch.
+pub struct Committed<'b> {
+    /// True if rows were written.
+    pub rows: bool,
+    /// True if tables were created, altered or dropped.
+    pub altered: bool,
+    /// The last version of the batch.
+    pub version: Version,
+    /// The mirror's tables before the batch.
+    pub before: &'b Tables,
+    /// The mirror's tables after the batch.
+    pub tables: &'b Tables,
+}
+
+/// The parts of a mirror that another client has invalidated, and that must be rebuilt.
+#[derive(Debug, Default)]
+pub struct Drift {
+    /// The source names of the affected tables.
+    pub tables: HashSet<String>,
+    /// True if `_maniac_state` or `_maniac_columns` is affected.
+    pub metadata: bool,
+    /// True if the rejects table is affected.
+    pub rejects: bool,
+}
+
+impl Drift {
+    /// Returns true if nothing needs to be rebuilt.
+    pub fn is_empty(&self) -> bool {
+        self.tables.is_empty() && !self.metadata && !self.rejects
+    }
+}
+
+/// Creates, alters and drops tables inside the caller's transaction. Table names are those in the
+/// mirror.
+///
+/// # Errors
+/// Methods fail if DuckDB rejects a statement. The caller must then roll back.
+pub trait SchemaWriter: Send {
+    /// Returns the connection on which the sink writes.
+    fn connection(&self) -> &Connection;
+
+    /// Returns the connection's DuckDB session.
+    fn session(&self) -> &Lease {
+        &self.connection().session
+    }
+
+    /// Returns the database and schema of the mirror.
+    fn target(&self) -> &Target {
+        &self.connection().target
+    }
+
+    /// Returns true if the table exists in the form in which the mirror created it.
+    fn is_intact(&self, table: &MirrorTable) -> bool;
+
+    /// Returns true if `alter` supports the table. Otherwise a schema change must reload it.
+    fn can_alter(&self, table: &str) -> bool;
+
+    /// Returns true if the table is a view over several tables. It then accepts only whole rows.
+    fn is_composite(&self, table: &str) -> bool;
+
+    /// Keeps the target's cached schema alive until the transaction ends. Call this before and
+    /// after any DDL statement that does not go through this trait.
+    fn pin_schema(&mut self) {}
+
+    /// Executes one step of a schema change.
+    fn alter(&mut self, step: &Step) -> Result<()>;
+
+    /// Drops a table if it exists. Its forks are preserved if its rows can be trusted
+    /// (`is_valid`), and are dropped otherwise.
+    fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()>;
+
+    /// Creates an empty table. The sink may sample `scan` to choose a compression method.
+    fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()>;
+}
+
+/// Loads and changes rows inside the caller's transaction.
+///
+/// # Errors
+/// Methods fail if DuckDB rejects a statement or the source cannot be read. The caller must then
+/// roll back.
+pub trait RowWriter: SchemaWriter {
+    /// Runs `statement`, which inserts the source's rows at version `at` into a new table. Returns
+    /// the number of inserted rows.
+    fn fill(&mut self, table: &MirrorTable, source: &dyn Source, at: Version, statement: &Sql) -> Result<u64>;
+
+    /// Finishes the load of a table that now has `rows` rows, for example by indexing it.
+    fn filled(&mut self, _table: &MirrorTable, _rows: u64) -> Result<()> {
+        Ok(())
+    }
+
+    /// Accounts for `changes`, and returns true if the table should be reloaded instead.
+    fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool>;
+
+    /// Chooses how the next changes of a table and its rejects are stored: inlined or in files.
+    fn choose_storage(&mut self, _table: &MirrorTable, _changes: &NetTable) -> Result<()> {
+        Ok(())
+    }
+
+    /// Chooses how the rows of the caller's next statements are stored. `has_floats` is true if
+    /// they may contain floating-point numbers.
+    fn choose_view_storage(&mut self, _has_fractions: bool) -> Result<()> {
+        Ok(())
+    }
+
+    /// Writes a table's net changes. Every value must fit the type of its column.
+    fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome>;
+}
+
+/// Controls transactions. A batch and its version are committed atomically.
+///
+/// # Errors
+/// Methods fail if DuckDB rejects a statement. `check_owner` and `advance` also fail if another
+/// applier has taken over the mirror.
+pub trait Transactional: RowWriter {
+    /// Begins a transaction. Transactions do not nest.
+    fn begin(&mut self) -> Result<()>;
+
+    /// Commits or rolls back. If a commit fails, its outcome is unknown.
+    fn end(&mut self, commit: bool) -> Result<()>;
+
+    /// Verifies that this applier still owns the mirror. Call it first in a transaction. A sink
+    /// may leave the check to `advance`.
+    fn check_owner(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Makes any open transaction of a previous applier fail at its commit.
+    fn fence(&mut self, _tables: &Tables) -> Result<()> {
+        Ok(())
+    }
+
+    /// Records the version that the batch reaches. `altered` is true if it changed the schema.
+    fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()>;
+
+    /// Labels the transaction in the target's history, if it keeps one. `version` is the mirror's
+    /// version after the transaction. A batch must pass it, because a lake recovers from it.
+    fn set_commit_message(&self, _message: &str, _version: Option<Version>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Notifies the sink that a batch was committed.
+    fn committed(&mut self, _batch: &Committed<'_>) {}
+
+    /// Notifies the sink that views were changed outside a batch.
+    fn committed_views(&mut self) {}
+
+    /// Notifies the sink that tables were created or dropped outside a batch.
+    fn committed_schema_change(&mut self, _version: Version) {}
+
+    /// Tries to remove the cause of a failed transaction. Returns true if the caller should retry.
+    fn recover(&mut self, _error: &Error, _version: Version) -> Result<bool> {
+        Ok(false)
+    }
+}
+
+/// The storage of one mirror, used by one thread at a time.
+///
+/// `reload`, `create_schema`, `prepare` and `find_drift` are called between transactions.
+///
+/// # Errors
+/// Methods fail if DuckDB rejects a statement, or if another applier has taken over the mirror.
+pub trait Sink: Transactional {
+    /// Returns the sink's fixed properties.
+    fn capabilities(&self) -> &Capabilities;
+
+    /// Reads the sink's bookkeeping from the target. Call it after attaching, and after tables
+    /// were written outside a batch.
+    fn reload(&mut self, tables: &Tables) -> Result<()>;
+
+    /// Discards what the sink has cached about its last commit, for example because the outcome
+    /// of a transaction is unknown.
+    fn invalidate(&mut self) {}
+
+    /// Creates the mirror's schema and returns true if that needs a separate transaction.
+    /// Otherwise returns false, and the caller creates the schema with the initial load.
+    fn create_schema(&mut self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Does the work that must precede a batch's transaction, or writes the batch by a fast path.
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared>;
+
+    /// Returns the parts of the mirror that other clients have invalidated. The sink may limit how
+    /// often it checks, and returns no drift in between.
+    fn find_drift(&mut self, _tables: &Tables, _version: Version) -> Result<Drift> {
+        Ok(Drift::default())
+    }
+
+    /// Returns the maintenance interface, or `None` if the sink needs no maintenance.
+    fn maintenance(&self) -> Option<&dyn Maintain> {
+        None
+    }
+
+    /// Returns the mutable form of [`Sink::maintenance`].
+    fn maintenance_mut(&mut self) -> Option<&mut dyn Maintain> {
+        None
+    }
+
+    /// Returns the interface for sharing tables, or an input error if the sink has none.
+    fn forking(&mut self) -> Result<&mut dyn Forking> {
+        let mirror = self.target().display_name();
+        Err(Error::input(format!("{mirror} cannot share tables with another mirror")))
+    }
+
+    /// Returns the tiering interface, or `None` unless the sink is a hot tier.
+    fn tier(&self) -> Option<&dyn Tier> {
+        None
+    }
+
+    /// Returns the mutable form of [`Sink::tier`].
+    fn tier_mut(&mut self) -> Option<&mut dyn Tier> {
+        None
+    }
+}
+
+/// Periodic work between batches. The methods run their own transactions.
+pub trait Maintain {
+    /// Returns the steps that scheduled maintenance should run now.
+    fn due(&self) -> MaintenanceRequest;
+
+    /// Runs the requested steps on the mirrored tables and the named auxiliary tables. `keep` is
+    /// the retention period of the mirror's snapshots.
+    ///
+    /// # Errors
+    /// The error names the step that failed. Completed steps are not undone.
+    fn maintain(
+        &mut self,
+        request: &MaintenanceRequest,
+        keep: Duration,
+        tables: (&Tables, &[String]),
+        version: Version,
+    ) -> Result<Vec<StepReport>>;
+
+    /// Returns true if the state row may be older than the applied version.
+    fn has_pending_watermark(&self) -> bool;
+
+    /// Writes the applied version to the state row.
+    ///
+    /// # Errors
+    /// Fails if the transaction fails, or if another applier has taken over the mirror.
+    fn persist_watermark(&mut self, version: Version) -> Result<()>;
+}
+
+/// Shares tables between the mirrors of two branches, inside the caller's transaction.
+///
+/// # Errors
+/// Methods fail if DuckDB rejects a statement. A tiered mirror refuses `fork` with an input error.
+pub trait Forking {
+    /// Preserves the current rows of a table for the mirror in the schema `reader`. The fork is
+    /// kept while that mirror uses it, and at least until `guard` is dropped.
+    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork>;
+
+    /// Creates `table` as a writable overlay that starts with the rows of `fork`.
+    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()>;
+}
+
+/// Moves rows between the hot tier and the lake.
+///
+/// # Errors
+/// Methods fail if DuckDB rejects a statement or the source cannot be read.
+pub trait Tier {
+    /// Creates a table from the lake's copy at version `at`, inside the caller's transaction, and
+    /// adopts the lake's column types. Returns the row count, or `None` if the table must be loaded
+    /// from the source.
+    fn load_from_lake(&mut self, table: &mut MirrorTable, source: &dyn Source, at: Version) -> Result<Option<u64>>;
+
+    /// Returns true if `make_move` may have work to do for a mirror at `version`.
+    fn has_move(&self, version: Version) -> bool;
+
+    /// Moves at most one slice of one table, in its own transaction. Call it after each batch. A
+    /// move that fails may have been committed, so call [`Sink::reload`] after an error.
+    fn make_move(&mut self, tables: &Tables, source: &dyn Source, version: Version) -> Result<()>;
+
+    /// Returns the names of a merged table's hot table and delta table, or `None` for other tables.
+    fn native_parts(&self, table: &str) -> Option<[String; 2]>;
+}

@@ -1,0 +1,429 @@
+//! Applies a table's net changes: completes patched rows, deletes old rows, and inserts new ones.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use super::key_filter::KeyFilter;
+use super::netting::{Net, NetTable};
+use super::{RowsJob, Target};
+use crate::Connection;
+use maniac_host::{Handle, Session, TableWriter, columns};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, fit, typed_literal};
+use maniac_model::source::{Row, Value};
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+
+/// The most keys in an IN list, which an index or zone maps can answer. For more keys a scan is
+/// faster, unless the table is large and indexed. DuckDB uses an index for up to 2,048 keys.
+const LISTED_KEYS: usize = 2_000;
+const LISTED_BYTES: usize = 1 << 20;
+
+/// Up to this many values are inserted into a native table with a cached plan. DuckDB's appender is
+/// cheaper per value, but plans every time.
+const FEW_VALUES: usize = 4_000;
+/// The byte limit for that path, which makes an extra copy of the rows.
+const FEW_BYTES: usize = 1 << 20;
+
+/// The session's temporary tables, which are recreated for each use.
+const KEYS: &str = "_maniac_keys";
+const PATCHES: &str = "_maniac_patches";
+const PATCHED: &str = "_maniac_patched";
+
+/// The result of applying a table's changes.
+#[derive(Debug, PartialEq)]
+pub enum Outcome {
+    /// All changes were written.
+    Applied,
+    /// The columns with these indexes must be widened. Nothing was written.
+    Mismatches(Vec<usize>),
+    /// The table does not have the expected rows, for example because another client changed it.
+    Diverged,
+    /// Two source keys convert to the same mirror key. Rows with unchanged keys are unaffected.
+    Clashed,
+}
+
+impl Outcome {
+    /// Classifies an unexpected number of `rows` found for `keys` keys.
+    fn of_count(table: &MirrorTable, rows: u64, keys: usize) -> Outcome {
+        if rows > keys as u64 && table.keys_may_clash() { Outcome::Clashed } else { Outcome::Diverged }
+    }
+}
+
+/// The access method for finding rows by key.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Search {
+    /// Uses the table's index, with as many IN lists as necessary.
+    Index,
+    /// Uses an IN list if there are few keys, so that statistics can prune the scan.
+    Statistics,
+    /// Scans all keys of a small table.
+    Scan,
+    /// Scans with a cached plan, for a native table so small that planning would dominate.
+    Recurring,
+}
+
+impl Search {
+    /// Splits the keys into one chunk per statement.
+    pub fn parts<K>(self, keys: &[K]) -> impl Iterator<Item = &[K]> {
+        keys.chunks(if self == Search::Index { LISTED_KEYS } else { keys.len().max(1) })
+    }
+
+    /// Adds a WHERE clause for the keys to a DELETE or UPDATE on alias `t`, and runs it. Returns
+    /// the number of changed rows, or `None` if the keys require a join.
+    pub fn change(
+        self,
+        session: &Session,
+        (target, table): (&Target, &MirrorTable),
+        statement: &Sql,
+        keys: &[&[Value]],
+    ) -> Option<Result<u64>> {
+        if self == Search::Recurring
+            && let Some((filter, column)) = key_filter(session, table, keys)
+        {
+            let condition = filter.recurring(&sql!("t.{column}"));
+            return Some(session.run_recurring(&sql!("{statement} WHERE {condition}")));
+        }
+        let (condition, _filter) = self.condition(session, (target, table), keys)?;
+        Some(target.change(session, &sql!("{statement} WHERE {condition}")))
+    }
+
+    /// Returns a predicate on alias `t` for the keys, and a filter that must outlive the statement.
+    /// Returns `None` if the keys require a join.
+    fn condition(
+        self,
+        session: &Session,
+        (target, table): (&Target, &MirrorTable),
+        keys: &[&[Value]],
+    ) -> Option<(Sql, Option<KeyFilter>)> {
+        let by_list = || Some((listed(table, keys, "t.").filter(|_| table.key.len() == 1)?, None));
+        let by_filter = || {
+            let (filter, column) = key_filter(session, table, keys)?;
+            Some((filter.condition(&sql!("t.{column}")), Some(filter)))
+        };
+        let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
+        let scans = match target.lake {
+            true => keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers),
+            false => self == Search::Scan && keys.len() > 1,
+        };
+        match scans {
+            true => by_filter().or_else(by_list),
+            false => by_list().or_else(by_filter),
+        }
+    }
+}
+
+/// Applies a table's changes in the caller's transaction. Every value must fit its column.
+///
+/// `insert` is called for mapped or patched rows. It receives their relation, with the columns
+/// `c0`, `c1`, ..., and the INSERT statement that it must run.
+pub(crate) fn apply(
+    connection: &Connection,
+    table: &MirrorTable,
+    search: Search,
+    changes: &NetTable,
+    insert: &mut dyn FnMut(&Sql, &Sql) -> Result<()>,
+) -> Result<Outcome> {
+    let gone = changes.keys(Net::was_there);
+    let patches: Vec<&[Option<Value>]> = changes
+        .changes
+        .iter()
+        .filter_map(|(_, net)| match net {
+            Net::Patch(values) => Some(values.as_slice()),
+            _ => None,
+        })
+        .collect();
+    if !patches.is_empty() && table.projection.is_some() {
+        return Ok(Outcome::Diverged);
+    }
+    let completed = if patches.is_empty() { 0 } else { complete(connection, table, &patches)? };
+    if completed != patches.len() as u64 {
+        return Ok(Outcome::of_count(table, completed, patches.len()));
+    }
+    let found = delete_by(connection, table, search, &gone)?;
+    // A mapping may leave rows out.
+    let all_there = table.projection.as_ref().is_none_or(|projection| projection.condition.is_none());
+    if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
+        return Ok(Outcome::of_count(table, found, gone.len()));
+    }
+    if let Some(rows) = &changes.mapped {
+        insert(rows, &sql!("INSERT INTO {} FROM {rows}", connection.target.table(&table.name)))?;
+        return Ok(Outcome::Applied);
+    }
+    append(connection, table, changes.rows())?;
+    if !patches.is_empty() {
+        let completed = temporary(PATCHED);
+        insert(&completed, &sql!("INSERT INTO {} FROM {completed}", connection.target.table(&table.name)))?;
+    }
+    Ok(Outcome::Applied)
+}
+
+/// Inserts rows without applying a mapping.
+pub(crate) fn append<'r>(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    rows: impl Iterator<Item = &'r Row>,
+) -> Result<()> {
+    let types = table.types();
+    let rows: Vec<&Row> = rows.collect();
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let bytes = || rows.iter().copied().flatten().map(Value::bytes).sum::<usize>();
+    if !target.lake && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
+        let (_handle, from) = register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
+        return session.run_recurring(&sql!("INSERT INTO {} FROM {from}", target.table(&table.name))).map(drop);
+    }
+    let mut writer = TableWriter::open(session, &target.catalog, &target.schema, &table.name)?;
+    for row in rows {
+        writer.push(fitted(table, row.iter().map(Some), &types)?.iter().map(Fitted::cell))?;
+    }
+    writer.finish()
+}
+
+/// Deletes the rows of the keys and returns how many there were.
+pub(crate) fn delete(connection: &Connection, table: &MirrorTable, keys: &[&[Value]]) -> Result<u64> {
+    delete_by(connection, table, Search::Statistics, keys)
+}
+
+/// Works like `delete`, with the given access method.
+pub(crate) fn delete_by(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    search: Search,
+    keys: &[&[Value]],
+) -> Result<u64> {
+    let name = target.table(&table.name);
+    let delete = |keys| {
+        if let Some(deleted) = search.change(session, (target, table), &sql!("DELETE FROM {name} AS t"), keys) {
+            return deleted;
+        }
+        write_keys(session, table, keys)?;
+        let condition = listed(table, keys, "t.").map_or(Sql::default(), |condition| sql!(" AND {condition}"));
+        let same = same_key(table, "k");
+        target.change(session, &sql!("DELETE FROM {name} AS t USING {} AS k WHERE {same}{condition}", temporary(KEYS)))
+    };
+    search.parts(keys).map(delete).sum()
+}
+
+/// Returns true if the table exists with the expected column names and types.
+pub(crate) fn is_intact(Connection { session, target, .. }: &Connection, table: &MirrorTable) -> bool {
+    let found = columns(session, &target.catalog, &target.schema, &table.name).unwrap_or_default();
+    let expected = table.output_columns().into_iter().map(|(name, data_type)| (name, data_type.parse().ok()));
+    found.iter().map(|(name, column_type)| (name.as_str(), *column_type)).eq(expected)
+}
+
+/// Returns the source names of the tables that are missing or have unexpected columns. This reads
+/// the catalogs of all databases once, which is cheaper than one query per table.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn drifted_tables(session: &Session, target: &Target, tables: &Tables) -> Result<HashSet<String>> {
+    let columns = session.query(&sql!(
+        "SELECT table_name, column_name, data_type FROM duckdb_columns() WHERE lower(database_name) = lower({}) \
+         AND lower(schema_name) = lower({}) ORDER BY table_name, column_index",
+        literal(&target.catalog),
+        literal(&target.schema)
+    ))?;
+    let mut found: HashMap<&str, Vec<(&str, &str)>> = HashMap::new();
+    for row in &columns {
+        if let [Some(table), Some(column), Some(data_type)] = row.as_slice() {
+            found.entry(table).or_default().push((column, data_type));
+        }
+    }
+    let intact = |table: &&Arc<MirrorTable>| {
+        let visible = table.output_columns();
+        let expected = visible.iter().map(|(name, data_type)| (*name, data_type.as_str()));
+        found.get(table.name.as_str()).is_some_and(|columns| expected.eq(columns.iter().copied()))
+    };
+    Ok(tables.iter().filter(|table| !intact(table)).map(|table| table.source.clone()).collect())
+}
+
+/// Counts the rows that have one of the keys.
+pub(crate) fn count(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+) -> Result<u64> {
+    of_keys(session, target, table, keys, |rows| {
+        let count = session.value(&sql!("SELECT count(*)::VARCHAR FROM {rows}"))?;
+        Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
+    })
+}
+
+/// Calls `read` with the text after FROM that selects the rows with these keys, under alias `t`.
+///
+/// # Errors
+/// Fails if the keys cannot be written to a temporary table, or if `read` fails.
+pub fn of_keys<T>(
+    session: &Session,
+    target: &Target,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+    read: impl FnOnce(&Sql) -> Result<T>,
+) -> Result<T> {
+    let name = target.table(&table.name);
+    if let Some((condition, _filter)) = Search::Statistics.condition(session, (target, table), keys) {
+        return read(&sql!("{name} AS t WHERE {condition}"));
+    }
+    write_keys(session, table, keys)?;
+    read(&sql!("{name} AS t SEMI JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))
+}
+
+/// Registers rows as a FROM item that is valid while the handle lives. Fails on a type mismatch.
+pub(crate) fn register_rows(session: &Session, table: MirrorTable, rows: Vec<Row>) -> Result<(Handle, Sql)> {
+    let types = table.types();
+    rows.iter().try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
+    Ok(Arc::new(RowsJob { table, rows }).register(session))
+}
+
+/// Puts keys into the temporary table `KEYS`.
+fn write_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<()> {
+    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} ({})", ident(KEYS), key_columns(table).iter().joined(", ")))?;
+    let types: Vec<ColumnType> = table.key_columns().map(|column| column.column_type).collect();
+    let mut writer = TableWriter::open(session, "temp", "main", KEYS)?;
+    for key in keys {
+        let cells = fitted(table, key.iter().map(Some), &types)?;
+        writer.push(cells.iter().map(Fitted::cell))?;
+    }
+    writer.finish()
+}
+
+/// Combines patches with the mirror's current rows, and stores the whole rows in `PATCHED`. Returns
+/// the number of rows found.
+fn complete(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    patches: &[&[Option<Value>]],
+) -> Result<u64> {
+    let patched: Vec<usize> = (0..table.columns.len())
+        .filter(|index| !table.key.contains(index))
+        .filter(|index| patches.iter().any(|values| values.get(*index).is_some_and(Option::is_some)))
+        .collect();
+    // A column needs a presence flag only if some patch omits it.
+    let partial = |index: &usize| patches.iter().any(|values| values.get(*index).is_none_or(Option::is_none));
+    let flagged: Vec<usize> = patched.iter().copied().filter(partial).collect();
+    let valued: Vec<usize> = table.key.iter().chain(&patched).copied().collect();
+    let mut columns = key_columns(table);
+    columns.extend(patched.iter().map(|index| sql!("v{index} {}", table.columns[*index].column_type)));
+    columns.extend(flagged.iter().map(|index| sql!("f{index} BOOLEAN")));
+    session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} ({})", ident(PATCHES), columns.iter().joined(", ")))?;
+
+    let types: Vec<ColumnType> = valued.iter().map(|index| table.columns[*index].column_type).collect();
+    let mut writer = TableWriter::open(session, "temp", "main", PATCHES)?;
+    for values in patches {
+        let cells = fitted(table, valued.iter().map(|index| values.get(*index).and_then(Option::as_ref)), &types)?;
+        let flags = flagged.iter().map(|index| Cell::Bool(values.get(*index).is_some_and(Option::is_some)));
+        writer.push(cells.iter().map(Fitted::cell).chain(flags))?;
+    }
+    writer.finish()?;
+
+    let selected = table.columns.iter().enumerate().map(|(index, column)| {
+        let old = sql!("t.{}", ident(&column.name));
+        let value = match (patched.contains(&index), flagged.contains(&index)) {
+            (true, true) => sql!("CASE WHEN p.f{index} THEN p.v{index} ELSE {old} END"),
+            (true, false) => sql!("p.v{index}"),
+            (false, _) => old,
+        };
+        sql!("{value} AS c{index}")
+    });
+    let selected = selected.joined(", ");
+    let keys: Option<Vec<Vec<Value>>> = patches
+        .iter()
+        .map(|values| table.key.iter().map(|index| values.get(*index).cloned().flatten()).collect())
+        .collect();
+    let keys = keys.ok_or_else(|| Error::source(format!("a change of table {} has no key", table.source)))?;
+    let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
+    let name = target.table(&table.name);
+    // An IN list in a subquery can use the index, whereas the join cannot.
+    let from = match listed(table, &keys, "") {
+        Some(condition) => sql!("(FROM {name} WHERE {condition})"),
+        None => name,
+    };
+    session.run(&sql!(
+        "CREATE OR REPLACE TEMP TABLE {} AS SELECT {selected} FROM {from} AS t JOIN {} AS p ON {}",
+        ident(PATCHED),
+        temporary(PATCHES),
+        same_key(table, "p")
+    ))?;
+    let count = session.value(&sql!("SELECT count(*)::VARCHAR FROM {}", temporary(PATCHED)))?;
+    Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
+}
+
+/// Converts values to the given column types. Fails on a type mismatch.
+pub(crate) fn fitted<'a>(
+    table: &MirrorTable,
+    values: impl Iterator<Item = Option<&'a Value>>,
+    types: &[ColumnType],
+) -> Result<Vec<Fitted<'a>>> {
+    values
+        .zip(types)
+        .map(|(value, column)| match value {
+            None => Ok(Fitted::Cell(Cell::Null)),
+            Some(value) => fit(value, *column).ok_or_else(|| {
+                Error::source(format!(
+                    "table {}: {} is not a valid {column}",
+                    table.source,
+                    maniac_model::schema::show(value)
+                ))
+            }),
+        })
+        .collect()
+}
+
+/// Returns one IN list per key column, or `None` if the keys are too many or unsuitable. For a
+/// composite key, the predicate may match other rows too. `row` is a prefix such as `t.`, or empty.
+fn listed(table: &MirrorTable, keys: &[&[Value]], row: &'static str) -> Option<Sql> {
+    if keys.len() > LISTED_KEYS {
+        return None;
+    }
+    let columns: Option<Vec<Sql>> = table
+        .key
+        .iter()
+        .enumerate()
+        .map(|(at, index)| {
+            let column = &table.columns[*index];
+            let values = keys.iter().map(|key| listed_value(key.get(at)?, column.column_type));
+            let values = values.collect::<Option<Vec<Sql>>>()?.iter().joined(",");
+            Some(sql!("{row}{} IN ({values})", ident(&column.name)))
+        })
+        .collect();
+    let condition = columns?.iter().joined(" AND ");
+    (condition.len() <= LISTED_BYTES).then_some(condition)
+}
+
+/// Returns a filter for the keys and its column, if the key is a single BIGINT.
+fn key_filter(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Option<(KeyFilter, Sql)> {
+    let [index] = table.key.as_slice() else { return None };
+    let column = &table.columns[*index];
+    (column.column_type == ColumnType::BigInt).then(|| Some((KeyFilter::new(session, keys)?, ident(&column.name))))?
+}
+
+/// Returns a value's literal for an IN list. Returns `None` for NULL, for text with NUL, and for
+/// types that DuckDB may parse differently.
+fn listed_value(value: &Value, column: ColumnType) -> Option<Sql> {
+    match (value, column) {
+        (Value::Integer(number), ColumnType::BigInt) => Some(sql!("{number}")),
+        (Value::Null, _) => None,
+        (value, ColumnType::Varchar) => typed_literal(value, column).filter(|literal| !literal.contains('\0')),
+        _ => None,
+    }
+}
+
+/// Returns the join condition between alias `t` and the temporary table `other`. SQLite allows NULL
+/// in all keys except rowids.
+fn same_key(table: &MirrorTable, other: &'static str) -> Sql {
+    let equals = if table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
+    let columns = table.key_columns().map(|column| ident(&column.name)).enumerate();
+    let conditions = columns.map(|(at, column)| sql!("t.{column} {equals} {other}.k{at}"));
+    conditions.joined(" AND ")
+}
+
+/// Returns the key's column definitions for a temporary table, named `k0`, `k1`, ...
+fn key_columns(table: &MirrorTable) -> Vec<Sql> {
+    let types = table.key_columns().map(|column| column.column_type);
+    types.enumerate().map(|(at, column_type)| sql!("k{at} {column_type}")).collect()
+}
+
+fn temporary(name: &str) -> Sql {
+    sql!("temp.main.{}", ident(name))
+}

@@ -1,0 +1,55 @@
+//! Monitors and checkpoints DuckDB's write-ahead log.
+
+use std::path::PathBuf;
+
+use super::Connection;
+use maniac_host::Session;
+use maniac_model::error::{DatabaseCause, Error, Result};
+use maniac_model::sql::{Sql, ident, sql};
+
+/// The write-ahead log of a mirror's database, or of its lake's catalog.
+pub struct Wal {
+    /// The CHECKPOINT statement.
+    statement: Sql,
+    file: PathBuf,
+}
+
+impl Wal {
+    /// Locates the log. Returns `None` for an in-memory database, and for a catalog that is
+    /// attached under a custom name.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn find(Connection { session, target, .. }: &Connection) -> Result<Option<Wal>> {
+        let database = if target.lake { target.metadata_database() } else { target.catalog.clone() };
+        let statement = sql!("CHECKPOINT {}", ident(&database));
+        let path = target.file(session)?.filter(|_| session.bind(&statement).is_ok());
+        Ok(path.map(|path| Wal { statement, file: format!("{path}.wal").into() }))
+    }
+
+    /// Returns the size in bytes. It is 0 after a checkpoint, and for a catalog outside DuckDB.
+    pub fn size(&self) -> u64 {
+        self.file.metadata().map_or(0, |file| file.len())
+    }
+
+    /// Returns the size in bytes at which DuckDB attempts an automatic checkpoint.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn threshold(session: &Session) -> Result<u64> {
+        let bytes = session.value("SELECT parse_formatted_bytes(current_setting('wal_autocheckpoint'))::VARCHAR")?;
+        Ok(bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or(u64::MAX))
+    }
+
+    /// Runs a checkpoint. Returns false if it is blocked by a transaction that writes, or that
+    /// began before an update.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint fails for any other reason.
+    pub fn checkpoint(&self, session: &Session) -> Result<bool> {
+        match session.run(&self.statement) {
+            Err(Error::Database { cause: Some(DatabaseCause::CheckpointBlocked), .. }) => Ok(false),
+            done => done.map(|_| true),
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Decodes a branch's log entries into commits.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use maniac_base::{Kind, Version};
+use maniac_changeset::{Change, ChangesetError, Item, Op, Reader, Record, TableHeader, Target};
+use maniac_history::{Follower, HistoryError, sound_difference};
+use maniac_sqlite_format::{Selection, Table};
+use maniac_store::{Entry, Snapshot, Unreadable};
+
+use super::store::LocalSource;
+use super::tables::table_changes;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::{
+    Backlog, BorrowedValue, Commit, Commits, DecodeFilter, Extent, RowChange, SquashFilter, TableChange, TableChanges,
+    TableFilter, Value,
+};
+
+/// In a changeset of this size, rows are counted first, so that tables which will be reloaded are
+/// not decoded. Counting takes a tenth of the time.
+const LARGE_CHANGESET_BYTES: usize = 1 << 20;
+
+pub struct LocalCommits {
+    source: LocalSource,
+    follower: Follower,
+    wanted: TableFilter,
+    /// The last readable version, while the entries after it are unreadable.
+    gap: Option<Version>,
+}
+
+impl LocalCommits {
+    pub fn new(source: LocalSource, follower: Follower, wanted: TableFilter) -> LocalCommits {
+        LocalCommits { source, follower, wanted, gap: None }
+    }
+
+    /// Returns the reason why an entry's changes to the wanted tables cannot be read. The first
+    /// readable entry after a gap is rewritten to include all changes since the start of the gap.
+    fn unreadable_reason(&self, entry: &mut Entry) -> std::result::Result<Option<String>, HistoryError> {
+        let names = |table: &Unreadable| [table.table.clone(), table.was.clone()].into_iter().flatten();
+        let is_wanted = |table: &&Unreadable| table.table.is_none() || names(table).any(|name| (self.wanted)(&name));
+        if let Some(table) = entry.unreadable.iter().find(is_wanted) {
+            return Ok(Some(table.reason.clone()));
+        }
+        let Some(gap) = self.gap else { return Ok(None) };
+        let stream = self.source.stream();
+        match sound_difference(&stream.snapshot(gap)?, &stream.snapshot(entry.version)?, Selection::Changeset) {
+            Ok(difference) => {
+                (entry.schema, entry.changeset) = difference;
+                (entry.since, entry.left_out) = (gap, Vec::new());
+                Ok(None)
+            }
+            Err(HistoryError::Diff { source, .. }) if source.is_invalid_content() => Ok(Some(source.reason())),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Commits for LocalCommits {
+    fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>> {
+        let source = self.source.clone();
+        let failed = |error| source.of_history(error);
+        let mut wanted = |version, table: &Table, extent| follows(version, &table.name, extent);
+        let Some(entry) = self.follower.next_wanted(&mut wanted) else { return Ok(None) };
+        let mut entry = entry.map_err(failed)?;
+        if let Some(reason) = self.unreadable_reason(&mut entry).map_err(failed)? {
+            self.gap.get_or_insert(entry.base);
+            let commit = commit_of(&entry, None, follows).map_err(corrupt_changeset(entry.version))?;
+            return Ok(Some(Commit { unreadable: Some(reason), ..commit }));
+        }
+        self.gap = None;
+        read(&source, entry, follows).map(Some)
+    }
+}
+
+pub struct LocalBacklog {
+    source: LocalSource,
+    backlog: maniac_history::Backlog,
+}
+
+impl LocalBacklog {
+    pub fn new(source: LocalSource, backlog: maniac_history::Backlog) -> LocalBacklog {
+        LocalBacklog { source, backlog }
+    }
+}
+
+impl Backlog for LocalBacklog {
+    fn bytes(&self) -> u64 {
+        self.backlog.bytes
+    }
+
+    fn page_bytes(&self) -> u64 {
+        self.backlog.page_bytes()
+    }
+
+    fn squash(self: Box<Self>, filter: SquashFilter<'_>) -> Result<Option<Commit>> {
+        let LocalBacklog { source, backlog } = *self;
+        let (first, transactions) = (backlog.first, backlog.transactions);
+        let mut wanted = |version, table: &Table, extent| filter(version, &table.name, extent);
+        let Some(entry) = backlog.coalesce(&mut wanted).map_err(|error| source.of_history(error))? else {
+            return Ok(None);
+        };
+        // The filter has already chosen the tables to decode.
+        let commit = read(&source, entry, &mut |_, _, _| true)?;
+        Ok(Some(Commit { first, transactions, ..commit }))
+    }
+}
+
+/// Returns the changes between two snapshots of any branches, with all stored columns.
+pub fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Result<Commit> {
+    let (_, changeset) = sound_difference(from, to, Selection::Stored).map_err(|error| source.of_history(error))?;
+    let mut commit = Commit::empty(to.version(), 0);
+    decode(&changeset, &mut commit).map_err(corrupt_changeset(to.version()))?;
+    Ok(commit)
+}
+
+fn corrupt_changeset(version: Version) -> impl Fn(ChangesetError) -> Error {
+    move |error| Error::with_kind(Kind::Corrupt, format!("the changes of version {version}: {error}"))
+}
+
+fn read(source: &LocalSource, mut entry: Entry, follows: DecodeFilter<'_>) -> Result<Commit> {
+    let schema = source.stream().schema_change(&entry).map_err(|error| source.of_history(error))?;
+    let newer = schema.as_ref().map(|schema| &*schema.after);
+    if let Some(changeset) = source.records.changeset(&entry, newer, |at| source.snapshot(at))? {
+        entry.changeset = changeset;
+    }
+    commit_of(&entry, schema.as_ref().map(table_changes), follows).map_err(corrupt_changeset(entry.version))
+}
+
+fn commit_of(
+    entry: &Entry,
+    schema: Option<Vec<TableChange>>,
+    follows: DecodeFilter<'_>,
+) -> std::result::Result<Commit, ChangesetError> {
+    let commit = Commit::empty(entry.version, entry.time_ms);
+    let mut commit = Commit { schema, left_out: entry.left_out.clone(), ..commit };
+    if entry.changeset.len() < LARGE_CHANGESET_BYTES {
+        decode(&entry.changeset, &mut commit)?;
+        for index in (0..commit.tables.len()).rev() {
+            let table = &commit.tables[index];
+            let extent = Extent { rows: table.rows.len() as u64, bytes: entry.changeset.len() as u64 };
+            if !follows(entry.version, &table.table, extent) {
+                let table = commit.tables.remove(index);
+                commit.left_out.push(table.table);
+            }
+        }
+        return Ok(commit);
+    }
+    let sections = sections(&entry.changeset)?;
+    let counted = count(&sections);
+    let all: u64 = counted.iter().map(|(_, rows)| rows).sum();
+    let mut left_out: HashSet<&str> = HashSet::new();
+    for (table, rows) in counted {
+        let bytes = (entry.changeset.len() as u64).saturating_mul(rows) / all.max(1);
+        if !follows(entry.version, table, Extent { rows, bytes }) {
+            left_out.insert(table);
+        }
+    }
+    for section in &sections {
+        if section.target.null_key || !left_out.contains(section.target.table) {
+            decode(&entry.changeset[section.range.clone()], &mut commit)?;
+        }
+    }
+    commit.left_out.extend(left_out.into_iter().map(str::to_string));
+    Ok(commit)
+}
+
+/// Adds the rows of a changeset to a commit.
+fn decode(changeset: &[u8], commit: &mut Commit) -> std::result::Result<(), ChangesetError> {
+    let mut into = None;
+    for item in Reader::new(changeset) {
+        match item? {
+            Item::Table(header) => {
+                let target = Target::of(&header);
+                into = match target.null_key {
+                    true => {
+                        commit.unkeyed.push(target.table.to_string());
+                        None
+                    }
+                    false => Some(table_index(&mut commit.tables, target.table, &header)),
+                };
+            }
+            Item::Change(change) => {
+                if let Some(index) = into {
+                    let table = &mut commit.tables[index];
+                    table.rows.push(row_change(&change, &table.key));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// One table's header and changes within a changeset.
+struct Section<'c> {
+    target: Target<'c>,
+    rows: u64,
+    range: Range<usize>,
+}
+
+fn sections(changeset: &[u8]) -> std::result::Result<Vec<Section<'_>>, ChangesetError> {
+    let mut sections: Vec<Section<'_>> = Vec::new();
+    let mut reader = Reader::new(changeset);
+    loop {
+        let start = reader.offset();
+        let Some(item) = reader.next().transpose()? else { return Ok(sections) };
+        let end = reader.offset();
+        match (item, sections.last_mut()) {
+            (Item::Table(header), _) => {
+                sections.push(Section { target: Target::of(&header), rows: 0, range: start..end });
+            }
+            (Item::Change(_), Some(section)) => {
+                section.rows += 1;
+                section.range.end = end;
+            }
+            (Item::Change(_), None) => {}
+        }
+    }
+}
+
+/// Returns the number of changed rows per table.
+fn count<'c>(sections: &[Section<'c>]) -> Vec<(&'c str, u64)> {
+    let mut counted: Vec<(&str, u64)> = Vec::new();
+    for Section { target, rows, .. } in sections.iter().filter(|section| !section.target.null_key) {
+        match counted.iter_mut().find(|(table, _)| *table == target.table) {
+            Some((_, known)) => *known += rows,
+            None => counted.push((target.table, *rows)),
+        }
+    }
+    counted
+}
+
+fn table_index(tables: &mut Vec<TableChanges>, name: &str, header: &TableHeader<'_>) -> usize {
+    if let Some(index) = tables.iter().position(|table| table.table == name) {
+        return index;
+    }
+    let key = (0..header.columns()).filter(|column| header.is_key(*column)).collect();
+    tables.push(TableChanges { table: name.to_string(), key, rows: Vec::new() });
+    tables.len() - 1
+}
+
+fn row_change(change: &Change<'_>, key: &[usize]) -> RowChange {
+    let all = |record: Option<Record<'_>>| -> Vec<Option<Value>> {
+        record
+            .map_or_else(Vec::new, |record| record.values().map(|value| value.map(BorrowedValue::into_owned)).collect())
+    };
+    match change.op {
+        Op::Insert => RowChange::Insert(all(change.new).into_iter().map(Option::unwrap_or_default).collect()),
+        Op::Delete => RowChange::Delete(all(change.old)),
+        Op::Update => {
+            // A changeset has the key of an update in its old record alone.
+            let (old, mut new) = (all(change.old), all(change.new));
+            for index in key {
+                if let (Some(new), Some(old)) = (new.get_mut(*index), old.get(*index)) {
+                    new.clone_from(old);
+                }
+            }
+            RowChange::Update { old, new }
+        }
+    }
+}

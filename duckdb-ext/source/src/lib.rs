@@ -1,0 +1,14 @@
+//! Reads a branch of a store as the source of a mirror.
+
+#![warn(missing_docs)]
+
+mod commits;
+mod key;
+mod local;
+mod records;
+mod scan;
+mod store;
+mod tables;
+
+pub use local::open;
+pub use store::{LocalSource, Rows, branch_of, branches, fsck, remote, store_name, tags};

@@ -1,0 +1,279 @@
+//! Implements `Source` for a local store, which may be a replica of a cluster or a bucket.
+
+use std::num::NonZero;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use maniac_base::{BranchId, Kind, PageSource, Version};
+use maniac_diff::{Readable, Trees, match_tables};
+use maniac_history::sound_schema_of;
+use maniac_sqlite_format::{Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
+use maniac_store::{StoreError, VersionRef};
+
+use super::commits::{LocalBacklog, LocalCommits, difference};
+use super::key::resolve;
+use super::scan::{PageScan, layout_of};
+use super::store::{LocalSource, of_store};
+use super::tables::{is_mirrored, source_table};
+use maniac_model::error::{Error, Result};
+use maniac_model::source::Key;
+use maniac_model::source::{
+    Backlog, Commit, Commits, Identity, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
+};
+
+const ROWS_PER_READ: usize = 2048;
+
+/// Reading fewer rows than this takes less time than starting a thread.
+const ROWS_PER_THREAD: usize = 256;
+
+/// Opens a branch of the directory, bucket or cluster at `location`. A new kind of source is added
+/// here.
+///
+/// # Errors
+/// Fails as [`LocalSource::open`] does.
+pub fn open(location: &str, branch: &str, keyfile: Option<&str>) -> Result<Arc<dyn Source>> {
+    Ok(Arc::new(LocalSource::open(location, branch, keyfile)?))
+}
+
+impl Source for LocalSource {
+    fn identity(&self) -> Identity {
+        self.identity.clone()
+    }
+
+    fn head(&self) -> Result<Version> {
+        self.check_location()?;
+        Ok(self.store().refs().branch_by_id(self.branch).map_err(of_store)?.head)
+    }
+
+    fn catch_up(&self) -> Result<()> {
+        self.store().cluster_node().wait_for_pending().map_err(of_store)?;
+        self.store().replication_target().read_within(Duration::ZERO).map_err(of_store)
+    }
+
+    fn check_contact(&self) -> Result<()> {
+        let (store, location) = (self.store(), &self.identity.location);
+        match maniac_remote::is_url(location).then(|| maniac_remote::replica_failure(&store)).flatten() {
+            Some(failure) => Err(Error::with_kind(
+                Kind::Unavailable,
+                format!("{location} is currently not being replicated: {failure}"),
+            )),
+            None => store.cluster_node().check_contact().map_err(of_store),
+        }
+    }
+
+    fn wait(&self, after: Version, timeout: Duration, done: &dyn Fn() -> bool) -> Result<Version> {
+        self.check_location()?;
+        self.store().wait_until(Some(timeout), || self.store().head() > after || done()).map_err(of_store)?;
+        Ok(self.store().head())
+    }
+
+    fn interrupt(&self) {
+        self.store().interrupt();
+    }
+
+    fn commits(&self, after: Version, wanted: TableFilter) -> Result<Box<dyn Commits>> {
+        let follower = self.stream().resume(after).map_err(|error| self.of_history(error))?;
+        Ok(Box::new(LocalCommits::new(self.clone(), follower, wanted)))
+    }
+
+    fn differing(&self, (of, from): (&Identity, Version), to: Version, max_bytes: u64) -> Result<Option<Commit>> {
+        let before = match self.store().snapshot(BranchId(of.branch_id), from).map_err(of_store) {
+            Err(Error::HistoryPruned(_)) => return Ok(None),
+            before => before?,
+        };
+        let after = self.snapshot(to)?;
+        let pages = before.differing_pages(&after).map_err(of_store)?;
+        if (pages.len() * after.page_size()) as u64 > max_bytes {
+            return Ok(None);
+        }
+        let mut commit = difference(self, &before, &after)?;
+        // If a table was replaced by one with another key, the changeset lacks its deleted rows.
+        let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
+        let made = match_tables(&old, &*self.schema(to)?).into_iter().filter(|pair| pair.old.is_none());
+        let remade = made.filter_map(|pair| pair.new).filter(|table| old.table(&table.name).is_some());
+        commit.left_out.extend(remade.map(|table| table.name.clone()));
+        Ok(Some(commit))
+    }
+
+    fn renamed(&self, (of, from): (&Identity, Version), to: Version) -> Result<Vec<TableChange>> {
+        let before = match self.store().snapshot(BranchId(of.branch_id), from).map_err(of_store) {
+            Err(Error::HistoryPruned(_)) => return Ok(Vec::new()),
+            before => before?,
+        };
+        let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
+        let pairs = match_tables(&old, &*self.schema(to)?).into_iter().filter_map(|pair| pair.old.zip(pair.new));
+        let renamed = pairs.filter(|(old, new)| old.name != new.name);
+        Ok(renamed
+            .map(|(old, new)| TableChange { before: Some(old.name.clone()), after: Some(source_table(&new)) })
+            .collect())
+    }
+
+    fn backlog(&self, after: Version) -> Result<Option<Box<dyn Backlog>>> {
+        let backlog = self.stream().backlog(after).map_err(|error| self.of_history(error))?;
+        Ok(backlog.map(|backlog| -> Box<dyn Backlog> { Box::new(LocalBacklog::new(self.clone(), backlog)) }))
+    }
+
+    fn tables(&self, at: Version) -> Result<Vec<SourceTable>> {
+        let schema = self.schema(at)?;
+        Ok(schema.tables.iter().filter(|table| is_mirrored(table)).map(|table| source_table(table)).collect())
+    }
+
+    fn schema(&self, at: Version) -> Result<Arc<Schema>> {
+        self.stream().schema(at).map_err(|error| self.of_history(error))
+    }
+
+    fn check_readable(&self, at: Version, wanted: TableFilter) -> Result<()> {
+        let reason = match Readable::read(&self.snapshot(at)?, Selection::Changeset, Trees::All, &[]) {
+            Ok(readable) => {
+                let mut unsound = readable.unreadable().iter();
+                unsound.find(|table| wanted(&table.name)).map(|table| table.reason.clone())
+            }
+            Err(error) => Some(error.reason()),
+        };
+        let Some(reason) = reason else { return Ok(()) };
+        Err(Error::with_kind(
+            Kind::Corrupt,
+            format!("{}. Repair it in SQLite, and attach again", self.unreadable(at, Kind::Corrupt, &reason)),
+        ))
+    }
+
+    fn scan(&self, at: Version, table: &str) -> Result<Arc<dyn TableScan>> {
+        let snapshot = self.snapshot(at)?;
+        let description = format!("{} at version {at} of branch {}", self.identity.location, self.identity.branch);
+        let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
+        let missing = || Error::with_kind(Kind::NotFound, format!("{description}: no table {table}"));
+        let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
+        let schema = self.schema(at)?;
+        let found = schema.table(table).ok_or_else(missing)?;
+        Ok(Arc::new(PageScan::open(snapshot.clone(), &database, found, description.clone())?))
+    }
+
+    fn seek(&self, at: Version, table: &str, key: &Key) -> Result<Arc<dyn TableScan>> {
+        let snapshot = self.snapshot(at)?;
+        let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
+        let missing = || self.unreadable(at, Kind::NotFound, &format!("no table {table}"));
+        let schema = self.schema(at)?;
+        let found = schema.table(table).ok_or_else(missing)?;
+        let key = resolve(found, key)?;
+        let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
+        let row = database.seek_row(&schema, found, &key).map_err(unreadable)?;
+        let (layout, row) = (layout_of(&database, found), row.map(|(page, index)| (page.no(), index)));
+        let description = format!("{} at version {at} of branch {}", self.identity.location, self.identity.branch);
+        Ok(Arc::new(PageScan::of_row(snapshot.clone(), layout, row, description)))
+    }
+
+    fn rows(&self, at: Version, table: &str, rowids: &[i64]) -> Result<Vec<Option<Row>>> {
+        let snapshot = self.snapshot(at)?;
+        let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
+        let missing = || self.unreadable(at, Kind::NotFound, &format!("no table {table}"));
+        let database = Database::open(&snapshot).map_err(unreadable)?.ok_or_else(missing)?;
+        let schema = self.schema(at)?;
+        let found = schema.table(table).ok_or_else(missing)?;
+        let layout = layout_of(&database, found);
+        let read = |rowids| self.rows_of(&database, found, &layout, at, rowids);
+        // Counting the processors reads several files, which takes longer than reading a few rows.
+        if rowids.len() <= ROWS_PER_THREAD {
+            return read(rowids);
+        }
+        let threads = thread::available_parallelism().map_or(1, NonZero::get);
+        let share = rowids.len().div_ceil(threads).max(ROWS_PER_THREAD);
+        let mut shares = rowids.chunks(share);
+        let own = shares.next().unwrap_or_default();
+        thread::scope(|scope| {
+            let others: Vec<_> = shares.map(|rowids| scope.spawn(move || read(rowids))).collect();
+            let mut rows = read(own)?;
+            for other in others {
+                rows.append(&mut other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+            }
+            Ok(rows)
+        })
+    }
+
+    fn estimate_rows(&self, at: Version, table: &str) -> Result<u64> {
+        if self.schema(at)?.table(table).is_none() {
+            return Ok(0);
+        }
+        let scan = self.scan(at, table)?;
+        let sample = scan.sample();
+        let parts = (scan.parts() as u64, sample.parts().max(1) as u64);
+        let mut reader = sample.reader(&[]);
+        let mut rows = 0;
+        loop {
+            let read = reader.read(ROWS_PER_READ, &mut |_, _| Ok(()))?;
+            if read == 0 {
+                return Ok(rows * parts.0 / parts.1);
+            }
+            rows += read as u64;
+        }
+    }
+
+    fn last_rowid(&self, time_ms: i64, table: &str) -> Result<Option<i64>> {
+        let at = match self.store().refs().resolve(self.branch, VersionRef::Time(time_ms)) {
+            Err(StoreError::BeforeHistory { .. }) => return Ok(None),
+            Err(StoreError::HistoryPruned { oldest, .. } | StoreError::WrongClock { near: oldest, .. }) => oldest,
+            at => at.map_err(of_store)?,
+        };
+        let (snapshot, schema) = (self.snapshot(at)?, self.schema(at)?);
+        let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
+        // A renamed table keeps its root page.
+        let renamed = || {
+            let now = self.schema(self.head().ok()?).ok()?;
+            let root = now.table(table)?.root;
+            schema.tables.iter().find(|then| then.root == root && now.table(&then.name).is_none())
+        };
+        match (Database::open(&snapshot).map_err(unreadable)?, schema.table(table).or_else(renamed)) {
+            (Some(database), Some(table)) if !table.without_rowid => {
+                database.last_rowid(table.root).map_err(unreadable)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn resolve(&self, reference: &str) -> Result<Version> {
+        let reference = VersionRef::parse(reference).map_err(|error| Error::input(error.to_string()))?;
+        self.store().refs().resolve(self.branch, reference).map_err(|error| Error::with_kind(error.kind(), error))
+    }
+
+    fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version> {
+        let then = self
+            .store()
+            .refs()
+            .resolve(self.branch, VersionRef::Time(time_ms))
+            .ok()
+            .filter(|_| self.time_of(version) != Some(time_ms));
+        then.filter(|then| self.time_of(*then).is_some_and(|time| time < time_ms))
+    }
+
+    fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {
+        self.stream().pending(after, limit).map_err(|error| self.of_history(error))
+    }
+}
+
+impl LocalSource {
+    fn rows_of(
+        &self,
+        database: &Database<'_>,
+        table: &Table,
+        layout: &RowLayout,
+        at: Version,
+        rowids: &[i64],
+    ) -> Result<Vec<Option<Row>>> {
+        let unreadable = |error: FormatError| self.unreadable(at, error.kind(), &error);
+        let mut fields = RecordFields::default();
+        let mut rows = Vec::with_capacity(rowids.len());
+        for rowid in rowids {
+            let Some((page, index)) = database.seek(table.root, *rowid).map_err(unreadable)? else {
+                rows.push(None);
+                continue;
+            };
+            let cell = page.cell(index).map_err(unreadable)?;
+            let payload = full_payload(database, &cell).map_err(unreadable)?;
+            fields.parse(&payload).map_err(|what| self.unreadable(at, Kind::Corrupt, &what))?;
+            let value = |index| layout.value(index, *rowid, &payload, &fields).into_owned();
+            rows.push(Some((0..layout.sources.len()).map(value).collect()));
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,91 @@
+//! Adds stored generated columns to changesets.
+//!
+//! Changesets omit generated columns, as SQLite's do, but a mirror includes the stored ones. While
+//! any table of the branch has such a column, each commit's changeset is recomputed from its pages.
+
+use maniac_base::{Kind, Version};
+use maniac_diff::{DiffError, Tracker};
+use maniac_history::{sound_difference, sound_schema_of};
+use maniac_sqlite_format::{Generated, Schema, Selection};
+use maniac_store::{Entry, Snapshot};
+use parking_lot::Mutex;
+
+use super::tables::is_mirrored;
+use maniac_model::error::{Error, Result};
+
+/// Caches facts about the most recently read commits. The cache affects only speed.
+#[derive(Default)]
+pub struct Records {
+    cache: Mutex<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// An inclusive range of versions in which no table has a stored generated column.
+    without: Option<(Version, Version)>,
+    /// A tracker of records, and the version that it is at.
+    tracker: Option<(Version, Tracker)>,
+}
+
+impl Records {
+    /// Returns an entry's changeset with stored generated columns, or `None` if no table has any.
+    /// `newer` is the new schema, if the entry has changed it.
+    pub fn changeset(
+        &self,
+        entry: &Entry,
+        newer: Option<&Schema>,
+        snapshot: impl Fn(Version) -> Result<Snapshot>,
+    ) -> Result<Option<Vec<u8>>> {
+        let failed = |error: &dyn std::fmt::Display| {
+            Error::with_kind(Kind::Corrupt, format!("the changes of version {}: {error}", entry.version))
+        };
+        let mut cache = self.cache.lock();
+        let without = cache.without.filter(|(first, last)| (first..=last).contains(&&entry.since));
+        let has_stored_generated = match newer {
+            Some(newer) => has_stored_generated(newer),
+            None if without.is_some() => false,
+            None if cache.tracker.as_ref().is_some_and(|(at, _)| *at == entry.since) => true,
+            None => has_stored_generated(&*sound_schema_of(&snapshot(entry.since)?).map_err(|error| failed(&error))?),
+        };
+        if !has_stored_generated {
+            let first = without.map_or(entry.version, |(first, _)| first);
+            let last = without.map_or(entry.version, |(_, last)| last.max(entry.version));
+            *cache = Cache { without: Some((first, last)), tracker: None };
+            return Ok(None);
+        }
+        let (before, after) = (snapshot(entry.since)?, snapshot(entry.version)?);
+        let pages = match entry.since == entry.base {
+            true => entry.pages.clone(),
+            false => before.differing_pages(&after).map_err(|error| failed(&error))?,
+        };
+        let cached_tracker = std::mem::take(&mut *cache).tracker.filter(|(at, _)| *at == entry.since);
+        let compare = || {
+            let mut tracker = match cached_tracker {
+                Some((_, tracker)) => tracker,
+                None => Tracker::of_records(&before)?,
+            };
+            let captured = match entry.left_out.is_empty() {
+                true => tracker.capture(&before, &after, &pages)?,
+                false => tracker
+                    .capture_filtered(&before, &after, &pages, &mut |table, _| !entry.left_out.contains(&table.name))?,
+            };
+            tracker.advance(captured.update);
+            cache.tracker = Some((entry.version, tracker));
+            Ok(captured.changeset)
+        };
+        match compare() {
+            Ok(changeset) => Ok(Some(changeset)),
+            // Some tables are unreadable. Compare only the readable ones.
+            Err(DiffError::Old(_) | DiffError::New(_)) => {
+                let difference = sound_difference(&before, &after, Selection::Stored);
+                difference.map(|(_, changeset)| Some(changeset)).map_err(|error| failed(&error))
+            }
+            Err(error) => Err(failed(&error)),
+        }
+    }
+}
+
+fn has_stored_generated(schema: &Schema) -> bool {
+    let tables = schema.tables.iter().filter(|table| is_mirrored(table));
+    tables.flat_map(|table| &table.columns).any(|column| column.generated == Generated::Stored)
+}

@@ -1,0 +1,247 @@
+//! Scans a table's pages in parallel, and decodes only the requested columns.
+//!
+//! The interior pages of the b-tree yield the list of all pages, from which readers take runs.
+//! Between calls a reader keeps only a page index and a cell index, so it borrows nothing.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use maniac_base::{Kind, PageNo, PageSource};
+use maniac_sqlite_format::{
+    Database, FieldSource, KeyForm, PageKind, RowBlock, RowLayout, Selection, Table, TreePage, full_payload, tree_pages,
+};
+use maniac_store::Snapshot;
+
+use maniac_model::error::{Error, Result};
+use maniac_model::source::{Reader, RowsView, TableScan};
+
+/// Runs shrink to this size near the end of a table, so that all readers finish together.
+const MIN_PAGES_PER_RUN: usize = 32;
+/// A run of this size fills about one DuckDB row group, whose keys are then consecutive.
+const MAX_PAGES_PER_RUN: usize = 2048;
+
+/// The scan releases the memory-mapped log each time it has read about this many bytes.
+const RELEASED_BYTES: usize = 64 << 20;
+
+/// A sample reads this many ranges of `SAMPLE_PAGES` pages.
+const SAMPLE_RANGES: usize = 8;
+const SAMPLE_PAGES: usize = 32;
+
+pub struct PageScan {
+    snapshot: Snapshot,
+    /// One source per column of the table.
+    layout: RowLayout,
+    pages: Vec<PageNo>,
+    /// The cell index of a single-row scan.
+    only: Option<usize>,
+    next: AtomicUsize,
+    /// Store and version, for messages.
+    description: String,
+}
+
+impl PageScan {
+    pub fn open(snapshot: Snapshot, database: &Database<'_>, table: &Table, description: String) -> Result<PageScan> {
+        let layout = layout_of(database, table);
+        let mut pages = Vec::new();
+        tree_pages(database, table.root, |page, _| {
+            pages.push(page);
+            Ok(())
+        })
+        .map_err(|error| Error::with_kind(error.kind(), format!("{description}: {error}")))?;
+        Ok(PageScan { snapshot, layout, pages, only: None, next: AtomicUsize::new(0), description })
+    }
+
+    /// Returns a scan of the row at a page and a cell index, or an empty scan.
+    pub fn of_row(
+        snapshot: Snapshot,
+        layout: RowLayout,
+        row: Option<(PageNo, usize)>,
+        description: String,
+    ) -> PageScan {
+        let (pages, only) = (row.iter().map(|(page, _)| *page).collect(), row.map(|(_, index)| index));
+        PageScan { snapshot, layout, pages, only, next: AtomicUsize::new(0), description }
+    }
+}
+
+impl PageScan {
+    /// Claims the next run, as a range of indexes into `pages`.
+    fn take(&self) -> Option<Range<usize>> {
+        let end_of = |start: usize| start + run_of(self.pages.len() - start);
+        let taken = self
+            .next
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| (next < self.pages.len()).then(|| end_of(next)));
+        let taken = taken.ok().map(|start| start..end_of(start))?;
+        // This also releases pages that other readers use. Their next access maps them again.
+        let pages = (RELEASED_BYTES / self.snapshot.page_size()).max(1);
+        if taken.start / pages < taken.end / pages {
+            self.snapshot.release();
+        }
+        Some(taken)
+    }
+}
+
+/// Returns the length of the next run, given the number of remaining pages.
+fn run_of(left: usize) -> usize {
+    (left / 8).clamp(MIN_PAGES_PER_RUN, MAX_PAGES_PER_RUN).min(left)
+}
+
+/// Returns the page ranges of a sample. A small table is read entirely.
+fn sample_ranges(pages: usize) -> impl Iterator<Item = Range<usize>> {
+    let (ranges, length) = match pages > SAMPLE_RANGES * SAMPLE_PAGES {
+        true => (SAMPLE_RANGES, SAMPLE_PAGES),
+        false => (1, pages),
+    };
+    (0..ranges).map(move |n| {
+        let start = (pages - length) * n / (SAMPLE_RANGES - 1);
+        start..start + length
+    })
+}
+
+/// Returns the layout that yields the columns of the table's `SourceTable`.
+pub fn layout_of(database: &Database<'_>, table: &Table) -> RowLayout {
+    let mut layout = RowLayout::new(table, database.header().encoding, Selection::Stored);
+    if matches!(table.key_form(), KeyForm::Rowid) {
+        layout.sources.insert(0, FieldSource::Rowid);
+    }
+    layout
+}
+
+impl TableScan for PageScan {
+    fn parts(&self) -> usize {
+        self.pages.len().div_ceil(MIN_PAGES_PER_RUN)
+    }
+
+    fn sample(&self) -> Arc<dyn TableScan> {
+        let pages = &self.pages;
+        let ranges = sample_ranges(pages.len()).flat_map(|range| pages[range].iter().copied());
+        let (snapshot, layout, description) = (self.snapshot.clone(), self.layout.clone(), self.description.clone());
+        Arc::new(PageScan {
+            snapshot,
+            layout,
+            pages: ranges.collect(),
+            only: self.only,
+            next: AtomicUsize::new(0),
+            description,
+        })
+    }
+
+    fn reader(self: Arc<Self>, columns: &[usize]) -> Box<dyn Reader> {
+        let sources = columns.iter().filter_map(|index| self.layout.sources.get(*index).cloned()).collect();
+        let layout = RowLayout { encoding: self.layout.encoding, sources };
+        let needed = layout.sources.iter().map(|source| match source {
+            FieldSource::Field { index, .. } => index + 1,
+            FieldSource::Rowid | FieldSource::Constant(_) => 0,
+        });
+        let needed = needed.max().unwrap_or(0);
+        Box::new(PageReader { scan: self, layout, needed, block: RowBlock::new(needed), page: 0, end: 0, cell: 0 })
+    }
+}
+
+struct PageReader {
+    scan: Arc<PageScan>,
+    layout: RowLayout,
+    /// How many leading fields of a record are needed.
+    needed: usize,
+    block: RowBlock,
+    /// The indexes of the current page, of the end of the run, and of the next cell.
+    page: usize,
+    end: usize,
+    cell: usize,
+}
+
+impl PageReader {
+    /// Passes up to `limit` of the page's first `cells` rows to `each`. A row with overflow pages
+    /// is passed in a block of its own.
+    fn read_page(
+        &mut self,
+        database: &Database<'_>,
+        (page, cells): (&TreePage<'_>, usize),
+        limit: usize,
+        each: &mut dyn FnMut(&RowsView<'_>) -> Result<()>,
+    ) -> Result<usize> {
+        let unreadable =
+            |kind, error: &dyn std::fmt::Display| Error::with_kind(kind, format!("{}: {error}", self.scan.description));
+        let malformed = |what: &'static str| unreadable(Kind::Corrupt, &format!("page {}: {what}", page.no()));
+        self.block.clear();
+        while self.cell < cells && self.block.len() < limit {
+            let cell = page.cell(self.cell).map_err(|error| unreadable(error.kind(), &error))?;
+            if cell.overflow.is_some() && self.needed > 0 {
+                if self.block.is_empty() {
+                    let payload = full_payload(database, &cell).map_err(|error| unreadable(error.kind(), &error))?;
+                    self.block.push(cell.rowid, &payload, 0..payload.len()).map_err(malformed)?;
+                    self.cell += 1;
+                    each(&self.block.rows(&self.layout, &payload))?;
+                    return Ok(1);
+                }
+                break;
+            }
+            let record = cell.local_at..cell.local_at + cell.local.len();
+            self.block.push(cell.rowid, page.bytes(), record).map_err(malformed)?;
+            self.cell += 1;
+        }
+        each(&self.block.rows(&self.layout, page.bytes()))?;
+        Ok(self.block.len())
+    }
+}
+
+impl Reader for PageReader {
+    fn read(&mut self, limit: usize, each: &mut dyn FnMut(usize, &RowsView<'_>) -> Result<()>) -> Result<usize> {
+        let scan = self.scan.clone();
+        let unreadable =
+            |kind, error: &dyn std::fmt::Display| Error::with_kind(kind, format!("{}: {error}", scan.description));
+        let Some(database) = Database::open(&scan.snapshot).map_err(|error| unreadable(error.kind(), &error))? else {
+            return Ok(0);
+        };
+        let mut rows = 0;
+        while rows < limit {
+            if self.page >= self.end {
+                let Some(pages) = scan.take() else { break };
+                (self.page, self.end, self.cell) = (pages.start, pages.end, scan.only.unwrap_or(0));
+            }
+            let no = scan.pages[self.page];
+            let page = database.tree_page(no, no, 0).map_err(|error| unreadable(error.kind(), &error))?;
+            let cells = if page.kind() == PageKind::InteriorTable { 0 } else { page.cell_count() };
+            let cells = scan.only.map_or(cells, |only| cells.min(only + 1));
+            while self.cell < cells && rows < limit {
+                rows += self.read_page(&database, (&page, cells), limit - rows, &mut |block| each(rows, block))?;
+            }
+            if self.cell >= cells {
+                self.page += 1;
+                self.cell = 0;
+            }
+        }
+        Ok(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_are_spread_from_the_first_page_to_the_last() {
+        for pages in [0, 1, 256] {
+            assert!(sample_ranges(pages).eq(std::iter::once(0..pages)));
+        }
+        for pages in [257, 1000, 1_000_000] {
+            let ranges: Vec<_> = sample_ranges(pages).collect();
+            assert_eq!((ranges.len(), ranges[0].start, ranges[7].end), (8, 0, pages));
+            assert!(ranges.windows(2).all(|pair| pair[0].end <= pair[1].start), "{ranges:?}");
+        }
+    }
+
+    #[test]
+    fn runs_shrink_towards_the_end_and_cover_all_pages() {
+        for pages in [0, 1, 31, 32, 33, 500, 100_000] {
+            let (mut left, mut runs) = (pages, Vec::new());
+            while left > 0 {
+                runs.push(run_of(left));
+                left -= run_of(left);
+            }
+            assert_eq!(runs.iter().sum::<usize>(), pages);
+            assert!(runs.iter().rev().is_sorted(), "{runs:?}");
+            assert!(runs.iter().all(|run| (1..=MAX_PAGES_PER_RUN).contains(run)), "{runs:?}");
+        }
+    }
+}

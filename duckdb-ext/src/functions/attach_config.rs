@@ -1,0 +1,103 @@
+//! Validates and applies the `config` option of `maniac_attach`. Errors name the line and key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+
+use super::map::configure;
+use super::materialized_views::make_view;
+use crate::instance::Instance;
+use maniac_host::sessions::Lease;
+use maniac_mirror::{Mirror, check_deterministic};
+use maniac_model::config::{Config, Document, KeyResult, ViewConfig};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::Pairs;
+use maniac_model::source::{Source, SourceTable};
+
+/// How long to wait for a mirror to reach the source's latest schema.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// A parsed configuration together with its text.
+pub struct AttachConfig {
+    document: Document,
+    pub config: Config,
+    /// The source tables against which `check` validated the configuration.
+    schema: Vec<SourceTable>,
+}
+
+impl AttachConfig {
+    pub fn read(given: &str) -> Result<AttachConfig> {
+        let document = Document::open(given)?;
+        let config = document.read()?;
+        Ok(AttachConfig { document, config, schema: Vec::new() })
+    }
+
+    /// Adds the key's line number to an error.
+    pub fn locate_key<T>(&self, outcome: KeyResult<T>) -> Result<T> {
+        outcome.map_err(|(key, message)| self.document.error_at(&key, &message))
+    }
+
+    pub fn locate(&self, error: Error) -> Error {
+        match error {
+            Error::Mapping { table, key, message } => {
+                self.document.error_at(&format!("tables.{table}.{key}"), &message)
+            }
+            error => error,
+        }
+    }
+
+    /// Fails if a mapped table does not exist in the source, or an expression is invalid.
+    pub fn check(&mut self, session: &Lease, source: &dyn Source) -> Result<()> {
+        self.schema = source.tables(source.head()?)?;
+        let tables = &self.schema;
+        for (name, mapping) in self.config.tables.iter() {
+            let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(name)) else {
+                let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+                let message = format!("the source has no such table, only {}", known.join(", "));
+                return Err(self.document.error_at(&format!("tables.{name}"), &message));
+            };
+            check_deterministic(session, table, mapping).map_err(|error| self.locate(error))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the part that the mirror stores as TOML. Views are stored separately.
+    pub fn stored(&self) -> Config {
+        Config { views: Pairs::default(), ..self.config.clone() }
+    }
+
+    /// If the mirror started at an older schema than the configuration was validated against, waits
+    /// for it to catch up and applies the configuration again. Does nothing if the mirror fails
+    /// meanwhile.
+    pub fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
+        let (source, config) = (&mirror.source, self.stored());
+        let head = source.head()?;
+        let is_behind = source.tables(began).ok().as_ref() != Some(&self.schema);
+        if !is_behind || mirror.wait(head, TIMEOUT).is_err() || mirror.report().mappings == config.tables {
+            return Ok(());
+        }
+        // A table that was renamed since would lose its mapping.
+        if source.tables(source.head()?)? != self.schema {
+            return Err(Error::input("the source's schema has changed while the mirror caught up: attach it again"));
+        }
+        configure(mirror, |_| Ok(config)).map_err(|error| self.locate(error))?;
+        Ok(())
+    }
+
+    /// Creates or replaces the configured views. An unchanged view that has stopped is not an
+    /// error.
+    pub fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
+        let known = mirror.report().maintained_views;
+        for (name, ViewConfig { query, refresh }) in &self.config.views.0 {
+            let has_stopped =
+                known.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live);
+            match make_view(instance, mirror, name, query, refresh.as_deref()) {
+                Err(Error::Input(_)) if has_stopped => {}
+                Err(Error::Input(message)) => return Err(self.document.error_at(&format!("views.{name}"), &message)),
+                made => drop(made?),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! Lists the extension's functions, for registration and for `maniac_functions`.
+
+use std::sync::Arc;
+
+use maniac_history::relations::{self, FunctionInfo};
+
+use super::{
+    attach, branches, config, control, copy, evolve, history, maintain, map, materialized_views, rows, scan, snapshot,
+    status, tiers, time_travel, transaction, views,
+};
+use crate::instance::Instance;
+use maniac_host::{
+    ConstantFunction, Function, Kind, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
+    register_constant, register_filter, register_lookup, register_number, register_query, register_scan,
+    register_texts,
+};
+use maniac_model::config::aliases;
+use maniac_model::error::{Error, Result};
+use maniac_sink::KEY_FILTER;
+use maniac_sink::tiered::READ_FILTER;
+use maniac_views::AVERAGE;
+
+static HOLD: ScanFunction<Instance> = ScanFunction {
+    name: "_maniac_hold",
+    description: "Blocks DuckDB's worker threads.",
+    parameters: &[Parameter::Positional("handle", Kind::Integer)],
+    bind: |instance, args| bind_hold(&instance.handles, args),
+};
+
+static VERSION: ConstantFunction = ConstantFunction {
+    name: "maniac_version",
+    description: "Returns the version of this extension.",
+    value: env!("CARGO_PKG_VERSION"),
+};
+
+static FUNCTIONS: Function<Instance> = Function {
+    name: relations::FUNCTIONS.name,
+    description: relations::FUNCTIONS.description,
+    parameters: &[],
+    columns: &history::columns::<{ relations::FUNCTIONS.columns.len() }>(&relations::FUNCTIONS, &[]),
+    is_long: |_, _| false,
+    start: |_, _| {
+        Ok(Box::new(relations::functions(describe_all()).map(|row| row.map(history::fields).map_err(Error::source))))
+    },
+};
+
+static TABLES: &[&Function<Instance>] = &[
+    &attach::ATTACH,
+    &attach::RESYNC,
+    &config::CONFIG,
+    &control::DETACH,
+    &control::PAUSE,
+    &control::RESUME,
+    &control::WAIT,
+    &transaction::FLAGS,
+    &status::STATUS,
+    &maintain::MAINTAIN,
+    &tiers::FLUSH,
+    &tiers::TIERS,
+    &tiers::TEMPERATURE,
+    &map::MAP,
+    &evolve::EVOLVE,
+    &evolve::ROLLBACK,
+    &evolve::STATUS,
+    &snapshot::SNAPSHOT,
+    &history::CHANGES,
+    &history::DIFF,
+    &history::LOG,
+    &views::VIEWS,
+    &materialized_views::VIEW,
+    &materialized_views::VIEW_PLAN,
+    &materialized_views::VIEW_CHECK,
+    &materialized_views::VIEW_DROP,
+    &history::BRANCHES,
+    &history::TAGS,
+    &history::FSCK,
+    &history::REMOTE,
+    &history::ABOUT,
+    &history::TABLES,
+    &FUNCTIONS,
+];
+static SCANS: &[&ScanFunction<Instance>] = &[&scan::SCAN, &copy::COPY, &rows::ROWS, &tiers::PROBING, &HOLD];
+static QUERIES: &[&QueryFunction<Instance>] =
+    &[&time_travel::QUERY_AT, &branches::BRANCH_DIFF, &branches::ALL_BRANCHES];
+
+/// Registers every function of the extension.
+pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
+    TABLES.iter().try_for_each(|function| register(session, function, instance))?;
+    SCANS.iter().try_for_each(|function| register_scan(session, function, instance))?;
+    QUERIES.iter().try_for_each(|function| register_query(session, function, instance))?;
+    register_constant(session, &VERSION)?;
+    register_lookup(session, &time_travel::AT, instance)?;
+    register_number(session, &AVERAGE)?;
+    register_texts(session)?;
+    register_filter(session, &READ_FILTER)?;
+    register_filter(session, &KEY_FILTER)
+}
+
+/// Describes the public functions. The names of internal ones begin with an underscore.
+fn describe_all() -> Vec<FunctionInfo> {
+    let tables = TABLES.iter().map(|table| FunctionInfo {
+        columns: table.columns.iter().map(|(name, _)| *name).collect(),
+        ..describe_table(table.name, table.description, table.parameters)
+    });
+    let scans = SCANS.iter().map(|scan| describe_table(scan.name, scan.description, scan.parameters));
+    let queries = QUERIES.iter().map(|query| describe_table(query.name, query.description, query.parameters));
+    let scalar = |name, description, parameters| FunctionInfo { name, description, parameters, ..Default::default() };
+    let scalars = [
+        scalar(VERSION.name, VERSION.description, Vec::new()),
+        scalar(time_travel::AT.name, time_travel::AT.description, time_travel::AT.parameters.map(String::from).into()),
+    ];
+    tables.chain(scans).chain(queries).chain(scalars).filter(|function| !function.name.starts_with('_')).collect()
+}
+
+fn describe_table(name: &'static str, description: &'static str, parameters: &[Parameter]) -> FunctionInfo {
+    let parameters = parameters.iter().map(|parameter| match parameter {
+        Parameter::Positional(name, _) => name.to_string(),
+        Parameter::Named(name, kind) => format!("{name} := {}", type_name(*kind)),
+    });
+    let aliases = aliases::of_function(name);
+    FunctionInfo { name, description, is_table: true, parameters: parameters.collect(), columns: Vec::new(), aliases }
+}
+
+fn type_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Text => "text",
+        Kind::Integer => "integer",
+        Kind::Double => "double",
+        Kind::Boolean => "boolean",
+        Kind::Timestamp => "timestamp",
+        Kind::Texts => "list",
+        Kind::Any => "struct",
+        Kind::Duration => "duration",
+        Kind::Version => "version",
+    }
+}

@@ -1,0 +1,36 @@
+//! Resolves the arguments of functions that read a store directly.
+
+use std::path::Path;
+
+use maniac_store::Store;
+
+use super::access;
+use crate::instance::Instance;
+use maniac_host::Args;
+use maniac_model::error::Result;
+
+/// The store, branch and key file that a call refers to.
+pub struct StoreArgs {
+    pub location: String,
+    pub branch: String,
+    pub keyfile: Option<String>,
+}
+
+impl StoreArgs {
+    /// Resolves the first argument, which is the location of a store or else the name of a mirror.
+    /// A mirror also supplies the defaults for `branch` and `keyfile`.
+    pub fn resolve(instance: &Instance, args: &Args) -> Result<StoreArgs> {
+        let mut location = args.text_at(0, "the store to read")?;
+        let (mut branch, mut keyfile) = (args.text("branch"), args.text("keyfile"));
+        if let Ok(mirror) = instance.mirror(&location)
+            && !Store::is_at(Path::new(&location))
+        {
+            location = mirror.location.clone();
+            branch = branch.or_else(|| Some(mirror.branch.clone()));
+            keyfile = keyfile.or_else(|| mirror.arguments.get()?.text("keyfile"));
+        }
+        // This also applies to a mirror's store, which may have columns that the mirror excludes.
+        access::check_store(instance, &location, keyfile.as_deref())?;
+        Ok(StoreArgs { branch: maniac_source::branch_of(&location, branch)?, location, keyfile })
+    }
+}

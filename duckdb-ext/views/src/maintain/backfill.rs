@@ -1,0 +1,126 @@
+//! Backfills a shadow view in slices, which are key ranges of its first table.
+//!
+//! Between slices, the view is maintained as if its query selected only the completed ranges.
+
+use crate::plan::affected_keys::round_trips;
+use crate::plan::view_plan::{JoinedRows, Plan};
+use maniac_model::error::Result;
+use maniac_model::schema::MirrorTable;
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_sink::Connection;
+
+/// Rows of the first table in a slice.
+const SLICE_ROWS: u64 = 100_000;
+/// Small tables are sliced too, so that all sizes use the same code.
+const MIN_SLICES: u64 = 3;
+
+#[derive(Clone, Debug, Default)]
+pub struct Backfill {
+    /// The ranges of each part of a union. Empty before the first slice.
+    ranges: Vec<KeyRanges>,
+    done: usize,
+    rows: u64,
+}
+
+/// The inclusive upper bound of each slice. A final slice has all greater values and NULL.
+#[derive(Clone, Debug, Default)]
+struct KeyRanges {
+    column: Sql,
+    bounds: Vec<Sql>,
+}
+
+impl Backfill {
+    /// Chooses the slice bounds from a sample. `table` resolves the plan's inputs.
+    pub fn sample(
+        connection: &Connection,
+        plan: &Plan,
+        table: &dyn Fn(&str) -> Option<MirrorTable>,
+    ) -> Result<Backfill> {
+        let (Connection { session, target, .. }, mut slices) = (connection, Backfill::default());
+        for joined in &plan.joined {
+            let first = joined.sources.first().and_then(|source| {
+                let table = table(&source.table)?;
+                Some((source, ident(&table.columns[*table.key.first()?].name)))
+            });
+            let mut part = KeyRanges::default();
+            if let Some((source, column)) = first {
+                let from = target.table(&source.table);
+                let rows = session.value(&sql!("SELECT count(*)::VARCHAR FROM {from}"))?;
+                let rows: u64 = rows.and_then(|rows| rows.parse().ok()).unwrap_or(0);
+                let count = rows.div_ceil(SLICE_ROWS).max(MIN_SLICES);
+                let shares = (1..count).map(|n| sql!("{:?}", n as f64 / count as f64)).joined(", ");
+                let bounds = session.query(&sql!(
+                    "SELECT bound::VARCHAR, typeof(bound) FROM (SELECT unnest(quantile_disc({column}, [{shares}])) \
+                     AS bound FROM {from} USING SAMPLE {SLICE_ROWS} ROWS) ORDER BY bound"
+                ))?;
+                let bounds = bounds.iter().filter_map(|row| match row.as_slice() {
+                    [Some(text), Some(data_type)] if round_trips(data_type) && !text.contains('\0') => {
+                        Some(literal(text))
+                    }
+                    _ => None,
+                });
+                part = KeyRanges { column: sql!("{}.{column}", ident(&source.alias)), bounds: bounds.collect() };
+                slices.rows += rows;
+            }
+            slices.ranges.push(part);
+        }
+        Ok(slices)
+    }
+
+    pub fn has_begun(&self) -> bool {
+        self.done > 0
+    }
+
+    /// Counts one more slice as done. Returns `None` after the last.
+    pub fn advance(self) -> Option<Backfill> {
+        (self.done + 1 < self.count()).then_some(Backfill { done: self.done + 1, ..self })
+    }
+
+    /// Estimates how many rows of the first tables have been read.
+    pub fn rows_read(&self) -> u64 {
+        self.rows * self.done as u64 / self.count() as u64
+    }
+
+    fn count(&self) -> usize {
+        self.ranges.iter().map(|part| part.bounds.len()).max().unwrap_or(0) + 1
+    }
+
+    /// Restricts a plan to the completed slices. Its `query`, which creates the table, is empty.
+    pub fn completed_plan(&self, plan: &Plan) -> Plan {
+        let done = self.narrowed(plan, &|part| part.up_to(self.done));
+        Plan { query: sql!("SELECT * FROM ({}) LIMIT 0", plan.query), ..done }
+    }
+
+    /// Restricts a plan to the next slice.
+    pub fn next_plan(&self, plan: &Plan) -> Plan {
+        self.narrowed(plan, &|part| {
+            let (column, upper) = (&part.column, part.up_to(self.done + 1));
+            match self.done.checked_sub(1).map(|last| part.bounds.get(last)) {
+                None => upper,
+                Some(None) => Sql::new("false"),
+                Some(Some(bound)) if self.done < part.bounds.len() => sql!("{column} > {bound} AND {upper}"),
+                Some(Some(bound)) => sql!("({column} > {bound} OR {column} IS NULL)"),
+            }
+        })
+    }
+
+    fn narrowed(&self, plan: &Plan, condition: &dyn Fn(&KeyRanges) -> Sql) -> Plan {
+        let narrowed = plan.joined.iter().enumerate().map(|(index, joined)| {
+            let (own, more) =
+                (joined.filter.clone().unwrap_or(Sql::new("true")), self.ranges.get(index).map(condition));
+            JoinedRows { filter: Some(sql!("({own}) AND {}", more.unwrap_or(Sql::new("false")))), ..joined.clone() }
+        });
+        Plan { joined: narrowed.collect(), ..plan.clone() }
+    }
+}
+
+impl KeyRanges {
+    /// Returns the condition that a row is in one of the first `slices` slices.
+    fn up_to(&self, slices: usize) -> Sql {
+        match slices.checked_sub(1).map(|last| self.bounds.get(last)) {
+            None => Sql::new("false"),
+            Some(None) => Sql::new("true"),
+            Some(Some(bound)) => sql!("{} <= {bound}", self.column),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The definitions of a mirror's materialized views, from which another mirror can create them.
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{self, StoredView};
+use super::renames::Renames;
+use super::view::{OLD, SHADOW};
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_sink::Target;
+
+/// The queries of a mirror's views and the table renames that they depend on.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ViewDefinitions {
+    pub(super) views: Vec<StoredView>,
+    pub(super) renames: Renames,
+}
+
+impl ViewDefinitions {
+    /// Reads the definitions, without shadows and retained old versions.
+    ///
+    /// # Errors
+    /// Fails if the mirror's metadata tables cannot be read.
+    pub fn read(session: &Session, target: &Target) -> Result<ViewDefinitions> {
+        let views = catalog::read(session, target)?
+            .into_iter()
+            .filter(|view| ![OLD, SHADOW].iter().any(|prefix| view.name.starts_with(prefix)));
+        let views = views.map(|view| StoredView { backing_table: String::new(), stopped: None, ..view }).collect();
+        Ok(ViewDefinitions { views, renames: Renames::read(session, target)? })
+    }
+
+    /// Returns true if there is no view.
+    pub fn is_empty(&self) -> bool {
+        self.views.is_empty()
+    }
+}

@@ -1,0 +1,14 @@
+//! Tracks the state of a mirror's views, and runs their statements in its transactions.
+
+pub mod backfill;
+pub mod catalog;
+pub mod ddl;
+pub mod definitions;
+pub mod histories;
+pub mod index;
+pub mod materialized_views;
+pub mod renames;
+pub mod resolver;
+pub mod small_delta;
+pub mod table;
+pub mod view;

@@ -1,0 +1,58 @@
+//! Resolves the former names of tables in the queries of materialized views.
+//!
+//! A query keeps its text. A former name counts only while no table has it, so a view returns to
+//! `t` when a migration renames `t` to `old` and creates `t` again.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::parse::references::{references, replace};
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_model::schema::RENAMES_TABLE;
+use maniac_model::sql::{Sql, ident};
+use maniac_sink::{Connection, RowWriter, Target, state};
+
+/// The current names of mirror tables, by their former names in lower case.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Renames(BTreeMap<String, String>);
+
+impl Renames {
+    pub fn read(session: &Session, target: &Target) -> Result<Renames> {
+        state::read_document(session, target, RENAMES_TABLE).map(Option::unwrap_or_default)
+    }
+
+    pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
+        writer.pin_schema();
+        state::write_document(writer.connection(), RENAMES_TABLE, self).map(|()| writer.pin_schema())
+    }
+
+    /// Records a rename, and returns true if the map changed. `is_read` is true if a view reads the
+    /// table.
+    pub fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
+        let before = self.clone();
+        self.0
+            .values_mut()
+            .filter(|current| current.eq_ignore_ascii_case(from))
+            .for_each(|current| *current = to.into());
+        self.0.extend(is_read.then(|| (from.to_ascii_lowercase(), to.into())));
+        self.0.retain(|former, current| !former.eq_ignore_ascii_case(current));
+        *self != before
+    }
+
+    /// Returns the query with current names, or `None` if it is to be used as it is.
+    pub fn apply(
+        &self,
+        Connection { session, target, .. }: &Connection,
+        sql: &str,
+        exists: impl Fn(&str) -> bool,
+    ) -> Option<Sql> {
+        let found = (!self.0.is_empty()).then(|| references(session, sql))?.ok()?.into_iter().filter_map(|reference| {
+            let is_own = reference.schema.is_empty() || reference.schema.eq_ignore_ascii_case(&target.schema);
+            let current = self.0.get(&reference.table.to_ascii_lowercase())?;
+            (is_own && !exists(&reference.table) && exists(current)).then(|| (reference, ident(current)))
+        });
+        replace(sql, found.collect()).ok()
+    }
+}

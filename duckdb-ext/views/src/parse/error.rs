@@ -1,0 +1,72 @@
+//! The error of parsing and planning.
+
+use serde_json::Value as Json;
+
+use maniac_model::error::Error;
+
+pub type PlanResult<T> = std::result::Result<T, PlanError>;
+
+/// The reason why a query cannot be maintained, and the byte offset of the cause.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlanError {
+    pub reason: String,
+    pub offset: Option<usize>,
+    /// True if a periodic full refresh is not possible either.
+    pub is_final: bool,
+}
+
+impl PlanError {
+    pub fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
+        let offset = node.get("query_location").and_then(Json::as_u64).and_then(|offset| usize::try_from(offset).ok());
+        PlanError { reason: reason.into(), offset, is_final: false }
+    }
+
+    pub fn invalid(reason: impl Into<String>, node: &Json) -> PlanError {
+        PlanError { is_final: true, ..PlanError::not_incremental(reason, node) }
+    }
+
+    /// Returns the reason with an excerpt of the query.
+    pub fn message(&self, sql: &str) -> String {
+        const EXCERPT_CHARS: usize = 30;
+        let excerpt =
+            self.offset.and_then(|offset| Some((offset, sql.get(offset..)?))).filter(|(_, rest)| !rest.is_empty());
+        match excerpt {
+            Some((offset, rest)) => {
+                let start: String = rest.chars().take(EXCERPT_CHARS).collect();
+                let more = if start.len() < rest.len() { "..." } else { "" };
+                format!("{} (at character {}: {start}{more})", self.reason, sql[..offset].chars().count() + 1)
+            }
+            None => self.reason.clone(),
+        }
+    }
+}
+
+impl From<Error> for PlanError {
+    fn from(error: Error) -> PlanError {
+        PlanError { reason: error.summary(), offset: None, is_final: true }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn message_quotes_the_query() {
+        let sql = "SELECT 'é', row_number() OVER () FROM orders";
+        let node = json!({"query_location": 13});
+        let error = PlanError::not_incremental("a window function looks at other rows", &node);
+        assert_eq!(
+            error.message(sql),
+            "a window function looks at other rows (at character 13: row_number() OVER () FROM orde...)"
+        );
+        assert_eq!(PlanError::not_incremental("why", &json!({"query_location": u64::MAX})).message(sql), "why");
+        assert_eq!(
+            PlanError::not_incremental("why", &json!({"query_location": 9})).message(sql),
+            "why",
+            "within a letter"
+        );
+    }
+}

@@ -1,0 +1,126 @@
+//! Classifies DuckDB's functions as scalar, aggregate, volatile or macro.
+
+use std::collections::HashMap;
+
+use serde_json::Value as Json;
+
+use super::error::{PlanError, PlanResult};
+use super::executor::Executor;
+use super::tree::{arguments, columns, items, text};
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_model::sql::Sql;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum FunctionKind {
+    Scalar,
+    /// A scalar function whose argument at this index is a lambda.
+    WithLambda(usize),
+    Aggregate,
+    /// The result depends on the time or the session.
+    Volatile,
+    Macro,
+}
+
+/// Built-in macros that are known to be deterministic.
+const DETERMINISTIC_MACROS: [&str; 3] = ["nullif", "split_part", "fdiv"];
+/// Table functions that depend only on their arguments.
+const PURE_TABLE_FUNCTIONS: [&str; 3] = ["json_each", "json_tree", "unnest"];
+/// Functions that depend on the session, although DuckDB 1.5 lists them as consistent.
+const SESSION_FUNCTIONS: [&str; 6] =
+    ["getvariable", "current_setting", "version", "current_localtime", "current_localtimestamp", "getenv"];
+/// Functions that are called without parentheses, and that DuckDB lists under other names.
+const KEYWORD_FUNCTIONS: [&str; 4] = ["current_time", "current_timestamp", "localtime", "localtimestamp"];
+
+/// The functions of a database by their names in lower case.
+#[derive(Debug, Default)]
+pub struct Functions(HashMap<String, FunctionKind>);
+
+impl Functions {
+    /// Reads the function list. This scans the catalogs of all attached databases.
+    ///
+    /// # Errors
+    /// Fails if the query fails.
+    pub fn read(session: &Session) -> Result<Functions> {
+        Functions::query(session)
+    }
+
+    pub(crate) fn query(executor: &dyn Executor) -> Result<Functions> {
+        let rows = executor.query(&Sql::new(
+            "SELECT lower(function_name), CASE WHEN bool_or(function_type = 'aggregate') THEN 'aggregate' \
+             WHEN bool_or(function_type = 'scalar' AND stability = 'CONSISTENT') THEN 'scalar' \
+             WHEN bool_or(function_type IN ('scalar', 'table')) THEN 'volatile' ELSE 'macro' END, \
+             (max(list_position(parameter_types, 'LAMBDA')) - 1)::VARCHAR FROM duckdb_functions() WHERE function_type <> 'pragma' GROUP BY 1"))?;
+        let known = rows.into_iter().filter_map(|row| match <[Option<String>; 3]>::try_from(row) {
+            Ok([Some(name), Some(kind), lambda]) => {
+                let kind = match kind.as_str() {
+                    "aggregate" => FunctionKind::Aggregate,
+                    "macro" if !DETERMINISTIC_MACROS.contains(&name.as_str()) => FunctionKind::Macro,
+                    "volatile" if !PURE_TABLE_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
+                    _ if SESSION_FUNCTIONS.contains(&name.as_str()) => FunctionKind::Volatile,
+                    _ => lambda
+                        .and_then(|index| index.parse().ok())
+                        .map_or(FunctionKind::Scalar, FunctionKind::WithLambda),
+                };
+                Some((name, kind))
+            }
+            _ => None,
+        });
+        let by_name = KEYWORD_FUNCTIONS.iter().map(|name| (name.to_string(), FunctionKind::Volatile));
+        Ok(Functions(known.chain(by_name).collect()))
+    }
+
+    /// Classifies a call with this number of arguments. Returns `None` for an unknown function.
+    pub(crate) fn kind(&self, name: &str, arguments: usize) -> Option<FunctionKind> {
+        let name = name.to_lowercase();
+        // With one value, `age` uses the current date. `born.age()` has no argument in the tree.
+        if name == "age" && arguments < 2 {
+            return Some(FunctionKind::Volatile);
+        }
+        self.0.get(&name).copied()
+    }
+
+    pub(crate) fn lambda_index(&self, name: &str) -> Option<usize> {
+        match self.kind(name, 0)? {
+            FunctionKind::WithLambda(index) => Some(index),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_aggregate(&self, name: &str) -> bool {
+        self.kind(name, 0) == Some(FunctionKind::Aggregate)
+    }
+}
+
+/// Rejects calls of volatile functions and macros. A bare name such as `current_date` counts as a
+/// call unless a table has a column of that name.
+pub fn check_functions(functions: &Functions, is_column: &dyn Fn(&str) -> bool, tree: &Json) -> PlanResult<()> {
+    let refuse = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
+        Some(FunctionKind::Volatile) => Err(PlanError::invalid(format!("{name} is not deterministic"), node)),
+        Some(FunctionKind::Macro) => {
+            Err(PlanError::invalid(format!("{name} is a macro: replace it with its definition"), node))
+        }
+        _ => Ok(()),
+    };
+    calls(tree).try_for_each(|call| refuse(text(call, "function_name"), call))?;
+    let mut outcome = Ok(());
+    columns(tree, &mut |node| {
+        if let [name] = items(node, "column_names")
+            && let Some(name) = name.as_str().filter(|name| !is_column(name))
+            && outcome.is_ok()
+        {
+            outcome = refuse(name, node);
+        }
+    });
+    outcome
+}
+
+/// Returns all function calls in a tree.
+pub fn calls(tree: &Json) -> Box<dyn Iterator<Item = &Json> + '_> {
+    let own = (text(tree, "class") == "FUNCTION").then_some(tree);
+    match tree {
+        Json::Array(items) => Box::new(items.iter().flat_map(calls)),
+        Json::Object(fields) => Box::new(own.into_iter().chain(fields.values().flat_map(calls))),
+        _ => Box::new(std::iter::empty()),
+    }
+}

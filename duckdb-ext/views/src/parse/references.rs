@@ -1,0 +1,191 @@
+//! Finds and replaces the table references in the text of a query.
+
+use serde_json::Value as Json;
+
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{Sql, ident, literal, sql};
+
+/// A table that a query reads.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Reference {
+    /// The database name, or empty.
+    pub catalog: String,
+    /// The schema name, or empty.
+    pub schema: String,
+    /// The table name, without quotes.
+    pub table: String,
+    /// The byte offset of the name in the query.
+    offset: usize,
+    has_alias: bool,
+}
+
+/// Returns the tables that a query reads, without common table expressions.
+///
+/// # Errors
+/// Returns [`Error::Input`] unless `sql` is one valid SELECT.
+pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
+    let tree = session.value(&sql!("SELECT json_serialize_sql({})::VARCHAR", literal(sql)))?.unwrap_or_default();
+    let tree: Json = serde_json::from_str(&tree).map_err(|error| Error::input(error.to_string()))?;
+    if let Some(message) = tree.get("error_message").and_then(Json::as_str) {
+        return Err(Error::input(format!("the query can't be run: {message}")));
+    }
+    if tree.get("statements").and_then(Json::as_array).map_or(0, Vec::len) != 1 {
+        return Err(Error::input("give one SELECT statement"));
+    }
+    let mut finder = Finder::default();
+    finder.walk(&tree);
+    Ok(finder.found)
+}
+
+/// Replaces table references in the user's query with FROM items, aliased as the tables.
+///
+/// # Errors
+/// Returns [`Error::Input`] if a name is not found at its offset.
+pub fn replace(sql: &str, mut sources: Vec<(Reference, Sql)>) -> Result<Sql> {
+    sources.sort_by_key(|(reference, _)| reference.offset);
+    // The parser repeats the operand of a CASE for each WHEN.
+    sources.dedup_by_key(|(reference, _)| reference.offset);
+    let (mut replaced, mut end) = (String::new(), 0);
+    for (reference, source) in &sources {
+        let parts = [&reference.catalog, &reference.schema].iter().filter(|part| !part.is_empty()).count() + 1;
+        let name = name_at(sql, reference.offset, parts).filter(|(last, _)| *last == reference.table);
+        let (_, name_end) =
+            name.ok_or_else(|| Error::input(format!("cannot locate the table name {} in the query", reference.table)))?;
+        replaced.push_str(&before_source(&sql[end..reference.offset]));
+        replaced.push_str(source);
+        if !reference.has_alias {
+            replaced.push_str(&sql!(" AS {}", ident(&reference.table)));
+        }
+        end = name_end;
+    }
+    replaced.push_str(&sql[end..]);
+    Ok(Sql::unchecked(replaced))
+}
+
+/// Rewrites the text before a table name so that any FROM item may follow. `TABLE t` and `DESCRIBE
+/// t` accept only names.
+fn before_source(text: &str) -> String {
+    let words = text.trim_end();
+    let (front, last) = words.split_at(words.trim_end_matches(is_letter).len());
+    let is_comment = front.rsplit('\n').next().is_some_and(|line| line.contains("--"));
+    match last.to_ascii_uppercase().as_str() {
+        "TABLE" if !is_comment => format!("{front}FROM "),
+        "DESCRIBE" | "DESC" | "SHOW" | "SUMMARIZE" if !is_comment => format!("{words} FROM "),
+        _ => text.to_string(),
+    }
+}
+
+/// Returns true if the character may occur in an unquoted name.
+fn is_letter(letter: char) -> bool {
+    letter.is_alphanumeric() || "_$".contains(letter) || !letter.is_ascii()
+}
+
+#[derive(Default)]
+struct Finder {
+    found: Vec<Reference>,
+    /// The common table expressions in scope, in lower case.
+    local: Vec<String>,
+}
+
+impl Finder {
+    fn walk(&mut self, tree: &Json) {
+        match tree {
+            Json::Array(items) => items.iter().for_each(|item| self.walk(item)),
+            Json::Object(fields) => {
+                let in_scope = self.local.len();
+                // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
+                self.local.extend(fields.get("cte_name").and_then(Json::as_str).map(str::to_ascii_lowercase));
+                let locals = fields.get("cte_map").and_then(|map| map.get("map")).and_then(Json::as_array);
+                for local in locals.into_iter().flatten() {
+                    local.get("value").into_iter().for_each(|query| self.walk(query));
+                    self.local.extend(local.get("key").and_then(Json::as_str).map(str::to_ascii_lowercase));
+                }
+                self.found.extend(self.reference(fields));
+                fields.iter().filter(|(name, _)| *name != "cte_map").for_each(|(_, field)| self.walk(field));
+                self.local.truncate(in_scope);
+            }
+            _ => {}
+        }
+    }
+
+    fn reference(&self, fields: &serde_json::Map<String, Json>) -> Option<Reference> {
+        let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default().to_string();
+        let (catalog, schema, table) = (text("catalog_name"), text("schema_name"), text("table_name"));
+        let is_local = schema.is_empty() && self.local.contains(&table.to_ascii_lowercase());
+        if text("type") != "BASE_TABLE" || is_local {
+            return None;
+        }
+        let offset = usize::try_from(fields.get("query_location")?.as_u64()?).ok()?;
+        Some(Reference { catalog, schema, table, offset, has_alias: !text("alias").is_empty() })
+    }
+}
+
+/// Parses a dotted name with `parts` parts. Returns its last part and its end offset.
+fn name_at(sql: &str, offset: usize, parts: usize) -> Option<(String, usize)> {
+    let mut last = (String::new(), offset);
+    for part in 0..parts {
+        let mut rest = sql.get(last.1..)?.trim_start();
+        if part > 0 {
+            rest = rest.strip_prefix('.')?.trim_start();
+        }
+        let start = sql.len() - rest.len();
+        last = match rest.strip_prefix('"') {
+            Some(quoted) => {
+                let mut name = String::new();
+                let mut letters = quoted.char_indices().peekable();
+                let end = loop {
+                    match letters.next()? {
+                        (_, '"') if letters.next_if(|(_, next)| *next == '"').is_some() => name.push('"'),
+                        (end, '"') => break end,
+                        (_, letter) => name.push(letter),
+                    }
+                };
+                (name, start + end + 2)
+            }
+            None => {
+                let length = rest.find(|letter| !is_letter(letter)).unwrap_or(rest.len());
+                (rest[..length].to_string(), start + length)
+            }
+        };
+    }
+    Some(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reference(catalog: &str, schema: &str, table: &str, offset: usize) -> Reference {
+        let [catalog, schema, table] = [catalog, schema, table].map(str::to_string);
+        Reference { catalog, schema, table, offset, has_alias: false }
+    }
+
+    #[test]
+    fn names_are_replaced_however_they_are_written() {
+        let sql = r#"SELECT 'é' FROM shop . "ord""ers" o, orders, memory.shop.items"#;
+        let offset = |name: &str| sql.find(name).unwrap();
+        let named = Reference { has_alias: true, ..reference("", "shop", "ord\"ers", offset("shop")) };
+        let sources = vec![
+            (reference("memory", "shop", "items", offset("memory")), "c()".into()),
+            (named, "a()".into()),
+            (reference("", "", "orders", offset("orders")), "b()".into()),
+        ];
+        let replaced = replace(sql, sources).unwrap();
+        assert_eq!(replaced, r#"SELECT 'é' FROM a() o, b() AS "orders", c() AS "items""#);
+        assert!(replace(sql, vec![(reference("", "", "other", 0), Sql::default())]).is_err());
+    }
+
+    #[test]
+    fn common_table_expressions_are_no_tables() {
+        let table = |name: &str, offset: u64| serde_json::json!({"type": "BASE_TABLE", "table_name": name, "query_location": offset});
+        let tree = serde_json::json!({
+            "cte_map": {"map": [{"key": "A", "value": table("a", 1)}, {"key": "b", "value": table("a", 2)}]},
+            "from_table": [table("a", 3), table("B", 4), table("c", 5)],
+        });
+        let mut finder = Finder::default();
+        finder.walk(&serde_json::json!([tree, table("b", 6)]));
+        let found: Vec<_> = finder.found.iter().map(|found| (found.table.as_str(), found.offset)).collect();
+        assert_eq!(found, [("a", 1), ("c", 5), ("b", 6)]);
+    }
+}

@@ -1,0 +1,230 @@
+//! Resolves the column names and aliases in a SELECT.
+
+use std::collections::HashMap;
+
+use serde_json::Value as Json;
+
+use super::error::{PlanError, PlanResult};
+use super::functions::{Functions, calls};
+use super::source::{Relation, Source};
+use super::tree::{argument_mut, column, columns, items, normalized, qualifier, rewrite_method_call, text};
+
+pub struct Scope<'f> {
+    functions: &'f Functions,
+    pub sources: Vec<Source>,
+    /// The relation of each source. Plans omit these, so that adding a column changes no plan.
+    pub tables: Vec<Relation>,
+    /// The USING columns in lower case, each with the indexes of its left and right source.
+    pub merged: Vec<(String, usize, usize)>,
+    /// The expressions of the select list, by lower-case alias.
+    aliases: HashMap<String, Json>,
+}
+
+/// The context in which a name is resolved.
+#[derive(Clone, Default)]
+struct Context<'p> {
+    /// In an ON clause, the first source of the join. Earlier sources are searched last.
+    first: usize,
+    /// The parameters of the enclosing lambdas.
+    parameters: Vec<String>,
+    /// Set in a HAVING clause, outside its aggregates.
+    groups: Option<&'p Groups>,
+}
+
+/// The GROUP BY clause of a SELECT.
+pub struct Groups {
+    /// The normalized trees of the group keys.
+    pub keys: Vec<Json>,
+    /// True for GROUP BY ALL.
+    pub by_all: bool,
+}
+
+impl<'f> Scope<'f> {
+    pub fn new(functions: &'f Functions) -> Scope<'f> {
+        Scope { functions, sources: Vec::new(), tables: Vec::new(), merged: Vec::new(), aliases: HashMap::new() }
+    }
+
+    /// Records the alias of a select item. A later item with the same alias replaces it.
+    pub fn name(&mut self, tree: &Json) {
+        let alias = text(tree, "alias").to_ascii_lowercase();
+        if !alias.is_empty() {
+            self.aliases.insert(alias, tree.clone());
+        }
+    }
+
+    /// Returns the sources of the columns in an expression that `check` has qualified.
+    pub fn sources_of(&self, tree: &Json) -> Vec<usize> {
+        let mut found = Vec::new();
+        columns(tree, &mut |column| found.extend(qualifier(column).and_then(|alias| self.named(alias))));
+        found
+    }
+
+    /// Returns the source that an expression reads, if it reads exactly one.
+    pub fn only_source(&self, tree: &Json) -> Option<usize> {
+        let found = self.sources_of(tree);
+        found.first().copied().filter(|first| found.iter().all(|source| source == first))
+    }
+
+    fn named(&self, alias: &str) -> Option<usize> {
+        self.sources.iter().position(|source| source.alias.eq_ignore_ascii_case(alias))
+    }
+
+    /// Returns the pairs of sources that are joined with USING on this column.
+    fn merges(&self, name: &str) -> impl Iterator<Item = (usize, usize)> {
+        let name = name.to_ascii_lowercase();
+        self.merged.iter().filter(move |(merged, ..)| *merged == name).map(|(_, left, right)| (*left, *right))
+    }
+
+    /// Expands `*` in a select item into columns.
+    pub fn expand(&self, tree: &Json) -> PlanResult<Vec<Json>> {
+        if text(tree, "class") != "STAR" {
+            return Ok(vec![tree.clone()]);
+        }
+        let plain = ["exclude_list", "replace_list", "qualified_exclude_list", "rename_list"];
+        if tree["columns"] == Json::Bool(true) || plain.iter().any(|list| !items(tree, list).is_empty()) {
+            return Err(PlanError::not_incremental("name the columns: only plain * and table.* are incremental", tree));
+        }
+        let of = text(tree, "relation_name");
+        let sources = self.sources.iter().enumerate();
+        let chosen = sources.filter(|(_, source)| of.is_empty() || source.alias.eq_ignore_ascii_case(of));
+        let columns =
+            chosen.flat_map(|(index, source)| self.tables[index].columns.iter().map(move |name| (index, source, name)));
+        let is_merged = |index: usize, name: &str| self.merges(name).any(|(_, right)| right == index);
+        let output = columns.filter(|(index, _, name)| !of.is_empty() || !is_merged(*index, name));
+        Ok(output.map(|(_, source, name)| column(&[&source.alias, name])).collect())
+    }
+
+    /// Rejects constructs that are not incremental, and qualifies all column references.
+    pub fn check(&self, tree: &mut Json) -> PlanResult<()> {
+        self.check_part(tree, &Context::default())
+    }
+
+    /// Like `check`, for the condition of a join whose first source is `first`.
+    pub fn check_on(&self, tree: &mut Json, first: usize) -> PlanResult<()> {
+        self.check_part(tree, &Context { first, ..Context::default() })
+    }
+
+    /// Like `check`, for a HAVING clause.
+    pub fn check_having(&self, tree: &mut Json, groups: &Groups) -> PlanResult<()> {
+        self.check_part(tree, &Context { groups: Some(groups), ..Context::default() })
+    }
+
+    fn check_part(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
+        match text(tree, "class") {
+            "WINDOW" => Err(PlanError::not_incremental("a window function is not incremental", tree)),
+            "SUBQUERY" => {
+                Err(PlanError::not_incremental("a subquery is not incremental: make a view of it, and join that", tree))
+            }
+            "STAR" => Err(PlanError::not_incremental(
+                "name the columns: a star inside an expression is not incremental",
+                tree,
+            )),
+            "POSITIONAL_REFERENCE" => {
+                Err(PlanError::not_incremental("name the column: a positional reference is not incremental", tree))
+            }
+            "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
+            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => {
+                Err(PlanError::not_incremental("GROUPING is not incremental: with one set of groups it is 0", tree))
+            }
+            "COLUMN_REF" => self.resolve(tree, context),
+            "FUNCTION" => self.check_call(tree, context.clone()),
+            _ => self.check_within(tree, context),
+        }
+    }
+
+    fn check_within(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
+        match tree {
+            Json::Array(items) => items.iter_mut().try_for_each(|item| self.check_part(item, context)),
+            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.check_part(field, context)),
+            _ => Ok(()),
+        }
+    }
+
+    /// JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes the two.
+    fn check_call(&self, call: &mut Json, mut context: Context<'_>) -> PlanResult<()> {
+        rewrite_method_call(call);
+        let name = text(call, "function_name");
+        context.groups = context.groups.filter(|_| !self.functions.is_aggregate(name));
+        let index = self.functions.lambda_index(name);
+        let lambda = index.and_then(|index| argument_mut(call, index)).filter(|given| text(given, "class") == "LAMBDA");
+        let lambda = lambda.map(Json::take);
+        self.check_within(call, &context)?;
+        let (Some(mut lambda), Some(given)) = (lambda, index.and_then(|index| argument_mut(call, index))) else {
+            return Ok(());
+        };
+        columns(&lambda["lhs"], &mut |parameter| context.parameters.extend(names_of(parameter)));
+        self.check_part(&mut lambda["expr"], &context)?;
+        // The parameter would shadow the table alias that now qualifies a column.
+        let read = self.sources_of(&lambda["expr"]);
+        if let Some(name) =
+            context.parameters.iter().find(|name| self.named(name).is_some_and(|index| read.contains(&index)))
+        {
+            let reason = format!("{name} is a table too: give the parameter another name");
+            return Err(PlanError::not_incremental(reason, &lambda["lhs"]));
+        }
+        *given = lambda;
+        Ok(())
+    }
+
+    /// Resolves a name as a lambda parameter, a column or an alias, in that order. In HAVING, an
+    /// alias precedes a column unless GROUP BY names the column.
+    fn resolve(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
+        let names = names_of(tree);
+        if names.first().is_none_or(|first| context.parameters.iter().any(|name| name.eq_ignore_ascii_case(first))) {
+            return Ok(());
+        }
+        let Some(qualified) = self.qualified(&names, context.first) else {
+            let missing = PlanError::invalid(format!("there is no column {}", names.join(".")), tree);
+            return self.substitute_alias(tree).then_some(()).ok_or(missing);
+        };
+        let mut found = tree.clone();
+        found["column_names"] = qualified.into();
+        if let Some(Groups { keys, by_all }) = context.groups {
+            let is_key = keys.contains(&normalized(&found));
+            if (*by_all || !is_key) && self.substitute_alias(tree) {
+                return Ok(());
+            }
+            // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not.
+            if *by_all && !is_key {
+                let reason = "after GROUP BY ALL, a column in HAVING has to be among the view's: select it too";
+                return Err(PlanError::not_incremental(reason, tree));
+            }
+        }
+        *tree = found;
+        Ok(())
+    }
+
+    /// Qualifies a column reference with the alias of its source. `rowid` is not resolved, because
+    /// changed rows are read from the delta table, where it would differ.
+    fn qualified(&self, names: &[String], first: usize) -> Option<Vec<String>> {
+        let of_source = |index: usize, names: &[String]| {
+            let (name, fields) = names.split_first()?;
+            let column = self.tables[index].columns.iter().find(|column| column.eq_ignore_ascii_case(name))?;
+            Some([&self.sources[index].alias, column].into_iter().chain(fields).cloned().collect())
+        };
+        let (name, rest) = names.split_first()?;
+        let merged = self.merges(name).map(|(left, _)| left).filter(|left| *left >= first);
+        let mut sources = merged.chain(first..self.tables.len()).chain(0..first);
+        self.named(name)
+            .and_then(|index| of_source(index, rest))
+            .or_else(|| sources.find_map(|index| of_source(index, names)))
+    }
+
+    /// Replaces a reference to an alias with its expression. Returns false if it is no alias.
+    fn substitute_alias(&self, tree: &mut Json) -> bool {
+        let [Json::String(name)] = items(tree, "column_names") else { return false };
+        let Some(aliased) = self.aliases.get(&name.to_ascii_lowercase()) else { return false };
+        let alias = tree["alias"].take();
+        *tree = aliased.clone();
+        tree["alias"] = alias;
+        true
+    }
+
+    pub fn has_aggregate(&self, tree: &Json) -> bool {
+        calls(tree).any(|call| self.functions.is_aggregate(text(call, "function_name")))
+    }
+}
+
+fn names_of(column: &Json) -> Vec<String> {
+    items(column, "column_names").iter().filter_map(Json::as_str).map(str::to_string).collect()
+}

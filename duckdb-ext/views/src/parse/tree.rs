@@ -1,0 +1,137 @@
+//! Reads and edits the JSON syntax trees of DuckDB's parser.
+//!
+//! Trees differ between DuckDB 1.5 and 2.0, so they are never stored. Of the parts used here, only
+//! function arguments and qualified names differ.
+
+use serde_json::{Value as Json, json};
+
+use super::error::PlanResult;
+
+/// Returns a string field, or an empty string.
+pub fn text<'t>(node: &'t Json, field: &str) -> &'t str {
+    node.get(field).and_then(Json::as_str).unwrap_or_default()
+}
+
+/// Returns an array field, or an empty slice.
+pub fn items<'t>(node: &'t Json, field: &str) -> &'t [Json] {
+    node.get(field).and_then(Json::as_array).map_or(&[], Vec::as_slice)
+}
+
+/// Returns the arguments of a function call.
+pub fn arguments(node: &Json) -> Vec<&Json> {
+    match node.get("children").and_then(Json::as_array) {
+        Some(children) => children.iter().collect(),
+        None => items(node, "arguments").iter().filter_map(|argument| argument.get("expression")).collect(),
+    }
+}
+
+pub fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
+    match call.get("children") {
+        Some(_) => call.get_mut("children")?.get_mut(index),
+        None => call.get_mut("arguments")?.get_mut(index)?.get_mut("expression"),
+    }
+}
+
+/// Rewrites `x.abs()` as `abs(x)`. The parser takes `x` for a schema.
+pub fn rewrite_method_call(call: &mut Json) {
+    let names: Vec<&str> =
+        [text(call, "catalog"), text(call, "schema")].into_iter().filter(|name| !name.is_empty()).collect();
+    let has_functions = |name: &&str| ["system", "main", "pg_catalog"].iter().any(|own| own.eq_ignore_ascii_case(name));
+    if names.iter().all(has_functions) {
+        return;
+    }
+    let mut value = column(&names);
+    value["query_location"] = call["query_location"].clone();
+    (call["catalog"], call["schema"]) = (Json::from(""), Json::from(""));
+    if let Some(Json::Array(children)) = call.get_mut("children") {
+        children.insert(0, value);
+    } else if let Some(Json::Array(arguments)) = call.get_mut("arguments") {
+        arguments.insert(0, json!({"name": "", "expression": value}));
+        call["qualified_name"] = json!({"path": [call["function_name"]]});
+    }
+}
+
+/// Builds a column reference.
+pub fn column(names: &[&str]) -> Json {
+    json!({"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "query_location": 0, "column_names": names})
+}
+
+/// Returns the first part of a qualified column reference.
+pub fn qualifier(column: &Json) -> Option<&str> {
+    let [first, _, ..] = items(column, "column_names") else { return None };
+    first.as_str()
+}
+
+/// Calls `each` for every column reference in a tree.
+pub fn columns<'t>(tree: &'t Json, each: &mut dyn FnMut(&'t Json)) {
+    if text(tree, "class") == "COLUMN_REF" {
+        return each(tree);
+    }
+    match tree {
+        Json::Array(items) => items.iter().for_each(|item| columns(item, each)),
+        Json::Object(fields) => fields.values().for_each(|field| columns(field, each)),
+        _ => {}
+    }
+}
+
+/// Removes source offsets and the top-level alias, so that equal expressions compare equal.
+pub fn normalized(node: &Json) -> Json {
+    let mut normalized = node.clone();
+    if let Some(fields) = normalized.as_object_mut() {
+        fields.insert("alias".to_string(), Json::from(""));
+    }
+    remove_offsets(&mut normalized);
+    normalized
+}
+
+fn remove_offsets(node: &mut Json) {
+    match node {
+        Json::Array(items) => items.iter_mut().for_each(remove_offsets),
+        Json::Object(fields) => {
+            fields.retain(|name, _| !name.starts_with("query_location"));
+            fields.values_mut().for_each(remove_offsets);
+        }
+        _ => {}
+    }
+}
+
+/// Maps a table's qualifier, name and node to its new name. `None` keeps the table.
+pub type Renaming<'r> = &'r mut dyn FnMut(&str, &str, &Json) -> PlanResult<Option<String>>;
+
+/// Renames the tables that a query reads. The old name becomes the default alias.
+pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
+    match node {
+        Json::Array(items) => items.iter_mut().try_for_each(|item| rename_tables(item, each)),
+        Json::Object(_) if text(node, "type") == "BASE_TABLE" => {
+            let prefix = [text(node, "catalog_name"), text(node, "schema_name")].join(".");
+            let name = text(node, "table_name").to_string();
+            let Some(to) = each(prefix.trim_matches('.'), &name, node)? else { return Ok(()) };
+            if text(node, "alias").is_empty() {
+                node["alias"] = Json::from(name);
+            }
+            (node["catalog_name"], node["schema_name"]) = (Json::from(""), Json::from(""));
+            node["table_name"] = Json::from(to.as_str());
+            if let Some(qualified) = node.get_mut("qualified_name") {
+                *qualified = json!({"path": [to]});
+            }
+            Ok(())
+        }
+        Json::Object(fields) => fields.values_mut().try_for_each(|field| rename_tables(field, each)),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_expressions_compare_equal_wherever_they_stand() {
+        let index = |index: u64, alias: &str| {
+            json!({"class": "FUNCTION", "alias": alias, "query_location": index,
+                   "children": [{"alias": "inner", "query_location": index + 5, "query_location_length": 2}]})
+        };
+        assert_eq!(normalized(&index(1, "a")), normalized(&index(9, "b")));
+        assert_eq!(normalized(&index(1, "a"))["children"][0]["alias"], "inner");
+    }
+}

@@ -1,0 +1,294 @@
+//! Additive aggregation: the delta of each group is merged into its stored state.
+//!
+//! ```text
+//!   k0, k1 ..   the group keys
+//!   n           the number of joined rows; the group is deleted at 0
+//!   c1          the number of non-NULL values; their sum is NULL at 0
+//!   s1          their sum
+//!   q1          their average, stored so that readers do not need the extension
+//!   m2          a minimum or maximum, recomputed when its row is removed
+//! ```
+
+use super::affected_keys::{AffectedKeys, same};
+use super::average::average_expression;
+use super::column::{Column, stored_type};
+use maniac_model::sql::{Joined, Sql, sql};
+use maniac_sink::Target;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AggregateKind {
+    Rows,
+    Count,
+    Sum,
+    Average,
+    Min,
+    Max,
+}
+
+/// An aggregate call.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Aggregate {
+    pub kind: AggregateKind,
+    /// The index of the argument in a joined row.
+    pub value: Option<usize>,
+    /// The index of the FILTER condition in a joined row.
+    pub filter: Option<usize>,
+    /// The type of the value.
+    pub data_type: Sql,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Aggregation {
+    /// The types of the keys.
+    pub keys: Vec<Sql>,
+    /// The indexes of the keys among the view's columns.
+    pub positions: Vec<usize>,
+    pub parts: Vec<Aggregate>,
+    /// The view's columns, as expressions over the select list that `values` returns.
+    pub output: Vec<Sql>,
+    pub having: Option<Sql>,
+    /// `n` counts the rows of both parts of a `split`.
+    pub is_split: bool,
+}
+
+/// A column of the backing table that holds the state of an aggregate.
+pub struct Accumulator {
+    pub name: Sql,
+    pub data_type: Sql,
+    /// The contribution of one joined row to a count or a sum. NULL contributes nothing.
+    pub term: Option<Sql>,
+    /// The aggregate over weighted joined rows.
+    total: Sql,
+    /// The new value, from the stored row `v` and the delta.
+    pub merged: Sql,
+    /// The condition that a delta leaves this column unchanged.
+    is_unchanged: Sql,
+}
+
+impl Aggregate {
+    /// Returns the argument with its FILTER applied.
+    fn value(&self) -> Sql {
+        let value = self.value.map_or(Sql::new("1"), |index| sql!("r{index}"));
+        match self.filter {
+            Some(filter) => sql!("CASE WHEN r{filter} THEN {value} END"),
+            None => value,
+        }
+    }
+
+    pub fn is_summed(&self) -> bool {
+        matches!(self.kind, AggregateKind::Sum | AggregateKind::Average)
+    }
+
+    fn is_extreme(&self) -> bool {
+        matches!(self.kind, AggregateKind::Min | AggregateKind::Max)
+    }
+
+    fn extreme(&self) -> (&'static str, &'static str, &'static str) {
+        match self.kind {
+            AggregateKind::Min => ("min", "least", "<="),
+            _ => ("max", "greatest", ">="),
+        }
+    }
+}
+
+impl Aggregation {
+    /// Returns the aggregation that removes duplicate rows.
+    pub fn of_rows(columns: &[Column]) -> Aggregation {
+        let positions = 0..columns.len();
+        Aggregation {
+            keys: columns.iter().map(|column| column.data_type.clone()).collect(),
+            output: positions.clone().map(|index| sql!("k{index}")).collect(),
+            positions: positions.collect(),
+            parts: Vec::new(),
+            having: None,
+            is_split: false,
+        }
+    }
+
+    pub fn key_names(&self) -> Vec<Sql> {
+        (0..self.keys.len()).map(|index| sql!("k{index}")).collect()
+    }
+
+    /// Returns the accumulators, for a delta with the alias `d`.
+    pub fn accumulators(&self, target: &Target) -> Vec<Accumulator> {
+        self.accumulators_with(target, &|name| sql!("d.{name}"))
+    }
+
+    pub fn accumulators_with(&self, target: &Target, change_of: &dyn Fn(&Sql) -> Sql) -> Vec<Accumulator> {
+        let added = |name: Sql, term: Sql, total: Sql, data_type: &Sql| Accumulator {
+            term: Some(term),
+            data_type: stored_type(target, data_type).clone(),
+            total: sql!("CAST(coalesce({total}, 0) AS {})", stored_type(target, data_type)),
+            merged: sql!("v.{name} + {}", change_of(&name)),
+            is_unchanged: sql!("{name} = 0"),
+            name,
+        };
+        let mut state = vec![added(Sql::new("n"), Sql::new("1"), Sql::new("sum(w)"), &Sql::new("BIGINT"))];
+        for (index, part) in self.parts.iter().enumerate() {
+            let value = part.value();
+            if part.kind == AggregateKind::Count
+                || part.is_summed()
+                || part.kind == AggregateKind::Rows && part.filter.is_some()
+            {
+                let counts = sql!("({value}) IS NOT NULL");
+                let (term, total) = (sql!("CASE WHEN {counts} THEN 1 END"), sql!("sum(w) FILTER (WHERE {counts})"));
+                state.push(added(sql!("c{index}"), term, total, &Sql::new("BIGINT")));
+            }
+            if let Some(data_type) = sum_type(&part.data_type).filter(|_| part.is_summed()) {
+                let value = if data_type == "HUGEINT" { sql!("CAST({value} AS HUGEINT)") } else { value.clone() };
+                let total = sql!("sum(CASE WHEN w > 0 THEN {value} ELSE -({value}) END)");
+                state.push(added(sql!("s{index}"), value, total, &data_type));
+            }
+            if let (AggregateKind::Average, [.., count, sum]) = (part.kind, &state[..]) {
+                state.push(Accumulator {
+                    name: sql!("q{index}"),
+                    data_type: Sql::new("DOUBLE"),
+                    term: None,
+                    total: average_expression(&part.data_type, &sum.total, &count.total),
+                    merged: average_expression(&part.data_type, &sum.merged, &count.merged),
+                    is_unchanged: Sql::new("true"),
+                });
+            } else if part.is_extreme() {
+                let (aggregate, function, _) = part.extreme();
+                state.push(Accumulator {
+                    name: sql!("m{index}"),
+                    data_type: stored_type(target, &part.data_type).clone(),
+                    term: None,
+                    total: sql!("{aggregate}({value}) FILTER (WHERE w > 0)"),
+                    merged: sql!("{function}(v.m{index}, {})", change_of(&sql!("m{index}"))),
+                    is_unchanged: sql!("m{index} IS NULL"),
+                });
+            }
+        }
+        state
+    }
+
+    /// Returns the column list of CREATE TABLE. 128-bit numbers are not compressed, because
+    /// decompressing them would dominate the time of an update.
+    pub fn definition(&self, target: &Target) -> Sql {
+        let keys =
+            self.keys.iter().enumerate().map(|(index, data_type)| sql!("k{index} {}", stored_type(target, data_type)));
+        let state = self.accumulators(target).into_iter().map(|Accumulator { name, data_type, .. }| {
+            let is_large = data_type == "HUGEINT" || data_type.starts_with("DECIMAL(38,");
+            sql!("{name} {data_type}{}", if is_large { " USING COMPRESSION uncompressed" } else { "" })
+        });
+        keys.chain(state).joined(", ")
+    }
+
+    /// Returns the query that aggregates the joined rows in `rows`.
+    pub fn totals(&self, target: &Target, rows: &Sql) -> Sql {
+        self.select(rows, self.accumulators(target).iter().map(|state| sql!("{} AS {}", state.total, state.name)))
+    }
+
+    fn select(&self, rows: &Sql, columns: impl Iterator<Item = Sql>) -> Sql {
+        let keys: Vec<Sql> = (0..self.keys.len()).map(|index| sql!("r{index}")).collect();
+        let listed = keys.iter().enumerate().map(|(index, key)| sql!("{key} AS k{index}")).chain(columns);
+        let groups = if keys.is_empty() { Sql::default() } else { sql!(" GROUP BY {}", keys.iter().joined(", ")) };
+        sql!("SELECT {} FROM {rows}{groups}", listed.joined(", "))
+    }
+
+    /// Returns the select list that derives keys `k0`, ... and results `a0`, ... from the state.
+    pub fn values(&self) -> Sql {
+        // A lake stores a HUGEINT as a DECIMAL, for which operators such as `//` differ.
+        let typed =
+            |name: Sql, data_type: &Sql| if data_type == "HUGEINT" { sql!("CAST({name} AS HUGEINT)") } else { name };
+        let aggregates = self.parts.iter().enumerate().map(|(index, part)| match part.kind {
+            AggregateKind::Rows if part.filter.is_none() => sql!("n AS a{index}"),
+            AggregateKind::Rows | AggregateKind::Count => sql!("c{index} AS a{index}"),
+            AggregateKind::Sum => {
+                let sum = typed(sql!("s{index}"), &sum_type(&part.data_type).unwrap_or_default());
+                sql!("CASE WHEN c{index} > 0 THEN {sum} END AS a{index}")
+            }
+            AggregateKind::Average => sql!("q{index} AS a{index}"),
+            AggregateKind::Min | AggregateKind::Max => sql!("{} AS a{index}", typed(sql!("m{index}"), &part.data_type)),
+        });
+        let keys = self
+            .keys
+            .iter()
+            .enumerate()
+            .map(|(index, data_type)| sql!("{} AS k{index}", typed(sql!("k{index}"), data_type)));
+        let values = keys.chain(aggregates).collect::<Vec<_>>();
+        // A view may have no columns but constants.
+        if values.is_empty() { Sql::new("n") } else { values.iter().joined(", ") }
+    }
+
+    /// Returns the statement that merges the delta in `changes` into the backing table.
+    pub fn merge(&self, target: &Target, backing_table: &Sql, changes: &Sql, affected: &AffectedKeys) -> Sql {
+        let keys = self.key_names();
+        let of = |side: &'static str| keys.iter().map(|key| sql!("{side}.{key}")).collect::<Vec<_>>();
+        let same = sql!("{} AND {}", same(&of("v"), &of("d")), affected.pruning(&of("v")));
+        let state = self.accumulators(target);
+        let idle = state.iter().map(|state| &state.is_unchanged).joined(" AND ");
+        let set = state.iter().map(|state| sql!("{} = {}", state.name, state.merged)).joined(", ");
+        let names: Vec<&Sql> = keys.iter().chain(state.iter().map(|state| &state.name)).collect();
+        let new = names.iter().map(|name| sql!("d.{name}")).joined(", ");
+        sql!(
+            "MERGE INTO {backing_table} AS v USING (SELECT * FROM ({}) WHERE NOT ({idle})) AS d ON {same} \
+             WHEN MATCHED THEN UPDATE SET {set} WHEN NOT MATCHED THEN INSERT ({}) VALUES ({new})",
+            self.totals(target, changes),
+            names.iter().joined(", ")
+        )
+    }
+
+    /// Returns the types of the input values that are stored: keys, minimums and maximums.
+    pub fn stored_input_types(&self) -> impl Iterator<Item = &Sql> {
+        self.keys.iter().chain(self.parts.iter().filter(|part| part.is_extreme()).map(|part| &part.data_type))
+    }
+
+    /// Returns true if an aggregate is `min` or `max`.
+    pub fn has_extremes(&self) -> bool {
+        self.parts.iter().any(Aggregate::is_extreme)
+    }
+
+    /// Returns a query for the keys of the groups whose minimum or maximum the delta removes
+    /// without replacing it. Returns `None` if there is no such aggregate.
+    pub fn lost_extremes(&self, backing_table: &Sql, changes: &Sql) -> Option<Sql> {
+        let extremes = || self.parts.iter().enumerate().filter(|(_, part)| part.is_extreme());
+        if !self.has_extremes() {
+            return None;
+        }
+        let columns = extremes().flat_map(|(index, part)| {
+            let ((aggregate, ..), value) = (part.extreme(), part.value());
+            ["m", "g"]
+                .into_iter()
+                .zip([">", "<"])
+                .map(move |(name, sign)| sql!("{aggregate}({value}) FILTER (WHERE w {sign} 0) AS {name}{index}"))
+        });
+        let lost = extremes().map(|(index, part)| {
+            let (.., beyond) = part.extreme();
+            sql!("d.g{index} {beyond} v.m{index} AND NOT coalesce(d.m{index} {beyond} d.g{index}, false)")
+        });
+        let keys = self.key_names();
+        let of = |side: &'static str| keys.iter().map(|key| sql!("{side}.{key}")).collect::<Vec<_>>();
+        let same = same(&of("v"), &of("d"));
+        let listed = of("d").into_iter().enumerate().map(|(index, key)| sql!("{key} AS r{index}")).collect::<Vec<_>>();
+        let listed = if keys.is_empty() { Sql::new("1") } else { listed.iter().joined(", ") };
+        Some(sql!(
+            "SELECT {listed} FROM {backing_table} AS v JOIN ({}) AS d ON {same} WHERE {}",
+            self.select(changes, columns),
+            lost.joined(" OR ")
+        ))
+    }
+}
+
+/// Returns the type of a sum of this type, if the sum is exact.
+pub fn sum_type(data_type: &str) -> Option<Sql> {
+    const INTEGERS: [&str; 9] =
+        ["BOOLEAN", "TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT", "UTINYINT", "USMALLINT", "UINTEGER"];
+    match data_type.strip_prefix("DECIMAL(").and_then(|rest| rest.split_once(',')) {
+        Some((_, scale)) => Some(sql!("DECIMAL(38,{})", scale.strip_suffix(')')?.parse::<u8>().ok()?)),
+        None => INTEGERS.contains(&data_type).then(|| Sql::new("HUGEINT")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sum_type;
+
+    #[test]
+    fn exact_sums_have_duckdbs_types() {
+        assert_eq!(sum_type("DECIMAL(10,2)").as_deref(), Some("DECIMAL(38,2)"));
+        assert_eq!(sum_type("BIGINT").as_deref(), Some("HUGEINT"));
+        assert_eq!(sum_type("DOUBLE"), None);
+    }
+}

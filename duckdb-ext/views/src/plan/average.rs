@@ -1,0 +1,58 @@
+//! Computes `avg` from an exact sum and a count, with the same bits as DuckDB's `avg`.
+//!
+//! DuckDB divides in C++'s `long double` and rounds to a DOUBLE. No SQL type has that precision, so
+//! `sum(x) / count(x)` sometimes differs.
+
+use rustc_apfloat::ieee::Double;
+use rustc_apfloat::{Float, FloatConvert};
+
+use maniac_host::NumberFunction;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{Sql, sql};
+
+#[cfg(target_arch = "x86_64")]
+type LongDouble = rustc_apfloat::ieee::X87DoubleExtended;
+#[cfg(not(target_arch = "x86_64"))]
+type LongDouble = rustc_apfloat::ieee::Quad;
+
+/// The SQL function `_maniac_average(sum, count)`. The sum is text, which carries its scale.
+pub static AVERAGE: NumberFunction = NumberFunction { name: "_maniac_average", compute: average };
+
+/// Returns the expression that averages values of an exact type, given their sum and count.
+pub fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql {
+    let decimal = data_type.strip_prefix("DECIMAL(").and_then(|rest| rest.strip_suffix(')')?.split_once(','));
+    // DuckDB averages 16-bit types in DOUBLE.
+    let scale = match decimal {
+        Some(("1" | "2" | "3" | "4", scale)) => scale.parse().ok(),
+        _ => (data_type == "SMALLINT").then_some(0),
+    };
+    match scale.map(|scale| 10_u32.pow(scale)) {
+        Some(unit) => {
+            sql!("CAST(CAST(({sum}) * {unit} AS HUGEINT) AS DOUBLE) / nullif(CAST({count} AS DOUBLE) * {unit}, 0)")
+        }
+        None => sql!("{}(CAST({sum} AS VARCHAR), {count})", AVERAGE.name),
+    }
+}
+
+fn average(sum: &str, count: i64) -> Result<Option<f64>> {
+    let (whole, fraction) = sum.split_once('.').unwrap_or((sum, ""));
+    let digits = format!("{whole}{fraction}").parse().ok().zip(10_i128.checked_pow(fraction.len() as u32));
+    let (sum, unit) = digits.ok_or_else(|| Error::input(format!("{} is an internal function", AVERAGE.name)))?;
+    if count <= 0 {
+        return Ok(None);
+    }
+    let unit: LongDouble = of_hugeint::<Double>(unit).convert(&mut false).value;
+    let divisor = (LongDouble::from_i128(count.into()).value * unit).value;
+    let quotient: Double = (of_hugeint::<LongDouble>(sum) / divisor).value.convert(&mut false).value;
+    Ok(Some(f64::from_bits(quotient.to_bits() as u64)))
+}
+
+/// DuckDB converts the two halves of 64 bits one by one, and rounds after each step.
+fn of_hugeint<F: Float>(number: i128) -> F {
+    let (upper, lower, of) = (number >> 64, i128::from(number as u64), |number| F::from_i128(number).value);
+    let max = i128::from(u64::MAX);
+    match upper {
+        -1 => (-of(max - lower) - of(1)).value,
+        _ => (of(lower) + (of(upper) * of(max + 1)).value).value,
+    }
+}

@@ -1,0 +1,126 @@
+//! Extracts the aggregate calls from a view's select list and HAVING clause.
+
+use serde_json::{Value as Json, json};
+
+use super::aggregation::{Aggregate, AggregateKind, Aggregation, sum_type};
+use super::column::Column;
+use crate::parse::functions::Functions;
+use crate::parse::tree::{arguments, column, normalized, text};
+use maniac_model::sql::Sql;
+
+/// Collects the distinct aggregate calls of a query.
+pub struct Calls<'f> {
+    functions: &'f Functions,
+    keys: Vec<Json>,
+    /// The normalized tree of each call, and its description.
+    found: Vec<(Json, Aggregate)>,
+    /// The distinct arguments of the calls. In a joined row they follow the group keys.
+    pub arguments: Vec<Json>,
+}
+
+impl<'f> Calls<'f> {
+    /// `keys` are the normalized trees of the GROUP BY expressions.
+    pub fn new(functions: &'f Functions, keys: Vec<Json>) -> Calls<'f> {
+        Calls { functions, keys, found: Vec::new(), arguments: Vec::new() }
+    }
+
+    /// Replaces group keys with columns `k0`, ... and aggregates with `a0`, ... Fails with the
+    /// reason if the expression cannot be maintained additively.
+    pub fn take(&mut self, tree: &Json) -> Result<Json, String> {
+        let class = text(tree, "class");
+        if !class.is_empty() {
+            let plain = normalized(tree);
+            // The alias is kept because, inside a struct, it names a field.
+            let named = |name: String| {
+                let mut named = column(&[&name]);
+                named["alias"] = Json::from(text(tree, "alias"));
+                named
+            };
+            if let Some(index) = self.keys.iter().position(|key| *key == plain) {
+                return Ok(named(format!("k{index}")));
+            }
+            if class == "FUNCTION" && self.functions.is_aggregate(text(tree, "function_name")) {
+                return Ok(named(format!("a{}", self.call(tree, plain)?)));
+            }
+            let is_unnamed = |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
+            let has_fields =
+                ["struct_", "union_value"].iter().any(|name| text(tree, "function_name").starts_with(name));
+            if has_fields && arguments(tree).iter().any(is_unnamed) {
+                return Err("a struct field takes its name from a column".to_string());
+            }
+            if matches!(class, "COLUMN_REF" | "LAMBDA") {
+                return Err("a column uses more than group keys and aggregates".to_string());
+            }
+        }
+        match tree {
+            Json::Array(items) => {
+                items.iter().map(|item| self.take(item)).collect::<Result<Vec<_>, _>>().map(Json::from)
+            }
+            Json::Object(fields) => {
+                let fields = fields.iter().map(|(name, field)| Ok((name.clone(), self.take(field)?)));
+                fields.collect::<Result<serde_json::Map<_, _>, String>>().map(Json::from)
+            }
+            other => Ok(other.clone()),
+        }
+    }
+
+    /// Records an aggregate call and returns its index.
+    fn call(&mut self, tree: &Json, plain: Json) -> Result<usize, String> {
+        if let Some(index) = self.found.iter().position(|(call, _)| *call == plain) {
+            return Ok(index);
+        }
+        let name = text(tree, "function_name").to_lowercase();
+        let values = arguments(tree);
+        if tree["distinct"] == json!(true) && !matches!(name.as_str(), "min" | "max") {
+            return Err(format!("{name}(DISTINCT ...) is not additive"));
+        }
+        if tree["export_state"] == json!(true) {
+            return Err(format!("the state of {name} is not additive"));
+        }
+        let kind = match (name.as_str(), values.len()) {
+            ("count" | "count_star", 0) => AggregateKind::Rows,
+            ("count", 1) => AggregateKind::Count,
+            ("sum", 1) => AggregateKind::Sum,
+            ("avg" | "mean", 1) => AggregateKind::Average,
+            ("min", 1) => AggregateKind::Min,
+            ("max", 1) => AggregateKind::Max,
+            _ => return Err(format!("{name} is not additive")),
+        };
+        let mut position = |argument: &Json| {
+            let known = self.arguments.iter().position(|known| normalized(known) == normalized(argument));
+            let index = known.unwrap_or_else(|| {
+                self.arguments.push(argument.clone());
+                self.arguments.len() - 1
+            });
+            self.keys.len() + index
+        };
+        let value = values.first().map(|value| position(value));
+        let filter = tree.get("filter").filter(|filter| !filter.is_null()).map(&mut position);
+        self.found.push((plain, Aggregate { kind, value, filter, data_type: Sql::default() }));
+        Ok(self.found.len() - 1)
+    }
+
+    /// Builds the aggregation, or fails if a type has no exact sum. `types` describes the joined
+    /// row. `output` and `having` are the expressions that `take` returned.
+    pub fn aggregation(self, types: &[Column], output: Vec<Sql>, having: Option<Sql>) -> Result<Aggregation, String> {
+        let keys = types.iter().take(self.keys.len()).map(|column| column.data_type.clone()).collect();
+        let mut parts = Vec::new();
+        for (_, mut part) in self.found {
+            part.data_type =
+                part.value.and_then(|index| types.get(index)).map_or(Sql::default(), |column| column.data_type.clone());
+            match part.kind {
+                AggregateKind::Sum | AggregateKind::Average
+                    if ["FLOAT", "DOUBLE"].contains(&part.data_type.as_str()) =>
+                {
+                    return Err(format!("sums of {} depend on the order of the rows", part.data_type));
+                }
+                AggregateKind::Sum | AggregateKind::Average if sum_type(&part.data_type).is_none() => {
+                    return Err(format!("values of {} have no exact sum", part.data_type));
+                }
+                _ => (),
+            }
+            parts.push(part);
+        }
+        Ok(Aggregation { keys, positions: Vec::new(), parts, output, having, is_split: false })
+    }
+}

@@ -1,0 +1,20 @@
+//! The columns of a query result.
+
+use maniac_model::sql::Sql;
+use maniac_sink::Target;
+
+/// A column name and its DuckDB type.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Column {
+    pub name: String,
+    pub data_type: Sql,
+}
+
+/// Returns the type in which a column is stored. Parquet would store a HUGEINT as a DOUBLE.
+pub fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
+    const DECIMAL: &Sql = &Sql::new("DECIMAL(38,0)");
+    match data_type.as_str() {
+        "HUGEINT" if !target.has_hugeint() => DECIMAL,
+        _ => data_type,
+    }
+}

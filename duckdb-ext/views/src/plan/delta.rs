@@ -1,0 +1,176 @@
+//! Propagates the delta of one table through the joins of a view.
+//!
+//! Tables are written one at a time, and each delta is propagated right after its write. The other
+//! tables therefore match the joined rows, and the deltas of a batch add up.
+//!
+//! A delta has the old rows of the changed keys with weight -1, and the new rows with weight 1. An
+//! inner join reads the delta instead of the table. For the right side of a LEFT JOIN, the result
+//! is the new join minus the old join, restricted to the join keys in the delta.
+
+use super::affected_keys::all;
+use super::view_plan::JoinedRows;
+use crate::parse::source::OuterJoin;
+use maniac_model::schema::MirrorTable;
+use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
+use maniac_sink::Target;
+
+/// The changed rows of the table that was just written.
+pub const DELTA: &Sql = &Sql::new("temp.main._maniac_delta");
+/// The delta, and the unchanged rows that have the same LEFT JOIN keys.
+const NEIGHBORS: &str = "temp.main._maniac_near";
+const WEIGHT: &str = "_maniac_w";
+
+/// A changed table and its delta.
+pub struct TableDelta<'c> {
+    pub target: &'c Target,
+    pub table: &'c MirrorTable,
+    /// A FROM item that returns the delta.
+    pub delta: &'c Sql,
+}
+
+impl TableDelta<'_> {
+    fn name(&self) -> Sql {
+        self.target.table(&self.table.name)
+    }
+
+    fn columns(&self) -> Sql {
+        self.table.output_columns().iter().map(|(name, _)| ident(name)).joined(", ")
+    }
+
+    /// Returns the condition that the row with the alias `row` is not in the delta.
+    fn is_unchanged(&self, row: impl AsSql) -> Sql {
+        let equals = if self.table.key_is_rowid { "=" } else { "IS NOT DISTINCT FROM" };
+        let keys = self.table.key_columns().map(|column| ident(&column.name));
+        let same = all(keys.map(|key| sql!("_maniac_d.{key} {equals} {row}.{key}")));
+        sql!("NOT EXISTS (SELECT 1 FROM {} AS _maniac_d WHERE {same})", self.delta)
+    }
+
+    /// Returns a subquery for the table before the change.
+    fn before(&self) -> Sql {
+        let columns = self.columns();
+        sql!(
+            "(SELECT {columns} FROM {} AS _maniac_o WHERE {} UNION ALL SELECT {columns} FROM {} WHERE {WEIGHT} < 0)",
+            self.name(),
+            self.is_unchanged("_maniac_o"),
+            self.delta
+        )
+    }
+
+    /// Returns the positions of the table in the join. A self-join has several.
+    fn positions(&self, joined: &JoinedRows) -> Vec<usize> {
+        (0..joined.sources.len()).filter(|index| joined.sources[*index].table == self.table.name).collect()
+    }
+
+    /// Returns source `index` of the join while the delta is applied at `position`. Later
+    /// occurrences of the changed table still have their old rows.
+    fn table_at(&self, joined: &JoinedRows, position: usize, index: usize) -> Sql {
+        match joined.sources[index].table == self.table.name && index > position {
+            true => self.before(),
+            false => self.target.table(&joined.sources[index].table),
+        }
+    }
+
+    /// Returns the delta of the join for a position that is not the right side of a LEFT JOIN.
+    fn query(&self, joined: &JoinedRows, position: usize) -> Sql {
+        let table = |index| if index == position { self.delta.clone() } else { self.table_at(joined, position, index) };
+        joined.select(&joined.columns(&sql!("{}.{WEIGHT}", ident(&joined.sources[position].alias))), &table, None)
+    }
+
+    /// Returns the delta query of each position, or `None` if one is the right side of a LEFT JOIN.
+    pub fn queries(&self, joined: &JoinedRows) -> Option<Vec<Sql>> {
+        let query =
+            |position: usize| joined.sources[position].outer_join.is_none().then(|| self.query(joined, position));
+        self.positions(joined).into_iter().map(query).collect()
+    }
+
+    /// Returns the statements that append the delta of the join to the table `into`. With `is_new`,
+    /// they create that table.
+    pub fn statements(&self, joined: &JoinedRows, into: &Sql, is_new: bool) -> Vec<Sql> {
+        let mut statements = Vec::new();
+        let mut is_new = is_new;
+        for position in self.positions(joined) {
+            let table = |index| self.table_at(joined, position, index);
+            let alias = ident(&joined.sources[position].alias);
+            let rows = match &joined.sources[position].outer_join {
+                None => self.query(joined, position),
+                Some(outer_join) => {
+                    statements.push(self.collect_neighbors(outer_join, &alias));
+                    let outer = ident(&joined.sources[outer_join.outer].alias);
+                    let join_keys = self.join_keys(outer_join, &alias);
+                    // Filtering the right side of another LEFT JOIN would produce false NULL rows,
+                    // so the condition then applies after the join.
+                    let filters_after_join = joined.sources[outer_join.outer].outer_join.is_some();
+                    let condition = filters_after_join
+                        .then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {})", join_condition(outer_join)));
+                    let part = |sign: &'static str, weight: &'static str| {
+                        let table = |index| match index {
+                            index if index == position => sql!("(SELECT * FROM {NEIGHBORS} WHERE {WEIGHT} {sign} 0)"),
+                            index if index == outer_join.outer && !filters_after_join => {
+                                sql!(
+                                    "(SELECT * FROM {} AS {outer} SEMI JOIN {join_keys} ON {})",
+                                    table(index),
+                                    join_condition(outer_join)
+                                )
+                            }
+                            index => table(index),
+                        };
+                        joined.select(&joined.columns(weight), &table, condition.as_ref())
+                    };
+                    sql!("{} UNION ALL {}", part(">=", "1"), part("<=", "-1"))
+                }
+            };
+            statements.push(match std::mem::take(&mut is_new) {
+                true => sql!("CREATE OR REPLACE TEMP TABLE {into} AS {rows}"),
+                false => sql!("INSERT INTO {into} {rows}"),
+            });
+        }
+        statements
+    }
+
+    /// Returns the statement that fills `NEIGHBORS`. Unchanged rows have weight 0.
+    fn collect_neighbors(&self, outer_join: &OuterJoin, alias: &Sql) -> Sql {
+        let columns = self.columns();
+        let own = self.table.output_columns().into_iter().map(|(name, _)| sql!("{alias}.{}", ident(name)));
+        let same = outer_join.keys.iter().enumerate().map(|(index, (_, inner))| sql!("{inner} = _maniac_l.l{index}"));
+        sql!(
+            "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT {}, 0 AS {WEIGHT} FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} \
+             UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
+            own.joined(", "),
+            self.name(),
+            self.join_keys(outer_join, alias),
+            same.joined(" AND "),
+            self.is_unchanged(alias),
+            self.delta
+        )
+    }
+
+    /// Returns a subquery for the LEFT JOIN keys of the changed rows.
+    fn join_keys(&self, outer_join: &OuterJoin, alias: &Sql) -> Sql {
+        let keys = outer_join.keys.iter().enumerate().map(|(index, (_, inner))| sql!("{inner} AS l{index}"));
+        sql!("(SELECT {} FROM {} AS {alias}) AS _maniac_l", keys.joined(", "), self.delta)
+    }
+}
+
+fn join_condition(outer_join: &OuterJoin) -> Sql {
+    let same = outer_join.keys.iter().enumerate().map(|(index, (outer, _))| sql!("{outer} = _maniac_l.l{index}"));
+    same.joined(" AND ")
+}
+
+/// Returns the statement that appends `rows` to `DELTA`, or creates it if `is_new`.
+pub fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
+    let rows = sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}");
+    match is_new {
+        true => sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS {rows}"),
+        false => sql!("INSERT INTO {DELTA} {rows}"),
+    }
+}
+
+/// Returns the delta between two FROM items as a subquery.
+pub fn delta_query(old: &Sql, new: &Sql) -> Sql {
+    sql!("(SELECT *, -1 AS {WEIGHT} FROM {old} UNION ALL SELECT *, 1 FROM {new})")
+}
+
+/// Returns the statement that creates `DELTA` from the result of `delta_query`.
+pub fn create_delta(delta_query: &Sql) -> Sql {
+    sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS FROM {delta_query}")
+}

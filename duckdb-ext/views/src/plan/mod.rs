@@ -1,0 +1,18 @@
+//! Chooses how a view is maintained, and builds the statements. Nothing here writes to a database.
+//!
+//! A new additive aggregate is recognized in `calls` and gets its state in `aggregation`. The rules
+//! for joins are in `delta`.
+
+pub mod affected_keys;
+pub mod aggregation;
+pub mod average;
+pub mod calls;
+pub mod column;
+pub mod delta;
+pub mod planner;
+pub mod split;
+pub mod statements;
+pub mod view_plan;
+
+#[cfg(test)]
+mod tests;

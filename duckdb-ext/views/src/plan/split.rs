@@ -1,0 +1,67 @@
+//! Eliminates a LEFT JOIN below an aggregation. If unmatched rows contribute to no aggregate, they
+//! only keep their groups in existence:
+//!
+//! ```text
+//!   orders LEFT JOIN items   =   orders, with NULL for what is summed   +   orders JOIN items
+//! ```
+//!
+//! A changed item then needs no lookup of the other items of its order, which have no index.
+
+use serde_json::Value as Json;
+
+use super::aggregation::{AggregateKind, Aggregation};
+use super::column::Column;
+use super::view_plan::JoinedRows;
+use crate::parse::error::PlanResult;
+use crate::parse::parser::Parser;
+use crate::parse::select::Select;
+use crate::parse::source::Source;
+use crate::parse::tree::{arguments, columns, qualifier, text};
+use maniac_model::sql::sql;
+
+/// Returns the two parts if the last join qualifies. `row` and `types` describe the joined row.
+pub fn split(
+    parser: &Parser<'_>,
+    select: &Select,
+    (joined, aggregation): (&JoinedRows, &Aggregation),
+    (row, types): (&[&Json], &[Column]),
+) -> PlanResult<Option<Vec<JoinedRows>>> {
+    let Some((last, others)) = select.sources.split_last() else { return Ok(None) };
+    let keys = aggregation.keys.len();
+    let adds_nothing = aggregation.parts.iter().all(|part| {
+        (part.kind == AggregateKind::Count || part.is_summed())
+            && part.value.is_some_and(|index| is_null_without(row[index], last))
+    });
+    let mut reads_others = true;
+    for tree in row[..keys].iter().copied().chain(&select.filter_tree) {
+        columns(tree, &mut |column| reads_others &= others.iter().any(|source| is_of(column, source)));
+    }
+    if text(&select.from_tree, "join_type") != "LEFT" || !adds_nothing || !reads_others {
+        return Ok(None);
+    }
+    let mut outer =
+        JoinedRows { sources: others.to_vec(), from: parser.tables(&select.from_tree["left"])?, ..joined.clone() };
+    for (value, Column { data_type, .. }) in outer.row.iter_mut().zip(types).skip(keys) {
+        *value = sql!("CAST(NULL AS {data_type})");
+    }
+    let mut from = select.from_tree.clone();
+    from["join_type"] = "INNER".into();
+    let sources = [others, &[Source { outer_join: None, ..last.clone() }]].concat();
+    Ok(Some(vec![outer, JoinedRows { sources, from: parser.tables(&from)?, ..joined.clone() }]))
+}
+
+/// Returns true if the expression must be NULL when all columns of `source` are NULL.
+fn is_null_without(tree: &Json, source: &Source) -> bool {
+    match text(tree, "class") {
+        "COLUMN_REF" => is_of(tree, source),
+        "CAST" => is_null_without(&tree["child"], source),
+        "FUNCTION" if ["+", "-", "*", "/", "//", "%"].contains(&text(tree, "function_name")) => {
+            arguments(tree).into_iter().any(|argument| is_null_without(argument, source))
+        }
+        _ => false,
+    }
+}
+
+fn is_of(column: &Json, source: &Source) -> bool {
+    qualifier(column).is_some_and(|alias| alias.eq_ignore_ascii_case(&source.alias))
+}

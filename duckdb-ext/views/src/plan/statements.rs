@@ -1,0 +1,226 @@
+//! Builds the statements that create and update the backing table of one view.
+
+use super::affected_keys::{AffectedKeys, same};
+use super::column::{Column, stored_type};
+use super::delta::TableDelta;
+use super::view_plan::{Class, Plan, Shape};
+use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_sink::Target;
+
+/// The joined rows of a batch whose net weight is not zero.
+pub const NET: &Sql = &Sql::new("temp.main._maniac_net");
+const REMOVED: &str = "(SELECT * FROM temp.main._maniac_net WHERE w < 0)";
+/// `NET`, expanded into rows of weight 1 or -1.
+pub const NET_EXPANDED: &Sql =
+    &Sql::new("(SELECT * REPLACE (sign(w) AS w) FROM (SELECT *, unnest(range(abs(w))) FROM temp.main._maniac_net))");
+/// The groups that have lost their minimum or maximum.
+pub const LOST_EXTREMES: &Sql = &Sql::new("temp.main._maniac_lost");
+
+/// Builds the statements of the view `name`.
+pub struct Statements<'v> {
+    pub target: &'v Target,
+    pub name: &'v str,
+    pub plan: &'v Plan,
+}
+
+impl Statements<'_> {
+    pub fn backing_table(&self) -> Sql {
+        self.target.table(&self.plan.backing_table(self.name, self.target))
+    }
+
+    /// Returns the statements that create and fill the view.
+    pub fn creation(&self) -> Vec<Sql> {
+        let (target, plan) = (self.target, self.plan);
+        let (query, keys) = match &plan.shape {
+            Shape::Aggregation(aggregation) => {
+                (aggregation.totals(target, &sql!("({})", plan.rows(target))), aggregation.key_names())
+            }
+            Shape::Rows | Shape::Groups { .. } | Shape::Whole => {
+                let columns = plan.columns.iter().map(|Column { name, data_type }| {
+                    match (ident(name), stored_type(target, data_type)) {
+                        (name, stored) if stored == data_type => name,
+                        (name, stored) => sql!("CAST({name} AS {stored}) AS {name}"),
+                    }
+                });
+                let listed = columns.joined(", ");
+                let keys = match &plan.shape {
+                    Shape::Groups { keys, .. } => keys.iter().map(|index| ident(&plan.columns[*index].name)).collect(),
+                    _ => Vec::new(),
+                };
+                (sql!("SELECT {listed} FROM ({})", plan.query(target)), keys)
+            }
+        };
+        // Sorting by key lets later updates skip row groups.
+        let order = if keys.is_empty() { Sql::default() } else { sql!(" ORDER BY {}", keys.iter().joined(", ")) };
+        let backing_table = self.backing_table();
+        let mut statements = match &plan.shape {
+            _ if plan.class == Class::Query => Vec::new(),
+            Shape::Aggregation(aggregation) if !target.lake => vec![
+                sql!("CREATE TABLE {backing_table} ({})", aggregation.definition(target)),
+                sql!("INSERT INTO {backing_table} {query}{order}"),
+            ],
+            _ => vec![sql!("CREATE TABLE {backing_table} AS {query}{order}")],
+        };
+        if let Some(output) = plan.output(self.name, target) {
+            statements.push(sql!("CREATE VIEW {} AS {output}", target.table(self.name)));
+        }
+        statements
+    }
+
+    /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they
+    /// create that table.
+    pub fn propagate(&self, changed: &TableDelta<'_>, changes: &Sql, is_new: bool) -> Vec<Sql> {
+        let mut statements = Vec::new();
+        for joined in &self.plan.joined {
+            let is_new = is_new && statements.is_empty();
+            statements.extend(changed.statements(joined, changes, is_new));
+        }
+        statements
+    }
+
+    /// Returns a FROM item with a WHERE clause for the affected rows of the view.
+    pub fn affected_rows(&self, affected: &AffectedKeys) -> Sql {
+        let keys = self.plan.keys().into_iter().map(|position| sql!("v.{}", ident(&self.plan.columns[position].name)));
+        sql!("{} AS v WHERE {}", self.target.table(self.name), affected.condition(&keys.collect::<Vec<_>>()))
+    }
+
+    /// Returns the statements of an update for display, with joins instead of lists of keys.
+    pub fn explain_update(&self, changes: &Sql) -> Vec<Sql> {
+        let affected = |relation: &Sql| AffectedKeys::by_join(relation, self.key_types());
+        match &self.plan.shape {
+            Shape::Whole => Vec::new(),
+            Shape::Rows => vec![self.net(changes), self.delete_rows(&affected(NET)), self.insert_rows(NET)],
+            Shape::Groups { .. } => self.recompute_groups(&affected(changes)),
+            Shape::Aggregation(aggregation) => {
+                let merge = aggregation.merge(self.target, &self.backing_table(), changes, &affected(changes));
+                std::iter::once(merge).chain(self.delete_empty_groups(&affected(changes))).collect()
+            }
+        }
+    }
+
+    /// Returns the types of the leading joined columns, which identify rows of the view.
+    pub fn key_types(&self) -> Vec<Sql> {
+        let columns = &self.plan.columns;
+        let types: Vec<&Sql> = match &self.plan.shape {
+            Shape::Rows | Shape::Whole => columns.iter().map(|column| &column.data_type).collect(),
+            Shape::Groups { keys, .. } => keys.iter().map(|index| &columns[*index].data_type).collect(),
+            Shape::Aggregation(aggregation) => aggregation.keys.iter().collect(),
+        };
+        types.into_iter().cloned().collect()
+    }
+
+    /// Returns the names of the key columns in the backing table.
+    fn own_keys(&self) -> Vec<Sql> {
+        let columns = &self.plan.columns;
+        match &self.plan.shape {
+            Shape::Rows | Shape::Whole => columns.iter().map(|column| ident(&column.name)).collect(),
+            Shape::Groups { keys, .. } => keys.iter().map(|index| ident(&columns[*index].name)).collect(),
+            Shape::Aggregation(aggregation) => aggregation.key_names(),
+        }
+    }
+
+    /// Returns the statements that recompute the affected groups.
+    pub fn recompute_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
+        // A union has no aggregates to recompute.
+        let [joined] = self.plan.joined.as_slice() else { return Vec::new() };
+        let condition = affected.condition(&joined.row[..self.own_keys().len()]);
+        let rows = match &self.plan.shape {
+            Shape::Groups { columns, having, .. } => {
+                let current = |index: usize| self.target.table(&joined.sources[index].table);
+                // GROUP BY would read a bare number as a column position.
+                let cast = |text: &Sql| text.parse::<i128>().map_or(text.clone(), |_| sql!("CAST({text} AS VARCHAR)"));
+                let keys = joined.row.iter().map(cast).joined(", ");
+                let having = having.as_ref().map_or(Sql::default(), |having| sql!(" HAVING {having}"));
+                let groups = joined.select(&columns.iter().joined(", "), &current, Some(&condition));
+                sql!("{groups} GROUP BY {keys}{having}")
+            }
+            Shape::Aggregation(aggregation) => {
+                aggregation.totals(self.target, &sql!("({})", joined.rows(self.target, Some(&condition))))
+            }
+            Shape::Rows | Shape::Whole => return Vec::new(),
+        };
+        let backing_table = self.backing_table();
+        // The names are qualified because the delta may have columns of the same names.
+        let own: Vec<Sql> = self.own_keys().iter().map(|name| sql!("v.{name}")).collect();
+        vec![
+            sql!("DELETE FROM {backing_table} AS v WHERE {}", affected.condition(&own)),
+            sql!("INSERT INTO {backing_table} {rows}"),
+        ]
+    }
+
+    /// Returns a query that has a row if some group has lost rows. Checking first is worthwhile,
+    /// because deleting empty groups in a lake takes as long as the rest of the update.
+    pub fn shrunk_groups(&self, changes: &Sql) -> Sql {
+        let keys: Vec<Sql> = (0..self.key_types().len()).map(|index| sql!("r{index}")).collect();
+        let groups = if keys.is_empty() { Sql::default() } else { sql!(" GROUP BY {}", keys.iter().joined(", ")) };
+        sql!("SELECT 'one' FROM {changes}{groups} HAVING sum(w) < 0 LIMIT 1")
+    }
+
+    /// Returns the statements that delete empty groups.
+    pub fn delete_empty_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
+        let keys = self.own_keys();
+        let delete_rows = sql!("DELETE FROM {} WHERE n = 0 AND {}", self.backing_table(), affected.pruning(&keys));
+        if keys.is_empty() { Vec::new() } else { vec![delete_rows] }
+    }
+
+    fn joined_columns(&self, row: &'static str) -> Vec<Sql> {
+        let columns = self.plan.joined.first().map_or(0, |joined| joined.row.len());
+        (0..columns).map(|index| sql!("{row}r{index}")).collect()
+    }
+
+    /// Returns the statement that creates `NET`.
+    pub fn net(&self, changes: &Sql) -> Sql {
+        sql!(
+            "CREATE OR REPLACE TEMP TABLE {NET} AS SELECT {}, CAST(sum(w) AS BIGINT) AS w FROM {changes} \
+             GROUP BY ALL HAVING sum(w) <> 0",
+            self.joined_columns("").iter().joined(", ")
+        )
+    }
+
+    /// Returns the statement that deletes one copy of a row per unit of negative weight.
+    pub fn delete_rows(&self, affected: &AffectedKeys) -> Sql {
+        let own: Vec<Sql> = self.own_keys().iter().map(|name| sql!("v.{name}")).collect();
+        let net = self.joined_columns("d.");
+        let backing_table = self.backing_table();
+        sql!(
+            "DELETE FROM {backing_table} WHERE rowid IN (SELECT place FROM (SELECT v.rowid AS place, d.w, \
+             row_number() OVER (PARTITION BY {}) AS number FROM {backing_table} AS v JOIN {REMOVED} AS d ON {} WHERE {}) \
+             WHERE number <= -w)",
+            net.iter().joined(", "),
+            same(&own, &net),
+            affected.pruning(&own)
+        )
+    }
+
+    /// Returns the statement that inserts one copy of a row per unit of positive weight.
+    pub fn insert_rows(&self, rows: &Sql) -> Sql {
+        sql!(
+            "INSERT INTO {} SELECT {} FROM (SELECT *, unnest(range(w)) FROM {rows} WHERE w > 0)",
+            self.backing_table(),
+            self.joined_columns("").iter().joined(", ")
+        )
+    }
+}
+
+/// Aggregates whose result does not depend on row order, except for floating-point values.
+const EXACT: [&str; 5] = ["count(", "count_star(", "sum(", "min(", "max("];
+
+/// Returns a query that compares a view with its defining query, by the row count and a checksum of
+/// the deterministic columns.
+pub fn verification_query(target: &Target, name: &str, plan: &Plan) -> Sql {
+    if matches!(plan.class, Class::Whole | Class::Query) {
+        return "SELECT 'true'".into();
+    }
+    let is_exact = |index: usize, data_type: &str| match &plan.shape {
+        Shape::Rows => true,
+        _ if data_type.contains("DOUBLE") || data_type.contains("FLOAT") => false,
+        Shape::Groups { columns, keys, .. } => {
+            keys.contains(&index) || EXACT.iter().any(|call| columns[index].starts_with(call))
+        }
+        _ => true,
+    };
+    let exact = plan.columns.iter().enumerate().filter(|(index, column)| is_exact(*index, &column.data_type));
+    let exact: Sql = exact.map(|(_, column)| sql!(", {}::VARCHAR", ident(&column.name))).collect();
+    let sum = |from: Sql| sql!("(SELECT [count(*), ifnull(sum(hash(0{exact})), 0)] FROM {from})");
+    sql!("SELECT ({} = {})::VARCHAR", sum(target.table(name)), sum(sql!("({})", plan.query(target))))
+}

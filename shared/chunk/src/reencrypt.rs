@@ -1,0 +1,137 @@
+//! Re-encrypts a pack with the newest data key after a key rotation.
+//!
+//! Live items keep their offsets, and dead items are omitted. The salt is kept, because manifests
+//! identify the pack by it. The remaining checkpoints can therefore use either file.
+
+use maniac_crypto::TAG;
+use maniac_disk::{File, discard_temporary};
+use rustc_hash::FxHashSet;
+
+use crate::address::PackAddress;
+use crate::chunk::Chunk;
+use crate::encrypted::{self, PREFIX};
+use crate::error::ChunkError;
+use crate::pack::{self, HEADER, Header, Pack, pack_path};
+use crate::packs::{Packs, stored_name};
+use crate::tree::{Root, Visit};
+use crate::writer::UNFINISHED;
+
+/// The size of the write buffer in bytes.
+const BUFFER: usize = 1 << 20;
+
+/// An item that some root references.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LiveItem {
+    offset: u64,
+    /// The encrypted length in bytes.
+    length: u32,
+    has_prefix: bool,
+    is_chunk: bool,
+}
+
+impl Packs {
+    /// Atomically replaces a pack by one that is encrypted with the newest data key. `roots` must
+    /// include every database that references it.
+    ///
+    /// # Errors
+    /// `Corrupt` if an item is invalid; `Io` if a file operation fails. The pack may have been
+    /// replaced.
+    pub fn reencrypt(&self, number: u32, roots: &[Root]) -> Result<(), ChunkError> {
+        let (old, path) = (self.pack(number)?, pack_path(&self.dir, number));
+        let needed = self.live_items(old, number, roots)?;
+        let key = self.keys.as_ref().expect("the store is encrypted").newest();
+        let salt = old.header().salt.expect("the pack is encrypted");
+        let (old_cipher, cipher) = (old.cipher().expect("the pack is encrypted"), pack::cipher(&key, number, salt));
+        let created = self.disk.create_temporary(&self.dir, "pack-", UNFINISHED);
+        let (partial, file) = created.map_err(ChunkError::io(&self.dir, "create a file in"))?;
+        let written = (|| {
+            let failed = || ChunkError::io(&partial, "write");
+            let header = Header { key: key.mark(), ..*old.header() }.encode();
+            let mut out = Pieces { file: &*file, start: 0, bytes: header.to_vec() };
+            let mut names = Vec::new();
+            for LiveItem { offset, length, has_prefix, is_chunk } in needed {
+                let decrypted = encrypted::decrypt(old_cipher, offset, old.bytes(offset, length as usize)?, has_prefix);
+                let item = decrypted.map_err(|error| ChunkError::corrupt(&path, offset, error.to_string()))?;
+                if is_chunk {
+                    names.push((stored_name(Chunk::new(&item).name(), Some(&key)), offset));
+                }
+                out.put(offset, &encrypted::encrypt(&cipher, offset, &item, has_prefix)).map_err(failed())?;
+            }
+            let end = (out.start + out.bytes.len() as u64).next_multiple_of(8);
+            out.put(end, &pack::footer(names)).and_then(|()| out.flush()).map_err(failed())?;
+            file.sync_all().map_err(ChunkError::io(&partial, "fsync"))?;
+            self.disk.rename(&partial, &path).map_err(ChunkError::io(&path, "rename into place"))
+        })();
+        if written.is_err() {
+            discard_temporary(&*self.disk, &partial);
+        }
+        written?;
+        old.release();
+        self.disk.sync_directory(&self.dir).map_err(ChunkError::io(&self.dir, "fsync"))
+    }
+
+    /// Returns the items of a pack that `roots` reference, ordered by offset.
+    fn live_items(&self, pack: &Pack, number: u32, roots: &[Root]) -> Result<Vec<LiveItem>, ChunkError> {
+        let prefixed = |offset: u64, bytes: u32, is_chunk: bool| {
+            let has_prefix = !is_chunk || pack.header().format > 1;
+            let length = bytes + TAG as u32 + if has_prefix { PREFIX as u32 } else { 0 };
+            LiveItem { offset, length, has_prefix, is_chunk }
+        };
+        if pack.header().has_dictionary {
+            let bytes = pack.dictionary()?.item().len() as u32;
+            return Ok(vec![prefixed(HEADER, bytes, false)]);
+        }
+        let (mut needed, mut nodes) = (Vec::new(), FxHashSet::default());
+        let here = |address: PackAddress| address.pack() == number;
+        for root in roots {
+            root.walk(self, &mut |visit| match visit {
+                Visit::Node { address, bytes } => {
+                    let new = nodes.insert(address);
+                    needed.extend((new && here(address)).then(|| prefixed(address.offset(), bytes, false)));
+                    new
+                }
+                Visit::Chunk { address, bytes } | Visit::Base { address, bytes } => {
+                    needed.extend(here(address).then(|| prefixed(address.offset(), bytes, true)));
+                    true
+                }
+                Visit::Page(slot) => {
+                    let (offset, length) = (slot.address.offset(), slot.bytes + TAG as u32);
+                    let page = LiveItem { offset, length, has_prefix: false, is_chunk: false };
+                    needed.extend(here(slot.address).then_some(page));
+                    true
+                }
+            })?;
+        }
+        needed.sort_unstable();
+        needed.dedup();
+        Ok(needed)
+    }
+}
+
+/// Coalesces adjacent writes, which must arrive in ascending order.
+struct Pieces<'a> {
+    file: &'a dyn File,
+    start: u64,
+    bytes: Vec<u8>,
+}
+
+impl Pieces<'_> {
+    fn put(&mut self, offset: u64, piece: &[u8]) -> std::io::Result<()> {
+        let end = self.start + self.bytes.len() as u64;
+        if offset < end + 8 && self.bytes.len() < BUFFER {
+            self.bytes.resize((offset - self.start) as usize, 0);
+        } else {
+            self.flush()?;
+            self.start = offset;
+        }
+        self.bytes.extend_from_slice(piece);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.file.write_all_at(&self.bytes, self.start)?;
+        self.start += self.bytes.len() as u64;
+        self.bytes.clear();
+        Ok(())
+    }
+}

@@ -1,0 +1,353 @@
+//! The file `KEY`: a store's data keys, wrapped with the master key. See docs/format.md.
+//!
+//! ```text
+//! magic (4) | format (4) | store (16) | master key id (8) | salt (16) | nonce (12) | counts (2, 2)
+//! encrypted: secret (32) | first key number (4) | zero (4) | unused since (8) | keys (32 each)
+//! tag (16) | handovers (112 each) | checksum (8)
+//! ```
+
+use maniac_base::{Unreadable, checksum};
+use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
+use zeroize::Zeroizing;
+
+use crate::cipher::{Cipher, NONCE, Nonce, TAG};
+use crate::handover::{HANDOVER, PublicKey, Recipient, hand_over};
+use crate::key::{DataKey, KEY, KeyId, MasterKey, expand};
+
+const MAGIC: [u8; 4] = *b"MKEY";
+const FORMAT: u32 = 2;
+const SALT: usize = 16;
+/// The length of the encrypted section, excluding the data keys.
+const FIXED: usize = KEY + 16;
+/// The file length in format 1, which held a single data key.
+const LENGTH_1: usize = at::ENCRYPTED + KEY + TAG + 8;
+/// The maximum number of data keys at one time.
+const MAX_KEYS: usize = 200;
+/// The maximum length of a `KEY` file in bytes.
+pub const MAX_BYTES: usize = 1 << 20;
+
+mod at {
+    pub const FORMAT: usize = 4;
+    pub const STORE: usize = 8;
+    pub const KEY_ID: usize = 24;
+    pub const SALT: usize = 32;
+    pub const NONCE: usize = 48;
+    pub const KEYS: usize = 60;
+    pub const HANDOVERS: usize = 62;
+    pub const ENCRYPTED: usize = 64;
+}
+
+/// A `KEY` file whose checksum and length are verified, but which is not yet decrypted.
+pub struct Envelope<'a> {
+    bytes: &'a [u8],
+    format: u32,
+    keys: usize,
+}
+
+/// The key-encryption key, derived from the master key and the file's salt.
+#[derive(Clone)]
+struct Wrapping {
+    key: Zeroizing<[u8; KEY]>,
+    master: KeyId,
+    salt: [u8; SALT],
+}
+
+/// A decrypted `KEY` file. It can be rewritten without the master key.
+#[derive(Clone)]
+pub struct OpenEnvelope {
+    wrapping: Wrapping,
+    /// Authenticates key handovers. It never changes, and by itself decrypts nothing.
+    secret: Zeroizing<[u8; KEY]>,
+    /// Ordered by their numbers, which are consecutive.
+    keys: Vec<DataKey>,
+    /// The time since which no file has used an old key, in milliseconds since the Unix epoch; 0
+    /// while one does.
+    pub unused_since_ms: i64,
+    handovers: Vec<[u8; HANDOVER]>,
+}
+
+fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    bytes[at..at + N].try_into().expect("as many bytes")
+}
+
+impl<'a> Envelope<'a> {
+    /// Parses a `KEY` file.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt or has a newer format.
+    pub fn read(bytes: &'a [u8]) -> Result<Envelope<'a>, Unreadable> {
+        if bytes.len() < at::STORE || bytes[..4] != MAGIC {
+            return Err("it does not start with MKEY".into());
+        }
+        if bytes.len() < LENGTH_1 || bytes.len() > MAX_BYTES {
+            return Err(format!("it has {} bytes, which is not a valid length", bytes.len()).into());
+        }
+        let (content, sum) = bytes.split_at(bytes.len() - 8);
+        if checksum(content).to_le_bytes() != sum {
+            return Err("it does not match its checksum".into());
+        }
+        let format = u32::from_le_bytes(array(bytes, at::FORMAT));
+        if format > FORMAT {
+            return Err(Unreadable::Newer { found: format, supported: FORMAT });
+        }
+        let count = |at| usize::from(u16::from_le_bytes(array(bytes, at)));
+        let (keys, length) = match format {
+            2.. => {
+                (count(at::KEYS), at::ENCRYPTED + FIXED + count(at::KEYS) * KEY + TAG + count(at::HANDOVERS) * HANDOVER)
+            }
+            _ => (1, LENGTH_1 - 8),
+        };
+        if keys == 0 || content.len() != length {
+            return Err("its length does not match its header".into());
+        }
+        Ok(Envelope { bytes: content, format, keys })
+    }
+
+    /// Returns the id of the master key that decrypts the file.
+    pub fn master(&self) -> KeyId {
+        KeyId(u64::from_be_bytes(array(self.bytes, at::KEY_ID)))
+    }
+
+    /// Decrypts the file with its master key.
+    ///
+    /// # Errors
+    /// Fails if the key is wrong or the file was altered.
+    pub fn open(&self, master: &MasterKey) -> Result<OpenEnvelope, String> {
+        let salt = array(self.bytes, at::SALT);
+        self.open_with(Wrapping::new(master, salt))
+    }
+
+    /// Decrypts the file with the key that it hands over to `recipient`. `before` is the envelope
+    /// from before the rotation. Returns `None` if there is no valid handover for `recipient`.
+    pub fn open_as(&self, recipient: Recipient, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
+        let handover = self.handovers().find(|handover| handover[..32] == *recipient.public_key())?;
+        let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
+        let (master, salt) = (self.master(), array(self.bytes, at::SALT));
+        Some(self.open_with(Wrapping { key, master, salt }))
+    }
+
+    /// Decrypts the file with the wrapping key of `before`. Returns `None` if that key has changed.
+    pub fn open_like(&self, before: &OpenEnvelope) -> Option<Result<OpenEnvelope, String>> {
+        let same = before.wrapping.master == self.master() && self.bytes[at::SALT..at::NONCE] == before.wrapping.salt;
+        same.then(|| self.open_with(before.wrapping.clone()))
+    }
+
+    fn encrypted(&self) -> &[u8] {
+        let length = if self.format == 1 { KEY } else { FIXED + self.keys * KEY };
+        &self.bytes[at::ENCRYPTED..][..length + TAG]
+    }
+
+    fn handovers(&self) -> impl Iterator<Item = &[u8]> {
+        self.bytes[at::ENCRYPTED + self.encrypted().len()..].chunks_exact(HANDOVER)
+    }
+
+    fn open_with(&self, wrapping: Wrapping) -> Result<OpenEnvelope, String> {
+        let nonce: Nonce = array(self.bytes, at::NONCE);
+        let mut encrypted = Zeroizing::new(self.encrypted().to_vec());
+        let opened = wrapping.cipher().decrypt_in_place(nonce, &self.bytes[..at::ENCRYPTED], &mut encrypted);
+        let opened = opened.map_err(|_| "it has been altered")?;
+        let store = u128::from_be_bytes(array(self.bytes, at::STORE));
+        if self.format == 1 {
+            let key = DataKey::new(store, 0, array(opened, 0));
+            return Ok(OpenEnvelope::with(wrapping, key));
+        }
+        let first = u32::from_le_bytes(array(opened, KEY));
+        let keys = opened[FIXED..].chunks_exact(KEY).zip(first..);
+        Ok(OpenEnvelope {
+            wrapping,
+            secret: Zeroizing::new(array(opened, 0)),
+            keys: keys.map(|(key, number)| DataKey::new(store, number, array(key, 0))).collect(),
+            unused_since_ms: i64::from_le_bytes(array(opened, KEY + 8)),
+            handovers: self.handovers().map(|handover| array(handover, 0)).collect(),
+        })
+    }
+}
+
+impl Wrapping {
+    fn new(master: &MasterKey, salt: [u8; SALT]) -> Wrapping {
+        let mut key = Zeroizing::new([0; KEY]);
+        expand(&master.0, &salt, &[b"maniac wrapping key"], &mut *key);
+        Wrapping { key, master: master.id(), salt }
+    }
+
+    fn cipher(&self) -> Cipher {
+        Cipher::new(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*self.key).expect("a key of 32 bytes")))
+    }
+}
+
+impl OpenEnvelope {
+    /// Creates the envelope of a new store. `salt` must be random.
+    pub fn new(key: DataKey, master: &MasterKey, salt: u128) -> OpenEnvelope {
+        OpenEnvelope::with(Wrapping::new(master, salt.to_be_bytes()), key)
+    }
+
+    /// Derives the store's secret from its first data key. The secret outlives that key.
+    fn with(wrapping: Wrapping, key: DataKey) -> OpenEnvelope {
+        let mut secret = Zeroizing::new([0; KEY]);
+        expand(&key.key, &[], &[b"maniac secret", &key.store.to_be_bytes()], &mut *secret);
+        OpenEnvelope { wrapping, secret, keys: vec![key], unused_since_ms: 0, handovers: Vec::new() }
+    }
+
+    /// Returns the data keys, oldest first. There is at least one.
+    pub fn keys(&self) -> &[DataKey] {
+        &self.keys
+    }
+
+    /// Returns the key for new files.
+    pub fn newest(&self) -> &DataKey {
+        self.keys.last().expect("a store has a data key")
+    }
+
+    /// Returns the first key whose number satisfies `fits`.
+    pub fn find(&self, fits: &dyn Fn(u32) -> bool) -> Option<&DataKey> {
+        self.keys.iter().find(|key| fits(key.number))
+    }
+
+    /// Returns a copy with a new master key, the additional data key `random`, and a handover for
+    /// each of `recipients`. `salt` must be random.
+    ///
+    /// # Errors
+    /// Fails if there are already 200 data keys, or if the random number generator fails.
+    pub fn rekeyed(
+        &self,
+        master: &MasterKey,
+        salt: u128,
+        random: [u8; KEY],
+        recipients: &[PublicKey],
+    ) -> Result<OpenEnvelope, String> {
+        if self.keys.len() >= MAX_KEYS {
+            let reason = "it has been changed 200 times, and old files are not re-encrypted yet: SELECT \
+                          maniac_checkpoint(), and try again in a minute";
+            return Err(reason.into());
+        }
+        let mut new =
+            OpenEnvelope { wrapping: Wrapping::new(master, salt.to_be_bytes()), unused_since_ms: 0, ..self.clone() };
+        new.keys.push(DataKey::new(self.newest().store, self.newest().number + 1, random));
+        let context = new.header([0; NONCE], 0);
+        let handovers =
+            recipients.iter().map(|to| hand_over(&new.wrapping.key, to, &self.secret, &context[..at::NONCE]));
+        new.handovers = handovers.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        Ok(new)
+    }
+
+    /// Returns a copy with only the newest data key.
+    pub fn without_old_keys(&self) -> OpenEnvelope {
+        OpenEnvelope { keys: vec![self.newest().clone()], unused_since_ms: 0, ..self.clone() }
+    }
+
+    fn header(&self, nonce: Nonce, handovers: usize) -> [u8; at::ENCRYPTED] {
+        let mut out = [0; at::ENCRYPTED];
+        let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
+        put(0, &MAGIC);
+        put(at::FORMAT, &FORMAT.to_le_bytes());
+        put(at::STORE, &self.newest().store.to_be_bytes());
+        put(at::KEY_ID, &self.wrapping.master.0.to_be_bytes());
+        put(at::SALT, &self.wrapping.salt);
+        put(at::NONCE, &nonce);
+        put(at::KEYS, &(self.keys.len() as u16).to_le_bytes());
+        put(at::HANDOVERS, &(handovers as u16).to_le_bytes());
+        out
+    }
+
+    /// Encodes the file. Each call needs a new nonce.
+    pub fn write(&self, nonce: Nonce) -> Vec<u8> {
+        let mut out = self.header(nonce, self.handovers.len()).to_vec();
+        let mut encrypted = Zeroizing::new(Vec::with_capacity(FIXED + self.keys.len() * KEY));
+        encrypted.extend_from_slice(&*self.secret);
+        encrypted.extend_from_slice(&self.keys[0].number.to_le_bytes());
+        encrypted.extend_from_slice(&[0; 4]);
+        encrypted.extend_from_slice(&self.unused_since_ms.to_le_bytes());
+        self.keys.iter().for_each(|key| encrypted.extend_from_slice(&*key.key));
+        let tag = self.wrapping.cipher().encrypt(nonce, &out, &mut encrypted);
+        out.extend_from_slice(&encrypted);
+        out.extend_from_slice(&tag);
+        out.extend_from_slice(self.handovers.as_flattened());
+        let sum = checksum(&out);
+        out.extend_from_slice(&sum.to_le_bytes());
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn master(byte: u8) -> MasterKey {
+        MasterKey::parse(&[byte; 32]).unwrap()
+    }
+
+    fn envelope() -> OpenEnvelope {
+        OpenEnvelope::new(DataKey::new(9, 0, [5; KEY]), &master(1), 7)
+    }
+
+    fn summary(envelope: &OpenEnvelope) -> Vec<(u32, u8)> {
+        envelope.keys.iter().map(|key| (key.number, key.key[0])).collect()
+    }
+
+    /// Encodes a file in format 1, which held a single data key.
+    fn format_1() -> Vec<u8> {
+        let envelope = envelope();
+        let mut out = envelope.header([1; NONCE], 0);
+        out[at::FORMAT..][..4].copy_from_slice(&1_u32.to_le_bytes());
+        out[at::KEYS..].fill(0);
+        let mut key = [5; KEY];
+        let tag = envelope.wrapping.cipher().encrypt([1; NONCE], &out, &mut key);
+        let out = [&out[..], &key, &tag].concat();
+        let sum = checksum(&out).to_le_bytes();
+        [&out[..], &sum].concat()
+    }
+
+    #[test]
+    fn keys_round_trip() {
+        for bytes in [format_1(), envelope().write([1; NONCE])] {
+            let read = Envelope::read(&bytes).unwrap();
+            assert_eq!(read.master(), master(1).id());
+            let opened = read.open(&master(1)).unwrap();
+            assert_eq!((opened.newest().store, summary(&opened)), (9, vec![(0, 5)]));
+            assert_eq!(opened.secret, envelope().secret);
+            assert!(read.open(&master(2)).is_err());
+            assert!(!bytes.windows(4).any(|piece| piece == [5; 4]), "the data key is not in the clear");
+        }
+    }
+
+    #[test]
+    fn registered_recipients_receive_a_new_key() {
+        let (old, here, away) = (envelope(), Recipient::new().unwrap(), Recipient::new().unwrap());
+        let new = old.rekeyed(&master(2), 8, [6; KEY], &[*here.public_key()]).unwrap();
+        let bytes = new.write([2; NONCE]);
+        let read = Envelope::read(&bytes).unwrap();
+        assert!(read.open(&master(1)).is_err() && read.open_like(&old).is_none());
+        assert_eq!(summary(&read.open(&master(2)).unwrap()), [(0, 5), (1, 6)]);
+        assert!(read.open_as(away, &old).is_none());
+        assert_eq!(summary(&read.open_as(here, &old).unwrap().unwrap()), [(0, 5), (1, 6)]);
+
+        let without_old_keys = new.without_old_keys().write([3; NONCE]);
+        let read = Envelope::read(&without_old_keys).unwrap().open_like(&new).unwrap().unwrap();
+        assert_eq!(summary(&read), [(1, 6)]);
+        assert!(read.find(&|number| number == 0).is_none());
+        assert_eq!(read.secret, old.secret, "the secret outlives its key");
+    }
+
+    #[test]
+    fn any_changed_byte_is_noticed() {
+        let recipient = Recipient::new().unwrap();
+        let two = envelope().rekeyed(&master(1), 8, [6; KEY], &[*recipient.public_key()]).unwrap();
+        for bytes in [format_1(), two.write([1; NONCE])] {
+            let handovers = if bytes.len() == LENGTH_1 { 0 } else { HANDOVER };
+            for at in 0..bytes.len() {
+                let mut changed = bytes.clone();
+                changed[at] ^= 0x10;
+                assert!(Envelope::read(&changed).is_err(), "byte {at}");
+                assert!(Envelope::read(&bytes[..at]).is_err(), "cut at {at}");
+                let end = bytes.len() - 8;
+                if at < end - handovers && !(..at::STORE).contains(&at) {
+                    // Authentication detects the change even if the checksum is recomputed.
+                    let sum = checksum(&changed[..end]).to_le_bytes();
+                    changed[end..].copy_from_slice(&sum);
+                    let opened = Envelope::read(&changed).and_then(|read| Ok(read.open(&master(1))?));
+                    assert!(opened.is_err(), "byte {at} with a checksum");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Path encoding, the user's directories, and file permissions.
+
+use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// Interprets the bytes of a C string as a path. They need not be UTF-8.
+pub fn path_from_bytes(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+/// Returns the directory for cached stores, without creating it.
+///
+/// The first variable that is set and not empty decides: `$MANIAC_CACHE_DIR`, the deprecated
+/// `$MANIAC_CACHE`, `$XDG_CACHE_HOME/maniac`, `$HOME/.cache/maniac`.
+pub fn cache_directory() -> Option<PathBuf> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    variable("MANIAC_CACHE_DIR")
+        .or_else(|| variable("MANIAC_CACHE"))
+        .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("maniac")))
+        .or_else(|| Some(variable("HOME")?.join(".cache/maniac")))
+}
+
+/// Reads a text file that the user has named. Unlike a file of a store, it may be a pipe.
+///
+/// # Errors
+/// Fails if the file cannot be read or is not UTF-8.
+pub fn read_user_file(path: &Path) -> io::Result<String> {
+    std::fs::read_to_string(path)
+}
+
+/// Waits for an exclusive `flock` on a file, and holds it until the result is dropped. The file and
+/// its directory are created if necessary.
+///
+/// # Errors
+/// Fails if the file cannot be created or locked.
+pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let file = std::fs::File::options().create(true).truncate(false).write(true).open(path)?;
+    file.lock()?;
+    Ok(file)
+}
+
+/// Gives `to` the read and write permissions of `from`.
+///
+/// # Errors
+/// Fails if either path does not exist, or if the process does not own `to`.
+pub fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
+    let mode = fs::metadata(from)?.permissions().mode() & 0o666;
+    fs::set_permissions(to, Permissions::from_mode(mode))
+}

@@ -1,0 +1,71 @@
+//! Prevents a second database instance of this process from opening a file that a mirror writes.
+//!
+//! A mirror outlives the user's last connection by a moment. DuckDB's POSIX lock does not exclude
+//! its own process, so a host without an instance cache, such as Node, could reopen the file while
+//! the mirror still commits. An open-file-description lock does conflict with DuckDB's lock, and
+//! makes that open fail. See docs/design/073-closed-instances.md.
+
+use std::fs::{self, Metadata};
+use std::os::fd::RawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use parking_lot::Mutex;
+
+/// The locked byte, far beyond the end of any file.
+const BYTE: i64 = 1 << 62;
+
+/// Device and inode.
+type FileId = (u64, u64);
+
+/// One element for each guard of this process.
+static GUARDED: Mutex<Vec<FileId>> = Mutex::new(Vec::new());
+
+/// Makes DuckDB's attempts to reopen a file fail, until the file's last guard is dropped.
+pub struct ReopenGuard(FileId);
+
+impl ReopenGuard {
+    /// Guards a file that DuckDB has open. Returns `None` if the path is not a local file.
+    pub fn new(path: &Path) -> Option<ReopenGuard> {
+        let (file, mut guarded) = (id(&path.metadata().ok()?), GUARDED.lock());
+        for descriptor in descriptors(file) {
+            // DuckDB's own lock covers all bytes, and would conflict with the new one.
+            lock(descriptor, libc::F_SETLK, libc::F_UNLCK);
+            lock(descriptor, libc::F_OFD_SETLK, libc::F_RDLCK);
+        }
+        guarded.push(file);
+        Some(ReopenGuard(file))
+    }
+}
+
+impl Drop for ReopenGuard {
+    fn drop(&mut self) {
+        let mut guarded = GUARDED.lock();
+        if let Some(own) = guarded.iter().position(|file| *file == self.0) {
+            guarded.swap_remove(own);
+        }
+        if !guarded.contains(&self.0) {
+            descriptors(self.0).for_each(|descriptor| lock(descriptor, libc::F_OFD_SETLK, libc::F_UNLCK));
+        }
+    }
+}
+
+fn id(metadata: &Metadata) -> FileId {
+    (metadata.dev(), metadata.ino())
+}
+
+/// Finds DuckDB's descriptors of a file. Closing a descriptor of our own would release DuckDB's
+/// lock.
+fn descriptors(file: FileId) -> impl Iterator<Item = RawFd> {
+    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    open.filter(move |entry| entry.path().metadata().is_ok_and(|metadata| id(&metadata) == file))
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Failures are ignored: on a file system without locks, DuckDB has none either.
+fn lock(descriptor: RawFd, command: libc::c_int, kind: libc::c_int) {
+    let range = libc::flock { l_type: kind as _, l_whence: libc::SEEK_SET as _, l_start: BYTE, l_len: 1, l_pid: 0 };
+    // SAFETY: `range` outlives the call. A descriptor that was closed meanwhile causes an error
+    // only.
+    unsafe { libc::fcntl(descriptor, command, &range) };
+}

@@ -1,0 +1,99 @@
+//! Encrypts log entries. See docs/design/044-encryption.md.
+//!
+//! The header and frame list stay in plaintext, authenticated together with the entry's position.
+//! Each page and each non-empty part is encrypted separately, and followed by its tag. Its nonce is
+//! the entry's random nonce combined with its offset in the entry.
+//!
+//! Checksums cover the ciphertext, so a torn tail can be told from corruption without a key.
+
+use maniac_base::{PageNo, Version};
+use maniac_crypto::{Cipher, DecryptError, NONCE, Nonce, TAG};
+
+/// The additional header bytes of an encrypted entry: nonce, padding and tag.
+pub const ENCRYPTION_HEADER_BYTES: usize = NONCE + 4 + TAG;
+
+/// A segment's cipher, and the position that an entry's authentication binds it to.
+#[derive(Clone, Copy)]
+pub struct EntryContext<'a> {
+    pub cipher: &'a Cipher,
+    /// The segment's first version.
+    pub first: Version,
+    pub created_ms: i64,
+    pub offset: u64,
+}
+
+impl<'a> EntryContext<'a> {
+    /// Returns the tag that authenticates an entry's header, frame list and position.
+    pub fn head_tag(&self, nonce: Nonce, header: &[u8], frames: &[u8]) -> [u8; TAG] {
+        self.cipher.encrypt(piece_nonce(nonce, 0), &self.context(header, frames), &mut [])
+    }
+
+    pub fn check_head(&self, nonce: Nonce, header: &[u8], frames: &[u8], tag: &[u8]) -> Result<(), DecryptError> {
+        let mut tag: [u8; TAG] = tag.try_into().expect("sixteen bytes");
+        self.cipher.decrypt_in_place(piece_nonce(nonce, 0), &self.context(header, frames), &mut tag).map(drop)
+    }
+
+    fn context(&self, header: &[u8], frames: &[u8]) -> Vec<u8> {
+        let position = [self.first.0.to_le_bytes(), self.created_ms.to_le_bytes(), self.offset.to_le_bytes()];
+        [position.as_flattened(), header, frames].concat()
+    }
+}
+
+/// Encrypts and decrypts the pieces of one entry.
+#[derive(Clone, Copy)]
+pub struct EntryCipher<'a> {
+    pub cipher: &'a Cipher,
+    pub nonce: Nonce,
+}
+
+/// A separately encrypted piece of an entry.
+#[derive(Clone, Copy)]
+pub enum Piece {
+    Page(PageNo),
+    /// A changeset or the note, by its index.
+    Part(usize),
+}
+
+impl Piece {
+    fn context(self) -> [u8; 5] {
+        let (kind, number) = match self {
+            Piece::Page(no) => (1, no.0),
+            Piece::Part(part) => (2, part as u32),
+        };
+        let mut context = [kind; 5];
+        context[1..].copy_from_slice(&number.to_le_bytes());
+        context
+    }
+}
+
+impl EntryCipher<'_> {
+    /// Appends the encrypted piece to `buffer`. `offset` is its position in the entry.
+    pub fn append(&self, buffer: &mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) {
+        let start = buffer.len();
+        buffer.extend_from_slice(bytes);
+        let tag = self.cipher.encrypt(piece_nonce(self.nonce, offset), &piece.context(), &mut buffer[start..]);
+        buffer.extend_from_slice(&tag);
+    }
+
+    /// Decrypts a piece into `out`, which must have the plaintext's length.
+    pub fn decrypt_into(
+        &self,
+        piece: Piece,
+        offset: u64,
+        encrypted: &[u8],
+        out: &mut [u8],
+    ) -> Result<(), DecryptError> {
+        self.cipher.decrypt_into(piece_nonce(self.nonce, offset), &piece.context(), encrypted, out)
+    }
+
+    pub fn decrypt(&self, piece: Piece, offset: u64, encrypted: &[u8]) -> Result<Vec<u8>, DecryptError> {
+        self.cipher.decrypt(piece_nonce(self.nonce, offset), &piece.context(), encrypted)
+    }
+}
+
+/// Returns the nonce of the piece at `offset`. It is unique within the entry. Between entries, a
+/// collision is as unlikely as for random nonces.
+fn piece_nonce(mut nonce: Nonce, offset: u64) -> Nonce {
+    nonce[NONCE - 8..].iter_mut().zip(offset.to_le_bytes()).for_each(|(byte, offset)| *byte ^= offset);
+    nonce
+}

@@ -1,0 +1,302 @@
+//! Writes entries at the end of the log, and repairs it after failures.
+//!
+//! The order of writes is:
+//! - A segment is synced before its successor is created.
+//! - An entry is written before `HEAD.written` advances.
+//! - A `Durability::Full` entry is synced before `HEAD.visible` advances. Other entries are visible
+//!   at once, unless they follow such an entry that is not yet synced.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use maniac_base::Version;
+
+use crate::cipher::EntryCipher;
+use crate::claims::{Claims, SharedFile};
+use crate::draft::{Draft, Prepared};
+use crate::entry::Header;
+use crate::error::LogError;
+use crate::files::LogFiles;
+use crate::head::{Head, LogEnd, TruncationCount};
+use crate::recover::has_entry_after;
+use crate::segment::{self, FORMAT, Segment, TARGET_BYTES};
+use crate::sync::Syncer;
+
+/// The guarantee that holds when a commit returns, as in `PRAGMA synchronous`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Durability {
+    /// The commit is synced, and survives a power failure.
+    #[default]
+    Full,
+    /// The commit survives a process crash, and is synced within a second.
+    Normal,
+    /// The commit survives a process crash. No sync is scheduled.
+    Off,
+}
+
+/// Entries up to this size are written into preallocated zeroes, so that the write allocates no
+/// blocks and the fsync updates no file length.
+pub const SMALL: u64 = 256 << 10;
+
+/// A group of entries to append atomically.
+pub struct Proposal<'a> {
+    /// The entries, each with the result of `Log::prepare` if that was called.
+    pub drafts: Vec<(Draft<'a>, Option<Box<Prepared>>)>,
+    /// The commit time, in milliseconds since the Unix epoch.
+    pub time_ms: i64,
+}
+
+/// The result of an append.
+#[derive(Clone, Copy, Debug)]
+pub struct AppendedRange {
+    /// The end of the log before the append.
+    pub start: LogEnd,
+    /// The end of the log after the append.
+    pub end: LogEnd,
+    /// The truncation count at the time of the append.
+    pub truncations: TruncationCount,
+    /// True if the entries are already visible.
+    pub published: bool,
+}
+
+/// Writes and repairs the end of the log. It is reachable only while the append lock is held.
+pub struct Tail {
+    files: Arc<LogFiles>,
+    head: Arc<Head>,
+    claims: Arc<Claims>,
+    syncer: Arc<Syncer>,
+}
+
+impl Tail {
+    pub fn new(files: Arc<LogFiles>, head: Arc<Head>, claims: Arc<Claims>, syncer: Arc<Syncer>) -> Self {
+        Tail { files, head, claims, syncer }
+    }
+
+    /// Recovers from an interrupted append or a failed fsync, and picks up a rotated key.
+    pub fn repair(&self) -> Result<(), LogError> {
+        if self.head.append_was_cut_short() {
+            tracing::warn!(store = %self.files.path().display(), "discarding an interrupted append");
+            self.discard_partial_append()?;
+        }
+        if self.head.sync_has_failed() {
+            self.discard_unsynced()?;
+            self.syncer.rewrite()?;
+        }
+        // Until the active segment has the new key, only this flag announces a rotation.
+        if let Some(keys) = self.files.keys().filter(|_| self.head.is_rekeying()) {
+            keys.reload()?;
+            if self.syncer.active_segment()?.key() == Some(keys.newest_number()) {
+                self.head.end_rekey();
+            }
+        }
+        Ok(())
+    }
+
+    pub fn append(&self, durability: Durability, proposal: Proposal<'_>) -> Result<AppendedRange, LogError> {
+        let start = self.head.end();
+        let time_ms = proposal.time_ms;
+        let (durable, count) = (self.head.durable(), proposal.drafts.len());
+        let entries = proposal.drafts.into_iter().enumerate().map(|(n, (draft, prepared))| {
+            let header = draft.header(
+                Version(start.version.0 + 1 + n as u64),
+                time_ms,
+                durable,
+                n + 1 < count,
+                self.files.keys().is_some(),
+            );
+            (header, draft, prepared)
+        });
+        let end = self.write_with_headers(start, entries.collect())?;
+        // Visible entries are never truncated, so none may follow an entry that still can be.
+        let published = durability != Durability::Full && self.head.full() <= self.head.durable();
+        if published {
+            self.head.publish(end.version);
+        } else if durability == Durability::Full {
+            self.head.set_full(end.version);
+        }
+        Ok(AppendedRange { start, end, truncations: self.head.truncations(), published })
+    }
+
+    /// Writes entries whose headers are already assigned, either all or none.
+    pub fn write_with_headers(
+        &self,
+        start: LogEnd,
+        entries: Vec<(Header, Draft<'_>, Option<Box<Prepared>>)>,
+    ) -> Result<LogEnd, LogError> {
+        self.begin_append()?;
+        self.finish_append(self.write_entries(start, entries))
+    }
+
+    /// Marks the start of an append. Fails if `HEAD` was overwritten by an older state of itself,
+    /// because the append would then destroy commits.
+    pub fn begin_append(&self) -> Result<(), LogError> {
+        if has_entry_after(&**self.files.disk(), self.files.path(), &*self.syncer.active_segment()?, self.head.end())? {
+            return Err(self.claims.replaced(SharedFile::Head));
+        }
+        self.head.begin_append();
+        Ok(())
+    }
+
+    /// Records the new end of the log or, if writing failed, discards the partial append.
+    pub fn finish_append<E: From<LogError>>(&self, written: Result<LogEnd, E>) -> Result<LogEnd, E> {
+        match written {
+            Ok(end) => {
+                self.head.end_append(end);
+                Ok(end)
+            }
+            Err(error) => {
+                // If this also fails, the flag stays set and the next writer repairs the log.
+                self.discard_partial_append()?;
+                Err(error)
+            }
+        }
+    }
+
+    fn write_entries(
+        &self,
+        start: LogEnd,
+        entries: Vec<(Header, Draft<'_>, Option<Box<Prepared>>)>,
+    ) -> Result<LogEnd, LogError> {
+        let mut segment = self.syncer.active_segment()?;
+        let mut end = start;
+        let bytes = entries.iter().map(|(header, ..)| header.length).sum::<u64>();
+        // A segment is named after its first version, so an empty one cannot have a successor.
+        let empty = start.position == segment::HEADER;
+        let is_single = entries.len() == 1;
+        // Formats are not mixed: a segment of an older format is closed, or upgraded if empty.
+        let older = segment.format() < FORMAT;
+        if older && empty {
+            segment.write_header(self.files.id(), segment.first, segment.created_ms)?;
+            self.syncer.sync_segment(&segment)?;
+        }
+        let newest_key = self.files.keys().map(|keys| keys.newest_number());
+        let old_key = segment.key() < newest_key;
+        let full = !empty && (older || old_key || start.position + bytes > TARGET_BYTES);
+        // Several small entries are combined into one write.
+        let gathered = (!is_single && bytes <= SMALL).then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
+        for (header, draft, prepared) in entries {
+            // A prepared body is unusable if the key has been rotated since it was written.
+            let prepared = prepared.filter(|prepared| is_single && !empty && prepared.segment.key() >= newest_key);
+            if end == start && (full || prepared.is_some()) {
+                self.close_segment(&segment, start)?;
+                end = LogEnd { version: start.version, segment: header.version, position: segment::HEADER };
+                if let Some(prepared) = prepared {
+                    let Prepared { segment: new, nonce } = *prepared;
+                    let context = new.context_at(header.version, header.time_ms, segment::HEADER);
+                    let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
+                    new.write(&head, segment::HEADER)?;
+                    new.finish(self.files.id(), header.version, header.time_ms)?;
+                    return Ok(LogEnd { version: header.version, position: end.position + header.length, ..end });
+                }
+
+                segment = Arc::new(self.files.create_segment(header.version, header.time_ms)?);
+            } else if header.length <= SMALL {
+                preallocate(&segment, end.position, header.length)?;
+            }
+            let write = |bytes: &[u8], offset| match &gathered {
+                Some(gathered) => {
+                    gathered.borrow_mut().extend_from_slice(bytes);
+                    Ok(())
+                }
+                None => segment.write(bytes, offset),
+            };
+            let (context, nonce) = (segment.context_at(end.position), self.files.nonce_for(&header)?);
+            let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
+            let cipher = context.zip(nonce).map(|(context, nonce)| EntryCipher { cipher: context.cipher, nonce });
+            end.position = draft.write_body(header, cipher, head, end.position, &write)?;
+            end.version = header.version;
+        }
+        if let Some(gathered) = gathered {
+            segment.write(&gathered.borrow(), end.position - bytes)?;
+        }
+        Ok(end)
+    }
+
+    /// Truncates the active segment to `end` and syncs it, before its successor is created.
+    pub fn close_segment(&self, segment: &Segment, end: LogEnd) -> Result<(), LogError> {
+        // After a failed fsync, another one would succeed without writing the lost pages.
+        let _syncs_stopped = self.syncer.stop_syncs()?;
+        if self.head.sync_has_failed() {
+            return Err(self.syncer.cannot_sync());
+        }
+        segment.truncate(end.position)?;
+        self.syncer.sync_segment(segment)?;
+        self.head.set_durable(end.version);
+        Ok(())
+    }
+
+    /// Removes all bytes and segments after the end that `HEAD` records.
+    pub fn discard_partial_append(&self) -> Result<(), LogError> {
+        let end = self.head.end();
+        let segments = self.files.list()?;
+        let later: Vec<Version> = segments.into_iter().filter(|first| *first > end.segment).collect();
+        later.iter().try_for_each(|first| self.files.remove_segment(*first))?;
+        if !later.is_empty() {
+            // A removed segment must not reappear after a power failure, following newer entries.
+            self.files.sync_directory()?;
+        }
+        self.syncer.active_segment()?.truncate(end.position)?;
+        self.head.end_append(end);
+        Ok(())
+    }
+
+    /// Discards the entries that are neither visible nor durable, after a failed fsync.
+    pub fn discard_unsynced(&self) -> Result<(), LogError> {
+        // A concurrent fsync must not mark these versions, or their replacements, as durable.
+        let _syncs_stopped = self.syncer.stop_syncs()?;
+        let (end, keep) = (self.head.end(), self.head.visible().max(self.head.durable()));
+        if end.version == keep {
+            return Ok(());
+        }
+        // Earlier segments are durable, so only the active one is affected.
+        let segment = self.syncer.active_segment()?;
+        let position = end_of(&segment, keep)?;
+        tracing::warn!(store = %self.files.path().display(), after = %keep, "discarding entries after a failed fsync");
+        self.head.begin_append();
+        self.head.cut(LogEnd { version: keep, segment: end.segment, position });
+        // Keep the file's length: a transaction may still read these bytes through the mapping.
+        zero(&segment, position, end.position)?;
+        self.head.end_append(self.head.end());
+        Ok(())
+    }
+}
+
+/// Returns the offset after `version`, in a segment that contains it or starts right after it.
+pub fn end_of(segment: &Segment, version: Version) -> Result<u64, LogError> {
+    let (mut last, mut position) = (Version(segment.first.0 - 1), segment::HEADER);
+    while last < version {
+        let entry = segment.entry(position)?;
+        (last, position) = (entry.header.version, position + entry.header.length);
+    }
+    Ok(position)
+}
+
+/// Overwrites the bytes `from..to` with zeroes.
+pub fn zero(segment: &Segment, from: u64, to: u64) -> Result<(), LogError> {
+    (from..to)
+        .step_by(BUFFER_BYTES)
+        .try_for_each(|at| segment.write(&[0; BUFFER_BYTES][..(to - at).min(BUFFER_BYTES as u64) as usize], at))
+}
+
+/// The size of each write of zeroes. Linux caches a write as one folio, and every later write into
+/// a large folio iterates over all of its blocks.
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// Extends the file with zeroes if the next entry does not fit. The amount grows with the segment,
+/// because any excess is wasted when a checkpoint closes it.
+fn preallocate(segment: &Segment, position: u64, length: u64) -> Result<(), LogError> {
+    if segment.reaches(position + length) {
+        return Ok(());
+    }
+    let have = segment.file_length()?;
+    if position + length > have {
+        let more = position.clamp(64 << 10, 256 << 10).max(position / 16).max(length);
+        let (start, zeroes) = (have.max(position), [0; BUFFER_BYTES]);
+        // A nearly full disk may still have space for the entry itself.
+        let mut pieces = (start..start + more).step_by(BUFFER_BYTES);
+        if let Err(error) = pieces.try_for_each(|at| segment.write(&zeroes, at)) {
+            tracing::debug!(%error, "cannot preallocate the segment");
+        }
+    }
+    Ok(())
+}

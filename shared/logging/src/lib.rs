@@ -1,0 +1,49 @@
+//! Configures diagnostic logging from `MANIAC_LOG` and `MANIAC_LOG_FILE`. See docs/logging.md.
+//!
+//! Each shared library links its own copy of `tracing`, so the subscriber that is installed here
+//! does not affect the host or the other extension.
+
+#![warn(missing_docs)]
+
+mod filter;
+mod subscriber;
+
+use std::fs::File;
+use std::io::Write;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use maniac_disk::os::duplicate_stderr;
+
+use crate::filter::Filter;
+use crate::subscriber::LineSubscriber;
+
+/// Starts logging if `MANIAC_LOG` asks for it. Only the first call has an effect.
+///
+/// An invalid setting is reported on standard error and leaves logging off. It never prevents the
+/// host from opening its databases.
+pub fn init() {
+    // `Once` would block forever in a child that was forked during the first call.
+    static STARTED: AtomicBool = AtomicBool::new(false);
+    if !STARTED.swap(true, Ordering::Relaxed)
+        && let Err(reason) = install()
+    {
+        let message = format!("maniac: logging is off: {reason}\n");
+        // Without a standard error, the failure cannot be reported anywhere.
+        let _ = duplicate_stderr().and_then(|mut stderr| stderr.write_all(message.as_bytes()));
+    }
+}
+
+fn install() -> Result<(), String> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let Some(directives) = variable("MANIAC_LOG") else { return Ok(()) };
+    let Some(filter) = Filter::parse(&directives.to_string_lossy())? else { return Ok(()) };
+    let output = match variable("MANIAC_LOG_FILE") {
+        Some(path) => File::options()
+            .append(true)
+            .create(true)
+            .open(&path)
+            .map_err(|error| format!("cannot open MANIAC_LOG_FILE {}: {error}", path.display()))?,
+        None => duplicate_stderr().map_err(|error| error.to_string())?,
+    };
+    tracing::subscriber::set_global_default(LineSubscriber::new(filter, output)).map_err(|error| error.to_string())
+}

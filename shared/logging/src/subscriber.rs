@@ -1,0 +1,92 @@
+//! Writes each event as one line, with one system call.
+//!
+//! `tracing_subscriber::fmt` is not used because it needs thread-local storage and locks. Maniac
+//! logs from exit hooks, when thread-local values are already destroyed, and in forked children,
+//! where a lock may be held by a thread that no longer exists.
+
+use std::fmt::{Debug, Write as _};
+use std::fs::File;
+use std::io::Write;
+
+use jiff::Timestamp;
+use tracing::field::Field;
+use tracing::level_filters::LevelFilter;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+use crate::filter::Filter;
+
+/// A subscriber without mutable state. It ignores spans.
+pub struct LineSubscriber {
+    filter: Filter,
+    output: File,
+}
+
+impl LineSubscriber {
+    pub fn new(filter: Filter, output: File) -> LineSubscriber {
+        LineSubscriber { filter, output }
+    }
+}
+
+impl Subscriber for LineSubscriber {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        !metadata.is_span() && self.filter.enables(metadata.target(), *metadata.level())
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(self.filter.max_level())
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        // A full disk must not fail the operation that is being logged.
+        let _ = (&self.output).write_all(format_line(event).as_bytes());
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}
+
+fn format_line(event: &Event<'_>) -> String {
+    let mut fields = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| {
+        // If a value fails to format itself, the line keeps the part that was written.
+        let _ = match field.name() {
+            "message" => write!(fields, " {value:?}"),
+            name => write!(fields, " {name}={value:?}"),
+        };
+    });
+    let (level, target) = (event.metadata().level(), event.metadata().target());
+    let mut line = format!("{:.3} {level:5} [{}] {target}:", Timestamp::now(), std::process::id());
+    // Table names and paths can contain line breaks, which must not forge a line of the log.
+    for character in fields.chars() {
+        if character.is_control() { line.extend(character.escape_default()) } else { line.push(character) }
+    }
+    line.push('\n');
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_enabled_event_is_exactly_one_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = LineSubscriber::new(Filter::parse("info").unwrap().unwrap(), file.reopen().unwrap());
+        tracing::subscriber::with_default(subscriber, || {
+            tracing::info!(target: "maniac_test", rows = 7, table = %"a\nb", "table loaded");
+            tracing::debug!("too detailed");
+            tracing::error!(target: "h2", "another crate");
+        });
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let (time, rest) = text.split_once(' ').unwrap();
+        assert!(time.parse::<Timestamp>().is_ok(), "{time}");
+        assert_eq!(rest, format!("INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb\n", std::process::id()));
+    }
+}

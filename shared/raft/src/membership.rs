@@ -1,0 +1,117 @@
+//! Encodes the cluster membership, for log entries and the file `RAFT`. Sizes are in bytes.
+//!
+//! ```text
+//!   n (4) | n x ( voter count (4), ids (8 each) )          n is 2 during joint consensus
+//!   m (4) | m x ( id (8), address length (2), address )    voters and learners
+//! ```
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use maniac_base::{BranchId, Term, Version};
+use maniac_log::{Draft, EntryCopy, EntryKind};
+use openraft::Membership;
+
+/// A node's address, as `host:port`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Address(pub String);
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub type Members = Membership<u64, Address>;
+
+pub fn encode(members: &Members) -> Vec<u8> {
+    let mut out = Vec::new();
+    let count = |count: usize| (count as u32).to_le_bytes();
+    let sets = members.get_joint_config();
+    out.extend(count(sets.len()));
+    for set in sets {
+        out.extend(count(set.len()));
+        set.iter().for_each(|id| out.extend(id.to_le_bytes()));
+    }
+    let nodes: Vec<_> = members.nodes().collect();
+    out.extend(count(nodes.len()));
+    for (id, Address(address)) in nodes {
+        out.extend(id.to_le_bytes());
+        out.extend((address.len() as u16).to_le_bytes());
+        out.extend(address.as_bytes());
+    }
+    out
+}
+
+/// Builds an entry without pages for Raft's own use. It inherits the previous entry's commit time.
+pub fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
+    let draft = Draft {
+        kind,
+        term: Term(0),
+        branch: BranchId::MAIN,
+        base: Version(0),
+        page_size: 0,
+        page_count: 0,
+        pages: &[],
+        stored: Box::new(|_| unreachable!("an entry without pages")),
+        schema: &[],
+        changeset: &[],
+        derived: false,
+        note: Cow::Borrowed(note),
+    };
+    draft.copy(0).expect("encoding an entry without pages cannot fail")
+}
+
+/// Returns `None` if the bytes are not a valid membership.
+pub fn decode(mut bytes: &[u8]) -> Option<Members> {
+    let mut sets = Vec::new();
+    for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
+        let mut set = BTreeSet::new();
+        for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
+            set.insert(u64::from_le_bytes(take(&mut bytes)?));
+        }
+        sets.push(set);
+    }
+    let mut nodes = BTreeMap::new();
+    for _ in 0..u32::from_le_bytes(take(&mut bytes)?) {
+        let id = u64::from_le_bytes(take(&mut bytes)?);
+        let length = u16::from_le_bytes(take(&mut bytes)?);
+        let (address, rest) = bytes.split_at_checked(length.into())?;
+        nodes.insert(id, Address(String::from_utf8(address.to_vec()).ok()?));
+        bytes = rest;
+    }
+    // Every voter must have an address.
+    Membership::new(sets, nodes).ok().filter(|_| bytes.is_empty())
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (taken, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*taken)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encoding_round_trips() {
+        let members: [(Vec<BTreeSet<u64>>, &[u64]); 3] = [
+            (vec![[1].into()], &[1]),
+            (vec![[1, 2, 3].into()], &[1, 2, 3, 9]),
+            (vec![[1, 2].into(), [2, u64::MAX].into()], &[1, 2, u64::MAX]),
+        ];
+        for (sets, ids) in members {
+            let nodes: BTreeMap<u64, Address> =
+                ids.iter().map(|id| (*id, Address(format!("node-{id}:5001")))).collect();
+            let members = Membership::new(sets, nodes).unwrap();
+            let bytes = encode(&members);
+            assert_eq!(decode(&bytes), Some(members));
+            // Truncated input and trailing bytes are rejected.
+            (0..bytes.len()).for_each(|length| assert_eq!(decode(&bytes[..length]), None, "{length} bytes"));
+            assert_eq!(decode(&[&bytes[..], &[0]].concat()), None);
+        }
+        assert_eq!(decode(&[0xFF; 64]), None);
+    }
+}

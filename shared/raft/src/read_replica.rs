@@ -1,0 +1,438 @@
+//! A read replica: a local copy of a cluster's store that does not take part in Raft.
+//!
+//! ```text
+//!   any node ──Feed──> the process with the replica's lock ──> log, HEAD ──> all readers
+//! ```
+//!
+//! A replica receives only committed entries, so it never rolls back. If its node fails, it resumes
+//! from its current version at another node.
+
+use std::any::Any;
+use std::cmp::Ordering;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use futures_util::TryStreamExt;
+use maniac_base::{BranchId, Version};
+use maniac_disk::os::Os;
+use maniac_log::{Durability, EntryCopy, LogPoint, ReplicaState, StoreId, TruncationCount};
+use maniac_store::{
+    Acknowledged, Cluster, IncomingCheckpoint, KeyChoice, Lease, OnWritten, Store, StoreError, TaskLock,
+};
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tonic::transport::ClientTlsConfig;
+use tonic::{Code, Status};
+
+use crate::config::cluster_error;
+use crate::location::Location;
+use crate::runtime::{BackgroundRuntime, wait};
+use crate::storage::state_machine::referenced_version;
+use crate::transport::tls::tls_hint;
+use crate::transport::{FeedMessage, FollowRequest, Identified, Peer, identify};
+
+/// How long a reader tolerates a replica that makes no progress.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this long without data, the replica checks whether it is still up to date.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The replica saves its position at least once per this many versions, so its log can be pruned.
+const SAVE_INTERVAL: u64 = 1024;
+/// The status when an entry refers to a version older than the replica's first checkpoint. The
+/// replica must then fetch a newer checkpoint.
+const MISSING_HISTORY: Code = Code::OutOfRange;
+
+const AHEAD: &str = "it is ahead of the cluster, as after a restore: delete the read replica";
+const SILENT: &str = "no node is sending data";
+
+/// Opens or creates the read replica of a cluster, and waits until it has everything committed
+/// before the call. The replica follows the cluster for as long as the store is open.
+///
+/// # Errors
+/// `Cluster` if no node responds or the replica cannot catch up. Also fails if the TLS files or the
+/// local store cannot be opened.
+pub fn open_read_replica(location: &Location, key: &KeyChoice) -> Result<Arc<Store>, StoreError> {
+    let runtime = BackgroundRuntime::start(2).map_err(cluster_error)?;
+    let tls = location.tls(&Os)?;
+    let (tls_hint, tls) = (tls_hint(tls.as_ref()), tls.map(|tls| tls.client));
+    let endpoints: Vec<Endpoint> = location.addresses.iter().map(|address| (address.clone(), tls.clone())).collect();
+    let nodes = Arc::new(Upstreams {
+        endpoints: Mutex::new(endpoints.clone()),
+        cluster: OnceLock::new(),
+        current: Mutex::default(),
+        next: AtomicUsize::new(0),
+        last_contact: Mutex::new((Instant::now(), None)),
+        stalled: Mutex::default(),
+    });
+    let asked = nodes.clone();
+    let node = wait(runtime.handle(), async move { asked.connect().await })?.map_err(|status| {
+        let addresses = location.addresses.join(", ");
+        cluster_error(format!("no node of the cluster answers at {addresses}, {tls_hint}: {}", status.message()))
+    })?;
+    // A cluster created from a backup has the same store id, so the name includes the cluster id.
+    let (id, cluster) = node.ids;
+    let path = location.cache(&Os)?.join(format!("{:032x}-{cluster:08x}.maniac", id.0));
+    let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
+    if !store.is_replica() {
+        store.log().replica().save_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;
+    }
+    let follower: &dyn Any = store.cluster_or_init(|| {
+        drop(runtime.handle().spawn(replicate(Arc::downgrade(&store), nodes.clone())));
+        drop(runtime.handle().spawn(monitor(Arc::downgrade(&store), nodes.clone())));
+        Box::new(ReadReplica { runtime, nodes })
+    });
+    if let Some(ReadReplica { nodes, .. }) = follower.downcast_ref() {
+        // The replica may already be open with addresses that no longer work, so add the new ones.
+        let mut known = nodes.endpoints.lock();
+        known.retain(|(address, _)| !location.addresses.contains(address));
+        known.extend(endpoints);
+    }
+    store.replication_target().read_within(Duration::ZERO)?;
+    Ok(store)
+}
+
+struct ReadReplica {
+    runtime: BackgroundRuntime,
+    nodes: Arc<Upstreams>,
+}
+
+impl Cluster for ReadReplica {
+    fn commit(
+        &self,
+        store: &Arc<Store>,
+        _: &EntryCopy,
+        _: TruncationCount,
+        _: Durability,
+        _: OnWritten<'_>,
+    ) -> Result<Acknowledged, StoreError> {
+        Err(cluster_error(format!("{} is a read replica: write to one of the cluster's nodes", store.path().display())))
+    }
+
+    fn timeout(&self, _: &Store) -> Duration {
+        TIMEOUT
+    }
+
+    fn lease(&self, _: &Arc<Store>, _: BranchId, _: Duration, _: bool) -> Result<Option<Lease>, StoreError> {
+        Ok(Some(Box::new(())))
+    }
+
+    fn leads(&self, _: &Store) -> bool {
+        false
+    }
+
+    fn read_within(&self, store: &Arc<Store>, _: Duration) -> Result<(), StoreError> {
+        let nodes = self.nodes.clone();
+        let (started, had) = (Instant::now(), store.head());
+        let head = wait(self.runtime.handle(), async move { nodes.leader_head(started + TIMEOUT).await })?;
+        let head = head.map_err(|status| cluster_error(no_leader_reason(&status)))?;
+        if had > head {
+            return Err(stalled_error(store, AHEAD));
+        }
+        while !store.wait_until(Some(RETRY_DELAY), || store.head() >= head)? {
+            let (last_contact, failure) = self.nodes.last_contact.lock().clone();
+            let is_final = failure.as_ref().is_some_and(|status| status.code() == Code::FailedPrecondition);
+            if is_final || last_contact.max(started).elapsed() > TIMEOUT {
+                return Err(stalled_error(store, failure.as_ref().map_or(SILENT, Status::message)));
+            }
+        }
+        *self.nodes.stalled.lock() = None;
+        Ok(())
+    }
+
+    fn check_contact(&self, store: &Store) -> Result<(), StoreError> {
+        match &*self.nodes.stalled.lock() {
+            Some((since, reason)) if since.elapsed() > TIMEOUT => Err(stalled_error(store, reason)),
+            _ => Ok(()),
+        }
+    }
+
+    fn stand_by(&self, _: &Arc<Store>) -> Result<(), StoreError> {
+        Err(cluster_error("this store is a read replica, not a node of its cluster"))
+    }
+}
+
+fn stalled_error(store: &Store, reason: &str) -> StoreError {
+    cluster_error(format!(
+        "the read replica {} is stalled at version {}: {reason}",
+        store.path().display(),
+        store.head()
+    ))
+}
+
+fn no_leader_reason(failure: &Status) -> String {
+    format!("no node can confirm the latest commit: {}", failure.message())
+}
+
+/// A node's address and the TLS configuration for it.
+type Endpoint = (String, Option<ClientTlsConfig>);
+
+/// The nodes that a replica can follow, and the health of its connection.
+struct Upstreams {
+    endpoints: Mutex<Vec<Endpoint>>,
+    /// The store id and cluster id of the first node that responded.
+    cluster: OnceLock<(StoreId, u32)>,
+    /// The node in use.
+    current: Mutex<Option<Upstream>>,
+    /// The round-robin index into `endpoints`.
+    next: AtomicUsize,
+    /// The time of the last progress, and the latest failure since then.
+    last_contact: Mutex<(Instant, Option<Status>)>,
+    /// Since when the replica has been neither advancing nor known to be up to date, and why.
+    stalled: Mutex<Option<(Instant, String)>>,
+}
+
+#[derive(Clone)]
+struct Upstream {
+    address: String,
+    /// The store id and the cluster id.
+    ids: (StoreId, u32),
+    key_file: Option<Vec<u8>>,
+    peer: Peer,
+}
+
+impl Upstreams {
+    /// Returns the node in use, or tries each endpoint once to find one.
+    async fn connect(&self) -> Result<Upstream, Status> {
+        if let Some(node) = self.current.lock().clone() {
+            return Ok(node);
+        }
+        let mut failure = Status::unavailable("no addresses");
+        let endpoints = self.endpoints.lock().clone();
+        for _ in &endpoints {
+            let (address, tls) = &endpoints[self.next.fetch_add(1, Relaxed) % endpoints.len()];
+            match identify(address, tls.as_ref()).await {
+                Ok(Identified { store, cluster, .. })
+                    if *self.cluster.get_or_init(|| (store, cluster)) != (store, cluster) =>
+                {
+                    failure = Status::unavailable(format!(
+                        "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
+                    ));
+                }
+                Ok(Identified { store, cluster, key_file, peer }) => {
+                    let node = Upstream { address: address.clone(), ids: (store, cluster), key_file, peer };
+                    *self.current.lock() = Some(node.clone());
+                    return Ok(node);
+                }
+                Err(status) => failure = status,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Stops using `node`, so that the next request goes to another one.
+    fn disconnect(&self, node: &Upstream) {
+        self.current.lock().take_if(|open| open.address == node.address);
+    }
+
+    /// Returns the leader's committed version, confirmed by a quorum. Retries until the deadline.
+    async fn leader_head(&self, deadline: Instant) -> Result<Version, Status> {
+        loop {
+            let failure = match self.connect().await {
+                Ok(node) => match node.peer.leader_head(true, REQUEST_TIMEOUT).await {
+                    Ok(head) => return Ok(Version(head.version)),
+                    Err(status) => {
+                        self.disconnect(&node);
+                        status
+                    }
+                },
+                Err(status) => status,
+            };
+            if Instant::now() > deadline {
+                return Err(failure);
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Distinguishes an idle cluster from a disconnected replica, whichever process writes the replica.
+async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
+    let mut seen = None;
+    loop {
+        sleep(IDLE_INTERVAL).await;
+        let open = store.clone();
+        let Ok(Some(progress)) = spawn_blocking(move || open.upgrade().map(|store| progress(&store))).await else {
+            return;
+        };
+        let asked = Instant::now();
+        let reason = match seen.replace(progress) == Some(progress) {
+            false => None,
+            true => match nodes.leader_head(asked).await.map(|head| progress.0.cmp(&head)) {
+                Ok(Ordering::Equal) => None,
+                Ok(Ordering::Less) => {
+                    Some(nodes.last_contact.lock().1.as_ref().map_or(SILENT, Status::message).to_owned())
+                }
+                Ok(Ordering::Greater) => Some(AHEAD.to_owned()),
+                Err(status) => Some(no_leader_reason(&status)),
+            },
+        };
+        let mut stalled = nodes.stalled.lock();
+        if let (None, Some(reason)) = (&*stalled, &reason) {
+            tracing::warn!(version = %progress.0, reason, "read replica is stalled");
+        }
+        *stalled = reason.map(|reason| (stalled.as_ref().map_or(asked, |(since, _)| *since), reason));
+    }
+}
+
+/// Returns the replica's version and the bytes received of an incoming checkpoint.
+fn progress(store: &Arc<Store>) -> (Version, u64) {
+    (store.head(), store.replication_target().received_bytes())
+}
+
+/// Writes committed entries to the replica whenever no other process does, until the store closes.
+async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>) {
+    let mut seen = None;
+    loop {
+        let open = store.clone();
+        let begin = move || open.upgrade().map(|store| (ReplicaWriter::begin(&store), progress(&store)));
+        let Ok(Some((writer, progress))) = spawn_blocking(begin).await else { return };
+        let failure = match writer {
+            // Release the lock after each failure: another process may know a working node.
+            Ok(Some((writer, _lock))) => follow(&store, &nodes, writer).await.err(),
+            Ok(None) => {
+                if seen.replace(progress) != Some(progress) {
+                    *nodes.last_contact.lock() = (Instant::now(), None);
+                }
+                let silent = "the process that updates it makes no progress: stop that process, or use another cache=";
+                nodes.last_contact.lock().1.get_or_insert_with(|| Status::unavailable(silent));
+                None
+            }
+            Err(error) => Some(unavailable(error)),
+        };
+        if let Some(status) = &failure {
+            tracing::debug!(error = status.message(), "read replica cannot follow the cluster; retrying");
+            nodes.last_contact.lock().1 = failure;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn follow(store: &Weak<Store>, nodes: &Upstreams, writer: ReplicaWriter) -> Result<(), Status> {
+    let (node, saved) = (nodes.connect().await?, writer.saved);
+    tracing::debug!(address = node.address, version = writer.since.version, "read replica follows a node");
+    let mut followed = follow_one(store, nodes, &node.peer, writer).await;
+    if followed.as_ref().is_err_and(|status| status.code() == MISSING_HISTORY) {
+        let from_scratch = ReplicaWriter { since: FollowRequest { version: 0, time_ms: 0 }, incoming: None, saved };
+        followed = follow_one(store, nodes, &node.peer, from_scratch).await;
+    }
+    nodes.disconnect(&node);
+    followed
+}
+
+/// Applies one node's feed until it fails.
+async fn follow_one(
+    store: &Weak<Store>,
+    nodes: &Upstreams,
+    peer: &Peer,
+    mut writer: ReplicaWriter,
+) -> Result<(), Status> {
+    let mut feed = peer.follow(writer.since).await?;
+    let mut committed_before = 0;
+    loop {
+        let Ok(next) = timeout(IDLE_INTERVAL, feed.try_next()).await else {
+            // A partitioned node sends nothing and cannot reach the leader. A removed node can
+            // still reach the leader, but its version stops advancing.
+            let head = peer.leader_head(false, REQUEST_TIMEOUT).await?.version;
+            let own =
+                peer.nodes(REQUEST_TIMEOUT).await?.into_iter().find(|node| node.is_here).and_then(|node| node.version);
+            if own.unwrap_or(0) < committed_before {
+                return Err(Status::unavailable("the node is not receiving committed entries"));
+            }
+            committed_before = head;
+            continue;
+        };
+        let next = next?.ok_or_else(|| Status::unavailable("the node has stopped"))?;
+        let open = store.clone();
+        let take = move || {
+            let store = open.upgrade()?;
+            Some(writer.apply(&store, next).map(|()| writer))
+        };
+        match spawn_blocking(take).await {
+            Ok(Some(taken)) => writer = taken?,
+            _ => return Ok(()),
+        }
+        *nodes.last_contact.lock() = (Instant::now(), None);
+    }
+}
+
+/// Writes to the replica. Its user must hold the store's node lock.
+struct ReplicaWriter {
+    /// The position from which to follow.
+    since: FollowRequest,
+    incoming: Option<IncomingCheckpoint>,
+    /// The version last saved in the replica's state file.
+    saved: Version,
+}
+
+fn unavailable(error: impl Into<StoreError>) -> Status {
+    Status::unavailable(error.into().to_string())
+}
+
+impl ReplicaWriter {
+    /// Takes the node lock. Returns `None` if another process holds it.
+    fn begin(store: &Arc<Store>) -> Result<Option<(ReplicaWriter, TaskLock)>, StoreError> {
+        let Some(lock) = store.cluster_node().try_lock()? else { return Ok(None) };
+        let log = store.log();
+        // Entries that a crashed process wrote but did not publish are committed too.
+        log.with_appends_blocked(|| Ok::<_, StoreError>(()))?;
+        log.replica().publish_committed(log.head().written());
+        let version = store.refresh()?;
+        let time_ms = if version > Version(0) { store.last_time_ms() } else { 0 };
+        let since = FollowRequest { version: version.0, time_ms };
+        let saved = log.replica().state()?.and_then(|state| state.purged).map_or(Version(0), |purged| purged.version);
+        Ok(Some((ReplicaWriter { since, incoming: None, saved }, lock)))
+    }
+
+    fn apply(&mut self, store: &Arc<Store>, message: FeedMessage) -> Result<(), Status> {
+        let mut message = message.decrypted_with(store.log().keys())?;
+        if let Some(piece) = message.piece.take() {
+            let incoming = match &mut self.incoming {
+                Some(incoming) => incoming,
+                none => none.insert(store.replication_target().begin_receive().map_err(unavailable)?),
+            };
+            incoming.write(piece.pack, &piece.bytes).map_err(unavailable)?;
+        }
+        if let Some(last) = message.checkpoint()? {
+            if last.version < store.head() {
+                return Err(Status::unavailable("the node lags behind the read replica"));
+            }
+            match self.incoming.take() {
+                Some(incoming) => incoming
+                    .finish()
+                    .and_then(|image| store.replication_target().install(&image))
+                    .map_err(unavailable)?,
+                None => store.log().replica().reset_after(last.version).map_err(unavailable)?,
+            }
+            self.save_position(store, last)?;
+            tracing::info!(version = %last.version, "read replica installed a checkpoint");
+        }
+        let (before, entries) = message.into_entries()?;
+        if let Some((term, _)) = entries.last() {
+            for (branch, at) in entries.iter().filter_map(|(_, entry)| referenced_version(entry)) {
+                if at <= before && !store.refs().has_version(branch, at).map_err(unavailable)? {
+                    return Err(Status::new(MISSING_HISTORY, format!("the read replica does not have version {at}")));
+                }
+            }
+            let written = store.log().replica().append_copies(before, &entries, 0).map_err(unavailable)?;
+            store.log().replica().publish_committed(written.end.version);
+            store.replication_target().catch_up().map_err(unavailable)?;
+            if written.end.version.0 >= self.saved.0 + SAVE_INTERVAL || written.end.segment > self.saved.next() {
+                self.save_position(store, LogPoint { term: *term, version: written.end.version })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the log as purged up to `last`. A replica serves no other node, so only the store's
+    /// retention keeps entries.
+    fn save_position(&mut self, store: &Store, last: LogPoint) -> Result<(), Status> {
+        let state = ReplicaState { purged: Some(last), joins: true, ..ReplicaState::default() };
+        store.log().replica().save_state(&state).map_err(unavailable)?;
+        self.saved = last.version;
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! Private Tokio runtimes, so that this crate works in any host process.
+
+use std::future::Future;
+use std::io;
+use std::sync::mpsc;
+
+use maniac_disk::os::ignore_broken_pipes;
+use maniac_store::StoreError;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::config::cluster_error;
+
+pub fn new_runtime(count: usize) -> io::Result<Runtime> {
+    let mut runtime = Builder::new_multi_thread();
+    runtime.worker_threads(count).thread_name("maniac-raft").on_thread_start(ignore_broken_pipes).enable_all().build()
+}
+
+/// A runtime that shuts down without blocking, so it can be dropped on one of its own threads.
+pub struct BackgroundRuntime(Option<Runtime>);
+
+impl BackgroundRuntime {
+    pub fn start(count: usize) -> io::Result<BackgroundRuntime> {
+        new_runtime(count).map(|runtime| BackgroundRuntime(Some(runtime)))
+    }
+
+    pub fn handle(&self) -> &Handle {
+        self.0.as_ref().expect("the runtime is taken only on drop").handle()
+    }
+}
+
+impl Drop for BackgroundRuntime {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Runs a future on a runtime and blocks until it finishes. Unlike `Handle::block_on`, this also
+/// works on a thread of the host's own runtime.
+pub fn wait<T: Send + 'static>(on: &Handle, future: impl Future<Output = T> + Send + 'static) -> Result<T, StoreError> {
+    let (sender, outcome) = mpsc::sync_channel(1);
+    drop(on.spawn(async move {
+        // The caller is blocked on the receiver, so the send cannot fail.
+        let _ = sender.send(future.await);
+    }));
+    outcome.recv().map_err(|_| cluster_error("the node has stopped"))
+}
+
+/// Runs `work`. If it processes many bytes, the runtime's other tasks move to another thread.
+pub fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > 8 << 20 { tokio::task::block_in_place(work) } else { work() }
+}

@@ -1,0 +1,179 @@
+//! Implements openraft's log storage on the store's own log.
+//!
+//! Entries are written immediately, so they can be replicated while an fsync is in progress. The
+//! next fsync covers all entries that arrived in the meantime (group commit).
+
+use std::io;
+use std::sync::Arc;
+
+use maniac_base::{Term, Version};
+use maniac_log::{Ballot, LogPoint, TruncationCount};
+use openraft::async_runtime::AsyncRuntime;
+use openraft::entry::RaftEntry;
+use openraft::impls::leader_id_std::LeaderId;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::type_config::alias::{EntryOf, VoteOf};
+use openraft::{LogState, OptionalSend};
+use parking_lot::Mutex;
+
+use crate::leader::appender::LARGE_APPEND_BYTES;
+use crate::node::Node;
+use crate::storage::point::{LogId, log_id, point};
+use crate::storage::reader::{EntryReader, point_at};
+use crate::storage::worker::run;
+use crate::types::TypeConfig;
+
+/// openraft's log storage for a [`Node`].
+pub struct LogStore<R: AsyncRuntime> {
+    node: Arc<Node>,
+    /// The newest entry that Raft knows of, if there is one.
+    last: Option<LogPoint>,
+    waiting: Arc<Mutex<Waiting<R>>>,
+}
+
+/// Appends that are waiting for an fsync.
+struct Waiting<R: AsyncRuntime> {
+    callbacks: Vec<IOFlushed<TypeConfig<R>>>,
+    version: Version,
+    truncations: TruncationCount,
+}
+
+impl<R: AsyncRuntime> LogStore<R> {
+    /// Opens the node's log for Raft.
+    ///
+    /// # Errors
+    /// Fails if the last entry cannot be read.
+    pub fn new(node: Arc<Node>) -> io::Result<LogStore<R>> {
+        let waiting = Waiting { callbacks: Vec::new(), version: Version(0), truncations: TruncationCount::default() };
+        let waiting = Arc::new(Mutex::new(waiting));
+        let mut store = LogStore { node, last: None, waiting };
+        store.reload_end()?;
+        Ok(store)
+    }
+
+    /// Reads the log's last entry and resets the appender to it.
+    fn reload_end(&mut self) -> io::Result<()> {
+        let (start, end) = (self.node.log().start().map_err(io::Error::other)?, self.node.store.last_written());
+        let (last, time_ms) = match end > start {
+            true => EntryReader::new(self.node.clone())
+                .point(end)
+                .map(|(point, time_ms)| (Some(point), time_ms))
+                .map_err(io::Error::other)?,
+            false => {
+                self.node.store.refresh().map_err(io::Error::other)?;
+                (point_at(&self.node, end).map_err(io::Error::other)?, self.node.store.last_time_ms())
+            }
+        };
+        self.last = last;
+        self.node.appender.reset_end(end, time_ms);
+        Ok(())
+    }
+
+    /// Adds `callback` to the next fsync, and schedules that fsync if necessary.
+    fn sync(&self, callback: IOFlushed<TypeConfig<R>>, version: Version, truncations: TruncationCount) {
+        let is_first = {
+            let mut waiting = self.waiting.lock();
+            (waiting.version, waiting.truncations) = (version, truncations);
+            waiting.callbacks.push(callback);
+            waiting.callbacks.len() == 1
+        };
+        if is_first {
+            let (node, waiting) = (self.node.clone(), self.waiting.clone());
+            self.node.worker.submit(Box::new(move || {
+                let (callbacks, version, truncations) = {
+                    let mut waiting = waiting.lock();
+                    (std::mem::take(&mut waiting.callbacks), waiting.version, waiting.truncations)
+                };
+                let outcome = node.log().durable_to(version, truncations).map_err(|error| error.to_string());
+                for callback in callbacks {
+                    callback.io_completed(outcome.clone().map_err(io::Error::other));
+                }
+            }));
+        }
+    }
+}
+
+impl<R: AsyncRuntime> Drop for LogStore<R> {
+    fn drop(&mut self) {
+        self.node.appender.abandon();
+    }
+}
+
+impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
+    type LogReader = EntryReader;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig<R>>> {
+        let purged = self.node.purged().map_err(io::Error::other)?;
+        let last = self.last.filter(|last| purged.is_none_or(|purged| purged.version < last.version)).or(purged);
+        Ok(LogState { last_purged_log_id: purged.map(log_id::<R>), last_log_id: last.map(log_id::<R>) })
+    }
+
+    async fn get_log_reader(&mut self) -> EntryReader {
+        EntryReader::new(self.node.clone())
+    }
+
+    async fn save_vote(&mut self, vote: &VoteOf<TypeConfig<R>>) -> io::Result<()> {
+        let LeaderId { term, voted_for: node } = vote.leader_id;
+        let vote = Ballot { term: Term(term), node, elected: vote.committed };
+        if self.node.appender.enter_term(vote.term)? {
+            self.reload_end()?;
+        }
+        self.node.update_state(move |state| state.vote = Some(vote)).await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId<R>>) -> io::Result<()> {
+        committed.into_iter().for_each(|committed| self.node.appender.publish(point::<R>(&committed).version));
+        Ok(())
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig<R>>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = EntryOf<TypeConfig<R>>> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<_> = entries.into_iter().collect();
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            callback.io_completed(Ok(()));
+            return Ok(());
+        };
+        let (first, last) = (point::<R>(&first.log_id()), point::<R>(&last.log_id()));
+        let before = Version(first.version.0 - 1);
+        if self.last.is_none() && before > Version(0) {
+            // An empty log starts at the first index that Raft gives it.
+            self.node.log().replica().reset_after(before).map_err(io::Error::other)?;
+            self.node.appender.reset_end(before, 0);
+        }
+        let copy = |entry: EntryOf<TypeConfig<R>>| (point::<R>(&entry.log_id()).term, entry.payload.0);
+        let copies: Vec<_> = entries.into_iter().map(copy).collect();
+        let accept = || self.node.appender.accept(before, &copies);
+        // `block_in_place` moves the runtime's other tasks to another thread.
+        let is_large = copies.iter().map(|(_, copy)| copy.bytes().len()).sum::<usize>() > LARGE_APPEND_BYTES;
+        let truncations = if is_large { tokio::task::block_in_place(accept) } else { accept() }?;
+        self.last = Some(last);
+        self.sync(callback, last.version, truncations);
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId<R>>) -> io::Result<()> {
+        let (node, version) = (self.node.clone(), last.map_or(Version(0), |last| point::<R>(&last).version));
+        tracing::info!(after = %version, "truncating entries that conflict with the leader");
+        run(&*self.node.worker, move || node.log().replica().truncate_after(version).map_err(io::Error::other)).await?;
+        self.reload_end()
+    }
+
+    async fn purge(&mut self, id: LogId<R>) -> io::Result<()> {
+        let purged = point::<R>(&id);
+        self.node.update_state(move |state| state.purged = Some(purged)).await?;
+        tracing::debug!(version = %purged.version, "Raft log purged");
+        if purged.version > self.node.store.last_written() {
+            // A snapshot from the leader supersedes the whole log.
+            let node = self.node.clone();
+            run(&*self.node.worker, move || node.log().replica().reset_after(purged.version).map_err(io::Error::other))
+                .await?;
+        }
+        if self.last.is_none_or(|last| last.version < purged.version) {
+            self.reload_end()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+//! The worker that performs a node's blocking disk operations.
+
+use std::io;
+use std::sync::mpsc;
+
+use futures_channel::oneshot;
+
+/// A blocking disk operation.
+pub type Job = Box<dyn FnOnce() + Send>;
+
+/// Runs jobs one at a time in submission order, so that a vote never becomes durable before the
+/// entries written earlier.
+pub trait Worker: Send + Sync {
+    /// Queues a job without waiting for it.
+    fn submit(&self, job: Job);
+}
+
+/// A [`Worker`] with its own thread, which exits after this handle is dropped.
+pub struct WorkerThread(mpsc::Sender<Job>);
+
+impl WorkerThread {
+    /// Spawns the thread.
+    ///
+    /// # Errors
+    /// Fails if the operating system cannot create a thread.
+    pub fn new() -> io::Result<WorkerThread> {
+        let (sender, jobs) = mpsc::channel::<Job>();
+        let run = move || jobs.into_iter().for_each(|job| job());
+        std::thread::Builder::new().name("maniac-raft-disk".into()).spawn(run)?;
+        Ok(WorkerThread(sender))
+    }
+}
+
+impl Worker for WorkerThread {
+    fn submit(&self, job: Job) {
+        // If the thread is gone, the job's owner learns it from its dropped channel.
+        let _ = self.0.send(job);
+    }
+}
+
+/// Runs a job on the worker and awaits its result.
+pub async fn run<T: Send + 'static>(
+    worker: &dyn Worker,
+    job: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (sender, outcome) = oneshot::channel();
+    worker.submit(Box::new(move || {
+        // The caller may have been cancelled.
+        let _ = sender.send(job());
+    }));
+    outcome.await.unwrap_or_else(|_| Err(io::Error::other("the thread that writes to the disk has ended")))
+}

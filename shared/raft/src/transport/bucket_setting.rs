@@ -1,0 +1,54 @@
+//! Replicates the bucket of a cluster to all nodes, so that every leader continues the uploads.
+//!
+//! The setting is a last-writer-wins register. The leader polls all members and each follower polls
+//! the leader; the setting with the higher serial number wins. It is not a log entry, because a
+//! backup or a restored store must not inherit it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use maniac_store::{RemoteSetting, Store};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::task::spawn_blocking;
+
+use super::Raft;
+use super::peer::Peers;
+use super::proto::BucketSetting;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl From<RemoteSetting> for BucketSetting {
+    fn from(RemoteSetting { serial, url, options }: RemoteSetting) -> BucketSetting {
+        BucketSetting { serial, url, options }
+    }
+}
+
+/// Polls other nodes until this one stops. A failed poll is retried in the next round.
+pub async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peers: Peers) {
+    let mut connections = BTreeMap::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let metrics = raft.metrics().borrow_watched().clone();
+        let (own, leader) = (peers.sender, metrics.current_leader);
+        let members = metrics.membership_config.nodes();
+        let polled = members.filter(|(id, _)| **id != own && [Some(own), Some(**id)].contains(&leader));
+        connections = polled
+            .map(|(id, address)| (*id, address.0.clone()))
+            .filter_map(|node| {
+                Some((node.clone(), connections.remove(&node).or_else(|| peers.at(node.0, &node.1).ok())?))
+            })
+            .collect();
+        let polls = connections.values().map(|peer| peer.bucket_setting(POLL_INTERVAL));
+        let settings = join_all(polls).await.into_iter().flatten();
+        let newest =
+            settings.map(|BucketSetting { serial, url, options }| RemoteSetting { serial, url, options }).max();
+        let store = store.clone();
+        let adopted = spawn_blocking(move || maniac_remote::adopt(&store, &newest.unwrap_or_default())).await;
+        if let Ok(Err(error)) = adopted {
+            // The message could quote the bucket's URL or options.
+            tracing::warn!(kind = ?error.kind(), "cannot apply the cluster's bucket setting; retrying");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The error of a failed commit attempt, and its mapping to gRPC status codes.
+
+use maniac_store::StoreError;
+use tonic::{Code, Status};
+
+pub const NO_LEADER: &str = "no node leads the cluster, since no majority of them can be reached";
+pub const NO_QUORUM: &str = "no majority of the nodes answers";
+
+/// The status of a rejected entry for which a retry would fail too.
+pub const REFUSED: Code = Code::PermissionDenied;
+
+pub fn not_a_member(node: u64) -> Status {
+    Status::new(REFUSED, format!("node {node} is not in the cluster"))
+}
+
+#[derive(Clone, Debug)]
+pub struct CommitError {
+    /// A node may have received the entry, so it may still be committed.
+    pub is_in_doubt: bool,
+    /// Another attempt would be refused too.
+    pub is_final: bool,
+    pub reason: String,
+}
+
+impl CommitError {
+    pub fn in_doubt(reason: impl ToString) -> CommitError {
+        CommitError { is_in_doubt: true, is_final: false, reason: reason.to_string() }
+    }
+
+    pub fn rejected(reason: impl ToString) -> CommitError {
+        CommitError { is_in_doubt: false, ..CommitError::in_doubt(reason) }
+    }
+}
+
+impl From<CommitError> for Status {
+    fn from(CommitError { is_in_doubt, is_final, reason }: CommitError) -> Status {
+        let code = match (is_in_doubt, is_final) {
+            (true, _) => Code::DeadlineExceeded,
+            (false, true) => REFUSED,
+            (false, false) => Code::Aborted,
+        };
+        Status::new(code, reason)
+    }
+}
+
+impl From<Status> for CommitError {
+    fn from(status: Status) -> CommitError {
+        let is_in_doubt = ![Code::Aborted, REFUSED].contains(&status.code());
+        CommitError { is_in_doubt, is_final: status.code() == REFUSED, reason: status.message().into() }
+    }
+}
+
+impl From<CommitError> for StoreError {
+    fn from(CommitError { is_in_doubt, reason, .. }: CommitError) -> StoreError {
+        match is_in_doubt {
+            false => StoreError::Cluster { reason: format!("nothing was committed: {reason}") },
+            true => StoreError::InDoubt { reason },
+        }
+    }
+}

@@ -1,0 +1,377 @@
+//! Converts between the messages of raft.proto and openraft's types.
+//!
+//! Received messages are untrusted. Every entry is fully validated before Raft sees it.
+
+use std::sync::Arc;
+
+use maniac_base::{Term, Version};
+use maniac_log::{Durability, EntryCopy, EntryKind, Keys, LogError, LogPoint};
+use openraft::entry::RaftEntry;
+use openraft::impls::leader_id_std::LeaderId;
+use openraft::raft::{
+    self, AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+};
+use openraft::storage::SnapshotMeta;
+use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
+use openraft_rt_tokio::TokioRuntime as Runtime;
+use prost::Message;
+use tonic::Status;
+
+use super::proto::{
+    AppendRequest, AppendResponse, CommitProgress, Entry, FeedMessage, Point, ProposeRequest, SnapshotHeader,
+    SnapshotPiece, Stage, SyncLevel, TransferRequest, Vote, VoteRequest, VoteResponse,
+};
+use super::{Config, MAX_COMPRESSED, MAX_MESSAGE};
+use crate::membership;
+use crate::runtime::blocking_if_large;
+use crate::storage::point::{LogId, log_id, point};
+use crate::types::Payload;
+
+impl SyncLevel {
+    pub fn of(durability: Durability) -> i32 {
+        match durability {
+            Durability::Full => SyncLevel::Full.into(),
+            Durability::Normal => SyncLevel::Normal.into(),
+            Durability::Off => SyncLevel::Off.into(),
+        }
+    }
+
+    pub fn durability(self) -> Durability {
+        match self {
+            SyncLevel::Full => Durability::Full,
+            SyncLevel::Normal => Durability::Normal,
+            SyncLevel::Off => Durability::Off,
+        }
+    }
+}
+
+impl CommitProgress {
+    pub fn new(version: Version, stage: Stage) -> CommitProgress {
+        CommitProgress { version: version.0, stage: stage.into() }
+    }
+}
+
+/// Decodes and validates `bytes` as each kind of message, for fuzzing. It must not panic.
+pub fn fuzz_messages(bytes: &[u8]) {
+    fn read<T: Message + Default, U>(bytes: &[u8], validate: impl FnOnce(T) -> Result<U, Status>) {
+        let _ = T::decode(bytes).map(validate);
+    }
+    read(bytes, AppendRequest::validate);
+    read(bytes, AppendResponse::validate);
+    read(bytes, VoteRequest::validate);
+    read(bytes, VoteResponse::validate);
+    read(bytes, TransferRequest::validate);
+    read(bytes, SnapshotHeader::validate);
+    read(bytes, FeedMessage::into_entries);
+    read(bytes, |ProposeRequest { entry, .. }| parse_entry(entry));
+    read(bytes, |appended: AppendResponse| appended.receipt());
+}
+
+fn missing(what: &'static str) -> Status {
+    Status::invalid_argument(format!("a message lacks a valid {what}"))
+}
+
+impl Vote {
+    pub fn new(vote: &VoteOf<Config>) -> Vote {
+        Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for, elected: vote.committed }
+    }
+
+    fn validate(vote: Option<Vote>) -> Result<VoteOf<Config>, Status> {
+        let Vote { term, node, elected } = vote.ok_or_else(|| missing("vote"))?;
+        Ok(openraft::Vote { leader_id: LeaderId { term, voted_for: node }, committed: elected })
+    }
+}
+
+impl Point {
+    fn new(id: &LogId<Runtime>) -> Point {
+        let LogPoint { term, version } = point::<Runtime>(id);
+        Point { term: term.0, version: version.0 }
+    }
+
+    fn validate(self) -> Result<LogId<Runtime>, Status> {
+        let Point { term, version } = self;
+        if version == 0 {
+            return Err(missing("version"));
+        }
+        Ok(log_id::<Runtime>(LogPoint { term: Term(term), version: Version(version) }))
+    }
+}
+
+/// Parses and validates an entry that a node or a local process has sent.
+pub fn parse_entry(bytes: Vec<u8>) -> Result<EntryCopy, Status> {
+    let copy = blocking_if_large(bytes.len(), || EntryCopy::new(bytes.into()))
+        .map_err(|defect| Status::invalid_argument(format!("invalid entry: {defect:?}")))?;
+    let is_raft = copy.header().kind == Some(EntryKind::Membership);
+    if is_raft && membership::decode(copy.note()).is_none() {
+        return Err(Status::invalid_argument("a membership entry is invalid"));
+    }
+    Ok(copy)
+}
+
+/// Smaller entries fit into one network packet uncompressed.
+const MIN_COMPRESSED: usize = 1024;
+
+impl Entry {
+    fn new(entry: &EntryOf<Config>, compresses: bool) -> Entry {
+        let (at, plain) = (Some(Point::new(&entry.log_id())), entry.payload.0.bytes());
+        let compressed = (compresses && (MIN_COMPRESSED..=MAX_COMPRESSED).contains(&plain.len()))
+            .then(|| lz4_flex::block::compress(plain));
+        match compressed.filter(|compressed| compressed.len() < plain.len()) {
+            Some(bytes) => Entry { at, bytes, length: Some(plain.len() as u32) },
+            None => Entry { at, bytes: blocking_if_large(plain.len(), || plain.to_vec()), length: None },
+        }
+    }
+
+    fn validate_all(entries: Vec<Entry>) -> Result<Vec<(LogId<Runtime>, EntryCopy)>, Status> {
+        if entries.iter().filter_map(|entry| entry.length).map(u64::from).sum::<u64>() > MAX_MESSAGE as u64 {
+            return Err(Status::invalid_argument("the entries are too large when decompressed"));
+        }
+        entries.into_iter().map(Entry::validate).collect()
+    }
+
+    fn validate(self) -> Result<(LogId<Runtime>, EntryCopy), Status> {
+        let at = self.at.ok_or_else(|| missing("log position"))?.validate()?;
+        let Some(length) = self.length else { return Ok((at, parse_entry(self.bytes)?)) };
+        let plain = lz4_flex::block::decompress(&self.bytes, length as usize);
+        Ok((at, parse_entry(plain.map_err(|error| Status::invalid_argument(format!("invalid entry: {error}")))?)?))
+    }
+}
+
+impl FeedMessage {
+    pub fn entries(entries: &[EntryOf<Config>]) -> FeedMessage {
+        FeedMessage { entries: entries.iter().map(|entry| Entry::new(entry, true)).collect(), ..FeedMessage::default() }
+    }
+
+    pub fn of_checkpoint(pack: Option<u32>, bytes: &[u8]) -> FeedMessage {
+        FeedMessage {
+            piece: Some(SnapshotPiece { header: None, pack, bytes: bytes.to_vec() }),
+            ..FeedMessage::default()
+        }
+    }
+
+    pub fn end_of_checkpoint(last: LogPoint) -> FeedMessage {
+        FeedMessage { checkpoint: Some(Point { term: last.term.0, version: last.version.0 }), ..FeedMessage::default() }
+    }
+
+    /// Encrypts the message if the store has keys.
+    pub fn encrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, LogError> {
+        let Some(keys) = keys else { return Ok(self) };
+        Ok(FeedMessage { encrypted: keys.encrypt_message(self.encode_to_vec())?, ..FeedMessage::default() })
+    }
+
+    pub fn decrypted_with(self, keys: Option<&Arc<Keys>>) -> Result<FeedMessage, Status> {
+        let Some(keys) = keys else { return Ok(self) };
+        let message = keys.decrypt_message(&self.encrypted).and_then(|bytes| FeedMessage::decode(&*bytes).ok());
+        message.ok_or_else(|| {
+            Status::failed_precondition(
+                "the node and the read replica use different encryption keys: delete the read replica",
+            )
+        })
+    }
+
+    pub fn checkpoint(&self) -> Result<Option<LogPoint>, Status> {
+        Ok(self.checkpoint.map(Point::validate).transpose()?.as_ref().map(point::<Runtime>))
+    }
+
+    /// Returns the version that precedes the entries, and the entries with their terms.
+    pub fn into_entries(self) -> Result<(Version, Vec<(Term, EntryCopy)>), Status> {
+        let entries = Entry::validate_all(self.entries)?;
+        let before = entries.first().map_or(Version(0), |(at, _)| Version(at.index));
+        if entries.iter().zip(before.0..).any(|((at, _), index)| at.index != index) {
+            return Err(Status::invalid_argument("the entries are not consecutive"));
+        }
+        let terms = entries.into_iter().map(|(at, copy)| (point::<Runtime>(&at).term, copy));
+        Ok((before, terms.collect()))
+    }
+}
+
+impl AppendRequest {
+    pub fn new(request: &AppendEntriesRequest<Config>, compresses: bool) -> AppendRequest {
+        AppendRequest {
+            vote: Some(Vote::new(&request.vote)),
+            previous: request.prev_log_id.as_ref().map(Point::new),
+            entries: request.entries.iter().map(|entry| Entry::new(entry, compresses)).collect(),
+            committed: request.leader_commit.as_ref().map(Point::new),
+            wants_receipt: false,
+        }
+    }
+
+    pub fn validate(self) -> Result<AppendEntriesRequest<Config>, Status> {
+        let entry = |(at, copy)| EntryOf::<Config>::new(at, Payload(copy));
+        let prev_log_id = self.previous.map(Point::validate).transpose()?;
+        let entries = Entry::validate_all(self.entries)?;
+        let first = prev_log_id.map_or(0, |previous| previous.index + 1);
+        if entries.iter().zip(0..).any(|((at, _), n)| at.index.checked_sub(n) != Some(first)) {
+            return Err(Status::invalid_argument("the entries are not consecutive"));
+        }
+        Ok(AppendEntriesRequest {
+            vote: Vote::validate(self.vote)?,
+            prev_log_id,
+            entries: entries.into_iter().map(entry).collect(),
+            leader_commit: self.committed.map(Point::validate).transpose()?,
+        })
+    }
+}
+
+impl AppendResponse {
+    pub fn new(result: &StreamAppendResult<Config>) -> AppendResponse {
+        match result {
+            Ok(_) => AppendResponse::default(),
+            Err(StreamAppendError::Conflict(_)) => AppendResponse { conflict: true, ..AppendResponse::default() },
+            Err(StreamAppendError::HigherVote(vote)) => {
+                AppendResponse { higher: Some(Vote::new(vote)), ..AppendResponse::default() }
+            }
+        }
+    }
+
+    pub fn of_receipt(at: LogPoint) -> AppendResponse {
+        AppendResponse { received: Some(Point { term: at.term.0, version: at.version.0 }), ..AppendResponse::default() }
+    }
+
+    pub fn receipt(&self) -> Result<Option<LogPoint>, Status> {
+        Ok(self.received.map(Point::validate).transpose()?.as_ref().map(point::<Runtime>))
+    }
+
+    pub fn validate(self) -> Result<AppendEntriesResponse<Config>, Status> {
+        Ok(match self {
+            AppendResponse { higher: Some(vote), .. } => AppendEntriesResponse::HigherVote(Vote::validate(Some(vote))?),
+            AppendResponse { conflict: true, .. } => AppendEntriesResponse::Conflict,
+            _ => AppendEntriesResponse::Success,
+        })
+    }
+}
+
+impl VoteRequest {
+    pub fn new(request: &raft::VoteRequest<Config>) -> VoteRequest {
+        let last = request.last_log_id.as_ref().map(Point::new);
+        VoteRequest { vote: Some(Vote::new(&request.vote)), last, transfer: request.leadership_transfer }
+    }
+
+    pub fn validate(self) -> Result<raft::VoteRequest<Config>, Status> {
+        Ok(raft::VoteRequest {
+            vote: Vote::validate(self.vote)?,
+            last_log_id: self.last.map(Point::validate).transpose()?,
+            leadership_transfer: self.transfer,
+        })
+    }
+}
+
+impl VoteResponse {
+    pub fn new(response: &raft::VoteResponse<Config>) -> VoteResponse {
+        let last = response.last_log_id.as_ref().map(Point::new);
+        VoteResponse { vote: Some(Vote::new(&response.vote)), granted: response.vote_granted, last }
+    }
+
+    pub fn validate(self) -> Result<raft::VoteResponse<Config>, Status> {
+        let last = self.last.map(Point::validate).transpose()?;
+        Ok(raft::VoteResponse { vote: Vote::validate(self.vote)?, vote_granted: self.granted, last_log_id: last })
+    }
+
+    /// Returns a response that contains only the responder's vote.
+    pub fn of(vote: &VoteOf<Config>) -> VoteResponse {
+        VoteResponse { vote: Some(Vote::new(vote)), ..VoteResponse::default() }
+    }
+}
+
+impl TransferRequest {
+    pub fn new(request: &TransferLeaderRequest<Config>) -> TransferRequest {
+        let last = request.last_log_id().map(Point::new);
+        TransferRequest { from: Some(Vote::new(request.from_leader())), to: *request.to_node_id(), last }
+    }
+
+    pub fn validate(self) -> Result<TransferLeaderRequest<Config>, Status> {
+        let last = self.last.map(Point::validate).transpose()?;
+        Ok(TransferLeaderRequest::new(Vote::validate(self.from)?, self.to, last))
+    }
+}
+
+impl SnapshotHeader {
+    pub fn new(vote: &VoteOf<Config>, meta: &SnapshotMetaOf<Config>, empty: bool) -> SnapshotHeader {
+        let membership = meta.last_membership.log_id().as_ref().map(|id| Entry {
+            at: Some(Point::new(id)),
+            bytes: membership::encode(meta.last_membership.membership()),
+            length: None,
+        });
+        SnapshotHeader {
+            vote: Some(Vote::new(vote)),
+            last: meta.last_log_id.as_ref().map(Point::new),
+            membership,
+            empty,
+            reused: Vec::new(),
+        }
+    }
+
+    pub fn validate(self) -> Result<(VoteOf<Config>, SnapshotMetaOf<Config>), Status> {
+        let last_membership = match self.membership {
+            None => StoredMembershipOf::<Config>::default(),
+            Some(Entry { at, bytes, .. }) => {
+                let members = membership::decode(&bytes).ok_or_else(|| missing("membership"))?;
+                StoredMembershipOf::<Config>::new(Some(at.ok_or_else(|| missing("log position"))?.validate()?), members)
+            }
+        };
+        let last_log_id = self.last.map(Point::validate).transpose()?;
+        Ok((Vote::validate(self.vote)?, SnapshotMeta { last_log_id, last_membership }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use maniac_base::{BranchId, PageNo};
+    use maniac_log::{Draft, Form, Stored};
+
+    use super::*;
+
+    #[test]
+    fn compressed_entries_round_trip_and_are_bounded() {
+        let at = log_id::<Runtime>(LogPoint { term: Term(1), version: Version(1) });
+        let copy = membership::entry(EntryKind::BranchRenamed, &[b'a'; 4000]);
+        let sent = Entry::new(&EntryOf::<Config>::new(at, Payload(copy.clone())), true);
+        assert!(sent.bytes.len() < 400);
+        assert_eq!(Entry::validate_all(vec![sent.clone()]).unwrap(), [(at, copy)]);
+        assert!(Entry::validate_all(vec![Entry { length: Some(100), ..sent.clone() }]).is_err());
+        let error = Entry::validate_all(vec![sent; MAX_MESSAGE / 4000]).unwrap_err();
+        assert!(error.message().contains("too large"), "{error}");
+    }
+
+    fn append_request(copy: EntryCopy) -> AppendEntriesRequest<Config> {
+        let id = |version| log_id::<Runtime>(LogPoint { term: Term(2), version: Version(version) });
+        AppendEntriesRequest {
+            vote: openraft::Vote::new_committed(2, 3),
+            prev_log_id: Some(id(7)),
+            entries: vec![EntryOf::<Config>::new(id(8), Payload(copy))],
+            leader_commit: Some(id(6)),
+        }
+    }
+
+    #[test]
+    fn a_heartbeat_keeps_its_encoding() {
+        let mut request = append_request(membership::entry(EntryKind::Blank, &[]));
+        request.entries.clear();
+        let fields: [&[u8]; 3] = [&[10, 6, 8, 2, 16, 3, 24, 1], &[18, 4, 8, 2, 16, 7], &[34, 4, 8, 2, 16, 6]];
+        assert_eq!(AppendRequest::new(&request, false).encode_to_vec(), fields.concat());
+    }
+
+    #[test]
+    fn formatting_a_request_reveals_no_page_or_row_bytes() {
+        let formatted = |byte: u8| {
+            let bytes = [byte; 512];
+            let draft = Draft {
+                kind: EntryKind::Transaction,
+                term: Term(0),
+                branch: BranchId::MAIN,
+                base: Version(7),
+                page_size: 512,
+                page_count: 1,
+                pages: &[(PageNo(1), Stored::new(Form::Image, 512))],
+                stored: Box::new(|_| Ok(bytes[..].into())),
+                schema: &bytes,
+                changeset: &bytes,
+                derived: false,
+                note: Default::default(),
+            };
+            let request = append_request(draft.copy(0).unwrap());
+            format!("{request} {request:?} {0} {0:?}", request.entries[0])
+        };
+        assert_eq!(formatted(b'a'), formatted(b'b'));
+    }
+}

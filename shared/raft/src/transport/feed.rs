@@ -1,0 +1,118 @@
+//! Streams committed entries to a read replica. A replica that is empty, or needs entries that the
+//! log no longer has, first receives a checkpoint.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::{Term, Version};
+use maniac_log::{LogError, LogPoint};
+use maniac_store::StoreError;
+use openraft_rt_tokio::TokioRuntime;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::proto::{FeedMessage, FollowRequest};
+use crate::node::Node;
+use crate::storage::reader::{EntryReader, point_at};
+use crate::storage::state_machine::checkpoint;
+
+/// How often an idle feed checks whether its replica has disconnected.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause between messages under load. Each message wakes threads on both sides, and a mirror
+/// takes longer than this to apply a batch anyway.
+const BATCH_DELAY: Duration = Duration::from_millis(4);
+
+pub struct Feed {
+    pub node: Arc<Node>,
+    pub sender: mpsc::Sender<Result<FeedMessage, Status>>,
+}
+
+/// The reason why a feed ends.
+enum End {
+    Disconnected,
+    Failed(Status),
+}
+
+impl<E: Into<StoreError>> From<E> for End {
+    fn from(error: E) -> End {
+        End::Failed(Status::unavailable(error.into().to_string()))
+    }
+}
+
+impl Feed {
+    /// Streams from the requested position until the replica disconnects. Blocks the thread.
+    pub fn run(self, since: FollowRequest) {
+        if let Err(End::Failed(status)) = self.send_from(since) {
+            tracing::debug!(error = status.message(), "feed to a read replica failed");
+            // The replica may have disconnected too.
+            let _ = self.sender.blocking_send(Err(status));
+        }
+    }
+
+    fn send_from(&self, FollowRequest { version, time_ms }: FollowRequest) -> Result<(), End> {
+        let (store, log) = (&self.node.store, self.node.log());
+        let mut last = Version(version);
+        self.wait_for_commit_after(Version(version.saturating_sub(1)))?;
+        let mut reader = EntryReader::new(self.node.clone());
+        if last > log.start()? && reader.point(last)?.1 != time_ms {
+            let reason = "the cluster's history has diverged from the read replica's, as after a restore: delete the read replica";
+            return Err(End::Failed(Status::failed_precondition(reason)));
+        }
+        loop {
+            let started = Instant::now();
+            self.wait_for_commit_after(last)?;
+            let is_busy = started.elapsed() < BATCH_DELAY / 2;
+            // A store without pages has no checkpoint, but its log may create branches.
+            if last == Version(0) && store.page_size() > 0 || last < log.start()? {
+                last = self.send_checkpoint()?;
+                continue;
+            }
+            let entries = match reader.committed::<TokioRuntime>(last) {
+                // The entries were purged after the check above.
+                Err(LogError::Purged { .. }) => continue,
+                entries => entries?,
+            };
+            last = Version(last.0 + entries.len() as u64);
+            let has_caught_up = last >= log.visible();
+            self.send(FeedMessage::entries(&entries))?;
+            if is_busy && has_caught_up {
+                std::thread::sleep(BATCH_DELAY);
+            }
+        }
+    }
+
+    /// Waits until a version after `last` is committed.
+    fn wait_for_commit_after(&self, last: Version) -> Result<(), End> {
+        while !self.node.store.wait_until(Some(POLL_INTERVAL), || self.node.store.head() > last)? {
+            if self.sender.is_closed() {
+                return Err(End::Disconnected);
+            }
+        }
+        Ok(())
+    }
+
+    fn send_checkpoint(&self) -> Result<Version, End> {
+        let (version, image) = checkpoint(&self.node)?;
+        if let Some(image) = image {
+            let mut ended = Ok(());
+            let sent = image.pieces(self.node.store.id(), &[], &mut |pack, bytes| {
+                self.send(FeedMessage::of_checkpoint(pack, bytes)).map_err(|end| {
+                    ended = Err(end);
+                    StoreError::Interrupted { what: "sending a checkpoint" }
+                })
+            });
+            ended?;
+            sent?;
+        }
+        let last = point_at(&self.node, version)?.unwrap_or(LogPoint { term: Term(0), version });
+        self.send(FeedMessage::end_of_checkpoint(last))?;
+        tracing::info!(%version, "checkpoint sent to a read replica");
+        Ok(version)
+    }
+
+    fn send(&self, message: FeedMessage) -> Result<(), End> {
+        let message = message.encrypted_with(self.node.log().keys())?;
+        self.sender.blocking_send(Ok(message)).map_err(|_| End::Disconnected)
+    }
+}

@@ -1,0 +1,168 @@
+//! Implements openraft's network traits over gRPC.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, Either, select};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use openraft::LogIdOptionExt;
+use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use tonic::{Code, Status};
+
+use super::pace::BatchPacer;
+use super::peer::{Peer, Peers};
+use super::pipeline::Pipeline;
+use super::proto::{self, Empty, SnapshotHeader, TransferRequest};
+use super::{Config, snapshot};
+use crate::config::is_local;
+use crate::membership::Address;
+use crate::node::Node;
+use crate::storage::state_machine::SnapshotData;
+
+type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
+
+pub struct Network {
+    pub node: Arc<Node>,
+    pub peers: Peers,
+    pub pace: Arc<BatchPacer>,
+}
+
+/// The connection to one node. An invalid address makes the node appear unreachable.
+pub struct Link {
+    node: Arc<Node>,
+    to: u64,
+    peer: Result<Peer, Status>,
+    pace: Arc<BatchPacer>,
+    is_remote: bool,
+    pipeline: Option<Pipeline>,
+}
+
+impl RaftNetworkFactory<Config> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, to: u64, address: &Address) -> Link {
+        Link {
+            node: self.node.clone(),
+            to,
+            pace: self.pace.clone(),
+            peer: self.peers.at(to, &address.0),
+            is_remote: !is_local(&address.0),
+            pipeline: None,
+        }
+    }
+}
+
+fn failed(to: u64, status: &Status) -> RPCError<Config> {
+    tracing::debug!(to, error = status.message(), "Raft request failed");
+    match status.code() {
+        // A timeout does not mean that the node is down, so openraft should not back off.
+        Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
+        _ => RPCError::Unreachable(Unreachable::new(status)),
+    }
+}
+
+impl Link {
+    fn peer(&self) -> Result<&Peer, RPCError<Config>> {
+        self.peer.as_ref().map_err(|status| failed(self.to, status))
+    }
+}
+
+impl RaftNetworkV2<Config> for Link {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Config>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
+        let response = self.stream_append(stream::iter([request]), option).await?.next().await;
+        response.expect("each request has an answer").map(Into::into)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Config>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
+    {
+        Box::pin(async move {
+            if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
+                let peer = self.peer()?.clone();
+                self.pipeline =
+                    Some(Pipeline::new(self.node.clone(), (self.to, peer), self.pace.clone(), self.is_remote));
+            }
+            let to = self.to;
+            let responses =
+                stream::unfold((&mut self.pipeline, requests.fuse()), move |(pipeline, mut requests)| async move {
+                    let response = pipeline.as_mut()?.next(&mut requests).await.transpose()?;
+                    if !matches!(response, Ok(Ok(_))) {
+                        *pipeline = None;
+                    }
+                    Some((response.map_err(|status| failed(to, &status)), (pipeline, requests)))
+                });
+            Ok(responses.boxed())
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Config>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        let response = self.peer()?.vote(proto::VoteRequest::new(&request), option.soft_ttl()).await;
+        response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Config>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        let response = self.peer()?.pre_vote(proto::VoteRequest::new(&request), option.soft_ttl()).await;
+        response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Config>,
+        snapshot: SnapshotOf<Config, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
+        let peer = self.peer()?;
+        let version = snapshot.meta.last_log_id.next_index();
+        if self.node.is_outdated(version) {
+            return Err(failed(self.to, &Status::unavailable("a newer checkpoint is about to be made")).into());
+        }
+        tracing::debug!(to = self.to, version, "sending snapshot");
+        let header = SnapshotHeader::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
+        let sent = std::pin::pin!(snapshot::send(peer, self.node.store.id(), header, snapshot.snapshot));
+        match select(sent, std::pin::pin!(cancel)).await {
+            Either::Left((response, _)) => {
+                let response =
+                    response.and_then(proto::VoteResponse::validate).map_err(|status| failed(self.to, &status))?;
+                tracing::info!(to = self.to, version, "snapshot sent");
+                Ok(SnapshotResponse::new(response.vote))
+            }
+            Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Config>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
+        let response = self.peer()?.transfer(TransferRequest::new(&request), option.soft_ttl()).await;
+        response.map(|Empty {}| Ok(())).map_err(|status| failed(self.to, &status))
+    }
+}

@@ -1,0 +1,202 @@
+//! Pipelines AppendEntries requests to one follower over a single gRPC stream.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, ready, select};
+use futures_util::stream::{BoxStream, FusedStream, once, poll_fn};
+use futures_util::{StreamExt, TryStreamExt};
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Status;
+
+use super::pace::BatchPacer;
+use super::peer::{Peer, timed_out};
+use super::proto::{AppendRequest, AppendResponse};
+use super::{Config, transfer_time};
+use crate::node::Node;
+use crate::storage::point::{LogId, version};
+
+/// The maximum number of batches in flight. Further entries accumulate for the next batch.
+const WINDOW: usize = 3;
+/// The window while writers wait only for receipts, not for an fsync.
+const WIDE_WINDOW: usize = 32;
+/// How long a batch that no commit is waiting for is delayed for the next request.
+const LINGER: Duration = Duration::from_millis(1);
+/// The limit on the total delay of such a batch.
+const MAX_DELAY: Duration = Duration::from_millis(8);
+/// A batch of this size is sent without delay.
+const FULL_BATCH_BYTES: usize = 256 << 10;
+/// Batching is worthwhile only if round trips, and the gaps between them, are shorter than this.
+const FAST_ROUND_TRIP: Duration = Duration::from_millis(4);
+/// The timeout is generous, because resending does not help against a slow disk or a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+type Batch = AppendEntriesRequest<Config>;
+
+pub struct Pipeline {
+    batches: mpsc::UnboundedSender<AppendRequest>,
+    /// The mutex is never locked. It only makes the type `Sync`, as openraft requires.
+    responses: Mutex<BoxStream<'static, Result<AppendResponse, Status>>>,
+    in_flight: VecDeque<Sent>,
+    node: Arc<Node>,
+    pace: Arc<BatchPacer>,
+    /// The follower is on another machine. Over loopback the CPU is the bottleneck, so neither
+    /// pipelining nor compression helps.
+    is_remote: bool,
+    /// When the follower last responded quickly for entries that were committed without it.
+    spare_since: Option<Instant>,
+}
+
+struct Sent {
+    previous: Option<LogId<TokioRuntime>>,
+    last: Option<LogId<TokioRuntime>>,
+    at: Instant,
+    deadline: Instant,
+    wants_receipt: bool,
+}
+
+impl Pipeline {
+    /// Creates a pipeline. The stream is opened with the first batch.
+    pub fn new(node: Arc<Node>, (to, peer): (u64, Peer), pace: Arc<BatchPacer>, is_remote: bool) -> Pipeline {
+        let (batches, mut sent) = mpsc::unbounded_channel();
+        let open = async move { peer.append(poll_fn(move |context| sent.poll_recv(context))).await };
+        let leader = node.clone();
+        let responses = once(open).try_flatten().try_filter_map(move |response: AppendResponse| {
+            let record = |at| leader.appender.record_receipt(to, at);
+            ready(response.receipt().map(|receipt| receipt.map(record).is_none().then_some(response)))
+        });
+        Pipeline {
+            batches,
+            responses: Mutex::new(responses.boxed()),
+            in_flight: VecDeque::new(),
+            node,
+            pace,
+            is_remote,
+            spare_since: None,
+        }
+    }
+
+    /// Returns the number of batches that may be in flight.
+    fn window(&self) -> usize {
+        match () {
+            () if self.spare_since.is_some() => 1,
+            () if self.in_flight.iter().any(|sent| sent.wants_receipt) => WIDE_WINDOW,
+            () if self.is_remote => WINDOW,
+            () => 1,
+        }
+    }
+
+    /// Returns true if the stream is open and no batch is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && !self.batches.is_closed()
+    }
+
+    /// Sends requests until a response arrives. Returns `None` once all requests are answered.
+    /// After an error or a rejected batch, the pipeline must be discarded.
+    pub async fn next<S>(&mut self, requests: &mut S) -> Result<Option<StreamAppendResult<Config>>, Status>
+    where
+        S: FusedStream<Item = Batch> + Unpin,
+    {
+        loop {
+            match self.next_response(requests).await? {
+                // Skip this response. openraft would also match it to the following heartbeat, and
+                // wrongly take it as proof of leadership at the time of that heartbeat.
+                Some(Ok(last)) if self.in_flight.front().is_some_and(|next| next.last == last) => (),
+                response => return Ok(response),
+            }
+        }
+    }
+
+    async fn next_response<S>(&mut self, requests: &mut S) -> Result<Option<StreamAppendResult<Config>>, Status>
+    where
+        S: FusedStream<Item = Batch> + Unpin,
+    {
+        let response = loop {
+            let request = match self.in_flight.front() {
+                None if requests.is_terminated() => return Ok(None),
+                None => self.next_batch(requests).await?,
+                Some(oldest) => {
+                    let is_full = self.in_flight.len() >= self.window();
+                    let response = pin!(timeout_at(oldest.deadline, self.responses.get_mut().try_next()));
+                    if requests.is_terminated() || is_full {
+                        break response.await;
+                    }
+                    match select(response, requests.next()).await {
+                        Either::Left((response, _)) => break response,
+                        Either::Right((request, _)) => request,
+                    }
+                }
+            };
+            request.map_or(Ok(()), |request| self.send(&request))?;
+        };
+        let response = response.map_err(timed_out)??.ok_or_else(stopped)?.validate()?;
+        let Sent { previous, last, at, .. } = self.in_flight.pop_front().expect("a batch is in flight");
+        if last != previous {
+            let was_spare = last.is_some_and(|last| version(last.index) <= self.node.store.head());
+            self.spare_since = (was_spare && at.elapsed() < FAST_ROUND_TRIP).then(Instant::now);
+        }
+        if matches!(response, AppendEntriesResponse::Conflict) && previous.is_none() {
+            return Err(Status::invalid_argument("the follower reported a conflict at the start of the log"));
+        }
+        Ok(Some(response.into_stream_result(previous, last)))
+    }
+
+    /// Returns true if no commit is waiting for the batch: it has no entries, or faster followers
+    /// form a quorum. If one of those stalls, requests stop arriving and the batch is sent.
+    fn may_delay(&self, batch: &Batch) -> bool {
+        let bytes: usize = batch.entries.iter().map(|entry| entry.payload.0.bytes().len()).sum();
+        let is_spare = self.spare_since.is_some();
+        (bytes == 0 || is_spare && bytes < FULL_BATCH_BYTES) && self.pace.may_delay()
+    }
+
+    /// Returns the next batch, merged with the requests that follow soon if it may be delayed.
+    async fn next_batch<S>(&mut self, requests: &mut S) -> Result<Option<Batch>, Status>
+    where
+        S: FusedStream<Item = Batch> + Unpin,
+    {
+        let Some(mut batch) = requests.next().await else { return Ok(None) };
+        let started = Instant::now();
+        self.spare_since.take_if(|since| since.elapsed() > FAST_ROUND_TRIP);
+        while self.may_delay(&batch) && started.elapsed() < MAX_DELAY {
+            let more = match timeout(LINGER, requests.next()).await {
+                Ok(Some(more)) => more,
+                Err(_) if self.node.appender.has_unsubmitted() => continue,
+                _ => break,
+            };
+            if more.prev_log_id != last_of(&batch) {
+                return self.send(&batch).map(|()| Some(more));
+            }
+            batch.entries.extend(more.entries);
+            batch.leader_commit = more.leader_commit;
+        }
+        Ok(Some(batch))
+    }
+
+    fn send(&mut self, request: &Batch) -> Result<(), Status> {
+        let (mut batch, previous) = (AppendRequest::new(request, self.is_remote), request.prev_log_id);
+        let wants_receipt = self.node.appender.awaits_receipts();
+        batch.wants_receipt = wants_receipt;
+        let last = last_of(request);
+        let deadline =
+            (Instant::now() + TIMEOUT).max(self.in_flight.back().map_or_else(Instant::now, |sent| sent.deadline));
+        let (at, deadline) = (Instant::now(), deadline + transfer_time(batch.encoded_len()));
+        self.in_flight.push_back(Sent { previous, last, at, deadline, wants_receipt });
+        self.batches.send(batch).map_err(|_| stopped())
+    }
+}
+
+fn last_of(batch: &Batch) -> Option<LogId<TokioRuntime>> {
+    batch.entries.last().map(RaftEntry::log_id).or(batch.prev_log_id)
+}
+
+fn stopped() -> Status {
+    Status::unavailable("the node has stopped")
+}

@@ -1,0 +1,383 @@
+//! Routes commits, leases and reads to the current leader, which may be this node.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{Either, select};
+use maniac_base::{BranchId, Term, Version};
+use maniac_log::{Durability, EntryCopy};
+use maniac_store::{Lease, Store};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, LogIdOptionExt, ReadPolicy};
+use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use super::Raft;
+use super::commit_error::{CommitError, NO_LEADER, NO_QUORUM, REFUSED, not_a_member};
+use super::election_hold::{ElectionHold, LARGE_ENTRY};
+use super::peer::{Peer, Peers, unavailable};
+use super::proto::{Empty, HeadResponse, MemberState};
+use crate::leader::lease::{LeaseGrant, Leases};
+use crate::leader::proposals::Proposals;
+use crate::membership::Address;
+use crate::node::Node;
+use crate::storage::point::version;
+use crate::storage::state_machine::referenced_version;
+
+/// The timeout of a request that is safe to retry.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Clone)]
+pub struct Proposer(Arc<Shared>);
+
+struct Shared {
+    id: u64,
+    store: Arc<Store>,
+    node: Arc<Node>,
+    raft: Raft,
+    proposals: Arc<Proposals<TokioRuntime>>,
+    leases: Leases,
+    election_hold: ElectionHold,
+    /// The time of the last AppendEntries request from a leader.
+    last_contact: Mutex<Instant>,
+    peers: Peers,
+    /// Connections to other nodes, by their ids and addresses.
+    connections: Mutex<HashMap<(u64, String), Peer>>,
+}
+
+impl Proposer {
+    pub fn new(id: u64, node: Arc<Node>, raft: Raft, peers: Peers) -> Proposer {
+        let (store, proposals) = (node.store.clone(), Proposals::new(node.clone(), raft.clone()));
+        let (leases, last_contact, connections) = (Leases::default(), Mutex::new(Instant::now()), Mutex::default());
+        Proposer(Arc::new(Shared {
+            id,
+            store,
+            node,
+            raft,
+            proposals,
+            leases,
+            election_hold: ElectionHold::default(),
+            last_contact,
+            peers,
+            connections,
+        }))
+    }
+
+    pub fn proposals(&self) -> &Proposals<TokioRuntime> {
+        &self.0.proposals
+    }
+
+    /// Commits an entry through the current leader, retrying until the timeout. An entry that is
+    /// bound to a term fails once that term is over. See also `Proposals::propose`.
+    pub async fn commit(
+        &self,
+        entry: EntryCopy,
+        mut durability: Durability,
+        within: Duration,
+        on_acknowledged: impl Fn(Version),
+    ) -> Result<Version, CommitError> {
+        let deadline = Instant::now() + within;
+        let mut in_doubt_error = None;
+        loop {
+            let response =
+                tokio::time::timeout_at(deadline.into(), self.propose_to_leader(&entry, durability, &on_acknowledged))
+                    .await;
+            match response
+                .map_or_else(|_| Err(CommitError::in_doubt(NO_QUORUM)), |response| response.map_err(CommitError::from))
+            {
+                Ok(None) => (),
+                Ok(Some(version)) => return Ok(version),
+                Err(failure) if failure.is_in_doubt => in_doubt_error = Some(failure),
+                Err(failure) => return Err(CommitError { is_in_doubt: in_doubt_error.is_some(), ..failure }),
+            }
+            // Do not acknowledge a retry early: the writer could mistake the acknowledgement for
+            // one of the version from the previous attempt.
+            durability = Durability::Full;
+            let term = entry.header().term.0;
+            if term > 0 && self.0.raft.metrics().borrow_watched().current_term > term {
+                let failure = CommitError::rejected("another node leads the cluster now");
+                return Err(CommitError { is_in_doubt: in_doubt_error.is_some(), ..failure });
+            }
+            // Do not start an attempt that has no time to finish.
+            if Instant::now() + 2 * RETRY_DELAY >= deadline {
+                let refusal = self.check_member().map_or_else(CommitError::from, |()| CommitError::rejected(NO_LEADER));
+                return Err(in_doubt_error.unwrap_or(refusal));
+            }
+            let in_doubt = in_doubt_error.as_ref().map(|error| error.reason.as_str());
+            tracing::debug!(in_doubt, "no leader has committed the entry; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn propose_to_leader(
+        &self,
+        entry: &EntryCopy,
+        durability: Durability,
+        on_acknowledged: impl Fn(Version),
+    ) -> Result<Option<Version>, Status> {
+        let Some((leader, address)) = self.leader() else { return Ok(None) };
+        if leader == self.0.id {
+            return self.commit_as_leader(entry.clone(), durability, on_acknowledged).await;
+        }
+        // The writer continues only after the entry is replicated back to this node, so the leader
+        // must not delay it.
+        let durability = if durability == Durability::Off { Durability::Normal } else { durability };
+        self.while_leads(leader, self.connection(leader, &address)?.propose(entry, durability, on_acknowledged)).await
+    }
+
+    /// Awaits a leader's response, but fails as soon as another leader is elected. A frozen leader
+    /// would otherwise block the caller until the connection times out.
+    async fn while_leads<T>(
+        &self,
+        leader: u64,
+        response: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let mut metrics = self.0.raft.server_metrics();
+        let deposed = async {
+            let stays = |now: Option<u64>| now.is_none_or(|now| now == leader);
+            while stays(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
+        };
+        match select(pin!(response), pin!(deposed)).await {
+            Either::Left((Err(failed), _)) if failed.code() == Code::Unavailable => {
+                Err(Status::unavailable(format!("node {leader}: {}", failed.message())))
+            }
+            Either::Left((response, _)) => response,
+            Either::Right(_) => Err(Status::unavailable(format!("node {leader} is no longer the leader"))),
+        }
+    }
+
+    pub fn election_hold(&self) -> &ElectionHold {
+        &self.0.election_hold
+    }
+
+    pub fn record_leader_contact(&self) {
+        *self.0.last_contact.lock() = Instant::now();
+    }
+
+    /// Returns true if this node is the leader and node `id` is not a member.
+    pub fn is_non_member(&self, id: u64) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.current_leader == Some(self.0.id) && metrics.membership_config.membership().get_node(&id).is_none()
+    }
+
+    /// Fails if this node is not in its own membership.
+    fn check_member(&self) -> Result<(), Status> {
+        let members = self.0.raft.metrics().borrow_watched().membership_config.clone();
+        members.get_node(&self.0.id).map(drop).ok_or_else(|| not_a_member(self.0.id))
+    }
+
+    fn leader(&self) -> Option<(u64, String)> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader?;
+        let address = metrics.membership_config.membership().get_node(&leader).cloned();
+        Some((leader, address.unwrap_or_default().0))
+    }
+
+    /// Returns true if this node believes that it is the leader.
+    pub fn leads(&self) -> bool {
+        self.0.raft.metrics().borrow_watched().current_leader == Some(self.0.id)
+    }
+
+    /// Returns the current leader's committed version, optionally confirmed by a quorum.
+    pub async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
+        self.check_member()?;
+        let (leader, address) = self.leader().ok_or_else(|| Status::unavailable(NO_LEADER))?;
+        match leader == self.0.id {
+            true => self.head(confirmed).await,
+            false => {
+                self.while_leads(leader, self.connection(leader, &address)?.head(confirmed, REQUEST_TIMEOUT)).await
+            }
+        }
+    }
+
+    /// Returns the committed version if this node is the leader. Unless `confirmed`, it relies on
+    /// the leader lease. A confirmed read also waits for entries that were acknowledged early.
+    pub async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
+        let policy = if confirmed { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
+        let acknowledged = self.0.node.appender.acknowledged();
+        let read = self.0.raft.get_read_linearizer(policy).await;
+        let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
+        let committed = version(read.read_log_id().index());
+        if confirmed && acknowledged > committed {
+            let wait = self.0.raft.wait(Some(REQUEST_TIMEOUT));
+            let applied = wait.applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements").await;
+            return applied
+                .map(|_| HeadResponse { version: acknowledged.0 })
+                .map_err(|_| Status::unavailable(NO_QUORUM));
+        }
+        Ok(HeadResponse { version: committed.0 })
+    }
+
+    /// Acquires a branch's write lease without waiting, if this node is the leader and it is free.
+    pub fn try_lease(&self, branch: BranchId) -> Option<LeaseGrant> {
+        // A leader that has removed itself stays in office briefly.
+        let may_grant = self.leads() && self.check_member().is_ok() && self.0.proposals.has_quorum();
+        may_grant.then(|| self.0.leases.try_take(branch, self.0.id))?.map(|lease| self.grant(lease))
+    }
+
+    /// Acquires a branch's write lease for this node, or grants it to node `other` as the leader.
+    pub async fn lease(
+        &self,
+        branch: BranchId,
+        other: Option<u64>,
+        busy_timeout: Duration,
+    ) -> Result<Option<LeaseGrant>, Status> {
+        if other.is_none() {
+            self.check_member()?;
+        }
+        match self.leader() {
+            Some((leader, _)) if leader == self.0.id && !self.0.proposals.has_quorum() => {
+                Err(Status::unavailable(NO_QUORUM))
+            }
+            Some((leader, _)) if leader == self.0.id => Ok(self
+                .0
+                .leases
+                .take(branch, other.unwrap_or(leader), busy_timeout)
+                .await
+                .map(|lease| self.grant(lease))),
+            Some((leader, address)) if other.is_none() => {
+                let peer = self.connection(leader, &address)?;
+                let request = self.while_leads(leader, peer.lease(branch, Some(self.0.id), busy_timeout));
+                if self.0.last_contact.lock().elapsed()
+                    < Duration::from_millis(self.0.raft.config().election_timeout_max)
+                {
+                    return request.await;
+                }
+                // The leader seems to be down. Do not wait longer than SQLite's busy handler
+                // allows.
+                let silent = |_| Status::unavailable(format!("node {leader} is not responding"));
+                tokio::time::timeout(busy_timeout, request).await.map_err(silent)?
+            }
+            _ => Err(Status::unavailable(NO_LEADER)),
+        }
+    }
+
+    fn grant(&self, lease: Lease) -> LeaseGrant {
+        LeaseGrant { lease, written: self.0.store.last_written() }
+    }
+
+    /// Returns the cluster's members, ordered by id.
+    pub fn nodes(&self) -> Vec<MemberState> {
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let membership = metrics.membership_config.membership();
+        let state = |(id, Address(address)): (&u64, &Address)| {
+            let is_here = *id == self.0.id;
+            let matched = metrics.replication.as_ref().and_then(|matched| matched.get(id)?.as_ref());
+            let last_contact = metrics.heartbeat.as_ref().and_then(|last_contact| last_contact.get(id)?.as_ref());
+            let role = match () {
+                () if metrics.current_leader == Some(*id) => "leader",
+                () if membership.voter_ids().any(|voter| voter == *id) => "follower",
+                () => "learner",
+            };
+            MemberState {
+                id: *id,
+                address: address.clone(),
+                role: role.into(),
+                is_here,
+                term: metrics.current_term,
+                version: if is_here { Some(self.0.store.head().0) } else { matched.map(|matched| matched.index + 1) },
+                silent_ms: last_contact
+                    .filter(|_| !is_here)
+                    .map(|last_contact| last_contact.elapsed().as_millis() as u64),
+            }
+        };
+        membership.nodes().map(state).collect()
+    }
+
+    /// Checks that every node has, or will receive, a version of a branch. A node that started from
+    /// a snapshot lacks earlier history.
+    async fn check_on_all_nodes(&self, branch: BranchId, at: Version) -> Result<(), Status> {
+        let has_tag = self
+            .0
+            .store
+            .refs()
+            .tags()
+            .is_ok_and(|tags| tags.iter().any(|tag| (tag.branch, tag.version) == (branch, at)));
+        if has_tag || self.0.store.branch_head(branch).is_ok_and(|head| head <= at) {
+            return Ok(());
+        }
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
+        let purged = metrics.purged.next_index();
+        // A version of the current term was replicated by this leader.
+        let is_new = self.0.store.cluster_node().term_of(at).is_ok_and(|term| term == Some(Term(metrics.current_term)));
+        // A node may have pruned a version that is outside the retention.
+        let is_retained = self.0.store.refs().retains(branch, at).unwrap_or(false);
+        for MemberState { id, address, is_here, version, .. } in self.nodes() {
+            let is_behind = version.is_some_and(|version| version <= at.0);
+            let has = match () {
+                () if is_here => self.has_version(branch, at).await,
+                // The node will receive the version with the log.
+                () if is_new && is_behind && version >= Some(purged) => continue,
+                () => self.connection(id, &address)?.has_version(branch, at, REQUEST_TIMEOUT / 2).await,
+            };
+            let (code, reason) = match has {
+                // A lagging node may receive the version soon, so the caller can retry.
+                Err(status) if status.code() == Code::NotFound => {
+                    (if is_behind { Code::Aborted } else { REFUSED }, format!("node {id} does not have version {at}"))
+                }
+                Err(_) if !is_new || !is_retained => {
+                    (REFUSED, format!("node {id} did not confirm that it has version {at}"))
+                }
+                _ => continue,
+            };
+            return Err(Status::new(code, format!("{reason}: use a newer version")));
+        }
+        Ok(())
+    }
+
+    /// Fails unless this node has a branch at a version.
+    pub async fn has_version(&self, branch: BranchId, at: Version) -> Result<Empty, Status> {
+        let store = self.0.store.clone();
+        let has =
+            tokio::task::spawn_blocking(move || store.refs().has_version(branch, at)).await.map_err(unavailable)?;
+        let has = has.map_err(unavailable)?;
+        if has { Ok(Empty {}) } else { Err(Status::not_found("this node does not have the version")) }
+    }
+
+    /// Checks that node `id` of this cluster responds at `address`.
+    pub async fn probe(&self, id: u64, address: &str) -> Result<(), Status> {
+        self.0.peers.at(id, address)?.identity(REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    fn connection(&self, id: u64, address: &str) -> Result<Peer, Status> {
+        let mut connections = self.0.connections.lock();
+        if let Some(peer) = connections.get(&(id, address.to_owned())) {
+            return Ok(peer.clone());
+        }
+        let peer = self.0.peers.at(id, address)?;
+        connections.insert((id, address.to_owned()), peer.clone());
+        Ok(peer)
+    }
+
+    /// Commits an entry. Returns `None` if this node is not the leader.
+    pub async fn commit_as_leader(
+        &self,
+        entry: EntryCopy,
+        durability: Durability,
+        on_acknowledged: impl Fn(Version),
+    ) -> Result<Option<Version>, Status> {
+        if let Some((branch, at)) = referenced_version(&entry).filter(|_| self.leads()) {
+            self.check_on_all_nodes(branch, at).await?;
+        }
+        // The hold ends when this call returns or is cancelled.
+        let mut hold = JoinSet::new();
+        if entry.bytes().len() > LARGE_ENTRY {
+            let others = self.nodes().into_iter().filter(|node| !node.is_here);
+            let (peers, this): (Vec<_>, _) =
+                (others.filter_map(|node| self.connection(node.id, &node.address).ok()).collect(), self.clone());
+            hold.spawn(async move {
+                while this.leads() {
+                    this.election_hold().signal(&peers).await;
+                }
+            });
+        }
+        self.0.proposals.propose(entry, durability, on_acknowledged).await.map_err(Status::unavailable)
+    }
+}

@@ -1,0 +1,84 @@
+//! Transfers a checkpoint, as a Raft snapshot, to a follower that needs purged entries.
+//!
+//! The follower first lists its packs with their SHA-256 digests. The leader then sends only the
+//! other packs and the manifest.
+
+use std::sync::Arc;
+
+use futures_util::stream::poll_fn;
+use maniac_store::{CheckpointImage, Store, StoreError, StoreId};
+use ring::digest::{Context, SHA256};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tonic::{Status, Streaming};
+
+use super::peer::{Peer, unavailable};
+use super::proto::{Pack, PackList, SnapshotHeader, SnapshotPiece, VoteResponse};
+
+fn describe(image: &CheckpointImage, number: u32) -> Result<Pack, StoreError> {
+    let mut digest = Context::new(&SHA256);
+    image.pieces_of(number, &mut |_, bytes| {
+        digest.update(bytes);
+        Ok(())
+    })?;
+    Ok(Pack { number, digest: digest.finish().as_ref().to_vec() })
+}
+
+fn has(image: &CheckpointImage, pack: &Pack) -> bool {
+    describe(image, pack.number).is_ok_and(|own| own == *pack)
+}
+
+/// Lists the readable packs of the store's latest checkpoint.
+pub fn packs_of(store: &Arc<Store>) -> PackList {
+    let Ok(Some(image)) = store.replication_source().checkpoint_image() else { return PackList::default() };
+    PackList { packs: image.packs().iter().filter_map(|number| describe(&image, *number).ok()).collect() }
+}
+
+pub async fn send(
+    peer: &Peer,
+    id: StoreId,
+    mut header: SnapshotHeader,
+    image: Option<CheckpointImage>,
+) -> Result<VoteResponse, Status> {
+    // There is no timeout, because the follower hashes all its packs. Keep-alives detect a crash.
+    let PackList { packs } = peer.packs().await?;
+    let (sender, mut pieces) = mpsc::channel(4);
+    // If reading fails, the stream ends early and the follower rejects the incomplete snapshot.
+    drop(spawn_blocking(move || {
+        let send =
+            |piece| sender.blocking_send(piece).map_err(|_| StoreError::Interrupted { what: "sending a checkpoint" });
+        header.reused = packs.into_iter().filter(|pack| image.as_ref().is_some_and(|image| has(image, pack))).collect();
+        let reused: Vec<u32> = header.reused.iter().map(|pack| pack.number).collect();
+        send(SnapshotPiece { header: Some(header), ..SnapshotPiece::default() })?;
+        let mut take = |pack, bytes: &[u8]| send(SnapshotPiece { header: None, pack, bytes: bytes.to_vec() });
+        image
+            .map_or(Ok(()), |image| image.pieces(id, &reused, &mut take))
+            .inspect_err(|error| tracing::warn!(%error, "cannot send snapshot"))
+    }));
+    peer.send_snapshot(poll_fn(move |context| pieces.poll_recv(context))).await
+}
+
+/// Assembles a checkpoint from the received pieces and the local packs in `reused`.
+pub async fn receive(
+    store: Arc<Store>,
+    reused: Vec<Pack>,
+    mut pieces: Streaming<SnapshotPiece>,
+) -> Result<CheckpointImage, Status> {
+    let begin = move || {
+        let mut incoming = store.replication_target().begin_receive().map_err(unavailable)?;
+        let own = store.replication_source().checkpoint_image().ok().flatten();
+        for pack in reused {
+            let own = own
+                .as_ref()
+                .filter(|own| has(own, &pack))
+                .ok_or_else(|| unavailable("a pack was removed during the snapshot transfer"))?;
+            own.pieces_of(pack.number, &mut |pack, bytes| incoming.write(pack, bytes)).map_err(unavailable)?;
+        }
+        Ok::<_, Status>(incoming)
+    };
+    let mut incoming = spawn_blocking(begin).await.map_err(unavailable)??;
+    while let Some(SnapshotPiece { pack, bytes, .. }) = pieces.message().await? {
+        incoming.write(pack, &bytes).map_err(unavailable)?;
+    }
+    incoming.finish().map_err(unavailable)
+}

@@ -1,0 +1,54 @@
+//! Downloads the rest of a partial store while it is open.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_disk::Disk;
+use maniac_store::{Store, Task, TaskLock};
+
+use super::fill::fetch_missing;
+use super::origin;
+use crate::client::location::FetchMode;
+use crate::error::RemoteError;
+
+/// The bounds of the exponential backoff after a failure.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The interval at which a sleeping thread checks whether the store is still open.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Starts a download thread if the store was restored with `fetch = background` and no process is
+/// downloading it. The download stops when the store closes, and resumes when it is reopened.
+pub fn fetch_in_background(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
+    let wanted =
+        origin::read(disk, store.path())?.is_some_and(|origin| origin.bucket.fetch_mode() == FetchMode::Background);
+    if !wanted || !store.is_writable() {
+        return Ok(());
+    }
+    let Some(lock) = TaskLock::take(&**disk, store.path(), Task::Fetch)? else { return Ok(()) };
+    let (path, store) = (store.path().to_owned(), Arc::downgrade(store));
+    let thread_disk = disk.clone();
+    let run = move || {
+        let (_lock, disk) = (lock, thread_disk);
+        let is_open = || store.strong_count() > 0;
+        let mut pause = MIN_BACKOFF;
+        while is_open()
+            && let Err(error) = fetch_missing(&disk, &path, &|_, _| is_open())
+        {
+            if is_open() {
+                tracing::warn!(%error, ?pause, "background download failed; retrying");
+            }
+            let mut left = pause;
+            while is_open() && !left.is_zero() {
+                disk.sleep(POLL_INTERVAL);
+                left = left.saturating_sub(POLL_INTERVAL);
+            }
+            pause = (pause * 2).min(MAX_BACKOFF);
+        }
+    };
+    // Without the thread, pages are still fetched on demand.
+    if let Err(error) = disk.spawn("maniac-fetch", Box::new(run)) {
+        tracing::warn!(%error, "cannot start the download thread");
+    }
+    Ok(())
+}

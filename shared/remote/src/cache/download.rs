@@ -1,0 +1,134 @@
+//! Downloads objects into the files of a store directory.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use maniac_base::Version;
+use maniac_disk::{Disk, File, Open};
+
+use crate::cache::{self, PartialPack, Progress};
+use crate::client::bucket::Bucket;
+use crate::client::fetch::{Part, Target, fetch};
+use crate::error::{RemoteError, io};
+use crate::files::{self, checksum_of};
+use crate::format::{StoredCheckpoint, StoredPack, StoredPiece};
+
+const REQUEST_BYTES: u64 = 8 << 20;
+
+/// An object, and the part of a local file that has the same bytes.
+pub struct ObjectFile {
+    pub object: String,
+    pub path: PathBuf,
+    /// Where the object starts in the file.
+    pub at: u64,
+    pub length: u64,
+    /// The checksum of the first `checked` bytes. These are all bytes, except in a manifest, which
+    /// ends with this checksum.
+    pub checksum: u64,
+    pub checked: u64,
+}
+
+pub fn manifest_path(store: &Path, version: Version) -> PathBuf {
+    store.join(format!("catalog/{:016x}.manifest", version.0))
+}
+
+pub fn pack_path(store: &Path, number: u32) -> PathBuf {
+    store.join(format!("chunks/{number:08x}.pack"))
+}
+
+/// Opens or creates a partial pack for each pack that the directory lacks. A pack file with other
+/// contents is removed.
+pub fn prepare_missing(
+    disk: &dyn Disk,
+    store: &Path,
+    packs: &[StoredPack],
+) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
+    let mut missing = Vec::new();
+    for pack in packs {
+        let path = pack_path(store, pack.number);
+        if disk.stat(&path).is_ok() {
+            if ObjectFile::pack(pack, path.clone()).is_downloaded(disk) {
+                continue;
+            }
+            files::remove(disk, &path)?;
+        }
+        missing.push(Arc::new(PartialPack::create(disk, &path, *pack).map_err(io(&path, "create"))?));
+    }
+    Ok(missing)
+}
+
+/// Downloads and verifies the missing `objects`. Also downloads all missing blocks of `packs`, or
+/// without `fetches_all`, only those that are needed to open them.
+pub fn download(
+    bucket: &Bucket,
+    objects: &[ObjectFile],
+    packs: &[Arc<PartialPack>],
+    fetches_all: bool,
+    progress: Progress<'_>,
+) -> Result<(), RemoteError> {
+    let disk = bucket.disk();
+    let mut parts = Vec::new();
+    for expected in objects.iter().filter(|expected| !expected.is_downloaded(disk)) {
+        let file = disk.open(&expected.path, Open::Create);
+        let file = file.map_err(io(&expected.path, "create"))?;
+        let to = Arc::new(FileTarget { file, start: expected.at });
+        for from in (0..expected.length).step_by(REQUEST_BYTES as usize) {
+            let range = from..(from + REQUEST_BYTES).min(expected.length);
+            parts.push(Part { object: expected.object.clone(), range, to: to.clone() });
+        }
+    }
+    parts.extend(if fetches_all { cache::missing_parts(packs)? } else { cache::missing_ends(packs)? });
+    let total = parts.iter().map(|part| part.range.end - part.range.start).sum();
+    let arrived = Arc::new(AtomicU64::new(0));
+    fetch(bucket, "the restore", parts, &arrived, &|| progress(arrived.load(Relaxed), total))?;
+    progress(total, total);
+    match objects.iter().find(|expected| !expected.is_downloaded(disk)) {
+        None => Ok(()),
+        Some(expected) => {
+            let (url, object) = (bucket.url().to_owned(), expected.object.clone());
+            Err(RemoteError::Corrupt { url, object, reason: "it does not match its checksum".into() })
+        }
+    }
+}
+
+/// Writes a downloaded object into a file, beginning at offset `start`.
+pub struct FileTarget {
+    pub file: Box<dyn File>,
+    pub start: u64,
+}
+
+impl Target for FileTarget {
+    fn put(&self, at: u64, bytes: &[u8]) -> std::io::Result<()> {
+        self.file.write_all_at(bytes, self.start + at)
+    }
+}
+
+impl ObjectFile {
+    pub fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
+        let (at, length) = (stored.piece.start, stored.piece.end - stored.piece.start);
+        ObjectFile { object: stored.name(), path, at, length, checksum: stored.checksum, checked: length }
+    }
+
+    pub fn pack(pack: &StoredPack, path: PathBuf) -> ObjectFile {
+        let StoredPack { length, checksum, .. } = *pack;
+        ObjectFile { object: pack.name(), path, at: 0, length, checksum, checked: length }
+    }
+
+    pub fn manifest(checkpoint: &StoredCheckpoint, path: PathBuf) -> ObjectFile {
+        let StoredCheckpoint { length, checksum, .. } = *checkpoint;
+        ObjectFile { object: checkpoint.name(), path, at: 0, length, checksum, checked: length.saturating_sub(8) }
+    }
+
+    /// Returns true if the file has an intact copy of the object.
+    pub fn is_downloaded(&self, disk: &dyn Disk) -> bool {
+        let Ok(file) = disk.open(&self.path, Open::Read) else { return false };
+        let read = |at: u64, bytes: &mut [u8]| file.read_exact_at(bytes, self.at + at);
+        // A crash may have lost only the checksum at the end of a manifest.
+        let mut trailer = [0; 8];
+        let has_trailer = self.checked == self.length
+            || read(self.checked, &mut trailer).is_ok() && trailer == self.checksum.to_le_bytes();
+        has_trailer && checksum_of(self.checked, read).is_ok_and(|sum| sum == self.checksum)
+    }
+}

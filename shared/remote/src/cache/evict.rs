@@ -1,0 +1,64 @@
+//! Limits the disk space of a read replica by evicting cached blocks.
+//!
+//! Any process may be reading a block while it is evicted. Readers copy what they read, detect the
+//! eviction by its checksum, and fetch the block again.
+
+use std::io;
+use std::path::Path;
+
+use maniac_base::checksum;
+use maniac_disk::Disk;
+
+use super::pack::{PartialPack, partial_in};
+
+/// The number of adjacent blocks that are evicted together.
+const RUN_BLOCKS: u64 = 16;
+const DEFAULT_CACHE_MB: u64 = 10_000;
+
+/// Returns the cache limit per bucket, which `MANIAC_CACHE_MB` can override.
+pub fn cache_limit_bytes() -> u64 {
+    let given = std::env::var("MANIAC_CACHE_MB").ok().and_then(|text| text.trim().parse().ok());
+    given.unwrap_or(DEFAULT_CACHE_MB).saturating_mul(1_000_000)
+}
+
+/// Evicts about an eighth of the cached blocks if they exceed `max_bytes`, and returns true if any
+/// were evicted. The choice is random, so that reads need no bookkeeping.
+pub fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> io::Result<bool> {
+    let mut packs = Vec::new();
+    for path in partial_in(disk, chunks)? {
+        match PartialPack::open(disk, &path) {
+            // A newer checkpoint has removed the pack.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+            pack => packs.push(pack?),
+        }
+    }
+    let used = packs.iter().map(|pack| pack.data().allocated_bytes()).sum::<io::Result<u64>>()?;
+    if used <= max_bytes {
+        return Ok(false);
+    }
+    let (seed, mut runs) = (disk.random()?, Vec::new());
+    for (n, pack) in packs.iter().enumerate() {
+        let [first, last] = pack.ends();
+        for start in (first.end..last.start).step_by(RUN_BLOCKS as usize) {
+            let run = start..(start + RUN_BLOCKS).min(last.start);
+            let cached = pack.sums(run.clone())?.iter().filter(|sum| **sum != 0).count();
+            if cached > 0 {
+                let rank =
+                    checksum(&[seed.to_le_bytes(), (u128::from(start) << 32 | n as u128).to_le_bytes()].concat());
+                runs.push((rank, n, run, cached));
+            }
+        }
+    }
+    runs.sort_unstable_by_key(|(rank, ..)| *rank);
+    let all: usize = runs.iter().map(|(.., cached)| cached).sum();
+    let mut evicted = 0;
+    for (_, n, run, cached) in runs {
+        if evicted > all / 8 {
+            break;
+        }
+        packs[n].evict(run)?;
+        evicted += cached;
+    }
+    tracing::debug!(blocks = evicted, "evicted cached blocks");
+    Ok(evicted > 0)
+}

@@ -1,0 +1,98 @@
+//! Completes the download of a partial store.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use maniac_disk::Disk;
+use maniac_store::{ORIGIN, Task};
+
+use super::origin::{self, Origin};
+use super::pack::{PartialPack, partial_in};
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::fetch::{Part, fetch};
+use crate::error::{RemoteError, io};
+use crate::files::{self, host_disk};
+use crate::lock::lock_task;
+
+const REQUEST_BLOCKS: u64 = 128;
+
+const FETCHING: &str = "fetching the rest of the store";
+/// Receives the bytes downloaded so far and the total. Returning false cancels the download.
+pub type Progress<'a> = &'a dyn Fn(u64, u64) -> bool;
+
+/// Returns the requests for all missing blocks of the packs.
+pub fn missing_parts(packs: &[Arc<PartialPack>]) -> Result<Vec<Part>, RemoteError> {
+    let mut parts = Vec::new();
+    for pack in packs {
+        let missing = pack.missing(0..pack.blocks()).map_err(io(pack.path(), "read"))?;
+        parts.extend(pack.parts(&missing, REQUEST_BLOCKS));
+    }
+    Ok(parts)
+}
+
+/// Returns the requests for the missing blocks that are needed to open the packs.
+pub fn missing_ends(packs: &[Arc<PartialPack>]) -> Result<Vec<Part>, RemoteError> {
+    let mut parts = Vec::new();
+    for pack in packs {
+        for blocks in pack.ends() {
+            let missing = pack.missing(blocks).map_err(io(pack.path(), "read"))?;
+            parts.extend(pack.parts(&missing, REQUEST_BLOCKS));
+        }
+    }
+    Ok(parts)
+}
+
+/// Verifies fully downloaded packs, and gives them their final names.
+pub fn finish(bucket: &Bucket, packs: &[Arc<PartialPack>]) -> Result<(), RemoteError> {
+    for pack in packs {
+        if !pack.finish(bucket.disk()).map_err(io(pack.path(), "complete"))? {
+            let (url, object) = (bucket.url().to_owned(), pack.object());
+            return Err(RemoteError::Corrupt { url, object, reason: "it does not match its checksum".into() });
+        }
+    }
+    Ok(())
+}
+
+fn partial_packs(disk: &dyn Disk, store: &Path) -> Result<Vec<PathBuf>, RemoteError> {
+    let dir = store.join("chunks");
+    partial_in(disk, &dir).map_err(io(&dir, "list"))
+}
+
+/// Downloads all missing pages of a store, which then no longer depends on its bucket. Returns the
+/// number of bytes downloaded.
+///
+/// # Errors
+/// `Storage`, `Corrupt` or `Interrupted` if the download fails. Intact blocks are kept for a retry,
+/// except those of a corrupt pack.
+pub fn fetch_rest(store: &Path, progress: Progress<'_>) -> Result<u64, RemoteError> {
+    let disk = host_disk();
+    let _lock = lock_task(&*disk, store, Task::Fetch, FETCHING, &|| progress(0, 0))?;
+    fetch_missing(&disk, store, progress)
+}
+
+/// Like [`fetch_rest`], for a caller that holds the `Task::Fetch` lock.
+pub fn fetch_missing(disk: &Arc<dyn Disk>, store: &Path, progress: Progress<'_>) -> Result<u64, RemoteError> {
+    let Some(Origin { bucket, .. }) = origin::read(disk, store)? else { return Ok(0) };
+    let disk = &**disk;
+    let open = |path: &PathBuf| match PartialPack::open(disk, path) {
+        // Another process has completed or removed it.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        pack => Some(pack.map(Arc::new).map_err(io(path, "open"))),
+    };
+    let packs = partial_packs(disk, store)?.iter().filter_map(open).collect::<Result<Vec<_>, _>>()?;
+    let parts = missing_parts(&packs)?;
+    let total = parts.iter().map(|part| part.range.end - part.range.start).sum();
+    let arrived = Arc::new(AtomicU64::new(0));
+    let should_continue: ShouldContinue<'_> = &|| progress(arrived.load(Relaxed), total);
+    fetch(&bucket, FETCHING, parts, &arrived, should_continue)?;
+    finish(&bucket, &packs)?;
+    if partial_packs(disk, store)?.is_empty() {
+        let (dir, path) = (store.join("chunks"), store.join(ORIGIN));
+        files::sync_directory(disk, &dir)?;
+        files::remove(disk, &path)?;
+        tracing::info!(store = %store.display(), bytes = total, "store is fully downloaded");
+    }
+    Ok(total)
+}

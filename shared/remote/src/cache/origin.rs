@@ -1,0 +1,61 @@
+//! Reads and writes `ORIGIN`, the text file that names the bucket of a partial store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use maniac_disk::Disk;
+use maniac_store::ORIGIN;
+use parking_lot::Mutex;
+
+use crate::client::bucket::Bucket;
+use crate::error::{RemoteError, io as failed};
+use crate::files;
+
+type Buckets = BTreeMap<(String, String), Arc<Bucket>>;
+
+/// The open buckets, by URL and public options. This lets a restored store keep using the
+/// credentials that were passed to the restore, which `ORIGIN` does not store.
+static BUCKETS: LazyLock<Mutex<Buckets>> = LazyLock::new(Mutex::default);
+
+fn key(bucket: &Bucket) -> (String, String) {
+    (bucket.url().to_owned(), bucket.public_options().to_owned())
+}
+
+pub fn remember(bucket: &Arc<Bucket>) {
+    BUCKETS.lock().insert(key(bucket), bucket.clone());
+}
+
+/// The contents of `ORIGIN`.
+pub struct Origin {
+    pub bucket: Arc<Bucket>,
+    /// True for a read replica, which only its follower thread may modify.
+    pub follows: bool,
+}
+
+/// Writes and syncs a store's `ORIGIN`.
+pub fn write(store: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
+    let path = store.join(ORIGIN);
+    let text = format!("url {}\noptions {}\nfollows {follows}\n", bucket.url(), bucket.public_options());
+    files::write_synced(bucket.disk(), &path, text.as_bytes())
+}
+
+/// Reads a store's `ORIGIN`. Returns `None` if the store is fully downloaded.
+pub fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Origin>, RemoteError> {
+    let path = store.join(ORIGIN);
+    let text = match files::read_text(&**disk, &path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(failed(&path, "read"))?,
+    };
+    let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap_or("");
+    let cached = BUCKETS.lock().get(&(line("url").to_owned(), line("options").to_owned())).cloned();
+    let bucket = match cached {
+        Some(cached) => cached,
+        None => {
+            let bucket = Arc::new(Bucket::open_on(disk.clone(), line("url"), line("options"))?);
+            BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
+        }
+    };
+    Ok(Some(Origin { bucket, follows: line("follows") == "true" }))
+}

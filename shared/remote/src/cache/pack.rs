@@ -1,0 +1,264 @@
+//! A partly downloaded pack: a sparse file and a table of block checksums. See docs/format.md.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use maniac_base::checksum;
+use maniac_disk::{Disk, File, Open};
+
+use crate::client::fetch::{Part, Target};
+use crate::files::{checksum_of, ignore_missing};
+use crate::format::StoredPack;
+use crate::format::fields::{Fields, Put};
+
+/// The unit of downloading and eviction, in bytes.
+pub const BLOCK: u64 = 64 << 10;
+const MAGIC: [u8; 4] = *b"MPRT";
+const FORMAT: u32 = 1;
+/// The size of the table's header: magic, format, pack length, pack checksum and header checksum.
+pub const HEADER: usize = 32;
+/// Estimates the size of a pack's chunk index, which has 16 bytes per 64 well-compressed pages.
+const PACK_BYTES_PER_INDEX_BYTE: u64 = 4096;
+
+/// An open partial pack. Writes are not synced: a block counts as present only if its bytes match
+/// its checksum in the table, so a crash at worst causes another download.
+pub struct PartialPack {
+    /// The path that the pack gets once it is complete.
+    path: PathBuf,
+    data: Box<dyn File>,
+    table: Box<dyn File>,
+    pack: StoredPack,
+    /// A bit for each block that this handle has downloaded or verified.
+    verified: Box<[AtomicU64]>,
+}
+
+pub fn data_path(pack: &Path) -> PathBuf {
+    pack.with_extension("pack.part")
+}
+
+pub fn table_path(pack: &Path) -> PathBuf {
+    pack.with_extension("pack.blocks")
+}
+
+/// Parses the pack number from a file name.
+fn number_of(pack: &Path) -> Option<u32> {
+    u32::from_str_radix(pack.file_stem()?.to_str()?, 16).ok()
+}
+
+pub fn is_pack(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "pack")
+}
+
+/// Returns the final paths of the partial packs in a directory.
+pub fn partial_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for name in disk.list(directory)? {
+        let path = directory.join(name);
+        let pack = path.with_extension("");
+        if is_pack(&pack) && data_path(&pack) == path {
+            found.push(pack);
+        }
+    }
+    found.sort_unstable();
+    Ok(found)
+}
+
+impl PartialPack {
+    /// Creates an empty partial pack, or reopens an earlier download of the same pack.
+    pub fn create(disk: &dyn Disk, path: &Path, pack: StoredPack) -> io::Result<PartialPack> {
+        match PartialPack::open(disk, path) {
+            Ok(found) if found.pack.checksum == pack.checksum && found.pack.length == pack.length => return Ok(found),
+            _ => (),
+        }
+        disk.open(&data_path(path), Open::Replace)?.set_length(pack.length)?;
+        let mut header = MAGIC.to_vec();
+        header.u32(FORMAT);
+        header.u64(pack.length);
+        header.u64(pack.checksum);
+        let sum = checksum(&header);
+        header.u64(sum);
+        disk.open(&table_path(path), Open::Replace)?.write_all_at(&header, 0)?;
+        PartialPack::open(disk, path)
+    }
+
+    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<PartialPack> {
+        // A user without write permission can still read the cached blocks.
+        let open = |path: &Path| match disk.open(path, Open::Write) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => disk.open(path, Open::Read),
+            opened => opened,
+        };
+        let (data, table) = (open(&data_path(path))?, open(&table_path(path))?);
+        let mut header = [0; HEADER];
+        let pack = match table.read_exact_at(&mut header, 0) {
+            Ok(()) => decode(&header, number_of(path).unwrap_or(0)),
+            Err(_) => None,
+        };
+        let pack = pack.filter(|pack| data.stat().is_ok_and(|data| data.length == pack.length));
+        let corrupt = || {
+            io::Error::other(format!(
+                "{} is corrupt: restore the store again, or remove it if it is a cached replica",
+                path.display()
+            ))
+        };
+        let pack = pack.ok_or_else(corrupt)?;
+        let words = pack.length.div_ceil(BLOCK).div_ceil(64);
+        let verified = (0..words).map(|_| AtomicU64::new(0)).collect();
+        Ok(PartialPack { path: path.to_owned(), data, table, pack, verified })
+    }
+
+    pub fn data(&self) -> &dyn File {
+        &*self.data
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the name of the pack's object in the bucket.
+    pub fn object(&self) -> String {
+        self.pack.name()
+    }
+
+    pub fn length(&self) -> u64 {
+        self.pack.length
+    }
+
+    pub fn blocks(&self) -> u64 {
+        self.pack.length.div_ceil(BLOCK)
+    }
+
+    /// Returns the blocks that overlap a byte range.
+    pub fn blocks_of(&self, bytes: Range<u64>) -> Range<u64> {
+        bytes.start / BLOCK..bytes.end.div_ceil(BLOCK).min(self.blocks())
+    }
+
+    /// Returns the blocks that every reader needs: the header, and the estimated chunk index at the
+    /// end.
+    pub fn ends(&self) -> [Range<u64>; 2] {
+        let names = self.pack.length / PACK_BYTES_PER_INDEX_BYTE + BLOCK;
+        let last = self.blocks_of(self.pack.length.saturating_sub(names)..self.pack.length);
+        [0..1, last.start.max(1)..last.end]
+    }
+
+    fn bytes_of(&self, blocks: Range<u64>) -> Range<u64> {
+        blocks.start * BLOCK..(blocks.end * BLOCK).min(self.pack.length)
+    }
+
+    pub fn is_verified(&self, block: u64) -> bool {
+        self.verified[block as usize / 64].load(Relaxed) >> (block % 64) & 1 == 1
+    }
+
+    fn mark_verified(&self, block: u64) {
+        self.verified[block as usize / 64].fetch_or(1 << (block % 64), Relaxed);
+    }
+
+    /// Forces blocks to be verified again, because some may have been evicted.
+    pub fn clear_verified(&self) {
+        self.verified.iter().for_each(|verified| verified.store(0, Relaxed));
+    }
+
+    /// Frees the disk space of blocks. Concurrent readers may see zeroes.
+    pub fn evict(&self, blocks: Range<u64>) -> io::Result<()> {
+        let sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
+        self.table.write_all_at(&sums, HEADER as u64 + 8 * blocks.start)?;
+        self.data.punch_hole(self.bytes_of(blocks))
+    }
+
+    /// Reads the checksums of blocks from the table. A missing block has 0.
+    pub fn sums(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
+        let mut sums = vec![0; 8 * (blocks.end - blocks.start) as usize];
+        let (start, mut filled) = (HEADER as u64 + 8 * blocks.start, 0);
+        // The table ends after the highest block that was ever downloaded.
+        while filled < sums.len() {
+            match self.table.read_at(&mut sums[filled..], start + filled as u64)? {
+                0 => break,
+                read => filled += read,
+            }
+        }
+        Ok(sums.chunks_exact(8).map(|sum| u64::from_le_bytes(sum.try_into().expect("eight bytes"))).collect())
+    }
+
+    /// Returns true if the table lists all of these blocks. Their bytes are not checked.
+    pub fn are_listed(&self, blocks: Range<u64>) -> bool {
+        self.sums(blocks).is_ok_and(|sums| sums.iter().all(|sum| *sum != 0))
+    }
+
+    /// Returns the blocks that are unlisted or do not match their checksums, as can happen after a
+    /// crash.
+    pub fn missing(&self, blocks: Range<u64>) -> io::Result<Vec<u64>> {
+        let mut missing = Vec::new();
+        let mut buffer = Vec::new();
+        for (block, sum) in blocks.clone().zip(self.sums(blocks)?) {
+            if self.is_verified(block) {
+                continue;
+            }
+            if sum != 0 {
+                let bytes = self.bytes_of(block..block + 1);
+                buffer.resize((bytes.end - bytes.start) as usize, 0);
+                self.data.read_exact_at(&mut buffer, bytes.start)?;
+                if sum_of(&buffer) == sum {
+                    self.mark_verified(block);
+                    continue;
+                }
+            }
+            missing.push(block);
+        }
+        Ok(missing)
+    }
+
+    /// Groups sorted block numbers into requests of at most `max_blocks` adjacent blocks.
+    pub fn parts(self: &Arc<Self>, blocks: &[u64], max_blocks: u64) -> Vec<Part> {
+        let mut runs: Vec<Range<u64>> = Vec::new();
+        for block in blocks.iter().copied() {
+            match runs.last_mut() {
+                Some(run) if run.end == block && run.end - run.start < max_blocks => run.end += 1,
+                _ => runs.push(block..block + 1),
+            }
+        }
+        let part = |run| Part { object: self.object(), range: self.bytes_of(run), to: self.clone() };
+        runs.into_iter().map(part).collect()
+    }
+
+    /// Verifies, syncs and renames a fully downloaded pack. If its checksum is wrong, this marks
+    /// all blocks as missing and returns false.
+    pub fn finish(&self, disk: &dyn Disk) -> io::Result<bool> {
+        if checksum_of(self.pack.length, |at, bytes| self.data.read_exact_at(bytes, at))? != self.pack.checksum {
+            self.table.set_length(HEADER as u64)?;
+            return Ok(false);
+        }
+        self.data.sync_all()?;
+        // Another process may have completed the pack, or a checkpoint may have removed it.
+        ignore_missing(disk.rename(&data_path(&self.path), &self.path))?;
+        ignore_missing(disk.remove(&table_path(&self.path)))?;
+        Ok(true)
+    }
+}
+
+impl Target for PartialPack {
+    /// Stores whole blocks. They count as present only once their checksums are written.
+    fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
+        self.data.write_all_at(bytes, at)?;
+        let first = at / BLOCK;
+        let sums: Vec<u8> = bytes.chunks(BLOCK as usize).flat_map(|block| sum_of(block).to_le_bytes()).collect();
+        self.table.write_all_at(&sums, HEADER as u64 + 8 * first)?;
+        (first..first + sums.len() as u64 / 8).for_each(|block| self.mark_verified(block));
+        Ok(())
+    }
+}
+
+/// Returns the checksum of a block. It is never 0, which marks a missing block.
+fn sum_of(block: &[u8]) -> u64 {
+    checksum(block).max(1)
+}
+
+fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
+    let mut fields = Fields(header);
+    let is_supported = fields.bytes(4)? == MAGIC && fields.u32()? == FORMAT;
+    let (length, sum) = (fields.u64()?, fields.u64()?);
+    let is_intact = fields.u64()? == checksum(&header[..HEADER - 8]);
+    (is_supported && is_intact && length > 0).then_some(StoredPack { number, length, checksum: sum, mark: 0 })
+}

@@ -1,0 +1,387 @@
+//! Blocking, cancellable operations on the objects under one prefix.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use maniac_base::Kind;
+use maniac_disk::Disk;
+use maniac_disk::os::lock_whole_file;
+use object_store::path::Path;
+use object_store::{
+    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, WriteMultipart,
+};
+use tokio::runtime::Handle;
+
+use crate::client::location::{self, FetchMode, RemoteLocation};
+use crate::client::runtime::sync_await;
+use crate::client::transport::CONCURRENT_PARTS;
+use crate::error::{RemoteError, reason};
+use crate::files::host_disk;
+
+/// Before an object of this size is uploaded, a HEAD request checks whether it exists.
+const MIN_BYTES_FOR_HEAD: u64 = 1 << 20;
+/// Larger objects use a multipart upload, with parts of at least this many bytes.
+const PART: u64 = 8 << 20;
+/// Stays below S3's limit of 10,000 parts per object.
+const MAX_PARTS: u64 = 9_000;
+
+/// A connection between the local machine and one store's prefix in object storage. Object names
+/// are relative to the prefix. A cancelled or failed write may still take effect.
+pub struct Bucket {
+    url: String,
+    location: RemoteLocation,
+    disk: Arc<dyn Disk>,
+    requests: AtomicU64,
+    sent: AtomicU64,
+}
+
+/// Reads bytes of a file from an offset on.
+pub type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), RemoteError>;
+
+/// Polled during a wait. Returning false cancels the operation.
+pub type ShouldContinue<'a> = &'a dyn Fn() -> bool;
+
+/// An entry of a bucket listing.
+pub struct ListedObject {
+    /// The name, relative to the prefix.
+    pub name: String,
+    pub bytes: u64,
+    /// Milliseconds since 1970-01-01 UTC.
+    pub written_ms: i64,
+}
+
+/// The ETag or version of an object, for conditional requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectVersion(Option<UpdateVersion>);
+
+impl Bucket {
+    pub fn open(url: &str, options: &str) -> Result<Bucket, RemoteError> {
+        Bucket::open_on(host_disk(), url, options)
+    }
+
+    /// Like `open`, with another local disk and clock.
+    pub fn open_on(disk: Arc<dyn Disk>, url: &str, options: &str) -> Result<Bucket, RemoteError> {
+        let url = url.trim_end_matches('/').to_owned();
+        let location = location::parse(&url, options)?;
+        Ok(Bucket { location, disk, url, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
+    }
+
+    /// Returns the local disk that downloads are written to, which also supplies the clock.
+    pub fn disk(&self) -> &dyn Disk {
+        &*self.disk
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns a string that also distinguishes buckets of the same name on different servers.
+    pub fn address(&self) -> String {
+        format!("{}{}", self.location.server, self.url)
+    }
+
+    pub fn interval(&self) -> Duration {
+        self.location.interval
+    }
+
+    pub fn fetch_mode(&self) -> FetchMode {
+        self.location.fetch_mode
+    }
+
+    /// Returns the options as JSON, without secrets.
+    pub fn public_options(&self) -> &str {
+        &self.location.public_options
+    }
+
+    /// Returns the number of requests and of uploaded bytes since the bucket was opened.
+    pub fn totals(&self) -> (u64, u64) {
+        (self.requests.load(Relaxed), self.sent.load(Relaxed))
+    }
+
+    pub fn path(&self, name: &str) -> Path {
+        self.location.prefix.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    pub fn storage(&self) -> Arc<dyn ObjectStore> {
+        self.location.storage.clone()
+    }
+
+    fn failed(&self, action: &str, name: &str, error: &Error) -> RemoteError {
+        let kind = match error {
+            Error::NotFound { .. } | Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => Kind::NotFound,
+            _ => Kind::Unavailable,
+        };
+        let action = format!("{action} {name}").trim_end().to_owned();
+        RemoteError::Storage { url: self.url.clone(), action, reason: reason(error), kind }
+    }
+
+    /// Counts a request, and blocks until it completes or is cancelled.
+    pub fn wait<T: Send + 'static>(
+        &self,
+        what: &'static str,
+        future: impl Future<Output = T> + Send + 'static,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<T, RemoteError> {
+        self.requests.fetch_add(1, Relaxed);
+        let _operation = self.location.activity.start_operation();
+        let io = |error: std::io::Error| RemoteError::Storage {
+            url: self.url.clone(),
+            action: what.to_owned(),
+            reason: error.to_string(),
+            kind: Kind::Unavailable,
+        };
+        sync_await(future, should_continue).map_err(io)?.ok_or(RemoteError::Interrupted { what })
+    }
+
+    /// Returns an object and its version, or `None` if it does not exist.
+    pub fn get(
+        &self,
+        name: &str,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<(Bytes, ObjectVersion)>, RemoteError> {
+        self.get_if_changed(name, &ObjectVersion::ABSENT, should_continue)
+    }
+
+    /// Like `get`, but also returns `None` if the object still has the version `seen`.
+    pub fn get_if_changed(
+        &self,
+        name: &str,
+        seen: &ObjectVersion,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<(Bytes, ObjectVersion)>, RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        let e_tag = seen.0.as_ref().and_then(|version| version.e_tag.clone());
+        let read = async move {
+            let found = storage.get_opts(&path, GetOptions::new().with_if_none_match(e_tag)).await?;
+            let version = UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() };
+            Ok((found.bytes().await?, ObjectVersion(Some(version))))
+        };
+        match self.wait("reading from object storage", read, should_continue)? {
+            Ok(found) => Ok(Some(found)),
+            Err(Error::NotFound { .. } | Error::NotModified { .. }) => Ok(None),
+            Err(error) => Err(self.failed("reading", name, &error)),
+        }
+    }
+
+    /// Reads a range of an object, which must exist.
+    pub fn get_range(
+        &self,
+        name: &str,
+        range: Range<u64>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Bytes, RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        let read = self.wait(
+            "reading from object storage",
+            async move { storage.get_range(&path, range).await },
+            should_continue,
+        )?;
+        read.map_err(|error| self.failed("reading a range of", name, &error))
+    }
+
+    /// Returns true if a request is in flight, and none has made progress for `timeout`.
+    pub fn is_silent_for(&self, timeout: Duration) -> bool {
+        self.location.activity.is_silent_for(timeout)
+    }
+
+    /// Returns true if bytes of a successful response have arrived in the last `period`.
+    pub fn has_received_within(&self, period: Duration) -> bool {
+        self.location.activity.has_received_within(period)
+    }
+
+    /// Fetches objects concurrently, and returns them in order. A missing object is `None`.
+    pub fn get_all(
+        &self,
+        names: Vec<String>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Vec<Option<Bytes>>, RemoteError> {
+        let Some(more) = names.len().checked_sub(1) else { return Ok(Vec::new()) };
+        self.requests.fetch_add(more as u64, Relaxed);
+        let objects: Vec<_> = names.into_iter().map(|name| (self.storage(), self.path(&name), name)).collect();
+        let one = |(storage, path, name): (Arc<dyn ObjectStore>, Path, String)| async move {
+            match async { storage.get(&path).await?.bytes().await }.await {
+                Err(Error::NotFound { .. }) => Ok(None),
+                found => found.map(Some).map_err(|error| (name, error)),
+            }
+        };
+        let requests: Vec<_> = objects.into_iter().map(one).collect();
+        let all = stream::iter(requests).buffered(2 * CONCURRENT_PARTS).try_collect();
+        self.wait("reading from object storage", all, should_continue)?
+            .map_err(|(name, error)| self.failed("reading", &name, &error))
+    }
+
+    /// Writes an object unconditionally, which is idempotent for content-addressed names.
+    pub fn put(&self, name: &str, bytes: Vec<u8>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        self.sent.fetch_add(bytes.len() as u64, Relaxed);
+        let write = async move { storage.put(&path, PutPayload::from(bytes)).await };
+        let written = self.wait("writing to object storage", write, should_continue)?;
+        written.map(drop).map_err(|error| self.failed("writing", name, &error))
+    }
+
+    /// Uploads `length` bytes from `read`. A large object is skipped if it already exists.
+    pub fn put_file(
+        &self,
+        name: &str,
+        length: u64,
+        read: ReadAt<'_>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        // An interrupted upload or another node may have written the object.
+        let (storage, path) = (self.storage(), self.path(name));
+        let exists = async move { storage.head(&path).await.is_ok_and(|meta| meta.size == length) };
+        if length >= MIN_BYTES_FOR_HEAD && self.wait("writing to object storage", exists, should_continue)? {
+            return Ok(());
+        }
+        self.overwrite_file(name, length, read, should_continue)
+    }
+
+    /// Like `put_file`, but replaces an existing object.
+    pub fn overwrite_file(
+        &self,
+        name: &str,
+        length: u64,
+        read: ReadAt<'_>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let part = PART.max(length.div_ceil(MAX_PARTS));
+        let piece = |at: u64| {
+            let mut bytes = vec![0; (length - at).min(part) as usize];
+            read(at, &mut bytes).map(|()| bytes)
+        };
+        let what = "writing to object storage";
+        let failed = |error: Error| self.failed("writing", name, &error);
+        if length <= part {
+            return self.put(name, piece(0)?, should_continue);
+        }
+        let (storage, path) = (self.storage(), self.path(name));
+        let begin = async move {
+            let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part as usize);
+            Ok(MultipartUpload { parts: Some(parts), runtime: Handle::current() })
+        };
+        let mut upload = self.wait(what, begin, should_continue)?.map_err(failed)?;
+        for at in (0..length).step_by(part as usize) {
+            let bytes = piece(at)?;
+            self.sent.fetch_add(bytes.len() as u64, Relaxed);
+            let send = async move {
+                upload.parts().wait_for_capacity(CONCURRENT_PARTS).await?;
+                upload.parts().put(Bytes::from(bytes));
+                Ok(upload)
+            };
+            upload = self.wait(what, send, should_continue)?.map_err(failed)?;
+        }
+        let finish = async move {
+            upload.parts().wait_for_capacity(0).await?;
+            upload.parts.take().expect("it is unfinished").finish().await
+        };
+        self.wait(what, finish, should_continue)?.map(drop).map_err(failed)
+    }
+
+    /// Returns the directory of a `file://` bucket.
+    pub fn folder(&self) -> Option<&std::path::Path> {
+        self.location.folder.as_deref()
+    }
+
+    /// Replaces an object if it still has the version `seen` (compare-and-swap). Returns the new
+    /// version, or `None` if the condition failed.
+    pub fn swap(
+        &self,
+        name: &str,
+        seen: &ObjectVersion,
+        bytes: Vec<u8>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<ObjectVersion>, RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        self.sent.fetch_add(bytes.len() as u64, Relaxed);
+        let mode = match &seen.0 {
+            Some(version) => PutMode::Update(version.clone()),
+            None => PutMode::Create,
+        };
+        let payload = PutPayload::from(bytes);
+        let folder = self.location.folder.clone();
+        let write = async move {
+            match folder {
+                Some(folder) => swap_file(&*storage, &folder, &path, mode, payload).await,
+                None => storage.put_opts(&path, payload, PutOptions::from(mode)).await,
+            }
+        };
+        match self.wait("writing to object storage", write, should_continue)? {
+            Ok(put) => Ok(Some(ObjectVersion(Some(put.into())))),
+            Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(None),
+            Err(error) => Err(self.failed("writing", name, &error)),
+        }
+    }
+
+    /// Lists all objects under the prefix.
+    pub fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
+        let (storage, prefix) = (self.storage(), self.location.prefix.clone());
+        let list = async move { storage.list(Some(&prefix)).try_collect::<Vec<_>>().await };
+        let listed = self.wait("listing object storage", list, should_continue)?;
+        let listed = listed.map_err(|error| self.failed("listing", "", &error))?;
+        let named = listed.into_iter().filter_map(|object| {
+            let name: Path = object.location.prefix_match(&self.location.prefix)?.collect();
+            let written_ms = object.last_modified.timestamp_millis();
+            Some(ListedObject { name: name.into(), bytes: object.size, written_ms })
+        });
+        Ok(named.collect())
+    }
+
+    /// Deletes an object if it exists.
+    pub fn delete(&self, name: &str, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let (storage, path) = (self.storage(), self.path(name));
+        match self.wait("removing from object storage", async move { storage.delete(&path).await }, should_continue)? {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed("removing", name, &error)),
+        }
+    }
+}
+
+/// Aborts an unfinished multipart upload when dropped, so that its parts are not kept and billed.
+struct MultipartUpload {
+    parts: Option<WriteMultipart>,
+    runtime: Handle,
+}
+
+impl MultipartUpload {
+    fn parts(&mut self) -> &mut WriteMultipart {
+        self.parts.as_mut().expect("it is unfinished")
+    }
+}
+
+impl Drop for MultipartUpload {
+    fn drop(&mut self) {
+        drop(self.parts.take().map(|parts| self.runtime.spawn(parts.abort())));
+    }
+}
+
+impl ObjectVersion {
+    /// The version of an object that does not exist.
+    pub const ABSENT: ObjectVersion = ObjectVersion(None);
+}
+
+/// Implements compare-and-swap for a `file://` bucket, by means of a lock file.
+async fn swap_file(
+    storage: &dyn ObjectStore,
+    folder: &std::path::Path,
+    path: &Path,
+    mode: PutMode,
+    payload: PutPayload,
+) -> object_store::Result<object_store::PutResult> {
+    let io = |source: std::io::Error| Error::Generic { store: "folder", source: source.into() };
+    // Blocking is acceptable here, since the lock is held for only one write.
+    let _lock = lock_whole_file(&folder.join("lock")).map_err(io)?;
+    if let PutMode::Update(expected) = &mode {
+        let found = storage.head(path).await?;
+        if found.e_tag != expected.e_tag {
+            let (path, source) = (path.to_string(), "another writer has replaced it".into());
+            return Err(Error::Precondition { path, source });
+        }
+        return storage.put(path, payload).await;
+    }
+    storage.put_opts(path, payload, PutOptions::from(mode)).await
+}

@@ -1,0 +1,153 @@
+//! Downloads byte ranges of objects concurrently, and streams them to local files.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use maniac_base::Kind;
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetResultPayload, ObjectStore, ObjectStoreExt};
+
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::error::{RemoteError, reason};
+
+const CONCURRENT_REQUESTS: usize = 8;
+/// The size of a write to the target: whole pack blocks, and small enough for the CPU cache.
+const PIECE: u64 = 256 << 10;
+
+/// A denied request is retried with exponential backoff, since rotated credentials take time to
+/// reach all servers. `object_store` itself retries network errors.
+const MAX_ATTEMPTS: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(100);
+/// The timeout for checking the length of an object after a failed read.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
+const SHORTER: &str = "the object is shorter than expected";
+
+/// Receives downloaded bytes, with their offset in the object.
+pub trait Target: Send + Sync {
+    fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
+}
+
+pub struct Part {
+    pub object: String,
+    pub range: Range<u64>,
+    pub to: Arc<dyn Target>,
+}
+
+/// Downloads all parts to their targets, and adds the bytes written to `arrived`.
+pub fn fetch(
+    bucket: &Bucket,
+    what: &'static str,
+    parts: Vec<Part>,
+    arrived: &Arc<AtomicU64>,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    let named = parts.into_iter().map(|part| (bucket.path(&part.object), part)).collect::<Vec<_>>();
+    let (storage, arrived) = (bucket.storage(), arrived.clone());
+    let all = async move {
+        let one = |(path, part): (Path, Part)| {
+            let (storage, arrived) = (storage.clone(), arrived.clone());
+            async move {
+                let Part { object, range, to } = part;
+                let download = Download { storage: &*storage, path, rest: range, to: &*to, arrived: &arrived };
+                download.run().await.map_err(|(kind, reason)| (object, kind, reason))
+            }
+        };
+        stream::iter(named).map(one).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await
+    };
+    bucket.wait(what, all, should_continue)?.map_err(|(object, kind, reason)| RemoteError::Storage {
+        url: bucket.url().to_owned(),
+        action: format!("fetching {object}"),
+        reason,
+        kind,
+    })
+}
+
+/// The download of one part.
+struct Download<'a> {
+    storage: &'a dyn ObjectStore,
+    path: Path,
+    /// The range that has not been written to the target yet.
+    rest: Range<u64>,
+    to: &'a dyn Target,
+    arrived: &'a AtomicU64,
+}
+
+enum Failure {
+    Remote(Error),
+    Local(io::Error),
+}
+
+impl Download<'_> {
+    async fn run(mut self) -> Result<(), (Kind, String)> {
+        let mut tried = 1;
+        loop {
+            let start = self.rest.start;
+            match self.request().await {
+                Ok(()) if self.rest.is_empty() => return Ok(()),
+                Ok(()) => return Err((Kind::Corrupt, SHORTER.into())),
+                Err(Failure::Local(error)) => return Err((Kind::of_io(&error), error.to_string())),
+                Err(Failure::Remote(Error::NotFound { .. })) => {
+                    return Err((Kind::NotFound, "the object does not exist".into()));
+                }
+                // An attempt that made progress does not count.
+                Err(Failure::Remote(_)) if self.rest.start > start && !self.rest.is_empty() => continue,
+                Err(Failure::Remote(error)) if tried == MAX_ATTEMPTS || !is_refusal(&error) => {
+                    // A range past the end gives a generic error, so check for a truncated object.
+                    return Err(match tokio::time::timeout(HEAD_TIMEOUT, self.storage.head(&self.path)).await {
+                        Ok(Ok(meta)) if meta.size < self.rest.end => (Kind::Corrupt, SHORTER.into()),
+                        _ => (Kind::Unavailable, reason(&error)),
+                    });
+                }
+                Err(Failure::Remote(error)) => {
+                    tracing::debug!(object = %self.path, error = %reason(&error), "download refused; retrying");
+                    tokio::time::sleep(PAUSE * (1 << tried)).await;
+                }
+            }
+            tried += 1;
+        }
+    }
+
+    /// Requests the remaining range once, and writes it as it arrives.
+    async fn request(&mut self) -> Result<(), Failure> {
+        let options = GetOptions::new().with_range(Some(self.rest.clone()));
+        let answer = self.storage.get_opts(&self.path, options).await.map_err(Failure::Remote)?;
+        let mut body = match answer.payload {
+            GetResultPayload::Stream(body) => body,
+            // As a stream, a file would come in pieces of a few KiB.
+            GetResultPayload::File(..) => stream::once(answer.bytes()).boxed(),
+        };
+        let mut piece = Vec::with_capacity(self.next_length());
+        while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
+            let mut bytes = &bytes[..];
+            while !bytes.is_empty() && !self.rest.is_empty() {
+                let taken = bytes.split_off(..bytes.len().min(self.next_length() - piece.len()));
+                piece.extend_from_slice(taken.expect("there are so many"));
+                if piece.len() == self.next_length() {
+                    self.to.put(self.rest.start, &piece).map_err(Failure::Local)?;
+                    self.arrived.fetch_add(piece.len() as u64, Relaxed);
+                    self.rest.start += piece.len() as u64;
+                    piece.clear();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn next_length(&self) -> usize {
+        (self.rest.end - self.rest.start).min(PIECE) as usize
+    }
+}
+
+fn is_refusal(error: &Error) -> bool {
+    match error {
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } | Error::Precondition { .. } => true,
+        // The error is wrapped if the server denies the resumption of an interrupted response.
+        Error::Generic { source, .. } => source.downcast_ref().is_some_and(is_refusal),
+        _ => false,
+    }
+}

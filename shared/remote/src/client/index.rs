@@ -1,0 +1,135 @@
+//! Reads a bucket's index, and moves its old entries to archives.
+//!
+//! ```text
+//!   oldest [ archive ][ archive ][ archive ][ index ][ root ] newest
+//! ```
+//!
+//! A busy store has a log piece for every second of its retention. Archives are written only once,
+//! which keeps the frequently rewritten index small.
+
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::error::RemoteError;
+use crate::format::{Archive, DecodeError, FORMAT, Index, own_checksum};
+
+/// An archive is written once this many unarchived pieces precede the newest checkpoint.
+const ARCHIVE: usize = 4096;
+
+pub fn unreadable(bucket: &Bucket, object: &str, why: DecodeError) -> RemoteError {
+    let url = bucket.url().to_owned();
+    match why {
+        DecodeError::NewerFormat(found) => RemoteError::NewerFormat { url, found, supported: FORMAT },
+        DecodeError::Corrupt(reason) => {
+            RemoteError::Corrupt { url, object: object.to_owned(), reason: reason.to_owned() }
+        }
+    }
+}
+
+fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
+    let decoded = bytes.ok_or(DecodeError::Corrupt("it is missing")).and_then(Index::decode);
+    decoded.map_err(|why| unreadable(bucket, name, why))
+}
+
+impl Index {
+    /// Fetches an index and its archives, and returns it with its store id. Archives that the index
+    /// `before` has are not fetched again.
+    pub fn fetch(
+        bucket: &Bucket,
+        name: &str,
+        before: Option<&Index>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(u128, Index), RemoteError> {
+        let (store, mut index) = Index::fetch_without_archives(bucket, name, should_continue)?;
+        index.add_archives(bucket, before, should_continue)?;
+        Ok((store, index))
+    }
+
+    pub fn fetch_without_archives(
+        bucket: &Bucket,
+        name: &str,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(u128, Index), RemoteError> {
+        decode(bucket, name, bucket.get(name, should_continue)?.as_ref().map(|(bytes, _)| &bytes[..]))
+    }
+
+    /// Prepends the contents of the archives. On error, the index is unchanged.
+    pub fn add_archives(
+        &mut self,
+        bucket: &Bucket,
+        before: Option<&Index>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let cached = |archive: &Archive| before?.archive(archive);
+        let new = self.archives.iter().filter(|archive| cached(archive).is_none()).map(Archive::name);
+        let mut fetched = bucket.get_all(new.collect(), should_continue)?.into_iter();
+        let (mut checkpoints, mut pieces) = (Vec::new(), Vec::new());
+        for archive in &self.archives {
+            let contents = match cached(archive) {
+                Some(contents) => contents,
+                None => decode(bucket, &archive.name(), fetched.next().flatten().as_deref())?.1,
+            };
+            let short = || {
+                unreadable(bucket, &archive.name(), DecodeError::Corrupt("it has fewer entries than the index records"))
+            };
+            checkpoints.extend_from_slice(last(&contents.checkpoints, archive.checkpoints).ok_or_else(short)?);
+            pieces.extend_from_slice(last(&contents.pieces, archive.pieces).ok_or_else(short)?);
+        }
+        self.checkpoints.splice(..0, checkpoints);
+        self.pieces.splice(..0, pieces);
+        Ok(())
+    }
+
+    /// Returns this index's copy of an archive, if it has all the entries that `wanted` counts.
+    fn archive(&self, wanted: &Archive) -> Option<Index> {
+        let (mut checkpoints, mut pieces) = (&self.checkpoints[..], &self.pieces[..]);
+        for archive in &self.archives {
+            let contents = (checkpoints.split_off(..archive.checkpoints)?, pieces.split_off(..archive.pieces)?);
+            if archive.checksum == wanted.checksum {
+                let has_all = archive.checkpoints >= wanted.checkpoints && archive.pieces >= wanted.pieces;
+                return has_all.then(|| Index {
+                    checkpoints: contents.0.to_vec(),
+                    pieces: contents.1.to_vec(),
+                    ..Index::default()
+                });
+            }
+        }
+        None
+    }
+
+    /// Moves old entries to a new archive, if there are enough of them.
+    pub fn archive_old(
+        &mut self,
+        bucket: &Bucket,
+        store: u128,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        // The newest checkpoint and the log after it always stay in the index itself.
+        let Some((newest, older)) = self.checkpoints.split_last() else { return Ok(()) };
+        let (checkpoints, pieces) = self.archived();
+        let end = self.pieces.partition_point(|stored| stored.piece.segment < newest.segment);
+        let Some(pieces) = self.pieces.get(pieces..end).filter(|pieces| pieces.len() >= ARCHIVE) else { return Ok(()) };
+        let checkpoints = older.get(checkpoints..).unwrap_or_default().to_vec();
+        let old = Index { checkpoints, pieces: pieces.to_vec(), ..Index::default() };
+        let bytes = old.encode(store);
+        let archive =
+            Archive { checksum: own_checksum(&bytes), checkpoints: old.checkpoints.len(), pieces: old.pieces.len() };
+        bucket.put(&archive.name(), bytes, should_continue)?;
+        self.archives.push(archive);
+        Ok(())
+    }
+
+    /// Deducts the given numbers of oldest entries from the archives. Removes and returns the
+    /// archives that become empty.
+    pub fn expire(&mut self, mut checkpoints: usize, mut pieces: usize) -> Vec<Archive> {
+        for archive in &mut self.archives {
+            for (has, expired) in [(&mut archive.checkpoints, &mut checkpoints), (&mut archive.pieces, &mut pieces)] {
+                let contents = (*has).min(*expired);
+                (*has, *expired) = (*has - contents, *expired - contents);
+            }
+        }
+        self.archives.extract_if(.., |archive| archive.checkpoints + archive.pieces == 0).collect()
+    }
+}
+
+fn last<T>(all: &[T], count: usize) -> Option<&[T]> {
+    all.get(all.len().checked_sub(count)?..)
+}

@@ -1,0 +1,262 @@
+//! Parses a bucket's URL and options, and builds the `object_store` client for them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use maniac_base::{Alias, duration};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreScheme, RetryConfig};
+use parking_lot::Mutex;
+use serde_json::{Map, Value};
+use url::Url;
+
+use crate::client::credentials::with_profile;
+use crate::client::runtime::install_tls_provider;
+use crate::client::transport::{Activity, Connector};
+use crate::error::{RemoteError, reason};
+
+/// The time for which `object_store` retries a request before it reports a failure.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
+/// An option is secret if its name contains one of these words.
+const SECRET: [&str; 6] = ["secret", "token", "password", "sas", "key", "credential"];
+
+/// Determines when a restore downloads the pages of its checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchMode {
+    /// Before the restore returns.
+    Now,
+    /// On demand, and also in the background while the store is open.
+    Background,
+    /// Only when they are read.
+    OnDemand,
+}
+
+/// A storage client, a prefix and the options that apply to it.
+pub struct RemoteLocation {
+    pub storage: Arc<dyn ObjectStore>,
+    pub activity: Arc<Activity>,
+    pub prefix: Path,
+    /// The directory of a `file://` URL.
+    pub folder: Option<PathBuf>,
+    /// The configured endpoint and account, which the URL does not include.
+    pub server: String,
+    /// The pause between uploads, during which commits are batched.
+    pub interval: Duration,
+    pub fetch_mode: FetchMode,
+    /// The options as JSON, without secrets, so that they may be stored.
+    pub public_options: String,
+}
+
+/// The buckets of `memory:` URLs, for tests.
+static MEMORY: LazyLock<Mutex<BTreeMap<String, Arc<InMemory>>>> = LazyLock::new(Mutex::default);
+
+/// Parses a URL and its options, which are a JSON object or empty.
+pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
+    let bad = |reason: &str| RemoteError::BadUrl { url: without_secrets(text), reason: reason.to_owned() };
+    let bad_options = |reason: String| RemoteError::BadOptions { url: without_secrets(text), reason };
+    let mut options = object(options).map_err(bad_options)?;
+    integrity_check(options.remove(INTEGRITY_CHECK)).map_err(bad_options)?;
+    let public: Map<String, Value> = options
+        .iter()
+        .filter(|(name, value)| !is_secret(name, value))
+        .map(|(name, value)| (name.clone(), Value::String(value.clone())))
+        .collect();
+    let interval = options.remove("upload_interval").map_or(Ok(DEFAULT_INTERVAL), |text| interval(&text));
+    let interval = interval.map_err(bad_options)?;
+    let fetch_mode = match options.remove("fetch").as_deref() {
+        None | Some("now") => FetchMode::Now,
+        Some("background") => FetchMode::Background,
+        Some("on_demand") => FetchMode::OnDemand,
+        Some(other) => return Err(bad_options(format!("fetch must be now, background or on_demand, not \"{other}\""))),
+    };
+
+    let url: Url = text.parse().map_err(|_| bad("it is not a URL such as s3://bucket/prefix"))?;
+    if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
+        return Err(bad("credentials and options belong in environment variables or in the second argument"));
+    }
+    let (scheme, prefix) =
+        ObjectStoreScheme::parse(&url).map_err(|_| bad("its scheme is not known: use s3, gs, az or file"))?;
+    install_tls_provider();
+    let (mut folder, mut server) = (None, String::new());
+    let retry = RetryConfig { retry_timeout: TIMEOUT, ..RetryConfig::default() };
+    let activity = Arc::<Activity>::default();
+    let connector = Connector(activity.clone());
+    let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
+        ObjectStoreScheme::AmazonS3 => {
+            let with = |builder: AmazonS3Builder, key, value: &str| builder.with_config(key, value);
+            let builder = AmazonS3Builder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
+            let builder = with_profile(configured(builder, &options, with).map_err(bad_options)?);
+            check_requests(&builder).map_err(bad_options)?;
+            let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
+            server.extend(endpoint.clone());
+            // S3 requires checksums with Object Lock, but not all compatible servers support them.
+            let builder = if endpoint.is_none() { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
+            let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
+            builder.with_allow_http(plain).build().map(|built| Arc::new(built) as _)
+        }
+        ObjectStoreScheme::GoogleCloudStorage => {
+            let builder =
+                GoogleCloudStorageBuilder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
+            let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
+            builder.map_err(bad_options)?.build().map(|built| Arc::new(built) as _)
+        }
+        ObjectStoreScheme::MicrosoftAzure => {
+            let builder =
+                MicrosoftAzureBuilder::from_env().with_url(text).with_retry(retry).with_http_connector(connector);
+            let builder = configured(builder, &options, |builder, key, value| builder.with_config(key, value));
+            let builder = builder.map_err(bad_options)?;
+            let keys = [AzureConfigKey::Endpoint, AzureConfigKey::AccountName];
+            server.extend(keys.iter().filter_map(|key| builder.get_config_value(key)));
+            let builder = if server.starts_with("http://") { builder.with_allow_http(true) } else { builder };
+            builder.build().map(|built| Arc::new(built) as _)
+        }
+        ObjectStoreScheme::Local => {
+            reject_options(&options).map_err(bad_options)?;
+            folder = Some(url.to_file_path().map_err(|()| bad("it has no path on this machine"))?);
+            Ok(Arc::new(LocalFileSystem::new().with_fsync(true)))
+        }
+        ObjectStoreScheme::Memory => {
+            reject_options(&options).map_err(bad_options)?;
+            Ok(MEMORY.lock().entry(text.to_owned()).or_default().clone())
+        }
+        _ => return Err(bad("a web server doesn't support conditional writes: use object storage")),
+    };
+    let storage = built.map_err(|error| bad(&reason(&error)))?;
+    let public_options = if public.is_empty() { String::new() } else { Value::Object(public).to_string() };
+    Ok(RemoteLocation { storage, activity, prefix, folder, server, interval, fetch_mode, public_options })
+}
+
+/// Rejects settings that would make `object_store` panic when it signs a request.
+fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
+    use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, Token};
+    for key in [Endpoint, Region, AccessKeyId, Token] {
+        if builder.get_config_value(&key).is_some_and(|value| !value.chars().all(|char| char.is_ascii_graphic())) {
+            return Err(format!("{} has a space, a line break or a letter that is not ASCII", key.as_ref()));
+        }
+    }
+    let is_web = |text: String| text.parse::<Url>().is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
+    match builder.get_config_value(&Endpoint).is_none_or(is_web) {
+        true => Ok(()),
+        false => Err("the endpoint is not a URL such as http://localhost:9000".into()),
+    }
+}
+
+fn is_secret(name: &str, value: &str) -> bool {
+    let name = name.to_lowercase();
+    // These options only select a server-side key, and other processes must use the same one.
+    let names_a_key = name.ends_with("sse_kms_key_id") || name.ends_with("sse_bucket_key_enabled");
+    let has_password = (name.ends_with("url") || name.ends_with("endpoint")) && value.contains('@');
+    has_password || !names_a_key && SECRET.iter().any(|secret| name.contains(secret))
+}
+
+/// Returns a URL without user, password and query, for messages.
+fn without_secrets(url: &str) -> String {
+    let scheme = url.find("://").map_or(0, |at| at + 3);
+    let rest = url[scheme..].rsplit('@').next().unwrap_or_default();
+    [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()
+}
+
+const ALIASES: &[Alias] = &[Alias::new("flush_interval", "upload_interval")];
+const INTEGRITY_CHECK: &str = "integrity_check";
+
+fn integrity_check(value: Option<String>) -> Result<bool, String> {
+    value.map_or(Ok(false), |value| {
+        value.parse().map_err(|_| format!("{INTEGRITY_CHECK} must be true or false, not \"{value}\""))
+    })
+}
+
+/// Returns true if the JSON options ask the host to run an integrity check after a restore.
+pub fn asks_for_integrity_check(options: &str) -> bool {
+    object(options).and_then(|mut options| integrity_check(options.remove(INTEGRITY_CHECK))) == Ok(true)
+}
+
+/// Parses the JSON options into a map, and replaces deprecated names.
+fn object(text: &str) -> Result<BTreeMap<String, String>, String> {
+    if text.trim().is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let expected = || "they must be a JSON object, such as '{\"region\": \"eu-central-1\"}'".to_owned();
+    let values: Map<String, Value> = serde_json::from_str(text).map_err(|_| expected())?;
+    let option = |(name, value): (&String, &Value)| {
+        let alias = Alias::find(ALIASES, name, |new| values.contains_key(new))?;
+        let name = alias.map_or(name.as_str(), |alias| alias.new).to_owned();
+        match value {
+            Value::String(text) => Ok((name, text.clone())),
+            Value::Bool(_) | Value::Number(_) => Ok((name, value.to_string())),
+            _ => Err(format!("\"{name}\" must be a string, a number or a boolean")),
+        }
+    };
+    values.iter().map(option).collect()
+}
+
+fn configured<B, K: FromStr>(
+    builder: B,
+    options: &BTreeMap<String, String>,
+    with: impl Fn(B, K, &str) -> B,
+) -> Result<B, String> {
+    options.iter().try_fold(builder, |builder, (name, value)| {
+        let key = name.to_lowercase().parse().map_err(|_| unknown(name))?;
+        Ok(with(builder, key, value))
+    })
+}
+
+fn reject_options(options: &BTreeMap<String, String>) -> Result<(), String> {
+    options.keys().next().map_or(Ok(()), |name| Err(unknown(name)))
+}
+
+fn unknown(name: &str) -> String {
+    format!("\"{name}\" is not an option of this storage type")
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    duration::parse_option("upload_interval", text, Duration::from_millis(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(url: &str, options: &str) -> String {
+        parse(url, options).map(|_| ()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn public_options_omit_secrets() {
+        let options =
+            r#"{"region": "x", "aws_secret_access_key": "s3cret", "access_key_id": "id", "upload_interval": "5s"}"#;
+        let location = parse("s3://bucket/some/prefix", options).unwrap();
+        assert_eq!(location.public_options, r#"{"region":"x","upload_interval":"5s"}"#);
+        assert_eq!((location.interval.as_secs(), location.prefix.as_ref()), (5, "some/prefix"));
+        assert!(is_secret("proxy_url", "http://me:s3cret@proxy:3128") && !is_secret("proxy_url", "http://proxy:3128"));
+        assert!(is_secret("proxy_url", "me:s3cret@proxy:3128") && is_secret("endpoint", "https://token@host"));
+        assert!(is_secret("aws_sse_customer_key_base64", "a2V5") && !is_secret("aws_sse_kms_key_id", "alias/backups"));
+    }
+
+    #[test]
+    fn rejects_invalid_urls_and_options() {
+        for (url, options, expected) in [
+            ("bucket/prefix", "", "it is not a URL"),
+            ("ftp://host/x", "", "its scheme is not known"),
+            ("https://example.com/x", "", "a web server doesn't"),
+            ("s3://id:secret@bucket/x", "", "credentials and options belong in"),
+            ("s3://bucket/x", "region", "they must be a JSON object"),
+            ("s3://bucket/x", r#"{"regoin": "x"}"#, "\"regoin\" is not an option of this storage type"),
+            ("file:///tmp/x", r#"{"region": "x"}"#, "\"region\" is not an option of this storage type"),
+            ("s3://bucket/x", r#"{"upload_interval": "soon"}"#, "upload_interval must be a duration"),
+            ("s3://bucket/x", r#"{"flush_interval": "soon"}"#, "upload_interval must be a duration"),
+            ("s3://bucket/x", r#"{"fetch": "never"}"#, "fetch must be now, background or on_demand"),
+        ] {
+            let message = refused(url, options);
+            assert!(message.contains(expected), "{url} {options}: {message}");
+        }
+    }
+}

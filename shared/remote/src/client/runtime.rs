@@ -1,0 +1,92 @@
+//! Runs asynchronous storage requests for the hosts' blocking calls.
+
+use std::future::Future;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use maniac_disk::Disk;
+use maniac_disk::os::{Os, ignore_broken_pipes};
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Runtime};
+
+/// The interval at which a waiter checks for cancellation.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of threads that run requests and write downloads to disk.
+const THREADS: usize = 4;
+
+/// The lazily started runtime. A forked child inherits no threads, so it starts its own.
+struct ProcessRuntime {
+    forks: u64,
+    runtime: Arc<Runtime>,
+}
+
+static RUNTIME: LazyLock<Mutex<Option<ProcessRuntime>>> = LazyLock::new(Mutex::default);
+
+/// Selects `ring` for TLS. This must be called before the first client is built.
+pub fn install_tls_provider() {
+    // This fails only if a provider is already installed.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}
+
+fn runtime() -> std::io::Result<Arc<Runtime>> {
+    let mut running = RUNTIME.lock();
+    let forks = Os.forks();
+    if let Some(threads) = running.as_ref().filter(|threads| threads.forks == forks) {
+        return Ok(threads.runtime.clone());
+    }
+    let begun = Builder::new_multi_thread()
+        .worker_threads(THREADS)
+        .thread_name("maniac-remote")
+        .on_thread_start(ignore_broken_pipes)
+        .enable_all()
+        .build()?;
+    let begun = Arc::new(begun);
+    if let Some(parents) = running.replace(ProcessRuntime { forks, runtime: begun.clone() }) {
+        // Dropping the parent's runtime would wait for threads that this process does not have.
+        std::mem::forget(parents);
+    }
+    Ok(begun)
+}
+
+/// Blocks on a future, which is safe even on a thread of the host's own runtime. If the wait is
+/// cancelled, this drops the future and returns `None`.
+pub fn sync_await<T: Send + 'static>(
+    future: impl Future<Output = T> + Send + 'static,
+    should_continue: &dyn Fn() -> bool,
+) -> std::io::Result<Option<T>> {
+    let (send, receive) = sync_channel(1);
+    let task = runtime()?.spawn(async move {
+        // The send fails only if the caller has cancelled.
+        let _ = send.send(future.await);
+    });
+    loop {
+        match receive.recv_timeout(POLL_INTERVAL) {
+            Ok(done) => return Ok(Some(done)),
+            Err(RecvTimeoutError::Timeout) if should_continue() => (),
+            Err(RecvTimeoutError::Timeout) => {
+                task.abort();
+                return Ok(None);
+            }
+            Err(RecvTimeoutError::Disconnected) => return Err(std::io::Error::other("a request has panicked")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_inside_another_runtime() {
+        let hosts = Builder::new_current_thread().enable_all().build().unwrap();
+        let answer = hosts.block_on(async { sync_await(async { 7 }, &|| true) });
+        assert_eq!(answer.unwrap(), Some(7));
+    }
+
+    #[test]
+    fn stops_waiting_when_cancelled() {
+        let never = std::future::pending::<()>();
+        assert_eq!(sync_await(never, &|| false).unwrap(), None);
+    }
+}

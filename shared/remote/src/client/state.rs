@@ -1,0 +1,256 @@
+//! Reads and updates a bucket's metadata, and compares it with a local store.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use maniac_base::{Checksum, Version};
+use maniac_log::LogError;
+use maniac_store::{LogPiece, LogPosition, Store, StoreError};
+
+use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+use crate::client::index::unreadable;
+use crate::error::RemoteError;
+use crate::format::{
+    Archive, DecodeError, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece, index_name,
+    is_index, own_checksum,
+};
+
+/// The timestamp of garbage that the published root still refers to. `write_index` replaces it.
+const STILL_REFERENCED: i64 = i64::MAX;
+
+/// A bucket's root and index. `seen` is the version of the root that the next write must replace.
+pub struct BucketState {
+    pub root: Root,
+    pub index: Index,
+    pub seen: ObjectVersion,
+}
+
+impl BucketState {
+    /// Reads the root and its index. Returns `None` if there is no root.
+    pub fn read(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<Option<BucketState>, RemoteError> {
+        BucketState::read_since(bucket, None, should_continue)
+    }
+
+    /// Like `read`, but also returns `None` if the root is unchanged since `before`.
+    pub fn read_since(
+        bucket: &Bucket,
+        before: Option<&BucketState>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<BucketState>, RemoteError> {
+        loop {
+            let last = before.map_or(&ObjectVersion::ABSENT, |before| &before.seen);
+            let Some((bytes, seen)) = bucket.get_if_changed(ROOT_NAME, last, should_continue)? else { return Ok(None) };
+            let root = Root::decode(&bytes).map_err(|why| unreadable(bucket, ROOT_NAME, why))?;
+            if let Some(before) = before.filter(|before| before.root.index == root.index) {
+                return Ok(Some(BucketState { root, index: before.index.clone(), seen }));
+            }
+            let Some(named) = root.index else { return Ok(Some(BucketState { root, index: Index::default(), seen })) };
+            let name = index_name(named);
+            match Index::fetch(bucket, &name, before.map(|before| &before.index), should_continue) {
+                Ok((store, index)) if store == root.store => return Ok(Some(BucketState { root, index, seen })),
+                Ok(_) => return Err(unreadable(bucket, &name, DecodeError::Corrupt("it belongs to another store"))),
+                // Retry if the index was replaced and deleted after the root was read.
+                Err(RemoteError::Corrupt { .. })
+                    if bucket
+                        .get(ROOT_NAME, should_continue)?
+                        .and_then(|(bytes, _)| Root::decode(&bytes).ok()?.index)
+                        .is_some_and(|now| now != named) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    pub fn pieces(&self) -> impl DoubleEndedIterator<Item = &StoredPiece> {
+        self.index.pieces.iter().chain(&self.root.pieces)
+    }
+
+    /// Returns the end of the last log object, which excludes the root's inline tail.
+    pub fn end_of_pieces(&self) -> Option<LogPosition> {
+        let last = self.pieces().next_back()?.piece;
+        Some(LogPosition { version: last.last, segment: last.segment, offset: last.end })
+    }
+
+    /// Returns all log pieces in order, including the root's inline tail.
+    pub fn log(&self) -> impl Iterator<Item = LogPiece> {
+        self.pieces().map(|stored| stored.piece).chain(self.root.tail.as_ref().map(|(piece, _)| *piece))
+    }
+
+    /// Returns true if the log starts after version 1, but the bucket has no checkpoint.
+    pub fn lacks_base(&self) -> bool {
+        self.index.checkpoints.is_empty() && self.log().next().is_some_and(|piece| piece.segment > Version(1))
+    }
+
+    /// Returns the newest checkpoint, if some of its packs are not the current writer's own.
+    pub fn foreign(&self) -> Option<&StoredCheckpoint> {
+        self.index.checkpoints.last().filter(|newest| newest.packs.iter().any(|pack| pack.mark == FOREIGN))
+    }
+
+    /// Returns whether the store's log has the same bytes where the bucket's log ends, or `None` if
+    /// the store has pruned that position.
+    pub fn is_continued_by(&self, store: &Store) -> Result<Option<bool>, RemoteError> {
+        let end = self.root.end;
+        if end.version == Version(0) || end.version > store.refresh()? {
+            return Ok(Some(end.version == Version(0)));
+        }
+        let mut last = [0; 8];
+        match store.replication_source().read_log(end.segment, end.offset.saturating_sub(8), &mut last) {
+            Ok(()) => Ok(Some(last == self.root.last)),
+            Err(StoreError::Log(LogError::Io { source, .. }))
+                if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) =>
+            {
+                Ok((store.replication_source().log_start()? < end.version).then_some(false))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the position and time of the bucket's newest version in the store's log, or `None`
+    /// if the store has diverged or lacks that version. Commit times are compared, because bytes
+    /// and offsets differ between nodes and after a key rotation.
+    pub fn end_in(&self, store: &Arc<Store>) -> Result<Option<(LogPosition, i64)>, RemoteError> {
+        if self.root.end.version == Version(0) {
+            return Ok(Some((self.root.end, 0)));
+        }
+        // If the log has no entry, only the checkpoint has the commit time.
+        let at_end = self.index.checkpoints.last().filter(|at| at.version == self.root.end.version);
+        let time_ms = at_end.map_or(self.root.time_ms, |at| at.time_ms);
+        Ok(store.replication_source().end_of(self.root.end.version)?.filter(|(_, own_ms)| *own_ms == time_ms))
+    }
+
+    /// Returns true if the store has a different commit time for the bucket's newest version. This
+    /// detects diverged histories that end with the same bytes.
+    pub fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
+        // A piece without an entry has no reliable time.
+        let Some(newest) = self.log().filter(|piece| piece.last >= piece.segment).last() else { return Ok(false) };
+        Ok(store.replication_source().end_of(newest.last)?.is_some_and(|(_, own_ms)| own_ms != newest.time_ms))
+    }
+
+    /// Identifies the store, writer and key. Within a generation, a file name determines the bytes.
+    pub fn generation(&self) -> String {
+        let Root { store, writer, key, .. } = &self.root;
+        // The trailing CRC is excluded, since the CRC of data followed by its CRC is a constant.
+        let key = Checksum::default().with(&key[..key.len().saturating_sub(8)]).value();
+        format!("{store:032x} {writer:032x} {key:016x}\n")
+    }
+
+    /// Returns the names of all objects that the root refers to, directly or indirectly.
+    pub fn referenced(&self) -> BTreeSet<String> {
+        let checkpoints = &self.index.checkpoints;
+        let packs = checkpoints.iter().flat_map(|checkpoint| &checkpoint.packs).map(StoredPack::name);
+        let named = checkpoints.iter().map(StoredCheckpoint::name).chain(packs);
+        let named = named.chain(self.index.archives.iter().map(Archive::name));
+        named.chain(self.pieces().map(StoredPiece::name)).chain(self.root.index.map(index_name)).collect()
+    }
+
+    /// Moves the root's pieces into a new index and uploads it. The caller must publish the root.
+    pub fn write_index(&mut self, bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        self.index.pieces.append(&mut self.root.pieces);
+        self.index.key.clone_from(&self.root.key);
+        self.index.archive_old(bucket, self.root.store, should_continue)?;
+        self.index.garbage.extend(self.root.index.take().map(|index| (STILL_REFERENCED, index_name(index))));
+        // An expired object may have been uploaded again.
+        let referenced = self.referenced();
+        self.index.garbage.retain(|(_, name)| !referenced.contains(name));
+        let now_ms = bucket.disk().now_ms();
+        self.index.garbage.iter_mut().for_each(|(since_ms, _)| *since_ms = now_ms.min(*since_ms));
+        let bytes = self.index.encode(self.root.store);
+        let named = (self.root.number + 1, own_checksum(&bytes));
+        bucket.put(&index_name(named), bytes, should_continue)?;
+        self.root.index = Some(named);
+        Ok(())
+    }
+
+    /// Returns the objects that became garbage at or before `since_ms`. The previous index is
+    /// excluded, because it is the fallback if the current one is lost.
+    pub fn garbage_since(&self, since_ms: i64) -> Vec<&str> {
+        let garbage = || self.index.garbage.iter().map(|(since_ms, name)| (*since_ms, name.as_str()));
+        let spare = garbage().map(|(_, name)| name).filter(|name| is_index(name)).max();
+        garbage().filter(|(since, name)| *since <= since_ms && Some(*name) != spare).map(|(_, name)| name).collect()
+    }
+
+    /// Turns the matching checkpoints and pieces into garbage, along with the packs and archives
+    /// that only they use. The predicates must match a prefix of each list.
+    pub fn drop_where(&mut self, checkpoint: impl Fn(&StoredCheckpoint) -> bool, piece: impl Fn(&StoredPiece) -> bool) {
+        let (checkpoints, pieces) = (self.index.checkpoints.iter(), self.index.pieces.iter());
+        let (checkpoints, pieces) =
+            (checkpoints.filter(|at| checkpoint(at)).count(), pieces.filter(|at| piece(at)).count());
+        let mut gone: Vec<String> = self.index.expire(checkpoints, pieces).iter().map(Archive::name).collect();
+        let (old, kept): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.index.checkpoints).into_iter().partition(&checkpoint);
+        for at in old {
+            gone.push(at.name());
+            let is_needed =
+                |pack: &StoredPack| kept.iter().any(|kept| kept.packs.iter().any(|its| its.name() == pack.name()));
+            gone.extend(at.packs.iter().filter(|pack| !is_needed(pack)).map(StoredPack::name));
+        }
+        self.index.checkpoints = kept;
+        for pieces in [&mut self.index.pieces, &mut self.root.pieces] {
+            pieces.retain(|stored| {
+                let old = piece(stored);
+                if old {
+                    gone.push(stored.name());
+                }
+                !old
+            });
+        }
+        gone.sort_unstable();
+        gone.dedup();
+        self.index.garbage.extend(gone.into_iter().map(|name| (STILL_REFERENCED, name)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn publish(bucket: &Bucket, state: &mut BucketState) {
+        state.write_index(bucket, &|| true).unwrap();
+        state.root.number += 1;
+        state.seen = bucket.swap(ROOT_NAME, &state.seen, state.root.encode(), &|| true).unwrap().unwrap();
+    }
+
+    /// Each round adds a thousand pieces and a checkpoint. Thirty rounds are retained.
+    #[test]
+    fn an_index_stays_small_and_its_archives_are_read_once() {
+        let bucket = Bucket::open("memory:///archives", "").unwrap();
+        let mut state =
+            BucketState { root: Root::first(1, 2, Vec::new()), index: Index::default(), seen: ObjectVersion::ABSENT };
+        let mut follower = None;
+        for n in 1..=50_u64 {
+            let (segment, time_ms) = (Version(n * 1000), n as i64);
+            let piece = |at: u64| LogPiece { segment, start: at, end: at + 1, last: Version(segment.0 + at), time_ms };
+            state.root.pieces.extend((0..1000).map(|at| StoredPiece { piece: piece(at), checksum: at }));
+            let packs = vec![StoredPack { number: n as u32, length: 1, checksum: 2, mark: 0 }];
+            state.index.checkpoints.push(StoredCheckpoint {
+                version: segment,
+                time_ms,
+                segment,
+                length: 1,
+                checksum: n,
+                packs,
+            });
+            state.root.end.version = Version(segment.0 + 999);
+            let base = Version(n.saturating_sub(29) * 1000);
+            state.drop_where(|at| at.version < base, |stored| stored.piece.segment < base);
+            // Pretend that the other garbage has been deleted.
+            state.index.garbage.retain(|(_, name)| name.starts_with("archive/"));
+            let (requests, sent) = bucket.totals();
+            publish(&bucket, &mut state);
+            assert!(bucket.totals().1 - sent < 300_000, "{n}: {} bytes", bucket.totals().1 - sent);
+            follower = BucketState::read_since(&bucket, follower.as_ref(), &|| true).unwrap();
+            assert!(bucket.totals().0 - requests <= 6, "root, index and an archive, written and read");
+            let reread = BucketState::read(&bucket, &|| true).unwrap();
+            assert!([&follower, &reread].iter().all(|read| read.as_ref().unwrap().index == state.index), "{n}");
+        }
+        assert_eq!((state.index.pieces.len(), state.index.archives.len()), (30_000, 5));
+        assert_eq!(state.index.garbage.iter().filter(|(_, name)| name.starts_with("archive/")).count(), 4);
+
+        // If an archive is lost, the versions after it can still be restored.
+        bucket.delete(&state.index.archives[2].name(), &|| true).unwrap();
+        assert!(matches!(BucketState::read(&bucket, &|| true), Err(RemoteError::Corrupt { .. })));
+        let left = crate::client::salvage::salvage(&bucket, &|| true).unwrap().unwrap().state.index;
+        assert_eq!((left.pieces.len(), left.checkpoints.len()), (15_000, 15));
+        assert!(state.index.pieces.ends_with(&left.pieces) && state.index.checkpoints.ends_with(&left.checkpoints));
+    }
+}

@@ -1,0 +1,79 @@
+//! The encoding that roots and indexes share: magic, format number, log pieces and checksum.
+
+use maniac_base::{Version, checksum};
+use maniac_store::LogPiece;
+
+use super::fields::{Fields, Put};
+use super::objects::StoredPiece;
+
+/// The format that this build writes, and the highest one that it reads.
+pub const FORMAT: u32 = 2;
+
+/// Returns the checksum at the end of a root, index or manifest, which identifies the object. A CRC
+/// over all bytes, including this one, would be the same for every object.
+pub fn own_checksum(bytes: &[u8]) -> u64 {
+    bytes.last_chunk().map_or(0, |sum| u64::from_le_bytes(*sum))
+}
+
+/// The reason why a root or an index cannot be decoded.
+#[derive(Debug, PartialEq, Eq)]
+pub enum DecodeError {
+    NewerFormat(u32),
+    Corrupt(&'static str),
+}
+
+pub const TRUNCATED: DecodeError = DecodeError::Corrupt("it is truncated");
+
+/// Checks the magic, format and checksum. Returns the format number and the body.
+pub fn open(bytes: &[u8], magic: [u8; 4]) -> Result<(u32, Fields<'_>), DecodeError> {
+    let mut fields = Fields(bytes);
+    if fields.bytes(4) != Some(&magic) {
+        return Err(DecodeError::Corrupt("its magic number is wrong"));
+    }
+    // The format comes before the checksum: a newer one may keep its checksum elsewhere.
+    let format = match fields.u32().ok_or(TRUNCATED)? {
+        0 => return Err(DecodeError::Corrupt("its format number is 0")),
+        found if found > FORMAT => return Err(DecodeError::NewerFormat(found)),
+        found => found,
+    };
+    let (body, sum) = bytes.split_last_chunk::<8>().ok_or(TRUNCATED)?;
+    if checksum(body) != u64::from_le_bytes(*sum) {
+        return Err(DecodeError::Corrupt("it does not match its checksum"));
+    }
+    Ok((format, Fields(body.get(8..).ok_or(TRUNCATED)?)))
+}
+
+pub fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
+    let sum = checksum(&out);
+    out.u64(sum);
+    out
+}
+
+const PIECE: usize = 40;
+
+pub fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
+    out.u64(piece.segment.0);
+    out.u64(piece.start);
+    out.u64(piece.end);
+    out.u64(piece.last.0);
+    out.u64(piece.time_ms as u64);
+}
+
+pub fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
+    let (segment, start, end) = (Version(fields.u64()?), fields.u64()?, fields.u64()?);
+    let (last, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
+    (start < end).then_some(LogPiece { segment, start, end, last, time_ms })
+}
+
+pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
+    out.u32(pieces.len() as u32);
+    for stored in pieces {
+        put_piece(out, &stored.piece);
+        out.u64(stored.checksum);
+    }
+}
+
+pub fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
+    let count = fields.count(PIECE + 8)?;
+    (0..count).map(|_| Some(StoredPiece { piece: piece(fields)?, checksum: fields.u64()? })).collect()
+}

@@ -1,0 +1,113 @@
+//! The index object, which lists the checkpoints, older log pieces and garbage of a bucket.
+
+use maniac_base::Version;
+
+use super::codec::{DecodeError, FORMAT, TRUNCATED, open, pieces, put_pieces, with_checksum};
+use super::fields::{Fields, Put};
+use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredPiece};
+
+const INDEX: [u8; 4] = *b"MIDX";
+
+/// The part of a bucket's metadata that changes rarely.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Index {
+    /// A copy of the root's key file, in case the root is lost.
+    pub key: Vec<u8>,
+    /// The objects that store the oldest `checkpoints` and `pieces`. The index stores the rest.
+    pub archives: Vec<Archive>,
+    pub checkpoints: Vec<StoredCheckpoint>,
+    pub pieces: Vec<StoredPiece>,
+    /// The unreferenced objects: since when, in milliseconds since the Unix epoch, and their names.
+    pub garbage: Vec<(i64, String)>,
+}
+
+impl Index {
+    /// Returns the numbers of checkpoints and of pieces that are stored in archives.
+    pub fn archived(&self) -> (usize, usize) {
+        let sum = |count: fn(&Archive) -> usize| self.archives.iter().map(count).sum();
+        (sum(|archive| archive.checkpoints), sum(|archive| archive.pieces))
+    }
+
+    /// Encodes the index without its archived entries.
+    pub fn encode(&self, store: u128) -> Vec<u8> {
+        let (checkpoints, pieces) = self.archived();
+        let mut out = INDEX.to_vec();
+        out.u32(FORMAT);
+        out.id(store);
+        out.u32((self.checkpoints.len() - checkpoints) as u32);
+        for at in &self.checkpoints[checkpoints..] {
+            out.u64(at.version.0);
+            out.u64(at.time_ms as u64);
+            out.u64(at.segment.0);
+            out.u64(at.length);
+            out.u64(at.checksum);
+            out.u32(at.packs.len() as u32);
+            for pack in &at.packs {
+                out.u32(pack.number);
+                out.u64(pack.length);
+                out.u64(pack.checksum);
+                out.u64(pack.mark);
+            }
+        }
+        put_pieces(&mut out, &self.pieces[pieces..]);
+        out.u32(self.garbage.len() as u32);
+        for (since_ms, name) in &self.garbage {
+            out.u64(*since_ms as u64);
+            out.u32(name.len() as u32);
+            out.extend_from_slice(name.as_bytes());
+        }
+        out.u32(self.key.len() as u32);
+        out.extend_from_slice(&self.key);
+        out.u32(self.archives.len() as u32);
+        for archive in &self.archives {
+            out.u64(archive.checksum);
+            out.u32(archive.checkpoints as u32);
+            out.u32(archive.pieces as u32);
+        }
+        with_checksum(out)
+    }
+
+    /// Decodes the store id and the index, without its archived entries.
+    pub fn decode(bytes: &[u8]) -> Result<(u128, Index), DecodeError> {
+        let (format, mut fields) = open(bytes, INDEX)?;
+        fields.id().and_then(|store| Some((store, Index::read(format, &mut fields)?))).ok_or(TRUNCATED)
+    }
+
+    fn read(format: u32, fields: &mut Fields<'_>) -> Option<Index> {
+        let count = fields.count(44)?;
+        let checkpoints = (0..count).map(|_| {
+            let (version, time_ms) = (Version(fields.u64()?), fields.u64()? as i64);
+            let (segment, length, checksum) = (Version(fields.u64()?), fields.u64()?, fields.u64()?);
+            let count = fields.count(28)?;
+            let packs = (0..count).map(|_| {
+                let (number, length) = (fields.u32()?, fields.u64()?);
+                Some(StoredPack { number, length, checksum: fields.u64()?, mark: fields.u64()? })
+            });
+            let packs = packs.collect::<Option<Vec<_>>>()?;
+            Some(StoredCheckpoint { version, time_ms, segment, length, checksum, packs })
+        });
+        let checkpoints = checkpoints.collect::<Option<Vec<_>>>()?;
+        let pieces = pieces(fields)?;
+        let count = fields.count(12)?;
+        let garbage = (0..count).map(|_| {
+            let (since_ms, length) = (fields.u64()? as i64, fields.u32()?);
+            let name = String::from_utf8(fields.bytes(length as usize)?.to_vec()).ok()?;
+            Some((since_ms, name))
+        });
+        let index = Index { checkpoints, pieces, garbage: garbage.collect::<Option<Vec<_>>>()?, ..Index::default() };
+        if format == 1 {
+            return Some(index);
+        }
+        let length = fields.count(1)?;
+        let key = fields.bytes(length)?.to_vec();
+        let count = fields.count(16)?;
+        let archives = (0..count).map(|_| {
+            Some(Archive {
+                checksum: fields.u64()?,
+                checkpoints: fields.u32()? as usize,
+                pieces: fields.u32()? as usize,
+            })
+        });
+        Some(Index { key, archives: archives.collect::<Option<Vec<_>>>()?, ..index })
+    }
+}

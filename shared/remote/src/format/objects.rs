@@ -1,0 +1,81 @@
+//! Describes the immutable objects of a bucket. Each name includes a checksum of the contents.
+
+use maniac_base::Version;
+use maniac_store::LogPiece;
+
+/// A byte range of a log segment, stored as an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredPiece {
+    pub piece: LogPiece,
+    pub checksum: u64,
+}
+
+impl StoredPiece {
+    pub fn name(&self) -> String {
+        let LogPiece { segment, start, .. } = self.piece;
+        format!("log/{:016x}/{start:016x}-{:016x}", segment.0, self.checksum)
+    }
+}
+
+/// A pack file, stored as an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredPack {
+    pub number: u32,
+    pub length: u64,
+    pub checksum: u64,
+    /// The fingerprint of the writer's local file (see `LocalFile::mark`), or `FOREIGN`.
+    pub mark: u64,
+}
+
+/// The mark of a pack that the writer's store lacks: another node or a rebase has produced it.
+pub const FOREIGN: u64 = 0;
+
+impl StoredPack {
+    pub fn name(&self) -> String {
+        format!("chunks/{:08x}-{:016x}.pack", self.number, self.checksum)
+    }
+}
+
+/// A checkpoint's manifest object, and the packs that it refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredCheckpoint {
+    pub version: Version,
+    pub time_ms: i64,
+    /// The first version of the segment in which the log continues after the checkpoint.
+    pub segment: Version,
+    /// The length of the manifest in bytes. `checksum` is the value that it ends with.
+    pub length: u64,
+    pub checksum: u64,
+    pub packs: Vec<StoredPack>,
+}
+
+impl StoredCheckpoint {
+    pub fn name(&self) -> String {
+        format!("catalog/{:016x}-{:016x}.manifest", self.version.0, self.checksum)
+    }
+}
+
+/// An object in index format that lists old checkpoints and pieces, so that each new index need not
+/// repeat them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Archive {
+    /// The checksum at the end of the object.
+    pub checksum: u64,
+    /// The numbers of unexpired checkpoints and pieces, which are the last ones in the object.
+    pub checkpoints: usize,
+    pub pieces: usize,
+}
+
+impl Archive {
+    pub fn name(&self) -> String {
+        format!("archive/{:016x}", self.checksum)
+    }
+}
+
+pub fn index_name((number, checksum): (u64, u64)) -> String {
+    format!("index/{number:016x}-{checksum:016x}")
+}
+
+pub fn is_index(name: &str) -> bool {
+    name.starts_with("index/")
+}

@@ -1,0 +1,107 @@
+//! The root, a bucket's only mutable object. Replacing it commits an upload.
+
+use maniac_base::Version;
+use maniac_store::{LogPiece, LogPosition};
+
+use super::codec::{DecodeError, FORMAT, TRUNCATED, open, piece, pieces, put_piece, put_pieces, with_checksum};
+use super::fields::{Fields, Put};
+use super::objects::StoredPiece;
+
+const ROOT: [u8; 4] = *b"MRMT";
+pub const ROOT_NAME: &str = "root";
+
+/// The part of a bucket's metadata that changes with every upload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Root {
+    pub store: u128,
+    /// The id of the store directory that may write to the bucket.
+    pub writer: u128,
+    /// A sequence number that increases with every write of the root.
+    pub number: u64,
+    pub written_ms: i64,
+    /// The end of the bucket's log. `time_ms` is the commit time of its last entry.
+    pub end: LogPosition,
+    pub time_ms: i64,
+    /// The last eight bytes of the log, used to detect a diverged store.
+    pub last: [u8; 8],
+    /// Names the index by the number of the first root that referred to it, and by its checksum.
+    pub index: Option<(u64, u64)>,
+    /// The file `KEY` of an encrypted store.
+    pub key: Vec<u8>,
+    /// The log pieces that follow those of the index.
+    pub pieces: Vec<StoredPiece>,
+    /// The last piece of the log with its bytes, if it is small enough to be inlined.
+    pub tail: Option<(LogPiece, Vec<u8>)>,
+}
+
+impl Root {
+    /// Returns the root of an empty bucket.
+    pub fn first(store: u128, writer: u128, key: Vec<u8>) -> Root {
+        Root {
+            store,
+            writer,
+            number: 0,
+            written_ms: 0,
+            end: LogPosition { version: Version(0), segment: Version(0), offset: 0 },
+            time_ms: 0,
+            last: [0; 8],
+            index: None,
+            key,
+            pieces: Vec::new(),
+            tail: None,
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = ROOT.to_vec();
+        out.u32(FORMAT);
+        out.id(self.store);
+        out.id(self.writer);
+        out.u64(self.number);
+        out.u64(self.written_ms as u64);
+        out.u64(self.end.version.0);
+        out.u64(self.end.segment.0);
+        out.u64(self.end.offset);
+        out.u64(self.time_ms as u64);
+        out.extend_from_slice(&self.last);
+        let (number, checksum) = self.index.unwrap_or_default();
+        out.u64(number);
+        out.u64(checksum);
+        out.u32(self.key.len() as u32);
+        out.extend_from_slice(&self.key);
+        put_pieces(&mut out, &self.pieces);
+        match &self.tail {
+            None => out.u32(0),
+            Some((piece, bytes)) => {
+                out.u32(bytes.len() as u32);
+                put_piece(&mut out, piece);
+                out.extend_from_slice(bytes);
+            }
+        }
+        with_checksum(out)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Root, DecodeError> {
+        Root::read(&mut open(bytes, ROOT)?.1).ok_or(TRUNCATED)
+    }
+
+    fn read(fields: &mut Fields<'_>) -> Option<Root> {
+        let (store, writer) = (fields.id()?, fields.id()?);
+        let (number, written_ms) = (fields.u64()?, fields.u64()? as i64);
+        let end =
+            LogPosition { version: Version(fields.u64()?), segment: Version(fields.u64()?), offset: fields.u64()? };
+        let (time_ms, last) = (fields.u64()? as i64, fields.bytes(8)?.try_into().ok()?);
+        let index = Some((fields.u64()?, fields.u64()?)).filter(|index| *index != (0, 0));
+        let length = fields.count(1)?;
+        let key = fields.bytes(length)?.to_vec();
+        let pieces = pieces(fields)?;
+        let tail = match fields.count(1)? {
+            0 => None,
+            length => {
+                let piece = piece(fields).filter(|piece| piece.end - piece.start == length as u64)?;
+                Some((piece, fields.bytes(length)?.to_vec()))
+            }
+        };
+        Some(Root { store, writer, number, written_ms, end, time_ms, last, index, key, pieces, tail })
+    }
+}

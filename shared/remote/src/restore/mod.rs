@@ -1,0 +1,5 @@
+//! Creates a local store from a bucket: once, or as a read replica that follows the bucket.
+
+mod plan;
+pub mod replica;
+pub mod staging;

@@ -1,0 +1,76 @@
+//! Selects the checkpoint and the log pieces that a restore needs, without any I/O.
+
+use maniac_base::Version;
+use maniac_store::{TimeSearch, VersionRef, time_text};
+
+use crate::client::state::BucketState;
+use crate::error::RemoteError;
+use crate::format::{StoredCheckpoint, StoredPiece};
+
+/// The objects that a restore downloads.
+pub struct RestorePlan<'a> {
+    pub checkpoint: Option<&'a StoredCheckpoint>,
+    pub pieces: Vec<StoredPiece>,
+    pub with_tail: bool,
+    /// The segment that the log ends in.
+    pub last: Version,
+}
+
+pub fn plan_restore<'a>(
+    url: &str,
+    state: &'a BucketState,
+    at: Option<&VersionRef>,
+) -> Result<RestorePlan<'a>, RemoteError> {
+    let end = state.root.end;
+    let first = state.index.checkpoints.first();
+    let tail = state.root.tail.as_ref().map(|(piece, _)| *piece);
+    let begins = state.log().next().map_or(Version(1), |piece| piece.segment);
+    let out_of_range = |asked: String| RemoteError::OutOfRange {
+        url: url.to_owned(),
+        asked,
+        oldest: first.map_or(begins, |checkpoint| checkpoint.version),
+        newest: end.version,
+    };
+    let (limit, time_ms, asked) = match at {
+        None => (Version(u64::MAX), i64::MAX, "any version yet".into()),
+        Some(VersionRef::Version(asked)) if *asked > end.version => {
+            return Err(out_of_range(format!("version {asked}")));
+        }
+        Some(VersionRef::Version(asked)) => (*asked, i64::MAX, format!("version {asked}")),
+        Some(VersionRef::Time(ms)) => (search_limit(state, *ms), *ms, time_text(*ms)),
+        Some(VersionRef::Tag(_)) => unreachable!("a tag stands for a version"),
+    };
+    // A checkpoint is usable only if the bucket has the segment that follows it.
+    let fits = |at: &&StoredCheckpoint| at.version <= limit && at.time_ms <= time_ms && at.segment <= end.segment;
+    let checkpoint = state.index.checkpoints.iter().rfind(fits);
+    let from = match checkpoint {
+        Some(checkpoint) => checkpoint.segment,
+        None if begins == Version(1) => begins,
+        None => return Err(out_of_range(asked)),
+    };
+    // A piece is needed if its first entry is.
+    let mut pieces = Vec::new();
+    let mut reached = from;
+    for stored in state.pieces().filter(|stored| stored.piece.segment >= from) {
+        if pieces.is_empty() || reached < limit {
+            pieces.push(*stored);
+        }
+        reached = stored.piece.last;
+    }
+    let with_tail = tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || reached < limit));
+    let last = if with_tail { tail } else { pieces.last().map(|stored| stored.piece) };
+    let last = last.ok_or_else(|| out_of_range(asked))?.segment;
+    Ok(RestorePlan { checkpoint, pieces, with_tail, last })
+}
+
+/// Returns the version up to which the log must be read to find the version at a time.
+fn search_limit(state: &BucketState, time_ms: i64) -> Version {
+    let pieces: Vec<_> = state.log().filter(|piece| piece.last >= piece.segment).collect();
+    let first = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
+    let mut search = TimeSearch::new(time_ms, (Version(0), first.map_or(time_ms, |first| pieces[first].time_ms)));
+    let last = pieces[first.unwrap_or(0)..].iter().find(|piece| {
+        search.visit(piece.last, piece.time_ms);
+        search.is_complete()
+    });
+    last.map_or(state.root.end.version, |piece| piece.last)
+}

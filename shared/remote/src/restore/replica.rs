@@ -1,0 +1,326 @@
+//! Maintains a read replica of a bucket in the local cache.
+//!
+//! ```text
+//!   root, polled every second ──> new log, newest checkpoint ──> cached store ──> readers
+//! ```
+//!
+//! All processes read the same cached store, and one of them updates it. If the bucket's writer or
+//! key changes, the cached files no longer match. The store is then removed, and its readers open
+//! the bucket again.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use maniac_base::{Kind, Version, checksum};
+use maniac_disk::{Disk, Locks, Open};
+use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock};
+use parking_lot::Mutex;
+
+use crate::cache::download::{FileTarget, ObjectFile, download, manifest_path, prepare_missing};
+use crate::cache::{PartialPack, disk_to_follow, open_options};
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::fetch::{Part, fetch};
+use crate::client::location::FetchMode;
+use crate::client::state::BucketState;
+use crate::error::{RemoteError, io};
+use crate::files::{self, host_disk};
+use crate::format::{StoredCheckpoint, StoredPack};
+use crate::restore::staging::{GENERATION, restore_from};
+
+/// The interval at which the bucket's root is polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the thread checks whether the replica is still open.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The number of checkpoints kept. A process that is opening the store may still use the older one.
+const CHECKPOINTS: usize = 2;
+const REQUEST_BYTES: u64 = 8 << 20;
+
+/// Returns true if `name` is a bucket URL rather than a path.
+pub fn is_url(name: &str) -> bool {
+    ["s3://", "gs://", "az://", "file://", "memory://"].iter().any(|scheme| name.starts_with(scheme))
+}
+
+/// The buckets that this process follows, by their URLs.
+static FOLLOWED: LazyLock<Mutex<BTreeMap<String, Weak<Store>>>> = LazyLock::new(Mutex::default);
+
+/// Opens a read-only replica of a bucket in the local cache, and keeps it up to date while it is
+/// open. If the bucket is unreachable, an existing replica is opened as it is.
+///
+/// # Errors
+/// `Empty`, `Storage` or `Corrupt` if the bucket cannot be read. `Store` if the key is wrong or the
+/// cache cannot be written.
+pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
+    let location = url.trim_end_matches('/');
+    let (url, cache_dir) = location.split_once("?cache_dir=").unwrap_or((location, ""));
+    let url = url.trim_end_matches('/');
+    FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
+    let followed = || {
+        let state = FOLLOWED.lock().get(location).and_then(Weak::upgrade);
+        state.filter(|store| store.is_in_place() && store.check_process().is_ok())
+    };
+    let open = || Bucket::open(url, r#"{"fetch": "on_demand"}"#);
+    let (path, bucket) = match followed() {
+        Some(store) => (store.path().to_owned(), None),
+        None => open().and_then(|bucket| Ok((replica_path(&bucket, cache_dir)?, Some(bucket))))?,
+    };
+    let disk = &*host_disk();
+    let guard = lock(disk, &path)?;
+    if let Some(_open) = followed() {
+        // This checks the key, and returns the store that is already open.
+        return Ok(Store::open_with(&path, open_options(), key)?);
+    }
+    let bucket = Arc::new(bucket.map_or_else(open, Ok)?);
+    let given = key.find().map_err(|reason| StoreError::BadKey { path: url.into(), reason })?;
+    let mut follower = Follower { bucket, path: path.clone(), key: given, lock: None, store: None, state: None };
+    // If the bucket is unreachable, readers get the cached version.
+    let ignore_unavailable = |error: RemoteError| if error.kind() == Kind::Unavailable { Ok(true) } else { Err(error) };
+    if !Store::is_at(&path) || !follower.poll(&|| true).or_else(ignore_unavailable)? {
+        // There is no replica yet, or the bucket has a new generation of files.
+        (follower.lock, follower.store) = (None, None);
+        files::remove_directory(disk, &path)?;
+        restore_from(&follower.bucket, &path, None, FetchMode::OnDemand, true, &|_, _| true)?;
+        record_failure(disk, &path, None);
+    }
+    let store = Store::open_with(&path, open_options(), key)?;
+    drop(guard);
+    FOLLOWED.lock().insert(location.to_owned(), Arc::downgrade(&store));
+    let reader = Arc::downgrade(&store);
+    // Without the thread, the replica stays at its current version.
+    if let Err(error) = disk.spawn("maniac-follow", Box::new(move || follower.run(&reader))) {
+        tracing::warn!(%error, "cannot start the replica thread");
+    }
+    Ok(store)
+}
+
+/// Returns the error of the last poll of a replica's bucket by any process, if that poll failed.
+pub fn replica_failure(replica: &Store) -> Option<String> {
+    files::read_text(&*host_disk(), &failure_path(replica.path())).ok()
+}
+
+/// Stores or clears the error that `replica_failure` reports.
+fn record_failure(disk: &dyn Disk, store: &Path, error: Option<&RemoteError>) {
+    let recorded = match error {
+        None => files::remove(disk, &failure_path(store)),
+        Some(error) => files::write(disk, &failure_path(store), error.to_string().as_bytes()),
+    };
+    if let Err(error) = recorded {
+        tracing::warn!(%error, "cannot record the state of a replica");
+    }
+}
+
+fn failure_path(store: &Path) -> PathBuf {
+    store.with_extension("failure")
+}
+
+/// Takes the lock that serializes creating, opening and removing a replica.
+fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
+    let path = store.with_extension("lock");
+    let locks = disk.locks(&path).map_err(io(&path, "open"))?;
+    locks.lock(0).map_err(io(&path, "lock"))?;
+    Ok(locks)
+}
+
+/// Returns the path of a bucket's replica, and creates the cache directory.
+fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError> {
+    let disk = bucket.disk();
+    // An empty `cache_dir` has no absolute form, so it selects the default.
+    let given = std::path::absolute(&*percent_encoding::percent_decode_str(cache_dir).decode_utf8_lossy()).ok();
+    let cache = given.or_else(maniac_disk::os::cache_directory).unwrap_or_else(|| std::env::temp_dir().join("maniac"));
+    files::create_directories(disk, &cache)?;
+    Ok(cache.join(format!("{:016x}.maniac", checksum(bucket.address().as_bytes()))))
+}
+
+struct Follower {
+    bucket: Arc<Bucket>,
+    path: PathBuf,
+    key: Option<GivenKey>,
+    /// The writable handle of the replica, while this process holds the `Task::Follow` lock.
+    store: Option<Arc<Store>>,
+    lock: Option<TaskLock>,
+    state: Option<BucketState>,
+}
+
+impl Follower {
+    fn run(mut self, reader: &Weak<Store>) {
+        let is_read = || reader.upgrade().is_some_and(|store| store.is_in_place());
+        let mut passed = Duration::ZERO;
+        while is_read() {
+            if passed < POLL_INTERVAL {
+                self.bucket.disk().sleep(PAUSE);
+                passed += PAUSE;
+                continue;
+            }
+            passed = Duration::ZERO;
+            // After an error, readers keep the cached version until a later poll succeeds.
+            if matches!(self.poll(&is_read), Ok(false)) {
+                // If the removal fails, the next poll retries it.
+                let disk = self.bucket.disk();
+                let remove = |_lock| if is_read() { files::remove_directory(disk, &self.path) } else { Ok(()) };
+                match lock(disk, &self.path).and_then(remove) {
+                    Ok(()) => tracing::info!(url = self.bucket.url(), "discarded an outdated replica"),
+                    Err(error) => tracing::warn!(%error, "cannot discard an outdated replica"),
+                }
+            }
+        }
+    }
+
+    /// Calls `follow`, and records its outcome for the readers in all processes.
+    fn poll(&mut self, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+        let followed = self.follow(should_continue);
+        if let Err(error) = &followed
+            && should_continue()
+        {
+            tracing::warn!(%error, "cannot refresh a replica");
+        }
+        if self.lock.is_some() && should_continue() {
+            record_failure(self.bucket.disk(), &self.path, followed.as_ref().err());
+        }
+        followed
+    }
+
+    /// Applies the bucket's new log and checkpoint, unless another process follows it. Returns
+    /// false if the bucket no longer continues the replica, which must then be recreated.
+    fn follow(&mut self, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+        let disk = self.bucket.disk();
+        if self.lock.is_none() {
+            self.lock = TaskLock::take(disk, &self.path, Task::Follow)?;
+        }
+        let state =
+            self.lock.as_ref().map(|_| BucketState::read_since(&self.bucket, self.state.as_ref(), should_continue));
+        let Some(state) = state.transpose()?.flatten() else { return Ok(true) };
+        if files::read_text(disk, &self.path.join(GENERATION)).ok() != Some(state.generation()) {
+            return Ok(false);
+        }
+        if self.store.is_none() {
+            let disk = disk_to_follow(&self.bucket);
+            self.store = Some(Store::open_on_with(disk, &self.path, OpenOptions::default(), self.key.as_ref())?);
+        }
+        let store = self.store.as_ref().expect("it is open");
+        let checkpoint = state.index.checkpoints.last();
+        // A new writer may reuse a pack number for different contents.
+        let is_other = |pack: &StoredPack| {
+            PartialPack::open(disk, &store.replication_source().pack_path(pack.number))
+                .is_ok_and(|here| here.object() != pack.name())
+        };
+        if checkpoint.is_some_and(|checkpoint| checkpoint.packs.iter().any(is_other)) {
+            return Ok(false);
+        }
+        if !self.append_log(store, &state, should_continue)? {
+            // The missing log has expired. Skip to the newest checkpoint, or wait for one.
+            let skipped =
+                checkpoint.map_or(Ok(false), |checkpoint| self.skip_to(store, &state, checkpoint, should_continue))?;
+            if !skipped || !self.append_log(store, &state, should_continue)? {
+                return Ok(true);
+            }
+        }
+        let anywhere = LogPosition { version: Version(u64::MAX), segment: Version(u64::MAX), offset: 0 };
+        let newest =
+            store.replication_source().newest_checkpoint(anywhere)?.map_or(Version(0), |newest| newest.version);
+        if let Some(checkpoint) = checkpoint.filter(|at| at.version > newest && at.version <= store.head()) {
+            self.download_checkpoint(checkpoint, should_continue)?;
+            store.pruner().keep_newest(CHECKPOINTS)?;
+        }
+        self.state = Some(state);
+        Ok(true)
+    }
+
+    /// Appends the bucket's new log entries to the replica. Returns false if there is a gap.
+    fn append_log(
+        &self,
+        store: &Store,
+        state: &BucketState,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        for (piece, source) in sources(state) {
+            let end = store.log().head().end();
+            let LogPiece { segment, start, .. } = piece;
+            if segment < end.segment || segment == end.segment && piece.end <= end.position {
+                continue;
+            }
+            let from = if segment == end.segment { end.position } else { 0 };
+            if start > from || segment > end.segment && segment != end.version.next() {
+                return Ok(false);
+            }
+            store.log().shipping().append_bytes(segment, from, piece.end, |path| {
+                self.write(piece, &source, from, path, should_continue)
+            })?;
+        }
+        Ok(true)
+    }
+
+    /// Skips a gap by installing a checkpoint and the segment that follows it. Returns false if the
+    /// bucket does not have enough of that segment yet.
+    fn skip_to(
+        &self,
+        store: &Store,
+        state: &BucketState,
+        checkpoint: &StoredCheckpoint,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        let pieces: Vec<_> = sources(state).filter(|(piece, _)| piece.segment == checkpoint.segment).collect();
+        let (Some((first, _)), Some((last, _))) = (pieces.first(), pieces.last()) else { return Ok(false) };
+        if first.start > 0 || last.last < checkpoint.version {
+            return Ok(false);
+        }
+        self.download_checkpoint(checkpoint, should_continue)?;
+        store.log().shipping().skip_to(checkpoint.segment, last.end, |path| {
+            pieces.iter().try_for_each(|(piece, source)| self.write(*piece, source, piece.start, path, should_continue))
+        })?;
+        store.pruner().keep_newest(1)?;
+        Ok(true)
+    }
+
+    /// Copies a piece into its segment file, starting at the segment offset `from`.
+    fn write(
+        &self,
+        piece: LogPiece,
+        source: &Source<'_>,
+        from: u64,
+        path: &Path,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let disk = self.bucket.disk();
+        let (start, end) = (from - piece.start, piece.end - piece.start);
+        let file = disk.open(path, Open::Write).map_err(io(path, "open"))?;
+        let object = match source {
+            Source::Root(bytes) => {
+                return file.write_all_at(&bytes[start as usize..], from).map_err(io(path, "write"));
+            }
+            Source::Object(name) => name,
+        };
+        let to = Arc::new(FileTarget { file, start: piece.start });
+        let ranges = (start..end).step_by(REQUEST_BYTES as usize).map(|at| at..(at + REQUEST_BYTES).min(end));
+        let parts = ranges.map(|range| Part { object: object.clone(), range, to: to.clone() }).collect();
+        fetch(&self.bucket, "following the bucket", parts, &Arc::default(), should_continue)
+    }
+
+    /// Adds a checkpoint to the catalog. It takes effect once the log reaches its version.
+    fn download_checkpoint(
+        &self,
+        checkpoint: &StoredCheckpoint,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let disk = self.bucket.disk();
+        let packs = prepare_missing(disk, &self.path, &checkpoint.packs)?;
+        let path = manifest_path(&self.path, checkpoint.version);
+        let partial = path.with_extension("new");
+        let manifest = ObjectFile::manifest(checkpoint, partial.clone());
+        download(&self.bucket, &[manifest], &packs, false, &|_, _| should_continue())?;
+        disk.rename(&partial, &path).map_err(io(&path, "rename a file to"))
+    }
+}
+
+/// The location of a piece's bytes.
+enum Source<'a> {
+    Object(String),
+    /// The piece is inlined in the root.
+    Root(&'a [u8]),
+}
+
+/// Returns the bucket's log pieces in order, with their locations.
+fn sources(state: &BucketState) -> impl Iterator<Item = (LogPiece, Source<'_>)> {
+    let tail = state.root.tail.as_ref().map(|(piece, bytes)| (*piece, Source::Root(bytes)));
+    state.pieces().map(|stored| (stored.piece, Source::Object(stored.name()))).chain(tail)
+}

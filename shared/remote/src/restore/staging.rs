@@ -1,0 +1,380 @@
+//! Restores a store from its bucket, at the newest version or at a point in time.
+//!
+//! ```text
+//!   checkpoint + later log ──> .shop.maniac.restore/ ──verify, fsync, rename──> shop.maniac
+//! ```
+//!
+//! An interrupted restore leaves its staging directory, so that a retry can resume the download.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_disk::{Disk, Open};
+use maniac_log::{LogError, segment_path, shorten};
+use maniac_store::{
+    KeyChoice, LogPiece, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, VersionRef, time_text,
+};
+
+use super::plan::{RestorePlan, plan_restore};
+use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
+use crate::cache::{self, PartialPack, Progress, origin};
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::index::unreadable;
+use crate::client::location::FetchMode;
+use crate::client::salvage::{Salvaged, salvage};
+use crate::client::state::BucketState;
+use crate::error::{RemoteError, io};
+use crate::files;
+use crate::format::{DecodeError, ROOT_NAME, StoredCheckpoint, StoredPack};
+
+/// The file in which a read replica stores its `BucketState::generation`.
+pub const GENERATION: &str = "GENERATION";
+
+/// Restores a store with all its branches, as of `at` or else the newest version, and returns that
+/// version. `target` must be absent or an empty directory. The store appears there atomically, and
+/// is durable when this returns.
+///
+/// # Errors
+/// - `Empty` or `OutOfRange` if the bucket has no such version.
+/// - `Incomplete` or `Corrupt` if required objects are lost.
+/// - `Storage`, `Store` or `Interrupted` if the transfer fails. A retry reuses the downloaded data.
+pub fn restore(
+    url: &str,
+    options: &str,
+    target: &Path,
+    at: Option<&VersionRef>,
+    progress: Progress<'_>,
+) -> Result<Version, RemoteError> {
+    let bucket = Arc::new(Bucket::open(url, options)?);
+    let fetch = bucket.fetch_mode();
+    let Some(VersionRef::Tag(name)) = at else { return restore_from(&bucket, target, at, fetch, false, progress) };
+    let version = version_of_tag(&bucket, target, name, progress)?;
+    let made = restore_from(&bucket, target, Some(&VersionRef::Version(version)), fetch, false, progress);
+    made.map_err(|error| match error {
+        RemoteError::OutOfRange { url, oldest, .. } => {
+            let reason = format!(
+                "tag \"{name}\" refers to version {version}, and the log in the bucket begins at version {oldest}; restore \
+                 the newest version, and open it with &at={name}"
+            );
+            RemoteError::BadOptions { url, reason }
+        }
+        error => error,
+    })
+}
+
+/// Resolves a tag, by restoring the newest version lazily into a scratch directory.
+fn version_of_tag(
+    bucket: &Arc<Bucket>,
+    target: &Path,
+    name: &str,
+    progress: Progress<'_>,
+) -> Result<Version, RemoteError> {
+    let disk = bucket.disk();
+    let scratch = staging_path(disk, target)?.with_extension("tags");
+    let remove = || files::remove_directory(disk, &scratch);
+    remove()?;
+    restore_from(bucket, &scratch, None, FetchMode::OnDemand, false, progress)?;
+    let tags = open_staged(bucket, &scratch, false).and_then(|store| store.refs().tags());
+    remove()?;
+    let tags = tags?;
+    let names: Vec<&str> = tags.iter().map(|tag| tag.name.as_str()).collect();
+    let existing = || if names.is_empty() { "there are none".to_owned() } else { names.join(", ") };
+    let found = tags.iter().find(|tag| tag.name == name).map(|tag| tag.version);
+    Ok(found.ok_or_else(|| StoreError::NoSuchTag {
+        path: bucket.url().into(),
+        name: name.to_owned(),
+        known: existing(),
+    })?)
+}
+
+/// Like [`restore`], for an open bucket and a version or time. `follows` creates a read replica.
+pub fn restore_from(
+    bucket: &Arc<Bucket>,
+    target: &Path,
+    at: Option<&VersionRef>,
+    fetch: FetchMode,
+    follows: bool,
+    progress: Progress<'_>,
+) -> Result<Version, RemoteError> {
+    let disk = bucket.disk();
+    let (mut state, lost_end) = read_or_salvage(bucket, follows, &|| progress(0, 0))?;
+    let staging = staging_path(disk, target)?;
+    plan_restore(bucket.url(), &state, at)?;
+    let _guard = lock_staging(disk, &staging, target)?;
+    // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
+    // version before it, so that the error can name a version that is known to be restorable.
+    let (mut earlier, mut loss) = (None, None);
+    let version = loop {
+        let error = match assemble(bucket, &state, &staging, earlier.as_ref().or(at), fetch, follows, progress) {
+            Ok((_, Some(needed))) if go_back_to(needed, bucket, &mut state, earlier.as_ref().or(at)) => continue,
+            Ok((version, _)) => break version,
+            Err(error) => error,
+        };
+        let checkpoints = state.index.checkpoints.len();
+        let is_intact = |at: &StoredCheckpoint| {
+            !at.packs.iter().map(StoredPack::name).chain([at.name()]).any(|name| error.is_loss_of(&name))
+        };
+        state.index.checkpoints.retain(is_intact);
+        let before = state
+            .pieces()
+            .take_while(|stored| !error.is_loss_of(&stored.name()))
+            .last()
+            .map(|stored| stored.piece.last);
+        let before =
+            before.filter(|_| state.pieces().any(|stored| error.is_loss_of(&stored.name()))).map(VersionRef::Version);
+        if before.is_some() && before != earlier {
+            earlier = before;
+        } else if state.index.checkpoints.len() == checkpoints {
+            return Err(if matches!(error, RemoteError::OutOfRange { .. }) { loss.unwrap_or(error) } else { error });
+        }
+        tracing::warn!(%error, "an object is lost; trying to restore without it");
+        loss = Some(error);
+    };
+    if let (Some(_), Some(cause)) = (earlier, loss) {
+        return Err(RemoteError::Incomplete { cause: cause.into(), newest_intact: version });
+    }
+    if let Some(cause) =
+        lost_end.filter(|_| version == state.root.end.version && at != Some(&VersionRef::Version(version)))
+    {
+        return Err(RemoteError::Incomplete { cause: cause.into(), newest_intact: version });
+    }
+    if let (Some(VersionRef::Time(ms)), Version(0)) = (at, version) {
+        files::remove_directory(disk, &staging)?;
+        let (url, newest) = (bucket.url().to_owned(), state.root.end.version);
+        return Err(RemoteError::OutOfRange { url, asked: time_text(*ms), oldest: Version(1), newest });
+    }
+    disk.rename(&staging, target).map_err(io(target, "rename the restored store to"))?;
+    let parent = staging.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    files::sync_directory(disk, parent)?;
+    tracing::info!(url = bucket.url(), store = %target.display(), version = version.0, "restore finished");
+    Ok(version)
+}
+
+/// Hides the checkpoints after `version`, if the restore is possible without them. Returns true if
+/// any were hidden.
+fn go_back_to(version: Version, bucket: &Bucket, state: &mut BucketState, at: Option<&VersionRef>) -> bool {
+    let all = &mut state.index.checkpoints;
+    let later = all.split_off(all.partition_point(|checkpoint| checkpoint.version <= version));
+    let is_possible = !later.is_empty() && plan_restore(bucket.url(), state, at).is_ok();
+    if !is_possible {
+        state.index.checkpoints.extend(later);
+    }
+    is_possible
+}
+
+/// Creates the staging directory, and locks it against concurrent restores.
+fn lock_staging(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<TaskLock, RemoteError> {
+    files::create_directories(disk, staging)?;
+    let busy = || StoreError::BadTarget { path: target.to_owned(), reason: "another restore is under way".into() };
+    let lock = TaskLock::take(disk, staging, Task::Upload)?.ok_or_else(busy)?;
+    // Check the target again: another restore may just have finished.
+    staging_path(disk, target).inspect_err(|_| {
+        if let Err(error) = files::remove_directory(disk, staging) {
+            tracing::warn!(%error, "cannot remove the staging directory");
+        }
+    })?;
+    Ok(lock)
+}
+
+/// Reads the bucket's state, or reconstructs it unless a replica `follows` the bucket. If the
+/// newest versions may have been lost, the cause is returned too.
+fn read_or_salvage(
+    bucket: &Bucket,
+    follows: bool,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(BucketState, Option<RemoteError>), RemoteError> {
+    let url = bucket.url().to_owned();
+    let corruption = match BucketState::read(bucket, should_continue) {
+        Ok(Some(state)) => return Ok((state, None)),
+        Ok(None) => None,
+        Err(error @ RemoteError::Corrupt { .. }) => Some(error),
+        Err(error) => return Err(error),
+    };
+    match if follows { Ok(None) } else { salvage(bucket, should_continue) } {
+        Ok(Some(Salvaged { state, has_all })) => {
+            tracing::warn!(url, has_all, "bucket metadata is lost; reconstructed it from a listing");
+            let missing = || unreadable(bucket, ROOT_NAME, DecodeError::Corrupt("it is missing"));
+            Ok((state, (!has_all).then(|| corruption.unwrap_or_else(missing))))
+        }
+        Err(error @ RemoteError::Interrupted { .. }) => Err(error),
+        // Report the original error, since the credentials may not allow listing.
+        salvaged => {
+            if let Err(error) = salvaged {
+                tracing::debug!(%error, "cannot reconstruct the bucket metadata");
+            }
+            Err(corruption.unwrap_or(RemoteError::Empty { url }))
+        }
+    }
+}
+
+/// Builds a store in the staging directory, reusing intact files. See `finish` for the result.
+fn assemble(
+    bucket: &Arc<Bucket>,
+    state: &BucketState,
+    staging: &Path,
+    at: Option<&VersionRef>,
+    fetch: FetchMode,
+    follows: bool,
+    progress: Progress<'_>,
+) -> Result<(Version, Option<Version>), RemoteError> {
+    let disk = bucket.disk();
+    let plan = plan_restore(bucket.url(), state, at)?;
+    for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
+        files::create_directories(disk, &dir)?;
+    }
+    remove_left_over(disk, staging, &plan)?;
+    let mut objects: Vec<ObjectFile> = Vec::new();
+    for stored in &plan.pieces {
+        objects.push(ObjectFile::piece(stored, segment_path(staging, stored.piece.segment)));
+    }
+    objects.extend(
+        plan.checkpoint.map(|checkpoint| ObjectFile::manifest(checkpoint, manifest_path(staging, checkpoint.version))),
+    );
+    let packs = prepare_packs(disk, staging, plan.checkpoint.map_or(&[], |checkpoint| &checkpoint.packs))?;
+    let fetches_all = fetch == FetchMode::Now;
+    download(bucket, &objects, &packs, fetches_all, progress)?;
+    if fetches_all {
+        cache::finish(bucket, &packs)?;
+    } else if follows || !packs.is_empty() {
+        origin::remember(bucket);
+        origin::write(staging, bucket, follows)?;
+    }
+    if let Some((piece, bytes)) = state.root.tail.as_ref().filter(|_| plan.with_tail) {
+        let path = segment_path(staging, piece.segment);
+        let file = disk.open(&path, Open::Create);
+        file.and_then(|file| file.write_all_at(bytes, piece.start)).map_err(io(&path, "write"))?;
+    }
+    if !state.root.key.is_empty() {
+        files::write_synced(disk, &staging.join("KEY"), &state.root.key)?;
+    }
+    if follows {
+        files::write(disk, &staging.join(GENERATION), state.generation().as_bytes())?;
+    }
+    match at {
+        Some(VersionRef::Time(ms)) => match version_at(disk, staging, state, &plan, *ms)? {
+            Version(0) => Ok((Version(0), None)),
+            version => assemble(bucket, state, staging, Some(&VersionRef::Version(version)), fetch, follows, progress),
+        },
+        _ => finish(bucket, staging, &plan, at, follows),
+    }
+}
+
+/// Searches the downloaded log for the version at a time.
+fn version_at(
+    disk: &dyn Disk,
+    staging: &Path,
+    state: &BucketState,
+    plan: &RestorePlan<'_>,
+    time_ms: i64,
+) -> Result<Version, StoreError> {
+    let start = plan.checkpoint.map_or((Version(0), time_ms), |at| (at.version, at.time_ms));
+    // The clock may have stepped back at the checkpoint, which only an earlier commit reveals.
+    let earlier = state.log().filter(|piece| (piece.segment..start.0).contains(&piece.last)).last();
+    let mut search = TimeSearch::new(time_ms, earlier.map_or(start, |piece| (piece.last, piece.time_ms)));
+    search.visit(start.0, start.1);
+    for segment in BTreeSet::from_iter(plan.pieces.iter().map(|stored| stored.piece.segment).chain([plan.last])) {
+        shorten(disk, staging, segment, |header| {
+            if header.version > start.0 {
+                search.visit(header.version, header.time_ms);
+            }
+            true
+        })?;
+    }
+    search.finish(disk.now_ms())
+}
+
+/// Returns the staging directory for a target. Fails unless the target is absent or empty.
+fn staging_path(disk: &dyn Disk, target: &Path) -> Result<PathBuf, RemoteError> {
+    let bad = |reason: &str| StoreError::BadTarget { path: target.to_owned(), reason: reason.to_owned() };
+    let name = target.file_name().ok_or_else(|| bad("it is not the name of a directory"))?;
+    let is_free = match disk.list(target) {
+        Ok(names) => names.is_empty(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    if !is_free {
+        return Err(bad("it exists and is not an empty directory").into());
+    }
+    Ok(target.with_file_name(format!(".{}.restore", name.to_string_lossy())))
+}
+
+/// Removes the unneeded files of an earlier attempt, which may have had another version or store.
+fn remove_left_over(disk: &dyn Disk, staging: &Path, plan: &RestorePlan<'_>) -> Result<(), RemoteError> {
+    for path in ["HEAD", "KEY"].map(|name| staging.join(name)) {
+        files::remove(disk, &path)?;
+    }
+    // Each segment is cut after its last piece. The root's inline tail is written again later.
+    let mut ends = BTreeMap::from([(segment_path(staging, plan.last), 0)]);
+    for LogPiece { segment, end, .. } in plan.pieces.iter().map(|stored| stored.piece) {
+        ends.insert(segment_path(staging, segment), end);
+    }
+    let manifest = plan.checkpoint.map(|checkpoint| manifest_path(staging, checkpoint.version));
+    for dir in ["log", "catalog"].map(|name| staging.join(name)) {
+        for path in files::list(disk, &dir)? {
+            match ends.get(&path) {
+                Some(end) => {
+                    let file = disk.open(&path, Open::Write).map_err(io(&path, "open"))?;
+                    let length = file.stat().map_err(io(&path, "stat"))?.length.min(*end);
+                    file.set_length(length).map_err(io(&path, "truncate"))?;
+                }
+                None if manifest.as_ref() == Some(&path) => (),
+                None => files::remove(disk, &path)?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes the unneeded packs of an earlier attempt, and returns the packs to download.
+fn prepare_packs(disk: &dyn Disk, staging: &Path, packs: &[StoredPack]) -> Result<Vec<Arc<PartialPack>>, RemoteError> {
+    let (dir, origin) = (staging.join("chunks"), staging.join(ORIGIN));
+    files::remove(disk, &origin)?;
+    for path in files::list(disk, &dir)? {
+        let is_wanted = |name: &str| packs.iter().any(|pack| name.starts_with(&format!("{:08x}.", pack.number)));
+        if !path.file_name().and_then(|name| name.to_str()).is_some_and(is_wanted) {
+            files::remove(disk, &path)?;
+        }
+    }
+    prepare_missing(disk, staging, packs)
+}
+
+/// Truncates the log to the requested version, and syncs all files. Returns that version, and the
+/// oldest version that the log refers to but the checkpoint lacks, if any.
+fn finish(
+    bucket: &Arc<Bucket>,
+    staging: &Path,
+    plan: &RestorePlan<'_>,
+    at: Option<&VersionRef>,
+    follows: bool,
+) -> Result<(Version, Option<Version>), RemoteError> {
+    let disk = bucket.disk();
+    let version = shorten(disk, staging, plan.last, |header| match at {
+        Some(VersionRef::Version(asked)) => header.version <= *asked,
+        _ => true,
+    });
+    let version = version.map_err(StoreError::from)?;
+    for dir in ["log", "chunks", "catalog"].map(|name| staging.join(name)) {
+        for path in files::list(disk, &dir)? {
+            disk.open(&path, Open::Read).and_then(|file| file.sync_all()).map_err(io(&path, "fsync"))?;
+        }
+        files::sync_directory(disk, &dir)?;
+    }
+    files::sync_directory(disk, staging)?;
+    // An encrypted store can be restored without its key, but then it cannot be checked.
+    match open_staged(bucket, staging, follows) {
+        Ok(store) => {
+            store.refresh()?;
+            let start = store.replication_source().log_start()?;
+            Ok((version, store.replication_source().oldest_unpinned_reference().filter(|_| start > Version(0))))
+        }
+        Err(StoreError::Log(LogError::KeyMissing { .. } | LogError::WrongKey { .. })) => Ok((version, None)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Opens a restored directory with the ambient key, without sharing it with other connections.
+fn open_staged(bucket: &Arc<Bucket>, path: &Path, follows: bool) -> Result<Arc<Store>, StoreError> {
+    let key = KeyChoice::Ambient.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
+    Store::open_on_with(cache::restored_disk(bucket.clone(), follows), path, OpenOptions::default(), key.as_ref())
+}

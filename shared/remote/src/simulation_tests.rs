@@ -1,0 +1,258 @@
+//! Crashes uploads and restores on a simulated disk, with the bucket in memory.
+//!
+//! Each seed picks a disk call at which the process is killed or the power is cut, and the unsynced
+//! writes that survive. `MANIAC_SEED` and `MANIAC_CASES` select the seeds.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version, checksum};
+use maniac_disk::sim::{Chances, Last, Sim, World, each_seed};
+use maniac_disk::{Disk, Open};
+use maniac_store::{Commit, Durability, Limits, OpenOptions, Payload, Store, Transaction, VersionRef};
+
+use crate::RemoteError;
+use crate::cache::{fetch_missing, restored_disk};
+use crate::client::bucket::Bucket;
+use crate::client::location::FetchMode;
+use crate::client::state::BucketState;
+use crate::files;
+use crate::restore::staging::restore_from;
+use crate::upload::background::{connect_bucket, finish_on};
+
+const SOURCE: &str = "/source.maniac";
+const TARGET: &str = "/target.maniac";
+const PAGES: u64 = 4;
+/// The version at which the workload ends.
+const LAST: Version = Version(16);
+/// This version creates a branch of an old version, which forces the upload of a checkpoint.
+const BRANCHING: Version = Version(13);
+
+/// Returns the incompressible page that a version writes.
+fn page(version: u64) -> Vec<u8> {
+    (0..64).flat_map(|word| checksum(&(version << 8 | word).to_le_bytes()).to_le_bytes()).collect()
+}
+
+fn page_number(version: u64) -> PageNo {
+    PageNo(((version - 1) % PAGES + 1) as u32)
+}
+
+fn commit(store: &Arc<Store>, version: Version) {
+    let mut lock = store.write_lock(BranchId::MAIN).unwrap();
+    lock.acquire().unwrap();
+    let mut transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN).unwrap());
+    transaction.write(page_number(version.0), &page(version.0)).unwrap();
+    let (changed, payload) = (transaction.changed().unwrap(), Payload::default());
+    let commit = Commit { transaction: &transaction, lock: &lock, changed: &changed, payload: &payload };
+    assert_eq!(store.commit(&[commit], Durability::Normal, &mut |_, _| ()).unwrap()[0], version);
+}
+
+fn assert_pages(store: &Arc<Store>, branch: &str, version: Version) {
+    let branch = store.refs().branch(branch).unwrap();
+    let snapshot = store.snapshot(branch.id, branch.head).unwrap();
+    assert_eq!(u64::from(snapshot.page_count()), version.0.min(PAGES));
+    for number in (1..=snapshot.page_count()).map(PageNo) {
+        let writer = (1..=version.0).rfind(|writer| *writer != BRANCHING.0 && page_number(*writer) == number);
+        assert_eq!(snapshot.page(number).unwrap(), page(writer.unwrap()), "{number:?} at {version}");
+    }
+}
+
+/// A simulated machine with access to one bucket.
+struct Machine {
+    world: Arc<World>,
+    disk: Arc<dyn Disk>,
+    url: String,
+}
+
+impl Machine {
+    fn new(seed: u64, url: &str) -> Machine {
+        let world = World::new(seed);
+        Machine { disk: Sim::process(&world, 0), world, url: url.to_owned() }
+    }
+
+    fn bucket(&self) -> Bucket {
+        Bucket::open_on(self.disk.clone(), &self.url, "").unwrap()
+    }
+
+    /// Runs `work` without a fault, and returns the number of its disk calls.
+    fn count_calls(&self, work: impl FnOnce(&Machine) + Send) -> u64 {
+        self.world.run(Chances::default(), vec![Box::new(|_| work(self))]);
+        self.world.calls()
+    }
+
+    /// Runs `work` and crashes at one of its first `calls` disk calls, or right after it.
+    fn crash(&self, calls: u64, work: impl FnOnce() + Send) {
+        let last = if self.world.below(4) == 0 { Last::OfProcess } else { Last::OfMachine };
+        let chances =
+            Chances { last_call: Some((1 + self.world.below(calls + calls / 8), last)), ..Chances::default() };
+        let process = |_| {
+            work();
+            loop {
+                self.disk.now_ms();
+            }
+        };
+        assert!(self.world.run(chances, vec![Box::new(process)]).killed[0]);
+    }
+
+    fn source(&self) -> Arc<Store> {
+        let limits = Limits { segment_bytes: 2_000, ..Limits::default() };
+        let options = OpenOptions { create: true, limits, ..OpenOptions::default() };
+        Store::open_on(self.disk.clone(), Path::new(SOURCE), options).unwrap()
+    }
+
+    /// Commits, checkpoints and uploads up to `LAST`, continuing from whatever a crash has left.
+    fn run_workload(&self, acknowledged: &mut Version) {
+        let store = self.source();
+        if store.upload_state().remote().unwrap().is_none() {
+            assert_eq!(*acknowledged, Version(0), "the bucket setting was lost");
+            connect_bucket(&store, self.bucket(), &|| true).unwrap();
+        }
+        loop {
+            if store.head().0.is_multiple_of(2) {
+                finish_on(&self.disk, &store).unwrap();
+                *acknowledged = store.head();
+            }
+            match store.head().next() {
+                version if version > LAST => return,
+                BRANCHING => {
+                    drop(store.refs().create_branch("old", "main", Some(VersionRef::Version(Version(2)))).unwrap())
+                }
+                version => commit(&store, version),
+            }
+            if store.head().0.is_multiple_of(5) {
+                store.checkpointer().run().unwrap();
+                // This makes the checkpoint due for upload, and replaced objects due for deletion.
+                self.disk.sleep(std::time::Duration::from_secs(24 * 3600));
+            }
+        }
+    }
+
+    fn restore(&self, at: Option<Version>, fetch: FetchMode) -> Result<Version, RemoteError> {
+        let at = at.map(VersionRef::Version);
+        restore_from(&Arc::new(self.bucket()), Path::new(TARGET), at.as_ref(), fetch, false, &|_, _| true)
+    }
+
+    fn has_target(&self) -> bool {
+        self.disk.stat(Path::new(TARGET)).is_ok()
+    }
+}
+
+/// Asserts that the restored store has exactly the workload's commits up to `version`.
+fn assert_restored(disk: Arc<dyn Disk>, version: Version) {
+    let store = Store::open_on(disk, Path::new(TARGET), OpenOptions::default()).unwrap();
+    assert_eq!(store.head(), version);
+    assert_pages(&store, "main", version);
+    if version >= BRANCHING {
+        assert_pages(&store, "old", Version(2));
+    }
+    assert_eq!(store.fsck().check().unwrap(), []);
+}
+
+/// Restores a bucket on a new machine, checks the result, and returns its version.
+fn restorable_version(url: &str) -> Version {
+    let machine = Machine::new(0, url);
+    match machine.restore(None, FetchMode::Now) {
+        Err(RemoteError::Empty { .. } | RemoteError::OutOfRange { newest: Version(0), .. }) => Version(0),
+        restored => restored.inspect(|version| assert_restored(machine.disk, *version)).unwrap(),
+    }
+}
+
+/// Uploads the whole workload, and returns the number of disk calls that this took.
+fn fill_bucket(url: &str) -> u64 {
+    let machine = Machine::new(0, url);
+    let calls = machine.count_calls(|machine| machine.run_workload(&mut Version(0)));
+    let index = BucketState::read(&machine.bucket(), &|| true).unwrap().unwrap().index;
+    assert!(index.checkpoints.len() > 1 && index.pieces.len() > 1, "the workload must cover both kinds of object");
+    calls
+}
+
+/// Asserts that the seeds reached `count` distinct outcomes, unless only a few were replayed.
+fn assert_outcomes(outcomes: &[u64], count: usize) {
+    assert!(outcomes.len() < 100 || BTreeSet::from_iter(outcomes).len() >= count, "{outcomes:?}");
+}
+
+#[test]
+fn a_crashed_upload_leaves_a_prefix_and_resumes() {
+    let calls = fill_bucket("memory:///upload");
+    let outcomes = each_seed("upload", 100, |seed| {
+        let machine = Machine::new(seed, &format!("memory:///upload-{seed}"));
+        let (mut acknowledged, mut uploaded) = (Version(0), Version(0));
+        // The second crash hits recovery or the resumed upload.
+        for calls in [calls, calls / 4] {
+            machine.crash(calls, || machine.run_workload(&mut acknowledged));
+            let version = restorable_version(&machine.url);
+            assert!(version >= acknowledged.max(uploaded), "the bucket went back to {version}");
+            uploaded = version;
+        }
+        assert!(uploaded <= machine.source().head(), "the bucket has commits that the store lost");
+        machine.count_calls(|machine| machine.run_workload(&mut acknowledged));
+        assert_eq!(restorable_version(&machine.url), LAST);
+        uploaded.0
+    });
+    assert_outcomes(&outcomes, 5);
+}
+
+#[test]
+fn a_crashed_restore_is_complete_or_absent() {
+    let url = "memory:///restore";
+    fill_bucket(url);
+    let calls = Machine::new(0, url).count_calls(|machine| _ = machine.restore(None, FetchMode::Now).unwrap());
+    let outcomes = each_seed("restore", 200, |seed| {
+        let machine = Machine::new(seed, url);
+        let pick = || Version(1 + machine.world.below(2 * LAST.0)).min(LAST);
+        let (mut version, mut is_acknowledged) = (pick(), false);
+        // A crash on a download thread reaches the caller as an error.
+        machine.crash(calls, || is_acknowledged = machine.restore(Some(version), FetchMode::Now).is_ok());
+        let is_complete = machine.has_target();
+        assert!(is_complete || !is_acknowledged, "a finished restore was lost");
+        if !is_complete {
+            // The retry reuses the staging directory, possibly for another version.
+            version = pick();
+            assert_eq!(machine.restore(Some(version), FetchMode::Now).unwrap(), version);
+        }
+        assert_restored(machine.disk, version);
+        is_complete.into()
+    });
+    assert_outcomes(&outcomes, 2);
+}
+
+#[test]
+fn a_lazy_restore_stays_readable_through_a_crash() {
+    let url = "memory:///lazy";
+    fill_bucket(url);
+    let download = |machine: &Machine| {
+        if !machine.has_target() {
+            machine.restore(None, FetchMode::OnDemand)?;
+        }
+        fetch_missing(&machine.disk, Path::new(TARGET), &|_, _| true)
+    };
+    let calls = Machine::new(0, url).count_calls(|machine| _ = download(machine).unwrap());
+    let outcomes = each_seed("lazy restore", 100, |seed| {
+        let machine = Machine::new(seed, url);
+        machine.crash(calls, || _ = download(&machine));
+        let is_visible = machine.has_target();
+        if is_visible {
+            assert_restored(restored_disk(Arc::new(machine.bucket()), false), LAST);
+        }
+        download(&machine).unwrap();
+        assert_restored(machine.disk, LAST);
+        is_visible.into()
+    });
+    assert_outcomes(&outcomes, 2);
+}
+
+#[test]
+fn a_restore_replaces_a_manifest_that_lost_its_trailer() {
+    let machine = Machine::new(0, "memory:///trailer");
+    fill_bucket(&machine.url);
+    machine.restore(None, FetchMode::Now).unwrap();
+    let staging = Path::new("/.target.maniac.restore");
+    machine.disk.rename(Path::new(TARGET), staging).unwrap();
+    for path in files::list(&*machine.disk, &staging.join("catalog")).unwrap() {
+        let file = machine.disk.open(&path, Open::Write).unwrap();
+        file.set_length(file.stat().unwrap().length - 4).unwrap();
+    }
+    assert_eq!(machine.restore(None, FetchMode::Now).unwrap(), LAST);
+    assert_restored(machine.disk, LAST);
+}

@@ -1,0 +1,547 @@
+//! Runs one upload thread for each open store that has a bucket.
+//!
+//! The `Task::Upload` file lock lets one process upload at a time. In a cluster the leader uploads,
+//! and the other nodes read its progress from the bucket.
+//!
+//! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::{Duration, Instant};
+
+use maniac_base::{Kind, Version};
+use maniac_disk::Disk;
+use maniac_store::{LogPosition, Remote, RemoteSetting, Store, Task, TaskLock, UploadProgress};
+use parking_lot::{Condvar, Mutex};
+
+use crate::cache::fetch_in_background;
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::probe::probe;
+use crate::error::RemoteError;
+use crate::files::host_disk;
+use crate::lock::{lock, lock_task};
+use crate::upload::garbage::BucketGarbage;
+use crate::upload::uploader::{GRACE_MS, Uploader};
+use crate::upload::verify::Verification;
+
+/// The interval at which an idle thread checks for new commits.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The bounds of the exponential backoff after a failure.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The maximum backoff while a caller waits for the upload.
+const URGENT_BACKOFF: Duration = Duration::from_secs(1);
+/// How long the last connection that closes waits for a bucket that is silent or keeps failing.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits for the upload of another process, whose progress it cannot observe.
+const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The name of the operation in an `Interrupted` error.
+const WAITING: &str = "waiting for an upload";
+
+struct Upload {
+    store: Weak<Store>,
+    remote: Remote,
+    uploader: Mutex<Uploader>,
+    bucket: Arc<Bucket>,
+    /// True if the last upload failed, and must be retried even without new commits.
+    failed: AtomicBool,
+    /// True if it failed because the root or index is missing or unreadable, which no retry fixes.
+    lacks_root: AtomicBool,
+    /// The newest version that this process knows to be in the bucket.
+    confirmed: Mutex<Version>,
+    /// Set by a waiting caller, to make the thread skip its next pause.
+    urgent: Mutex<bool>,
+    wakeup: Condvar,
+}
+
+/// The uploads of this process. Removing an entry stops its thread.
+static RUNNING: LazyLock<Mutex<Vec<Arc<Upload>>>> = LazyLock::new(Mutex::default);
+
+fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
+    let mut running = RUNNING.lock();
+    running.retain(|upload| upload.store.strong_count() > 0);
+    running.iter().find(|upload| std::ptr::eq(upload.store.as_ptr(), &**store)).cloned()
+}
+
+/// Makes the store the writer of a bucket, saves that setting, and starts background uploads.
+/// `options` is a JSON object, or empty.
+///
+/// # Errors
+/// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable. `AnotherStore` or `Diverged` if
+/// it has commits that the store lacks. In these cases the store's setting is unchanged.
+pub fn connect(
+    store: &Arc<Store>,
+    url: &str,
+    options: &str,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    connect_bucket(store, Bucket::open(url, options)?, should_continue)
+}
+
+/// Like [`connect`], for an open bucket.
+pub fn connect_bucket(
+    store: &Arc<Store>,
+    bucket: Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), RemoteError> {
+    if bucket.folder().is_some_and(|folder| folder.starts_with(store.path())) {
+        return Err(RemoteError::BadUrl { url: bucket.url().to_owned(), reason: "it lies in the store itself".into() });
+    }
+    probe(&bucket, should_continue)?;
+    let writer = store.upload_state().writer_id(bucket.url())?;
+    let remote = Remote { url: bucket.url().to_owned(), options: bucket.public_options().to_owned(), writer };
+    let mut uploader = Uploader::new(bucket, writer);
+    let lock = lock_task(uploader.bucket().disk(), store.path(), Task::Upload, WAITING, should_continue)?;
+    uploader.claim(store, should_continue)?;
+    store.upload_state().set_remote(Some(&remote), None)?;
+    drop(lock);
+    start_thread(store, remote, uploader, true);
+    Ok(())
+}
+
+/// Adopts the setting of another node if it is newer, and starts the uploads of this process.
+/// During an upload the setting is not changed, so the caller must call again.
+///
+/// # Errors
+/// `Store` if the setting cannot be saved; otherwise see [`resume`].
+pub fn adopt(store: &Arc<Store>, setting: &RemoteSetting) -> Result<(), RemoteError> {
+    if *setting > store.upload_state().remote_setting()?
+        && let Some(_lock) = TaskLock::take(&*host_disk(), store.path(), Task::Upload)?
+        && *setting > store.upload_state().remote_setting()?
+    {
+        let remote = |url: String| {
+            store.upload_state().writer_id(&url).map(|writer| Remote { url, options: setting.options.clone(), writer })
+        };
+        store.upload_state().set_remote(setting.url.clone().map(remote).transpose()?.as_ref(), Some(setting.serial))?;
+    }
+    resume(store)
+}
+
+/// Turns uploads off. The bucket keeps its contents.
+///
+/// # Errors
+/// `Store` if the setting cannot be saved.
+pub fn disconnect(store: &Arc<Store>) -> Result<(), RemoteError> {
+    if let Some(upload) = running(store) {
+        RUNNING.lock().retain(|other| !Arc::ptr_eq(other, &upload));
+        // Wait until the running upload has noticed its cancellation.
+        drop(upload.uploader.lock());
+    }
+    store.upload_state().clear_rebase_directory();
+    Ok(store.upload_state().set_remote(None, None)?)
+}
+
+/// Starts the background uploads and downloads that a store is configured for, unless they are
+/// running. Hosts call this when they open a store.
+///
+/// # Errors
+/// `Store` if the saved setting is unreadable, and `BadUrl` or `BadOptions` if it is invalid.
+pub fn resume(store: &Arc<Store>) -> Result<(), RemoteError> {
+    resume_on(&host_disk(), store)
+}
+
+fn resume_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
+    fetch_in_background(disk, store)?;
+    if !store.is_writable() || running(store).is_some() {
+        return Ok(());
+    }
+    let Some(remote) = store.upload_state().remote()? else { return Ok(()) };
+    let bucket = Bucket::open_on(disk.clone(), &remote.url, &remote.options)?;
+    let uploader = Uploader::new(bucket, remote.writer);
+    start_thread(store, remote, uploader, false);
+    Ok(())
+}
+
+/// Starts the store's upload thread. An existing one is kept unless `replaces` is set.
+fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces: bool) {
+    let upload = Arc::new(Upload {
+        store: Arc::downgrade(store),
+        remote,
+        bucket: uploader.bucket().clone(),
+        uploader: Mutex::new(uploader),
+        failed: AtomicBool::new(false),
+        lacks_root: AtomicBool::new(false),
+        confirmed: Mutex::new(store.upload_state().progress().map_or(Version(0), |shipped| shipped.version)),
+        urgent: Mutex::new(false),
+        wakeup: Condvar::new(),
+    });
+    let before = {
+        let mut running = RUNNING.lock();
+        match running.iter().position(|other| std::ptr::eq(other.store.as_ptr(), &**store)) {
+            Some(_) if !replaces => return,
+            Some(n) => Some(std::mem::replace(&mut running[n], upload.clone())),
+            None => {
+                running.push(upload.clone());
+                None
+            }
+        }
+    };
+    // Wait until the replaced upload has noticed its cancellation.
+    drop(before.as_ref().map(|before| before.uploader.lock()));
+    let bucket = upload.bucket.clone();
+    let run = move || upload.run();
+    // Without the thread, commits are still uploaded when the store closes.
+    if let Err(error) = bucket.disk().spawn("maniac-upload", Box::new(run)) {
+        tracing::warn!(%error, "cannot start the upload thread");
+    }
+}
+
+/// Waits until `version` is durable in the bucket, and returns the newest version that is.
+///
+/// # Errors
+/// `NotUploaded` after `timeout`; the upload continues. `Refused` if uploads have stopped, or the
+/// bucket is known to be incomplete.
+pub fn wait(
+    store: &Arc<Store>,
+    version: Version,
+    timeout: Duration,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Version, RemoteError> {
+    let (failures, start) = (store.upload_state().progress()?.failures, Instant::now());
+    loop {
+        if store.upload_state().remote()?.is_none() {
+            return Err(RemoteError::NoRemote { path: store.path().display().to_string() });
+        }
+        resume(store)?;
+        let shipped = store.upload_state().progress()?;
+        if let Some(reason) = shipped.corruption {
+            return Err(RemoteError::Refused { reason });
+        }
+        if shipped.version >= version {
+            return Ok(shipped.version);
+        }
+        if !should_continue() {
+            return Err(RemoteError::Interrupted { what: "waiting for the bucket" });
+        }
+        let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
+        if shipped.refused || shipped.failures > failures && lacks_root() {
+            return Err(RemoteError::Refused { reason: shipped.error.unwrap_or_default() });
+        }
+        if start.elapsed() >= timeout {
+            let cause = shipped.error.map_or_else(String::new, |error| format!(". The last error was: {error}"));
+            return not_uploaded(
+                store,
+                version,
+                format!("the timeout of {} ms has passed{cause}", timeout.as_millis()),
+            );
+        }
+        if let Some(upload) = running(store) {
+            *upload.urgent.lock() = true;
+            upload.wakeup.notify_all();
+        }
+        store.wait_until(Some(POLL_INTERVAL / 4), || {
+            store.upload_state().progress().is_ok_and(|now| now.version > shipped.version)
+        })?;
+    }
+}
+
+/// Deletes the objects that have been unreferenced for an hour. A `dry_run` only lists them.
+///
+/// # Errors
+/// `NoRemote`, `Fenced` or `Refused` unless this store is the bucket's writer. `Corrupt` if a
+/// referenced object is missing. After `Storage`, some garbage may have been deleted.
+pub fn collect_garbage(
+    store: &Arc<Store>,
+    dry_run: bool,
+    should_continue: ShouldContinue<'_>,
+) -> Result<BucketGarbage, RemoteError> {
+    with_uploader(store, should_continue, |uploader| uploader.collect(dry_run, should_continue))
+}
+
+/// Downloads and checks every object that a restore may read, and uploads those again that are
+/// missing or corrupt.
+///
+/// # Errors
+/// `Corrupt` if the store cannot repair the bucket without discarding history.
+pub fn verify(store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<Verification, RemoteError> {
+    with_uploader(store, should_continue, |uploader| {
+        let verification = crate::upload::verify::verify(uploader, store, should_continue)?;
+        store.upload_state().set_progress(&UploadProgress { corruption: None, ..store.upload_state().progress()? })?;
+        Ok(verification)
+    })
+}
+
+/// Runs a maintenance task while no upload runs, and records the corruption that it reports.
+fn with_uploader<T>(
+    store: &Arc<Store>,
+    should_continue: ShouldContinue<'_>,
+    task: impl FnOnce(&mut Uploader) -> Result<T, RemoteError>,
+) -> Result<T, RemoteError> {
+    resume(store)?;
+    let no_remote = || RemoteError::NoRemote { path: store.path().display().to_string() };
+    let upload = running(store).ok_or_else(no_remote)?;
+    if store.is_replica() && !store.cluster_node().is_leader() {
+        return Err(RemoteError::Refused {
+            reason: "in a cluster the leader writes to the bucket: run this in the leader's process".into(),
+        });
+    }
+    let mut uploader = lock(&upload.uploader, WAITING, should_continue)?;
+    let _lock = lock_task(uploader.bucket().disk(), store.path(), Task::Upload, WAITING, should_continue)?;
+    let result = task(&mut uploader);
+    if let Err(error @ (RemoteError::Corrupt { .. } | RemoteError::Empty { .. })) = &result {
+        store.upload_state().set_progress(&UploadProgress {
+            corruption: Some(error.to_string()),
+            ..store.upload_state().progress()?
+        })?;
+    }
+    result
+}
+
+/// Uploads all commits before the process closes a store or stops its node. It waits as long as the
+/// upload makes progress. A follower leaves the upload to a leader that has a majority.
+///
+/// # Errors
+/// `NotUploaded` if the bucket stays behind. The upload resumes when the store is next opened.
+pub fn finish(store: &Arc<Store>) -> Result<(), RemoteError> {
+    finish_on(&host_disk(), store)
+}
+
+/// Like [`finish`], on the given disk.
+pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
+    if store.check_process().is_err() {
+        return Ok(());
+    }
+    if !store.is_in_place() {
+        let Some(upload) = running(store).filter(|upload| *upload.confirmed.lock() < store.head()) else {
+            return Ok(());
+        };
+        let reason = format!("{} was moved or deleted while it was open", store.path().display());
+        return Err(RemoteError::NotUploaded {
+            url: upload.remote.url.clone(),
+            remote_version: *upload.confirmed.lock(),
+            wanted: store.head(),
+            reason,
+        });
+    }
+    if store.upload_state().remote()?.is_none() {
+        return Ok(());
+    }
+    let head = store.head();
+    resume_on(disk, store)?;
+    let Some(upload) = running(store) else { return Ok(()) };
+    let has_other_leader = || {
+        let is_running = TaskLock::is_taken(upload.bucket.disk(), store.path(), Task::Node).unwrap_or(false);
+        is_running
+            && store.replication_target().read_within(Duration::ZERO).is_ok()
+            && !store.cluster_node().is_leader()
+    };
+    if !is_uploader(store) && (store.upload_state().progress()?.version >= head || has_other_leader()) {
+        return Ok(());
+    }
+    match upload.drain(store, head) {
+        Err(error) if store.upload_state().progress()?.version < head => not_uploaded(store, head, error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns true unless another node or process of a cluster is responsible for uploads.
+fn is_uploader(store: &Store) -> bool {
+    !store.is_replica() || store.cluster_node().is_leader()
+}
+
+fn not_uploaded<T>(store: &Store, wanted: Version, reason: String) -> Result<T, RemoteError> {
+    let (url, remote_version) =
+        (store.upload_state().remote()?.unwrap_or_default().url, store.upload_state().progress()?.version);
+    Err(RemoteError::NotUploaded { url, remote_version, wanted, reason })
+}
+
+impl Upload {
+    /// Sends until the bucket has `head`.
+    fn drain(&self, store: &Arc<Store>, head: Version) -> Result<(), RemoteError> {
+        let refused = |reason: &str| Err(RemoteError::Refused { reason: reason.into() });
+        let is_alive = || !self.bucket.is_silent_for(CLOSE_TIMEOUT);
+        let (start, failures, mut failing_since) = (Instant::now(), store.upload_state().progress()?.failures, None);
+        loop {
+            let sent = lock(&self.uploader, WAITING, &is_alive).and_then(|mut uploader| {
+                let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
+                self.send(store, &mut uploader, writes, &is_alive).map(|_| writes)
+            });
+            let shipped = store.upload_state().progress()?;
+            let keeps_failing = (sent.is_err() || shipped.failures > failures)
+                && failing_since.get_or_insert_with(Instant::now).elapsed() > CLOSE_TIMEOUT;
+            match sent {
+                _ if shipped.version >= head || store.upload_state().remote()?.is_none() => return Ok(()),
+                Err(RemoteError::Interrupted { .. }) => return refused("the bucket does not answer"),
+                Err(error) if keeps_failing => return Err(error),
+                _ if shipped.refused || keeps_failing => return refused(&shipped.error.unwrap_or_default()),
+                Ok(false) => return refused("only the leader uploads, and this node cannot reach one"),
+                Ok(true) if start.elapsed() > OTHER_PROCESS_TIMEOUT => {
+                    return refused("another process is still uploading");
+                }
+                Ok(true) => self.bucket.disk().sleep(MIN_BACKOFF / 10),
+                Err(error) => {
+                    tracing::warn!(%error, "final upload failed; retrying");
+                    self.bucket.disk().sleep(MIN_BACKOFF);
+                }
+            }
+        }
+    }
+
+    fn run(&self) {
+        let mut pause = MIN_BACKOFF;
+        while let Some(store) = self.store.upgrade() {
+            if store.check_process().is_err() || !self.is_registered() {
+                break;
+            }
+            // The directory may be moved back.
+            if !store.is_in_place() {
+                drop(store);
+                self.sleep(POLL_INTERVAL);
+                continue;
+            }
+            if store.upload_state().remote().is_ok_and(|remote| remote.as_ref() != Some(&self.remote)) {
+                // Another process has changed the store's bucket setting.
+                RUNNING.lock().retain(|upload| !std::ptr::eq(&**upload, self));
+                if let Err(error) = resume(&store) {
+                    tracing::warn!(%error, "cannot start uploads with the new setting");
+                }
+                break;
+            }
+            let (sent, interval) = {
+                let mut uploader = self.uploader.lock();
+                (
+                    self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered()),
+                    uploader.bucket().interval(),
+                )
+            };
+            drop(store);
+            match sent {
+                Ok(true) => {
+                    pause = MIN_BACKOFF;
+                    self.sleep(interval);
+                }
+                Ok(false) => self.sleep(POLL_INTERVAL),
+                Err(error) => {
+                    tracing::warn!(%error, backoff = ?pause, "upload failed");
+                    // Jitter keeps clients that failed together from retrying together.
+                    let jittered = pause
+                        .mul_f64(0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64 / 1000.0);
+                    self.bucket.disk().sleep(jittered.min(URGENT_BACKOFF));
+                    self.sleep(jittered.saturating_sub(URGENT_BACKOFF));
+                    pause = (pause * 2).min(MAX_BACKOFF);
+                }
+            }
+        }
+        RUNNING.lock().retain(|upload| !std::ptr::eq(&**upload, self));
+    }
+
+    /// Returns false once uploads are turned off, or another upload has replaced this one.
+    fn is_registered(&self) -> bool {
+        RUNNING.lock().iter().any(|upload| std::ptr::eq(&**upload, self))
+    }
+
+    /// Sleeps for `time`, or until a caller waits for the upload.
+    fn sleep(&self, time: Duration) {
+        let mut urgent = self.urgent.lock();
+        if !*urgent {
+            self.wakeup.wait_for(&mut urgent, time);
+        }
+        *urgent = false;
+    }
+
+    /// Uploads new commits unless another process is uploading, and saves the progress for all
+    /// processes. Unless it `writes`, it only observes the leader's uploads. Returns false if idle.
+    fn send(
+        &self,
+        store: &Arc<Store>,
+        uploader: &mut Uploader,
+        writes: bool,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        let before = store.upload_state().progress()?;
+        let nothing =
+            store.head() <= before.version && !self.failed.load(Acquire) && !uploader.has_checkpoint_due(store);
+        if nothing || before.refused {
+            return Ok(false);
+        }
+        let (requests, bytes) = uploader.bucket().totals();
+        // Observe without the lock, which the leader may need. The sleep limits the request rate.
+        let observed = (!writes).then(|| {
+            self.bucket.disk().sleep(MIN_BACKOFF);
+            uploader.observe(store, should_continue)
+        });
+        let Some(_lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else {
+            return Ok(false);
+        };
+        if store.upload_state().remote()?.as_ref() != Some(&self.remote) {
+            return Ok(false);
+        }
+        // Read the progress again: another process may have uploaded before the lock was taken.
+        let before = store.upload_state().progress()?;
+        if !writes && uploader.has_seen_another() {
+            store.upload_state().clear_rebase_directory();
+        }
+        let sent = observed.unwrap_or_else(|| uploader.flush(store, before.version, should_continue).map(Some));
+        let now = uploader.bucket().totals();
+        let totals = UploadProgress {
+            requests: before.requests + now.0 - requests,
+            bytes: before.bytes + now.1 - bytes,
+            foreign: if sent.is_ok() { uploader.foreign(store) } else { before.foreign },
+            interval_ms: self.bucket.interval().as_millis() as u64,
+            ..before.clone()
+        };
+        self.failed.store(sent.is_err(), Release);
+        let lacks_root = matches!(
+            sent,
+            Err(RemoteError::Empty { .. } | RemoteError::Corrupt { .. } | RemoteError::NewerFormat { .. })
+        );
+        self.lacks_root.store(lacks_root, Release);
+        match sent {
+            Ok(Some((LogPosition { version, segment, offset }, time_ms))) if writes || version > before.version => {
+                *self.confirmed.lock() = version;
+                if writes {
+                    tracing::info!(
+                        url = self.bucket.url(),
+                        version = version.0,
+                        bytes = now.1 - bytes,
+                        "upload finished"
+                    );
+                }
+                let since_ms = before.orphans_ms;
+                let orphans_ms = if writes {
+                    collect_orphans(since_ms, store.now_ms(), uploader, should_continue)
+                } else {
+                    since_ms
+                };
+                let error = uploader.gc_error().map(RemoteError::to_string);
+                store.upload_state().set_progress(&UploadProgress {
+                    version,
+                    segment,
+                    offset,
+                    time_ms,
+                    error,
+                    orphans_ms,
+                    ..totals
+                })?;
+                Ok(version > before.version)
+            }
+            // The leader has not uploaded anything new yet.
+            Ok(_) => Ok(store.upload_state().set_progress(&totals).map(|()| true)?),
+            Err(error) => {
+                let (failures, refused) = (totals.failures + 1, error.kind() == Kind::Input);
+                let text = Some(error.to_string());
+                let orphans_ms = store.upload_state().progress()?.orphans_ms;
+                store.upload_state().set_progress(&UploadProgress {
+                    failures,
+                    refused,
+                    error: text,
+                    orphans_ms,
+                    ..totals
+                })?;
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Deletes the objects that interrupted uploads may have left since `since_ms`, once the grace
+/// period has passed. Returns the new value of `since_ms`, where 0 means that there are none.
+fn collect_orphans(since_ms: i64, now_ms: i64, uploader: &mut Uploader, should_continue: ShouldContinue<'_>) -> i64 {
+    if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
+        return since_ms;
+    }
+    let Err(error) = uploader.collect(false, should_continue) else { return 0 };
+    uploader.record_gc_failure(error, now_ms);
+    now_ms
+}

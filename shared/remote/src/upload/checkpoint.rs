@@ -1,0 +1,164 @@
+//! Uploads a checkpoint: either the store's own files, or a rebase onto another node's packs.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use maniac_store::{CheckpointFiles, Store};
+
+use crate::cache::download::{manifest_path, pack_path};
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::client::state::BucketState;
+use crate::error::RemoteError;
+use crate::format::{FOREIGN, StoredCheckpoint, StoredPack, own_checksum};
+use crate::upload::local_file::LocalFile;
+use crate::upload::rebase::rebase;
+
+/// A rebase is used only if the store's own packs would be larger by more than 1/`SAVING`.
+const SAVING: u64 = 8;
+/// After this many consecutive failures of a rebase, the store's own packs are uploaded.
+const ATTEMPTS: u32 = 3;
+
+#[derive(Default)]
+pub struct CheckpointSender {
+    /// Caches the checksums of local packs by mark, to avoid reading them again.
+    sums: BTreeMap<u64, u64>,
+    /// Rebases that have failed in a row.
+    failures: u32,
+}
+
+/// The files to upload. They are opened up front, since a newer checkpoint may remove them.
+struct Outgoing {
+    manifest: LocalFile,
+    /// The packs that the bucket already has. `new` has the others, with number and mark.
+    uploaded: Vec<StoredPack>,
+    new: Vec<(u32, u64, LocalFile)>,
+}
+
+impl CheckpointSender {
+    /// Uploads a checkpoint, and returns its entry for the next index.
+    pub fn send(
+        &mut self,
+        bucket: &Arc<Bucket>,
+        store: &Arc<Store>,
+        state: &BucketState,
+        files: &CheckpointFiles,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<StoredCheckpoint, RemoteError> {
+        store.upload_state().expect_orphans()?;
+        let mut own = self.own(store, &state.index.checkpoints, state.root.writer, files)?;
+        if let Some(onto) = state.foreign().filter(|onto| store.is_replica() && !own.has_all_of(onto)) {
+            let packs = rebase(bucket, store, files.version, onto, should_continue);
+            match packs.and_then(|packs| Outgoing::rebased(store, files, onto, &packs)) {
+                Ok(rebased) if rebased.bytes() + rebased.bytes() / SAVING < own.bytes() => {
+                    self.failures = 0;
+                    return rebased.send(bucket, files, should_continue);
+                }
+                Ok(_) => (),
+                Err(error) if !should_continue() => return Err(error),
+                Err(error) if self.failures + 1 < ATTEMPTS => {
+                    self.failures += 1;
+                    return Err(error);
+                }
+                // The bucket's packs may be corrupt or the disk full. A full upload works anyway.
+                Err(error) => {
+                    tracing::warn!(%error, "rebase keeps failing; uploading the whole checkpoint");
+                    own = self.own(store, &[], state.root.writer, files)?;
+                }
+            }
+        }
+        self.failures = 0;
+        store.upload_state().clear_rebase_directory();
+        own.send(bucket, files, should_continue)
+    }
+
+    /// Opens the store's own files, skipping the packs that an `uploaded` checkpoint has.
+    fn own(
+        &mut self,
+        store: &Store,
+        uploaded: &[StoredCheckpoint],
+        writer: u128,
+        files: &CheckpointFiles,
+    ) -> Result<Outgoing, RemoteError> {
+        let mut own = Outgoing::open(store, store.path(), files)?;
+        let open = |number: u32| {
+            LocalFile::open(store, store.replication_source().pack_path(number)).map(|file| (number, file))
+        };
+        let open: Vec<_> = files.packs.iter().copied().map(open).collect::<Result<_, _>>()?;
+        let sums = std::mem::take(&mut self.sums);
+        for (number, file) in open {
+            let mark = file.mark(writer)?;
+            let candidates = uploaded.iter().flat_map(|at| &at.packs);
+            let mut candidates =
+                candidates.filter(|pack| pack.number == number && pack.length == file.length).peekable();
+            let mut same = candidates.clone().find(|pack| pack.mark == mark);
+            if same.is_none() && candidates.peek().is_some() {
+                let checksum = sums.get(&mark).map_or_else(|| file.checksum(), |sum| Ok(*sum))?;
+                self.sums.insert(mark, checksum);
+                same = candidates.find(|pack| pack.checksum == checksum);
+            }
+            match same {
+                Some(same) => own.uploaded.push(StoredPack { mark, ..*same }),
+                None => own.new.push((number, mark, file)),
+            }
+        }
+        Ok(own)
+    }
+}
+
+impl Outgoing {
+    /// Opens the manifest. The caller adds the packs.
+    fn open(store: &Store, directory: &Path, files: &CheckpointFiles) -> Result<Outgoing, RemoteError> {
+        let manifest = LocalFile::open(store, manifest_path(directory, files.version))?;
+        Ok(Outgoing { manifest, uploaded: Vec::new(), new: Vec::new() })
+    }
+
+    fn rebased(
+        store: &Store,
+        files: &CheckpointFiles,
+        onto: &StoredCheckpoint,
+        packs: &[u32],
+    ) -> Result<Outgoing, RemoteError> {
+        let directory = store.upload_state().rebase_directory();
+        let mut rebased = Outgoing::open(store, &directory, files)?;
+        for number in packs.iter().copied() {
+            match onto.packs.iter().find(|pack| pack.number == number) {
+                Some(pack) => rebased.uploaded.push(*pack),
+                None => rebased.new.push((number, FOREIGN, LocalFile::open(store, pack_path(&directory, number))?)),
+            }
+        }
+        Ok(rebased)
+    }
+
+    fn has_all_of(&self, other: &StoredCheckpoint) -> bool {
+        let has = |pack: &StoredPack| self.uploaded.iter().any(|own| own.name() == pack.name());
+        other.packs.iter().all(has)
+    }
+
+    /// Returns the total size of the packs that must be uploaded.
+    fn bytes(&self) -> u64 {
+        self.new.iter().map(|(_, _, file)| file.length).sum()
+    }
+
+    fn send(
+        self,
+        bucket: &Bucket,
+        files: &CheckpointFiles,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<StoredCheckpoint, RemoteError> {
+        let Outgoing { manifest, uploaded: mut packs, new } = self;
+        for (number, mark, file) in new {
+            let pack = StoredPack { number, length: file.length, checksum: file.checksum()?, mark };
+            bucket.put_file(&pack.name(), pack.length, &|at, bytes| file.read(at, bytes), should_continue)?;
+            packs.push(pack);
+        }
+        packs.sort_unstable_by_key(|pack| pack.number);
+        let mut sum = [0; 8];
+        manifest.read(manifest.length.saturating_sub(8), &mut sum)?;
+        let (length, checksum) = (manifest.length, own_checksum(&sum));
+        let CheckpointFiles { version, time_ms, segment, .. } = *files;
+        let checkpoint = StoredCheckpoint { version, time_ms, segment, length, checksum, packs };
+        bucket.put_file(&checkpoint.name(), length, &|at, bytes| manifest.read(at, bytes), should_continue)?;
+        Ok(checkpoint)
+    }
+}

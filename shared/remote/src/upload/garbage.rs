@@ -1,0 +1,65 @@
+//! Finds unreferenced objects by listing the bucket, including orphans of interrupted uploads.
+
+use std::collections::BTreeSet;
+
+use crate::client::bucket::ShouldContinue;
+use crate::error::RemoteError;
+use crate::upload::uploader::{GRACE_MS, Uploader};
+
+/// The names of Maniac's objects, with `#` for a hexadecimal digit. Other objects are never
+/// deleted.
+const OBJECT_PATTERNS: [&str; 6] = [
+    "probe/################",
+    "log/################/################-################",
+    "catalog/################-################.manifest",
+    "chunks/########-################.pack",
+    "index/################-################",
+    "archive/################",
+];
+
+fn is_ours(name: &str) -> bool {
+    let fits = |(form, byte): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { form == byte };
+    OBJECT_PATTERNS.iter().any(|form| form.len() == name.len() && form.bytes().zip(name.bytes()).all(fits))
+}
+
+/// Objects that nothing refers to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BucketGarbage {
+    /// The total size of the objects.
+    pub bytes: u64,
+    /// The names of the objects, relative to the prefix.
+    pub objects: Vec<String>,
+}
+
+impl Uploader {
+    /// Deletes the objects that have been unreferenced for the grace period, or with `dry_run` only
+    /// lists them. The caller holds the upload lock. Fails with `Corrupt`, and deletes nothing, if
+    /// a referenced object is missing.
+    pub fn collect(&self, dry_run: bool, should_continue: ShouldContinue<'_>) -> Result<BucketGarbage, RemoteError> {
+        let state = self.read_owned(should_continue)?;
+        let (referenced, old) = (state.referenced(), self.bucket().disk().now_ms() - GRACE_MS);
+        // The index records when these became garbage. For other objects, their age counts.
+        let listed: BTreeSet<&str> = state.index.garbage.iter().map(|(_, name)| name.as_str()).collect();
+        let due: BTreeSet<&str> = state.garbage_since(old).into_iter().collect();
+        let mut garbage = BucketGarbage::default();
+        let objects = self.bucket().list(should_continue)?;
+        let present: BTreeSet<&String> = objects.iter().map(|object| &object.name).collect();
+        if let Some(object) = referenced.iter().find(|name| !present.contains(name)).cloned() {
+            let reason = "it is missing. Call maniac_remote_verify() to upload it again".into();
+            return Err(RemoteError::Corrupt { url: self.bucket().url().to_owned(), object, reason });
+        }
+        for object in objects {
+            let name = object.name.as_str();
+            let is_old = if listed.contains(name) { due.contains(name) } else { object.written_ms <= old };
+            if is_ours(name) && !referenced.contains(name) && is_old {
+                garbage.bytes += object.bytes;
+                garbage.objects.push(object.name);
+            }
+        }
+        if !dry_run {
+            garbage.objects.iter().try_for_each(|name| self.bucket().delete(name, should_continue))?;
+            tracing::info!(objects = garbage.objects.len(), bytes = garbage.bytes, "bucket garbage collected");
+        }
+        Ok(garbage)
+    }
+}

@@ -1,0 +1,45 @@
+//! Reads the store's files for an upload.
+
+use std::path::PathBuf;
+
+use maniac_base::checksum;
+use maniac_disk::{File, Open, Stat};
+use maniac_store::Store;
+
+use crate::error::{RemoteError, io};
+use crate::files::checksum_of;
+
+/// An open file, which stays readable if it is removed or replaced.
+pub struct LocalFile {
+    file: Box<dyn File>,
+    path: PathBuf,
+    inode: u64,
+    pub length: u64,
+}
+
+impl LocalFile {
+    /// Opens a file through the store's disk, which fetches the missing parts of a partial pack.
+    pub fn open(store: &Store, path: PathBuf) -> Result<LocalFile, RemoteError> {
+        let file = store.disk().open(&path, Open::Read).map_err(io(&path, "open"))?;
+        let Stat { length, identity: (_, inode), .. } = file.stat().map_err(io(&path, "stat"))?;
+        Ok(LocalFile { file, path, inode, length })
+    }
+
+    pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
+        self.file.read_exact_at(bytes, at).map_err(io(&self.path, "read"))
+    }
+
+    pub fn checksum(&self) -> Result<u64, RemoteError> {
+        checksum_of(self.length, |at, bytes| self.read(at, bytes))
+    }
+
+    /// Returns a cheap fingerprint that distinguishes packs with the same number. It is valid for
+    /// one `writer`, and is never `FOREIGN`.
+    pub fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
+        // The trailing CRCs are excluded, since they would cancel out the bytes that they cover.
+        let (mut header, mut footer) = ([0; 56], [0; 24]);
+        self.read(0, &mut header)?;
+        self.read(self.length.saturating_sub(32), &mut footer)?;
+        Ok(checksum(&[&writer.to_le_bytes()[..], &self.inode.to_le_bytes(), &header, &footer].concat()).max(1))
+    }
+}

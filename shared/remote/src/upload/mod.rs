@@ -1,0 +1,11 @@
+//! Uploads new log entries and checkpoints to object storage, and maintains the bucket.
+
+pub mod background;
+pub mod checkpoint;
+pub mod garbage;
+pub mod local_file;
+mod plan;
+pub mod rebase;
+pub mod uploader;
+pub mod verify;
+mod writer;

@@ -1,0 +1,584 @@
+//! Uploads new log entries and checkpoints, and publishes them by replacing the root.
+//!
+//! ```text
+//!   new log ──> log pieces (a small last piece is inlined) ───────> root
+//!   checkpoint, when due ──> packs, manifest ──> new index ───────> root
+//! ```
+//!
+//! The newest checkpoint and the log after it always suffice for a restore. So an entry that refers
+//! to an older version, such as a branch from yesterday's state, is published only together with a
+//! checkpoint that includes that version.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_log::{LogError, segment_path};
+use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
+
+use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
+use super::writer::{WriterId, is_node};
+use crate::client::bucket::{Bucket, ObjectVersion, ReadAt, ShouldContinue};
+use crate::client::state::BucketState;
+use crate::error::RemoteError;
+use crate::files::checksum_of;
+use crate::format::key_file::{data_keys, has_same_keys};
+use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_index};
+use crate::upload::checkpoint::CheckpointSender;
+use crate::upload::local_file::LocalFile;
+
+/// If the root lists more pieces, they move to the index, since every upload rewrites the root.
+const MAX_ROOT_PIECES: usize = 64;
+/// Unreferenced objects are kept this long, for readers of an earlier root.
+pub const GRACE_MS: i64 = 60 * 60 * 1000;
+
+/// The visibility of the log pieces that were just uploaded.
+#[derive(PartialEq)]
+enum LogVisibility {
+    /// The root refers to them.
+    Published,
+    /// They replace the old log, which restores still see until a new index is published.
+    Replacing,
+    /// The root may refer to them only together with a newer checkpoint.
+    AwaitingCheckpoint,
+}
+
+/// Writes one store to one bucket.
+///
+/// Every method that writes requires the store's `Task::Upload` lock. Objects are written before
+/// the root that refers to them, and the root is replaced by compare-and-swap. A failed upload
+/// discards the cached state, so that the next one starts from the published root.
+pub struct Uploader {
+    bucket: Arc<Bucket>,
+    writer: WriterId,
+    checkpoints: CheckpointSender,
+    /// The state after the last upload. `observed` is the state that a follower last read.
+    state: Option<BucketState>,
+    observed: Option<BucketState>,
+    /// The last failure to delete garbage, and its time.
+    gc_failure: Option<(RemoteError, i64)>,
+}
+
+impl Uploader {
+    pub fn new(bucket: Bucket, writer: u128) -> Uploader {
+        let (bucket, checkpoints) = (Arc::new(bucket), CheckpointSender::default());
+        Uploader { bucket, writer: WriterId(writer), checkpoints, state: None, observed: None, gc_failure: None }
+    }
+
+    pub fn bucket(&self) -> &Arc<Bucket> {
+        &self.bucket
+    }
+
+    /// Returns the error of the last garbage collection, until a later one is due.
+    pub fn gc_error(&self) -> Option<&RemoteError> {
+        self.gc_failure.as_ref().map(|(error, _)| error)
+    }
+
+    /// Records a failed garbage collection, which suspends deletions for the grace period.
+    pub fn record_gc_failure(&mut self, error: RemoteError, now_ms: i64) {
+        tracing::warn!(%error, "cannot delete garbage from the bucket");
+        self.gc_failure = Some((error, now_ms));
+    }
+
+    /// Becomes the bucket's writer, provided that the store has all of the bucket's commits.
+    pub fn claim(&mut self, store: &Arc<Store>, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        let url = || self.bucket.url().to_owned();
+        let mut state = match BucketState::read(&self.bucket, should_continue)? {
+            None => {
+                let root = Root::first(
+                    store.id().0,
+                    self.writer.0,
+                    store.replication_source().key_file()?.unwrap_or_default(),
+                );
+                BucketState { root, index: Index::default(), seen: ObjectVersion::ABSENT }
+            }
+            Some(state) if state.root.store != store.id().0 => {
+                return Err(RemoteError::AnotherStore { url: url() });
+            }
+            // The cluster's leader takes over with its next upload.
+            Some(state) if store.is_replica() && is_node(state.root.writer) => return Ok(()),
+            Some(state) if state.root.writer == self.writer.0 => {
+                // This fails if the log has diverged, but allows for a key rotation.
+                self.has_other_files(store, &state, &store.replication_source().key_file()?.unwrap_or_default())?;
+                state
+            }
+            Some(state) => {
+                let has_all = match state.is_continued_by(store)? {
+                    Some(true) => !state.has_other_time(store)?,
+                    Some(false)
+                        if has_same_keys(
+                            &store.replication_source().key_file()?.unwrap_or_default(),
+                            &state.root.key,
+                        ) =>
+                    {
+                        false
+                    }
+                    _ => state.end_in(store)?.is_some(),
+                };
+                if !has_all {
+                    return Err(RemoteError::Diverged { url: url(), remote_version: state.root.end.version });
+                }
+                state
+            }
+        };
+        self.writer.sign(store.is_replica(), &mut state);
+        state.write_index(&self.bucket, should_continue)?;
+        self.write_root(&mut state, should_continue)?;
+        self.state = Some(state);
+        Ok(())
+    }
+
+    /// Uploads new commits. Returns the end of the bucket's log and the time of its last commit.
+    /// `shipped` is the progress that all processes share, which reveals a stale cached state.
+    pub fn flush(
+        &mut self,
+        store: &Arc<Store>,
+        shipped: Version,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(LogPosition, i64), RemoteError> {
+        let state = match self.state.take() {
+            Some(state) if state.root.end.version == shipped => state,
+            _ => self.read_writable(store, should_continue)?,
+        };
+        match self.send(store, state, false, should_continue) {
+            // A process died between publishing and saving its progress, or a new writer took over.
+            Err(RemoteError::ConcurrentUpload { .. }) => {
+                tracing::debug!(url = self.bucket.url(), "upload was overtaken; rereading the root");
+                let state = self.read_writable(store, should_continue)?;
+                self.send(store, state, false, should_continue)
+            }
+            sent => sent,
+        }
+    }
+
+    /// Uploads the whole store in place of what the bucket has. The old root stays valid until the
+    /// upload is complete. The caller holds the lock for uploads.
+    pub fn replace_all(
+        &mut self,
+        store: &Arc<Store>,
+        mut state: BucketState,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        state.drop_where(|_| true, |_| true);
+        let Root { store: id, writer, number, index, key, .. } = state.root;
+        state.root = Root { number, index, ..Root::first(id, writer, key) };
+        self.send(store, state, true, should_continue).map(drop)
+    }
+
+    /// Reads the leader's progress on a follower, and returns it as a position in the local log.
+    pub fn observe(
+        &mut self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<(LogPosition, i64)>, RemoteError> {
+        if let Some(state) = BucketState::read_since(&self.bucket, self.observed.as_ref(), should_continue)? {
+            self.observed = Some(state);
+        }
+        self.state = None;
+        self.observed.as_ref().filter(|state| !state.lacks_base()).map_or(Ok(None), |state| state.end_in(store))
+    }
+
+    /// Returns the checkpoint that this node's next one would be rebased onto, going by the cached
+    /// state.
+    pub fn foreign(&self, store: &Store) -> Option<Version> {
+        let state = self.state.as_ref().or(self.observed.as_ref()).filter(|_| store.is_replica())?;
+        let newest = if self.has_written(state) { state.foreign() } else { state.index.checkpoints.last() };
+        newest.map(|newest| newest.version)
+    }
+
+    /// Returns true if the last observed root was written by another node.
+    pub fn has_seen_another(&self) -> bool {
+        self.observed.as_ref().is_some_and(|state| !self.has_written(state))
+    }
+
+    /// Returns true if a local checkpoint is due for upload. This makes no request.
+    pub fn has_checkpoint_due(&self, store: &Store) -> bool {
+        self.state.as_ref().is_some_and(|state| due(store, state, false).is_ok_and(|due| due.is_some()))
+    }
+
+    fn send(
+        &mut self,
+        store: &Arc<Store>,
+        mut state: BucketState,
+        replaces: bool,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(LogPosition, i64), RemoteError> {
+        let Root { number, index, .. } = state.root;
+        let takes_over = !self.has_written(&state);
+        if takes_over {
+            tracing::info!(url = self.bucket.url(), "taking over uploads from another writer");
+            store.upload_state().clear_rebase_directory();
+        }
+        self.writer.sign(store.is_replica(), &mut state);
+        let newest = state.index.checkpoints.last().map(|at| at.version);
+        let sent = self.send_log(store, &mut state, takes_over || replaces, None, should_continue)?;
+        let mut is_whole =
+            self.send_checkpoints(store, &mut state, sent == LogVisibility::AwaitingCheckpoint, should_continue)?;
+        if !is_whole {
+            // Stop at the new checkpoint, so that no later entry can require yet another one.
+            let made =
+                store.checkpointer().run_blocking(should_continue)?.map_or(state.root.end.version, |made| made.version);
+            self.send_log(store, &mut state, false, Some(made), should_continue)?;
+            is_whole = self.send_checkpoints(store, &mut state, true, should_continue)?;
+        }
+        if !is_whole {
+            return Err(RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() });
+        }
+        let is_changed =
+            sent != LogVisibility::Published || state.index.checkpoints.last().map(|at| at.version) != newest;
+        if expire(store, &mut state)? || is_changed {
+            state.write_index(&self.bucket, should_continue)?;
+            self.publish(store, &mut state, should_continue)?;
+        }
+        // Only a successful write of the root proves that this writer may still delete objects.
+        let has_new_index = state.root.index != index;
+        if state.root.number > number && self.remove_garbage(&mut state, has_new_index, should_continue)? {
+            state.write_index(&self.bucket, should_continue)?;
+            self.publish(store, &mut state, should_continue)?;
+        }
+        let end = (state.root.end, state.root.time_ms);
+        self.state = Some(state);
+        Ok(end)
+    }
+
+    /// Uploads the checkpoints that are due. Returns true if the newest checkpoint and the log
+    /// after it then suffice for a restore. `needs_more` is set if they do not at the start.
+    fn send_checkpoints(
+        &mut self,
+        store: &Arc<Store>,
+        state: &mut BucketState,
+        mut needs_more: bool,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        while let Some(checkpoint) = due(store, state, needs_more)? {
+            let CheckpointFiles { version, segment, offset, .. } = checkpoint;
+            let lacks = store.refs().log_references_older(
+                version,
+                LogPosition { version, segment, offset },
+                state.root.end.version,
+            )?;
+            if lacks && !state.lacks_base() {
+                if !needs_more {
+                    // The next upload sends this newer checkpoint.
+                    store.checkpointer().run()?;
+                }
+                break;
+            }
+            let sent = self.checkpoints.send(&self.bucket, store, state, &checkpoint, should_continue)?;
+            tracing::info!(url = self.bucket.url(), version = version.0, "checkpoint uploaded");
+            state.index.checkpoints.push(sent);
+            needs_more = lacks;
+        }
+        // A node may have a log that starts after version 1, and no suitable checkpoint yet.
+        Ok(!needs_more && !state.lacks_base())
+    }
+
+    fn has_written(&self, state: &BucketState) -> bool {
+        self.writer.matches(state.root.writer)
+    }
+
+    /// Returns true if a root is this directory's, or that of another node of its cluster.
+    pub fn may_overwrite(&self, store: &Store, root: &Root) -> bool {
+        root.store == store.id().0 && (self.writer.matches(root.writer) || store.is_replica() && is_node(root.writer))
+    }
+
+    /// Reads the bucket's state, and fails unless this store may write next. A cluster's leader may
+    /// take over from another node.
+    pub fn read_writable(
+        &self,
+        store: &Arc<Store>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<BucketState, RemoteError> {
+        if !store.is_replica() {
+            // The directory may have been rolled back from a file system backup, and written since.
+            let state = self.read_owned(should_continue)?;
+            return match state.has_other_time(store)? {
+                true => Err(RemoteError::Diverged {
+                    url: self.bucket.url().to_owned(),
+                    remote_version: state.root.end.version,
+                }),
+                false => Ok(state),
+            };
+        }
+        let url = self.bucket.url().to_owned();
+        let Some(state) = BucketState::read(&self.bucket, should_continue)? else {
+            return Err(RemoteError::Empty { url });
+        };
+        // The last writer needs no majority: it uploads only committed entries, under a condition.
+        if !self.has_written(&state) {
+            // This node may have been deposed, or may not have applied all commits yet.
+            store.replication_target().read_within(std::time::Duration::ZERO)?;
+            if !store.cluster_node().is_leader() {
+                return Err(RemoteError::ConcurrentUpload { url });
+            }
+            let remote_version = state.root.end.version;
+            if !self.may_overwrite(store, &state.root) {
+                return Err(RemoteError::Fenced { url, remote_version });
+            }
+            // The comparison is impossible if this node's log starts after the bucket's end.
+            if remote_version >= store.replication_source().log_start()? && state.end_in(store)?.is_none() {
+                return Err(RemoteError::Diverged { url, remote_version });
+            }
+        }
+        Ok(state)
+    }
+
+    /// Reads the bucket's state, and fails unless this directory wrote the root.
+    pub fn read_owned(&self, should_continue: ShouldContinue<'_>) -> Result<BucketState, RemoteError> {
+        let url = self.bucket.url().to_owned();
+        match BucketState::read(&self.bucket, should_continue)? {
+            Some(state) if self.has_written(&state) => Ok(state),
+            Some(state) => Err(RemoteError::Fenced { url, remote_version: state.root.end.version }),
+            None => Err(RemoteError::Empty { url }),
+        }
+    }
+
+    /// Uploads the new part of the log. With a `checkpoint`, it stops at that version and leaves
+    /// publishing to the caller.
+    fn send_log(
+        &self,
+        store: &Arc<Store>,
+        state: &mut BucketState,
+        takes_over: bool,
+        checkpoint: Option<Version>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<LogVisibility, RemoteError> {
+        let key = store.replication_source().key_file()?.unwrap_or_default();
+        // Another node's segment may end with the same bytes, yet be encrypted with another salt.
+        let is_other = self.has_other_files(store, state, &key)? || takes_over;
+        let before = if is_other { state.end_in(store)?.map(|(end, _)| end) } else { Some(state.root.end) };
+        let mut restarts_log = is_other && !self.bridge(store, state, &key, should_continue)?;
+        let pieces = loop {
+            let pieces = store.replication_source().log_pieces(state.end_of_pieces(), checkpoint);
+            let has = |tail: &LogPiece| match &pieces {
+                Ok(pieces) => pieces.iter().any(|piece| (piece.segment, piece.start) == (tail.segment, tail.start)),
+                Err(error) => !matches!(error, StoreError::Log(LogError::Purged { .. })),
+            };
+            match state.root.tail.take() {
+                // The local log no longer supplies the inline tail, so preserve it as an object.
+                Some((tail, bytes)) if !restarts_log && !has(&tail) => {
+                    state.root.pieces.push(self.send_bytes(store, tail, &bytes, should_continue)?);
+                }
+                tail => {
+                    state.root.tail = tail;
+                    break pieces;
+                }
+            }
+        };
+        let pieces = match pieces {
+            Ok(pieces) if !restarts_log => pieces,
+            // The log must also be replaced if the store has pruned entries that the bucket lacks.
+            Ok(_) | Err(StoreError::Log(LogError::Purged { .. })) => {
+                tracing::info!(url = self.bucket.url(), "cannot continue the log in the bucket; replacing it");
+                restarts_log = true;
+                state.root.key = key;
+                state.drop_where(|_| true, |_| true);
+                store.replication_source().log_pieces(None, checkpoint)?
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let sent = match checkpoint {
+            _ if restarts_log => LogVisibility::Replacing,
+            Some(_) => LogVisibility::AwaitingCheckpoint,
+            None => LogVisibility::Published,
+        };
+        let change = if is_other || restarts_log { LogChange::Rewritten } else { LogChange::Appended };
+        let Some(plan) = UploadPlan::new(state, pieces, change) else { return Ok(sent) };
+        self.execute(store, state, &plan, should_continue)?;
+        if sent != LogVisibility::Published {
+            return Ok(sent);
+        }
+        if let Some((checkpoint, before)) = state.index.checkpoints.last().zip(before)
+            && store.refs().log_references_older(checkpoint.version, before, plan.end.version)?
+        {
+            return Ok(LogVisibility::AwaitingCheckpoint);
+        }
+        // Without an index, salvage could mistake the old leader's orphans for the bridge.
+        if is_other || state.root.pieces.len() > MAX_ROOT_PIECES {
+            state.write_index(&self.bucket, should_continue)?;
+        }
+        self.publish(store, state, should_continue)?;
+        Ok(sent)
+    }
+
+    /// Uploads the plan's objects, and updates the root in memory without publishing it.
+    fn execute(
+        &self,
+        store: &Store,
+        state: &mut BucketState,
+        plan: &UploadPlan,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        for &piece in &plan.objects {
+            // One handle serves checksum and upload, since re-encryption may replace the file.
+            let file = LocalFile::open(store, segment_path(store.path(), piece.segment))?;
+            let read = |at: u64, out: &mut [u8]| file.read(piece.start + at, out);
+            state.root.pieces.push(self.send_piece(store, piece, &read, should_continue)?);
+        }
+        state.root.tail = None;
+        if let Some(piece) = plan.inline {
+            let mut bytes = vec![0; (piece.end - piece.start) as usize];
+            store.replication_source().read_log(piece.segment, piece.start, &mut bytes)?;
+            state.root.tail = Some((piece, bytes));
+        }
+        store.replication_source().read_log(plan.end.segment, plan.end.offset - 8, &mut state.root.last)?;
+        (state.root.end, state.root.time_ms) = (plan.end, plan.time_ms);
+        Ok(())
+    }
+
+    /// Returns true if the bucket's log has other bytes than the local one, because of a key
+    /// rotation or because another node wrote it. Fails with `Diverged` if neither explains the
+    /// difference.
+    fn has_other_files(&self, store: &Store, state: &BucketState, key: &[u8]) -> Result<bool, RemoteError> {
+        let is_continued = state.is_continued_by(store)?.unwrap_or(true);
+        let has_rekeyed = !has_same_keys(key, &state.root.key);
+        let is_ahead = state.root.end.version > store.head();
+        if !is_continued && (is_ahead || !has_rekeyed && data_keys(key) <= 1 && !store.is_replica()) {
+            return Err(RemoteError::Diverged {
+                url: self.bucket.url().to_owned(),
+                remote_version: state.root.end.version,
+            });
+        }
+        Ok(has_rekeyed || !is_continued)
+    }
+
+    /// Uploads a synthetic segment that joins the end of another node's log to the next local
+    /// segment. Returns false if the bucket's log cannot be continued this way.
+    fn bridge(
+        &self,
+        store: &Arc<Store>,
+        state: &mut BucketState,
+        key: &[u8],
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        // If the bucket's log lacks its base checkpoint, no local checkpoint can replace it.
+        let has_base = state.log().next().is_some() && !state.lacks_base();
+        let is_usable = has_base && has_same_keys(key, &state.root.key) && data_keys(key) <= 1;
+        let Some((end, _)) = state.end_in(store)?.filter(|_| is_usable) else { return Ok(false) };
+        // An empty segment is superseded by the local segment of the same name.
+        let tail = state.root.tail.take().filter(|(tail, _)| tail.last >= tail.segment);
+        for (piece, bytes) in tail.into_iter().chain(store.replication_source().bridge(end)?) {
+            state.root.pieces.push(self.send_bytes(store, piece, &bytes, should_continue)?);
+        }
+        Ok(state.end_of_pieces().is_some())
+    }
+
+    fn send_bytes(
+        &self,
+        store: &Store,
+        piece: LogPiece,
+        bytes: &[u8],
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<StoredPiece, RemoteError> {
+        let read = |at: u64, out: &mut [u8]| {
+            out.copy_from_slice(&bytes[at as usize..][..out.len()]);
+            Ok(())
+        };
+        self.send_piece(store, piece, &read, should_continue)
+    }
+
+    fn send_piece(
+        &self,
+        store: &Store,
+        piece: LogPiece,
+        read: ReadAt<'_>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<StoredPiece, RemoteError> {
+        let length = piece.end - piece.start;
+        let stored = StoredPiece { piece, checksum: checksum_of(length, read)? };
+        store.upload_state().expect_orphans()?;
+        self.bucket.put_file(&stored.name(), length, read, should_continue)?;
+        Ok(stored)
+    }
+
+    /// Writes the root, unless the key was rotated during the upload. The root's key file could
+    /// then not decrypt all objects.
+    fn publish(
+        &self,
+        store: &Store,
+        state: &mut BucketState,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        if !has_same_keys(&state.root.key, &store.replication_source().key_file()?.unwrap_or_default()) {
+            return Err(RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() });
+        }
+        self.write_root(state, should_continue)
+    }
+
+    fn write_root(&self, state: &mut BucketState, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
+        state.root.number += 1;
+        state.root.written_ms = self.bucket.disk().now_ms();
+        match self.bucket.swap(ROOT_NAME, &state.seen, state.root.encode(), should_continue)? {
+            Some(seen) => state.seen = seen,
+            // Either another writer won, or this write succeeded and its response was lost.
+            None => {
+                let now = BucketState::read(&self.bucket, should_continue)?.filter(|now| now.root == state.root);
+                state.seen =
+                    now.ok_or_else(|| RemoteError::ConcurrentUpload { url: self.bucket.url().to_owned() })?.seen;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the garbage whose grace period has passed. A failure is recorded, but does not fail
+    /// the upload. Returns true if a new index should record the deletions.
+    ///
+    /// Each new index turns its predecessor into garbage. To avoid an endless cycle, old indexes
+    /// alone never cause a new one, and are deleted only if the current index `is_new` anyway.
+    fn remove_garbage(
+        &mut self,
+        state: &mut BucketState,
+        is_new: bool,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<bool, RemoteError> {
+        let old = self.bucket.disk().now_ms() - GRACE_MS;
+        if self.gc_failure.as_ref().is_some_and(|(_, tried_ms)| *tried_ms > old) {
+            return Ok(false);
+        }
+        self.gc_failure = None;
+        let due = state.garbage_since(old);
+        if due.iter().all(|name| is_index(name) && !is_new) {
+            return Ok(false);
+        }
+        let (referenced, mut removed) = (state.referenced(), BTreeSet::new());
+        for name in due {
+            match if referenced.contains(name) { Ok(()) } else { self.bucket.delete(name, should_continue) } {
+                Ok(()) => drop(removed.insert(name.to_owned())),
+                Err(error @ RemoteError::Interrupted { .. }) => return Err(error),
+                Err(error) => {
+                    self.record_gc_failure(error, self.bucket.disk().now_ms());
+                    break;
+                }
+            }
+        }
+        state.index.garbage.retain(|(_, name)| !removed.contains(name));
+        Ok(removed.iter().any(|name| !is_index(name)))
+    }
+}
+
+/// Turns the objects that precede the store's retention into garbage. Returns true if any did.
+fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
+    let times: Vec<(Version, i64)> = state.index.checkpoints.iter().map(|at| (at.version, at.time_ms)).collect();
+    let Some(base) = store.replication_source().retention_base(&times)? else { return Ok(false) };
+    let (version, segment, before) = (times[base].0, state.index.checkpoints[base].segment, state.index.garbage.len());
+    state.drop_where(|at| at.version < version, |stored| stored.piece.segment < segment);
+    Ok(state.index.garbage.len() > before)
+}
+
+/// Returns the local checkpoint that should be uploaded now, if any.
+fn due(store: &Store, state: &BucketState, is_needed: bool) -> Result<Option<CheckpointFiles>, RemoteError> {
+    let newest = state.index.checkpoints.last().map(|at| at.version);
+    let step_ms = store.retention()?.step_ms(GRACE_MS as u64);
+    // The bucket's log may come from another node, which has different segment boundaries.
+    let fits = |files: &CheckpointFiles| {
+        state.log().any(|piece| piece.segment == files.segment && piece.last >= files.version)
+    };
+    match choose_checkpoint(state, step_ms, is_needed) {
+        CheckpointChoice::Oldest => Ok(store.replication_source().oldest_checkpoint(state.root.end)?),
+        CheckpointChoice::NotDue => Ok(None),
+        CheckpointChoice::Newest => Ok(store
+            .replication_source()
+            .newest_checkpoint(state.root.end)?
+            .filter(|files| Some(files.version) > newest && fits(files))),
+    }
+}

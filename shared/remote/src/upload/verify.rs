@@ -1,0 +1,158 @@
+//! Finds missing and corrupt objects in a bucket, and uploads them again from the store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use maniac_base::{Checksum, Version};
+use maniac_log::segment_path;
+use maniac_store::{LogPosition, Store};
+
+use crate::cache::download::{ObjectFile, manifest_path};
+use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+use crate::client::salvage::salvage;
+use crate::client::state::BucketState;
+use crate::error::RemoteError;
+use crate::files::checksum_of;
+use crate::format::{Index, ROOT_NAME, Root};
+use crate::upload::local_file::LocalFile;
+use crate::upload::uploader::Uploader;
+
+/// The number of bytes that are downloaded by one request.
+const REQUEST_BYTES: u64 = 8 << 20;
+
+/// The result of a verification that has left the bucket complete.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verification {
+    /// The number of data objects that were checked.
+    pub checked: usize,
+    /// The names of the objects that were missing or corrupt.
+    pub repaired: Vec<String>,
+    /// True if the store lacked the bytes of such an object, and was therefore uploaded as a whole.
+    pub reuploaded: bool,
+}
+
+/// Verifies and repairs a bucket. The caller holds the lock for uploads.
+pub fn verify(
+    uploader: &mut Uploader,
+    store: &Arc<Store>,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Verification, RemoteError> {
+    let bucket = uploader.bucket().clone();
+    let mut result = Verification::default();
+    let (state, lost) = match uploader.read_writable(store, should_continue) {
+        Ok(state) => (state, None),
+        Err(RemoteError::Empty { .. }) => (reconstruct(uploader, store, should_continue)?, Some(ROOT_NAME.to_owned())),
+        Err(RemoteError::Corrupt { object, .. }) => (reconstruct(uploader, store, should_continue)?, Some(object)),
+        Err(error) => return Err(error),
+    };
+    let lengths: BTreeMap<_, _> =
+        bucket.list(should_continue)?.into_iter().map(|object| (object.name, object.bytes)).collect();
+    let mut irreparable: Vec<String> = lost.into_iter().collect();
+    result.repaired.clone_from(&irreparable);
+    for (name, expected) in data_objects(store, &state) {
+        result.checked += 1;
+        if lengths.get(&name) != Some(&expected.length) || !is_intact(&bucket, &expected, should_continue)? {
+            tracing::warn!(url = bucket.url(), object = name, "object is missing or corrupt");
+            if !upload_again(&bucket, store, &expected, should_continue)? {
+                irreparable.push(name.clone());
+            }
+            result.repaired.push(name);
+        }
+    }
+    if let Some(object) = irreparable.pop() {
+        if !has_history_of(store, &state)? {
+            let reason = "this store lacks its contents, and has less history than the bucket. Call maniac_remote \
+                          with a new prefix, and keep this one for its older versions";
+            return Err(RemoteError::Corrupt { url: bucket.url().to_owned(), object, reason: reason.into() });
+        }
+        uploader.replace_all(store, state, should_continue)?;
+        result.reuploaded = true;
+    }
+    Ok(result)
+}
+
+/// Reconstructs a bucket that has lost its root or index. Fails if it is another writer's, or has
+/// commits that the store lacks.
+fn reconstruct(
+    uploader: &Uploader,
+    store: &Arc<Store>,
+    should_continue: ShouldContinue<'_>,
+) -> Result<BucketState, RemoteError> {
+    let (bucket, url) = (uploader.bucket(), uploader.bucket().url().to_owned());
+    let (root, seen) = match bucket.get(ROOT_NAME, should_continue)? {
+        Some((bytes, seen)) => (Root::decode(&bytes).ok(), seen),
+        None => (None, ObjectVersion::ABSENT),
+    };
+    if let Some(root) = root.as_ref().filter(|root| !uploader.may_overwrite(store, root)) {
+        return Err(RemoteError::Fenced { url, remote_version: root.end.version });
+    }
+    let empty =
+        || BucketState { root: Root::first(0, 0, Vec::new()), index: Index::default(), seen: ObjectVersion::ABSENT };
+    let mut state = salvage(bucket, should_continue)?.map_or_else(empty, |salvaged| salvaged.state);
+    if ![0, store.id().0].contains(&state.root.store) {
+        return Err(RemoteError::AnotherStore { url });
+    }
+    let remote_version = root.as_ref().unwrap_or(&state.root).end.version;
+    if remote_version > store.refresh()? || state.has_other_time(store)? {
+        return Err(RemoteError::Diverged { url, remote_version });
+    }
+    (state.seen, state.root.store) = (seen, store.id().0);
+    state.root.number = root.map_or(0, |root| root.number);
+    Ok(state)
+}
+
+/// Returns the pieces, manifests and packs that a restore may read, with their local files.
+fn data_objects(store: &Store, state: &BucketState) -> BTreeMap<String, ObjectFile> {
+    let mut objects = Vec::new();
+    for stored in state.pieces() {
+        objects.push(ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment)));
+    }
+    for checkpoint in &state.index.checkpoints {
+        objects.push(ObjectFile::manifest(checkpoint, manifest_path(store.path(), checkpoint.version)));
+        objects.extend(
+            checkpoint
+                .packs
+                .iter()
+                .map(|pack| ObjectFile::pack(pack, store.replication_source().pack_path(pack.number))),
+        );
+    }
+    objects.into_iter().map(|object| (object.object.clone(), object)).collect()
+}
+
+fn is_intact(bucket: &Bucket, expected: &ObjectFile, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+    let ObjectFile { object, length, checked, checksum, .. } = expected;
+    let mut sum = Checksum::default();
+    for start in (0..*checked).step_by(REQUEST_BYTES as usize) {
+        sum.with(&bucket.get_range(object, start..(start + REQUEST_BYTES).min(*checked), should_continue)?);
+    }
+    // A manifest ends with its checksum.
+    let has_trailer = checked == length
+        || bucket.get_range(object, *checked..*length, should_continue)? == checksum.to_le_bytes()[..];
+    Ok(has_trailer && sum.value() == *checksum)
+}
+
+/// Overwrites an object. Returns false if the store no longer has the same bytes.
+fn upload_again(
+    bucket: &Bucket,
+    store: &Store,
+    expected: &ObjectFile,
+    should_continue: ShouldContinue<'_>,
+) -> Result<bool, RemoteError> {
+    let Ok(file) = LocalFile::open(store, expected.path.clone()) else { return Ok(false) };
+    let read = |at: u64, bytes: &mut [u8]| file.read(expected.at + at, bytes);
+    if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
+        return Ok(false);
+    }
+    bucket.overwrite_file(&expected.object, expected.length, &read, should_continue).map(|()| true)
+}
+
+/// Returns true if the store has every version of the bucket that the retention covers.
+fn has_history_of(store: &Store, state: &BucketState) -> Result<bool, RemoteError> {
+    let start = store.replication_source().log_start()?.next();
+    if state.log().next().is_none_or(|first| start <= first.segment) {
+        return Ok(true);
+    }
+    let anywhere = LogPosition { version: store.head(), segment: Version(u64::MAX), offset: 0 };
+    let Some(oldest) = store.replication_source().oldest_checkpoint(anywhere)? else { return Ok(false) };
+    Ok(store.replication_source().retention_base(&[(oldest.version, oldest.time_ms)])?.is_some())
+}

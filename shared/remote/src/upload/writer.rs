@@ -1,0 +1,42 @@
+//! Identifies the writer of a bucket, so that a root fences off other copies of the store.
+
+use crate::client::state::BucketState;
+use crate::format::FOREIGN;
+
+/// The top 32 bits of a writer id that belongs to a cluster node.
+const NODE: u128 = u32::from_be_bytes(*b"NODE") as u128;
+
+/// Returns the writer id of a node that takes over at root number `since`. The id changes with each
+/// takeover, so that replicas and pack marks from the node's earlier leadership become invalid.
+fn as_node(writer: u128, since: u64) -> u128 {
+    NODE << 96 | u128::from(since as u32) << 64 | u128::from(writer as u64)
+}
+
+pub fn is_node(writer: u128) -> bool {
+    writer >> 96 == NODE
+}
+
+/// The random id of a store directory. Copies of the directory have other ids.
+#[derive(Clone, Copy)]
+pub struct WriterId(pub u128);
+
+impl WriterId {
+    /// Returns true if a root's `writer` is this directory, standalone or as a node.
+    pub fn matches(self, writer: u128) -> bool {
+        writer == self.0 || is_node(writer) && writer as u64 == self.0 as u64
+    }
+
+    /// Makes this directory the writer of the next root. A node that takes over marks the packs of
+    /// the newest checkpoint as foreign.
+    pub fn sign(self, in_cluster: bool, state: &mut BucketState) {
+        if !in_cluster {
+            state.root.writer = self.0;
+        } else if !self.matches(state.root.writer) {
+            state.root.writer = as_node(self.0, state.root.number);
+            let newest = state.index.checkpoints.last_mut().into_iter();
+            newest.flat_map(|newest| &mut newest.packs).for_each(|pack| pack.mark = FOREIGN);
+        } else if !is_node(state.root.writer) {
+            state.root.writer = as_node(self.0, state.root.number);
+        }
+    }
+}

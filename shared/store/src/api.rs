@@ -1,0 +1,210 @@
+//! The entry points of `Store` that build on its parts.
+//!
+//! No other file of this crate calls these methods, so the imports of each part show all of its
+//! dependencies.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageSource, Version};
+use maniac_log::{Durability, EntryCopy, TruncationCount};
+use smallvec::SmallVec;
+
+use crate::backup::Backup;
+use crate::checkpoint::checkpointer::Checkpointer;
+use crate::checkpoint::gc::GarbageCollector;
+use crate::checkpoint::pruner::Pruner;
+use crate::checkpoint::rebase::Rebaser;
+use crate::cluster_node::ClusterNode;
+use crate::commit::appender::Appender;
+use crate::commit::cluster_appender::ClusterAppender;
+use crate::commit::encode::{Commit, EncodedTransaction};
+use crate::commit::request::Appended;
+use crate::commit::write_lock::WriteLock;
+use crate::entries::Entries;
+use crate::error::StoreError;
+use crate::fsck::Fsck;
+use crate::key_rotation::KeyRotation;
+use crate::rebuild::Rebuilder;
+use crate::refs::Refs;
+use crate::replication::source::ReplicationSource;
+use crate::replication::target::ReplicationTarget;
+use crate::replication::upload_state::UploadState;
+use crate::settings::Settings;
+use crate::snapshot::Snapshot;
+use crate::status::Status;
+use crate::store::Store;
+
+impl Store {
+    /// Returns a branch as it was at version `at`. The snapshot's own version is that of the newest
+    /// transaction that it contains.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch, `Future` if `at` is after the head,
+    /// and `HistoryPruned` or `BeforeHistory` if the version is no longer stored.
+    pub fn snapshot(self: &Arc<Self>, branch: BranchId, at: Version) -> Result<Snapshot, StoreError> {
+        Snapshot::at_version(self, branch, at)
+    }
+
+    /// Returns the head of the store and a snapshot of the branch at that version. Unlike
+    /// `snapshot(branch, head())`, this cannot fail because the version is pruned in between.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
+    pub fn newest_snapshot(self: &Arc<Self>, branch: BranchId) -> Result<(Version, Snapshot), StoreError> {
+        Snapshot::newest(self, branch)
+    }
+
+    /// Iterates over the entries of a branch after version `after`, up to the current head. They
+    /// include those of its ancestors up to the fork points.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
+    pub fn entries(self: &Arc<Self>, branch: BranchId, after: Version) -> Result<Entries, StoreError> {
+        Entries::new(self, branch, after)
+    }
+
+    /// Returns the write lock of a branch, without acquiring it.
+    ///
+    /// # Errors
+    /// `Log` if the store is read-only or the lock file cannot be opened.
+    pub fn write_lock(self: &Arc<Self>, branch: BranchId) -> Result<WriteLock, StoreError> {
+        WriteLock::new(self, branch)
+    }
+
+    /// Atomically commits transactions on different branches, and returns their versions once they
+    /// are as durable as requested. In a cluster they may not be visible yet: see
+    /// [`WriteLock::take_unconfirmed`].
+    ///
+    /// `appended` receives the versions as soon as they are written. From then on, the write locks
+    /// may pass to waiting writers, even if the commit later fails.
+    ///
+    /// # Errors
+    /// `Stale` if a branch has advanced, `PageSize` if page sizes differ, `Log` if the write fails,
+    /// and `Cluster` if the cluster refuses. After `InDoubt`, the transaction may still commit.
+    pub fn commit(
+        self: &Arc<Self>,
+        commits: &[Commit<'_>],
+        durability: Durability,
+        appended: &mut dyn FnMut(&[Version], TruncationCount),
+    ) -> Result<Vec<Version>, StoreError> {
+        let size = |commit: &Commit<'_>| commit.transaction.page_size() as u32;
+        if let Some(other) = commits.iter().find(|commit| size(commit) != size(&commits[0])) {
+            return Err(StoreError::PageSize { store: size(&commits[0]), asked: size(other) });
+        }
+        let stored: SmallVec<[EncodedTransaction<'_>; 1]> = commits.iter().map(EncodedTransaction::new).collect();
+        let requests = stored.iter().map(|stored| stored.request(commits.len() == 1)).collect::<Result<_, _>>()?;
+        let versions =
+            |first: Version| (0..commits.len() as u64).map(|n| Version(first.0 + n)).collect::<SmallVec<[_; 1]>>();
+        let outcome = Appender::new(self).append(durability, requests, &mut |first, truncations| {
+            appended(&versions(first), truncations);
+            // An early release helps only if this commit waits for an fsync or for other nodes.
+            if durability == Durability::Full || self.log().is_replica() {
+                for ((commit, stored), version) in commits.iter().zip(&stored).zip(versions(first)) {
+                    let prepare = |next: &Snapshot| next.cache_assembled((version, truncations), stored.assembled());
+                    commit.lock.release_early(commit.transaction.base(), prepare);
+                }
+            }
+        });
+        commits.iter().for_each(|commit| commit.lock.finish_commit());
+        let Appended { first, pending } = outcome?;
+        let versions = versions(first);
+        commits.iter().for_each(|commit| commit.lock.set_unconfirmed(pending));
+        // A pending commit is not in the index yet.
+        if pending.is_none() {
+            stored.iter().zip(&versions).for_each(|(stored, version)| stored.cache_assembled(*version));
+        }
+        Ok(versions.into_vec())
+    }
+
+    /// Encodes a transaction as a proposal for the cluster, without sending it. After it is
+    /// committed, [`ClusterNode::took_effect`] reports whether it applied.
+    ///
+    /// # Errors
+    /// `Stale` if the branch has advanced, and `Log` if the base was truncated.
+    pub fn proposal(self: &Arc<Self>, commit: &Commit<'_>) -> Result<EntryCopy, StoreError> {
+        ClusterAppender::new(self).build_entry(EncodedTransaction::new(commit).request(false)?)
+    }
+
+    /// Returns the sizes and the health of the store.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn status(self: &Arc<Self>) -> Result<Status, StoreError> {
+        Status::read(self)
+    }
+
+    /// Returns the handle for branches and tags.
+    pub fn refs(self: &Arc<Self>) -> Refs<'_> {
+        Refs::new(self)
+    }
+
+    /// Returns the handle for retention and compression.
+    pub fn settings(self: &Arc<Self>) -> Settings<'_> {
+        Settings::new(self)
+    }
+
+    /// Returns the handle for reading and publishing commits that are not visible yet.
+    pub fn appender(self: &Arc<Self>) -> Appender<'_> {
+        Appender::new(self)
+    }
+
+    /// Returns the handle for writing checkpoints.
+    pub fn checkpointer(self: &Arc<Self>) -> Checkpointer<'_> {
+        Checkpointer::new(self)
+    }
+
+    /// Returns the handle for removing old checkpoints and log segments.
+    pub fn pruner(&self) -> Pruner<'_> {
+        Pruner::new(self.epochs(), self.limits())
+    }
+
+    /// Returns the handle for reclaiming disk space.
+    pub fn garbage_collector(self: &Arc<Self>) -> GarbageCollector<'_> {
+        GarbageCollector::new(self)
+    }
+
+    /// Returns the handle for changing the encryption key.
+    pub fn key_rotation(self: &Arc<Self>) -> KeyRotation<'_> {
+        KeyRotation::new(self)
+    }
+
+    /// Returns the handle for finding corruption.
+    pub fn fsck(self: &Arc<Self>) -> Fsck<'_> {
+        Fsck::new(self)
+    }
+
+    /// Returns the handle for repairing corruption.
+    pub fn rebuilder(self: &Arc<Self>) -> Rebuilder<'_> {
+        Rebuilder::new(self)
+    }
+
+    /// Returns the handle for rebasing a checkpoint before an upload.
+    pub fn rebaser(self: &Arc<Self>) -> Rebaser<'_> {
+        Rebaser::new(self)
+    }
+
+    /// Returns the handle for making backups.
+    pub fn backup(self: &Arc<Self>) -> Backup<'_> {
+        Backup::new(self)
+    }
+
+    /// Returns the handle for the state of this store in its cluster.
+    pub fn cluster_node(&self) -> ClusterNode<'_> {
+        ClusterNode::new(self)
+    }
+
+    /// Returns the handle for sending this store to a replica.
+    pub fn replication_source(&self) -> ReplicationSource<'_> {
+        ReplicationSource::new(self)
+    }
+
+    /// Returns the handle for updating this store as a replica.
+    pub fn replication_target(self: &Arc<Self>) -> ReplicationTarget<'_> {
+        ReplicationTarget::new(self)
+    }
+
+    /// Returns the handle for the destination and progress of uploads.
+    pub fn upload_state(&self) -> UploadState<'_> {
+        UploadState::new(self.log())
+    }
+}

@@ -1,0 +1,357 @@
+//! Online backup of a whole store.
+//!
+//! ```text
+//!   log up to the head ──> .shop.maniac-XXXXXX.partial ──verify, rename──> target
+//! ```
+//!
+//! The backup ends at the head, because later entries can still be truncated. If the start of the
+//! log has been pruned, the checkpoints that replace it are copied first. New checkpoints are
+//! blocked during the backup.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_chunk::{Packs, pack_path};
+use maniac_disk::{File, Open};
+use maniac_log::{HEADER, LockFile, Log, LogEnd, Segment, segment_path};
+use rustc_hash::FxHashSet;
+
+use crate::cluster_node::ClusterNode;
+use crate::epoch::pack_directory;
+use crate::error::StoreError;
+use crate::fsck::Fsck;
+use crate::lock::{CHECKPOINT, Task, TaskLock, reload_keys};
+use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
+use crate::open::OpenOptions;
+use crate::refs::Refs;
+use crate::replication::target::ReplicationTarget;
+use crate::snapshot::Snapshot;
+use crate::store::Store;
+
+/// The suffix of an incomplete backup's directory.
+const PARTIAL: &str = ".partial";
+/// Bytes that are written at a time.
+const PIECE: usize = 1 << 20;
+
+/// Copies a whole store, with its branches and history, to a new directory.
+pub struct Backup<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+}
+
+impl<'a> Backup<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        Backup { store, log: store.log() }
+    }
+
+    /// Copies the visible state to `target` and returns the newest version in the backup. The
+    /// backup is verified before it gets its name, and is durable on return.
+    ///
+    /// `should_continue` receives the bytes copied and the total; returning false cancels.
+    ///
+    /// # Errors
+    /// `BadTarget` unless `target` is absent or an empty directory outside the store, `Unconfirmed`
+    /// if this node may lack commits, `BadBackup`, `Interrupted`, or `Log`. No partial backup is
+    /// left at `target`.
+    pub fn create(
+        &self,
+        target: &Path,
+        should_continue: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
+        if self.log.is_replica() && !has_all_commits(self.store)? {
+            return Err(StoreError::Unconfirmed { path: self.log.path().to_owned(), version: self.store.head() });
+        }
+        self.copy_to(target, |store| store.epochs().last_complete_version(), should_continue)
+    }
+
+    /// Backs up a stopped node whose cluster is lost. The backup has every entry of the log,
+    /// including those that the node does not know to be committed.
+    ///
+    /// # Errors
+    /// `BadNode` unless the store is a stopped node; otherwise as for [`Backup::create`].
+    pub fn recover_node(
+        &self,
+        target: &Path,
+        should_continue: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
+        let refused = |reason| StoreError::BadNode { reason: format!("{} {reason}", self.log.path().display()) };
+        if !self.log.is_replica() {
+            return Err(refused("is not a node of a cluster: copy it with maniac_backup"));
+        }
+        let running = || refused("is running as a node: call maniac_cluster_stop() in its process first");
+        let _node = ClusterNode::new(self.store).try_lock()?.ok_or_else(running)?;
+        self.copy_to(target, |store| Ok(store.log().head().written()), should_continue)
+    }
+
+    fn copy_to(
+        &self,
+        target: &Path,
+        last_version: fn(&Store) -> Result<Version, StoreError>,
+        should_continue: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<Version, StoreError> {
+        let disk = self.log.disk();
+        let (parent, name) = self.check_target(target)?;
+        // The lock prevents pruning during the copy.
+        let lock = self.store.is_writable().then(|| LockFile::open(&**disk, self.log.path())).transpose()?;
+        lock.as_ref().map_or(Ok(()), |lock| lock.lock(CHECKPOINT))?;
+        reload_keys(self.log)?;
+        let head = last_version(self.store)?;
+        let number = disk.random().map_err(StoreError::io(&parent, "find a random number for a name in"))?;
+        let partial = parent.join(format!(".{name}-{number:032x}{PARTIAL}"));
+        let failed = |error| StoreError::io(&partial, "create the directory")(error);
+        disk.create_directory(&partial).map_err(failed)?;
+        let copied = disk
+            .create_directory(&partial.join("log"))
+            .map_err(failed)
+            .and_then(|()| self.copy_checkpoints(head, &partial, should_continue))
+            .and_then(|copied| self.copy_log(head, &partial, copied, should_continue))
+            .and_then(|end| {
+                self.log.finish_backup(&partial, end)?;
+                verify(self.store, &partial, end.version)?;
+                // The rename replaces an empty directory, and fails if it has been filled since.
+                disk.rename(&partial, target).map_err(StoreError::io(target, "put the backup in place"))?;
+                Ok(end.version)
+            });
+        if let Some(lock) = lock {
+            lock.unlock(CHECKPOINT);
+        }
+        if copied.is_err() {
+            // Return the original error, not that of the cleanup.
+            if let Err(error) = disk.remove_directory(&partial) {
+                tracing::warn!(path = %partial.display(), %error, "cannot remove an incomplete backup");
+            }
+        }
+        disk.sync_directory(&parent).map_err(StoreError::io(&parent, "fsync"))?;
+        copied.inspect(|version| tracing::info!(path = %target.display(), %version, "backup finished"))
+    }
+
+    /// Validates the destination, and returns its resolved parent directory and its name.
+    fn check_target(&self, target: &Path) -> Result<(PathBuf, String), StoreError> {
+        let disk = self.log.disk();
+        let refused = |reason: &str| StoreError::BadTarget { path: target.to_owned(), reason: reason.to_owned() };
+        let Some(name) = target.file_name() else { return Err(refused("it is not the name of a directory")) };
+        match disk.stat(target) {
+            Ok(stat) if !stat.is_directory => return Err(refused("a file or link already exists there")),
+            Ok(_) if !disk.list(target).map_err(StoreError::io(target, "list"))?.is_empty() => {
+                return Err(refused("the directory is not empty"));
+            }
+            Ok(_) => (),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => (),
+            Err(error) => return Err(StoreError::io(target, "look at")(error)),
+        }
+        let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = disk.resolve(parent).map_err(StoreError::io(parent, "resolve"))?;
+        if disk.resolve(target).is_ok_and(|resolved| resolved != parent.join(name)) {
+            // The target is a symbolic link.
+            return Err(refused("a file or link already exists there"));
+        }
+        if parent.starts_with(self.log.path()) {
+            return Err(refused("it lies in the store itself"));
+        }
+        Ok((parent, name.to_string_lossy().into_owned()))
+    }
+
+    /// Copies the oldest checkpoint and the newest, which holds the tagged versions, if the log has
+    /// been pruned. Returns the version after which to copy the log, and the bytes copied.
+    fn copy_checkpoints(
+        &self,
+        head: Version,
+        target: &Path,
+        should_continue: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<(Option<Version>, u64), StoreError> {
+        let disk = self.log.disk();
+        if self.log.start()? == Version(0) {
+            return Ok((None, 0));
+        }
+        let mut checkpoints = catalog::list(&**disk, self.log.path())?;
+        checkpoints.retain(|version| *version <= head);
+        let mut wanted: Vec<Version> = checkpoints.first().into_iter().chain(checkpoints.last()).copied().collect();
+        wanted.dedup();
+        let manifests =
+            wanted.into_iter().map(|version| Manifest::read(self.log, version)).collect::<Result<Vec<_>, _>>()?;
+        let Some(oldest) = manifests.first() else { return Ok((None, 0)) };
+        let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
+        let packs = Packs::new(
+            disk.clone(),
+            pack_directory(self.log),
+            self.store.id().0,
+            oldest.page_size,
+            numbers.iter().copied(),
+        )
+        .with_keys(self.log.shared_keys());
+        let mut seen = FxHashSet::default();
+        for manifest in &manifests {
+            let mut corruption = None;
+            manifest.roots().for_each(|root| packs.check(root, &mut seen, &mut |_, error| corruption = Some(error)));
+            corruption.map_or(Ok(()), Err)?;
+        }
+        packs.release();
+        let (chunks, mut copied) = (target.join("chunks"), 0);
+        for dir in [&chunks, &catalog::directory(target)] {
+            disk.create_directory(dir).map_err(StoreError::io(dir, "create the directory"))?;
+        }
+        let lengths = numbers.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
+        let total = lengths.into_iter().sum::<u64>() + self.bytes_up_to(head)?;
+        for number in numbers {
+            let (from, to) = (pack_path(packs.directory(), number), pack_path(&chunks, number));
+            let source = disk.open(&from, Open::Read).map_err(StoreError::io(&from, "open"))?;
+            let file = disk.open(&to, Open::CreateNew).map_err(StoreError::io(&to, "create"))?;
+            let length = packs.length(number)?;
+            for at in (0..length).step_by(PIECE) {
+                let mut piece = vec![0; (length - at).min(PIECE as u64) as usize];
+                source.read_exact_at(&mut piece, at).map_err(StoreError::io(&from, "read"))?;
+                file.write_all_at(&piece, at).map_err(StoreError::io(&to, "write"))?;
+                copied += piece.len() as u64;
+                if !should_continue(copied, total) {
+                    return Err(StoreError::Interrupted { what: "the backup" });
+                }
+            }
+            file.sync_all().map_err(StoreError::io(&to, "fsync"))?;
+        }
+        disk.sync_directory(&chunks).map_err(StoreError::io(&chunks, "fsync"))?;
+        manifests
+            .iter()
+            .try_for_each(|manifest| manifest.write(&**disk, target, self.store.id(), self.log.data_keys()))?;
+        Ok((Some(Version(oldest.segment.0 - 1)), copied))
+    }
+
+    fn copy_log(
+        &self,
+        head: Version,
+        target: &Path,
+        (start, before): (Option<Version>, u64),
+        should_continue: &mut dyn FnMut(u64, u64) -> bool,
+    ) -> Result<LogEnd, StoreError> {
+        let (log_reader, mut cursor) = match start {
+            Some(start) => self.log.reader_at(start.next(), HEADER)?,
+            None => self.log.reader()?,
+        };
+        let mut version = Version(log_reader.segment(cursor.segment).first.0 - 1);
+        let (mut copied, total) = (before, before + self.bytes_up_to(head)?);
+        let mut copy = self.begin_copy(target, log_reader.segment(cursor.segment))?;
+        while version < head {
+            let entry = log_reader.read(version, &mut cursor)?;
+            let segment = log_reader.segment(cursor.segment);
+            if !std::ptr::eq(segment, copy.from) {
+                copied += copy.finish()?;
+                copy = self.begin_copy(target, segment)?;
+            }
+            let path = segment.path();
+            entry.check_all().map_err(|defect| defect.at(path, cursor.offset))?;
+            copy.write(entry.bytes())?;
+            version = version.next();
+            cursor.offset += entry.header.length;
+            if !should_continue((copied + cursor.offset).min(total), total) {
+                return Err(StoreError::Interrupted { what: "the backup" });
+            }
+        }
+        let last = copy.from.first;
+        copy.finish()?;
+        // A checkpoint of the newest version may continue in a segment that has no entry yet.
+        let next = version.next();
+        let is_checkpointed = catalog::list(&**self.log.disk(), target)?.contains(&version);
+        if is_checkpointed && last < next && Manifest::read(self.log, version)?.segment == next {
+            let (log_reader, cursor) = self.log.reader_at(next, HEADER)?;
+            self.begin_copy(target, log_reader.segment(cursor.segment))?.finish()?;
+            return Ok(LogEnd { version, segment: next, position: HEADER });
+        }
+        Ok(LogEnd { version, segment: log_reader.segment(cursor.segment).first, position: cursor.offset })
+    }
+
+    fn begin_copy<'e>(&self, target: &Path, from: &'e Segment) -> Result<SegmentCopy<'e>, StoreError> {
+        let path = segment_path(target, from.first);
+        let file = self.log.disk().open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
+        Ok(SegmentCopy { from, path, file, buffer: from.header()?, written: 0 })
+    }
+
+    /// Estimates the size of the log up to a version.
+    fn bytes_up_to(&self, head: Version) -> Result<u64, StoreError> {
+        let (end, mut total) = (self.log.head().end(), 0);
+        for first in self.log.list()?.into_iter().filter(|first| *first <= head) {
+            total += match first == end.segment {
+                true => end.position,
+                false => {
+                    let path = segment_path(self.log.path(), first);
+                    self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length
+                }
+            };
+        }
+        Ok(total)
+    }
+}
+
+/// Returns true if a running node shows all that its leader has committed, or a stopped node all
+/// that it has received.
+fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
+    match node.is_writable() && TaskLock::is_taken(&**node.log().disk(), node.path(), Task::Node)? {
+        true => Ok(ReplicationTarget::new(node)
+            .read_within(Duration::ZERO)
+            .inspect_err(|error| tracing::warn!(%error, "cannot catch up with the leader before a backup"))
+            .is_ok()),
+        false => Ok(node.head() == node.log().head().written()),
+    }
+}
+
+/// Opens the backup at `path`, runs fsck on it, and opens each of its branches and tags.
+fn verify(source: &Arc<Store>, path: &Path, version: Version) -> Result<(), StoreError> {
+    let failed = |reason| StoreError::BadBackup { path: source.path().to_owned(), reason };
+    let backup = Store::from_log(Arc::new(source.log().open_backup(path)?), OpenOptions::default())?;
+    if let Some(issue) = Fsck::new(&backup).check_locked(version)?.first() {
+        return Err(failed(format!("{}: {}", issue.file.display(), issue.reason)));
+    }
+    for branch in Refs::new(&backup).branches()? {
+        Snapshot::at_version(&backup, branch.id, version)
+            .map_err(|error| failed(format!("branch \"{}\": {error}", branch.name)))?;
+    }
+    for tag in Refs::new(&backup).tags()? {
+        // In a cluster, a tag can name a branch that another node dropped at the same time.
+        if let Err(error) = Snapshot::at_version(&backup, tag.branch, tag.version)
+            && Snapshot::at_version(source, tag.branch, tag.version).is_ok()
+        {
+            return Err(failed(format!("tag \"{}\": {error}", tag.name)));
+        }
+    }
+    Ok(())
+}
+
+struct SegmentCopy<'a> {
+    from: &'a Segment,
+    path: PathBuf,
+    file: Box<dyn File>,
+    buffer: Vec<u8>,
+    written: u64,
+}
+
+impl SegmentCopy<'_> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        // An entry may be larger than memory.
+        for piece in bytes.chunks(PIECE) {
+            self.buffer.extend_from_slice(piece);
+            if self.buffer.len() >= PIECE {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), StoreError> {
+        let written = self.file.write_all_at(&self.buffer, self.written);
+        written.map_err(StoreError::io(&self.path, "write"))?;
+        self.written += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Syncs the file and returns its size in bytes.
+    fn finish(mut self) -> Result<u64, StoreError> {
+        self.flush()?;
+        self.file.sync_all().map_err(StoreError::io(&self.path, "fsync"))?;
+        // Keep only one segment in memory at a time.
+        self.from.release();
+        Ok(self.written)
+    }
+}

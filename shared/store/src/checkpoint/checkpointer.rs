@@ -1,0 +1,398 @@
+//! Writes the pages of all branches to packs, so that opening the store reads only the later log.
+//!
+//! ```text
+//!   log ──pages that changed since the last one──> chunks/*.pack ──then──> catalog/*.manifest
+//! ```
+//!
+//! A checkpoint takes effect when its manifest is renamed into place. The next checkpoint removes
+//! the files that an interrupted one has left.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_chunk::{PackAddress, Packs, Root, Writer, pack_path};
+use maniac_log::{LockFile, Log};
+
+use crate::checkpoint::compaction::compact;
+use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::pruner::{GRACE_PERIOD_MS, Pruner};
+use crate::epoch::{Epoch, pack_directory};
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::index::BranchState;
+use crate::lock::{CHECKPOINT, reload_keys};
+use crate::manifests::catalog;
+use crate::manifests::manifest::{BranchRecord, Manifest, Pin};
+use crate::manifests::repair::restore_catalog;
+use crate::retention::Retention;
+use crate::snapshot::Snapshot;
+use crate::store::Store;
+
+/// A checkpoint writes one pack each for a dictionary, changed pages and compaction.
+const MAX_NEW_PACKS: u32 = 3;
+/// How long a connection that closes waits for a checkpoint under way.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The interval between attempts to take the checkpoint lock.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The result of a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The newest version that it contains.
+    pub version: Version,
+    /// Bytes that it has written.
+    pub bytes: u64,
+}
+
+/// Writes checkpoints, on request or automatically.
+///
+/// The checkpoint lock allows one checkpoint at a time across all processes. Readers and writers
+/// continue while it runs.
+pub struct Checkpointer<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> Checkpointer<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        Checkpointer { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Writes a checkpoint of the head and prunes obsolete files. Returns `None` if there is
+    /// nothing to checkpoint or the checkpoint lock is busy.
+    ///
+    /// # Errors
+    /// `Log` if the store is read-only or a file operation fails. If only the pruning failed, the
+    /// checkpoint exists.
+    pub fn run(&self) -> Result<Option<Checkpoint>, StoreError> {
+        Ok(self.try_run()?.flatten())
+    }
+
+    /// Like [`Checkpointer::run`], but waits for the lock while `should_continue` returns true.
+    ///
+    /// # Errors
+    /// As for [`Checkpointer::run`].
+    pub fn run_blocking(&self, should_continue: &dyn Fn() -> bool) -> Result<Option<Checkpoint>, StoreError> {
+        loop {
+            match self.try_run()? {
+                Some(made) => return Ok(made),
+                None if should_continue() => self.log.disk().sleep(POLL_INTERVAL),
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Starts a background checkpoint if one is due.
+    pub(crate) fn schedule_if_due(&self) {
+        if self.is_due() {
+            self.store
+                .checkpoint_scheduler()
+                .spawn(self.log.disk(), self.store, |store| Checkpointer::new(store).run_automatic());
+        }
+    }
+
+    /// Writes a checkpoint if the caller holds the process's last reference to the store, and a
+    /// checkpoint is due or would free an unneeded log. Short-lived processes would otherwise never
+    /// complete one.
+    pub fn run_before_close(&self) {
+        // The background thread also holds a reference, except while it sleeps.
+        let others = || Arc::strong_count(self.store) - 1;
+        let background = usize::from(self.store.checkpoint_scheduler().is_running());
+        let is_due = || self.is_due() || self.is_log_obsolete();
+        if others() > background || self.store.check_process().is_err() || !is_due() {
+            return;
+        }
+        let disk = self.log.disk();
+        let timeout = disk.monotonic_ns() + TIMEOUT.as_nanos() as u64;
+        while others() > 0 && disk.monotonic_ns() < timeout {
+            disk.sleep(Duration::from_millis(1));
+        }
+        if others() == 0 && is_due() {
+            self.run_automatic();
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        let now = self.epochs.borrow_current();
+        let index = now.index.read();
+        let (entries, bytes) = index.length();
+        let due = entries >= self.store.limits().entries
+            || bytes >= self.store.limits().bytes
+            || index.spans_step(self.store.limits().age_ms);
+        due && self.store.is_writable() && !self.store.checkpoint_scheduler().failed_recently(&**self.log.disk())
+    }
+
+    /// Returns true if no history is retained and the log is large relative to the packs.
+    fn is_log_obsolete(&self) -> bool {
+        let (retention, min_bytes) = {
+            let now = self.epochs.borrow_current();
+            let index = now.index.read();
+            (index.retention(), self.store.limits().segment_bytes.max(index.live_bytes() / 4))
+        };
+        // The size includes entries before the newest checkpoint whose segment is still in use.
+        matches!(retention, Retention::Versions(0) | Retention::Time(0))
+            && self.store.is_writable()
+            && self.log.size().is_ok_and(|(_, bytes)| bytes >= min_bytes)
+    }
+
+    fn run_automatic(&self) {
+        // A failure loses no data, because the log still has all of it.
+        let failure = self.run().err();
+        self.store.checkpoint_scheduler().record_outcome(&**self.log.disk(), failure);
+    }
+
+    /// Returns the outer `None` if the checkpoint lock is busy.
+    fn try_run(&self) -> Result<Option<Option<Checkpoint>>, StoreError> {
+        self.store.check_process()?;
+        if !self.store.is_writable() {
+            return Err(maniac_log::LogError::ReadOnly { path: self.log.path().to_owned() }.into());
+        }
+        let lock = LockFile::open(&**self.log.disk(), self.log.path())?;
+        if !lock.try_lock(CHECKPOINT)? {
+            return Ok(None);
+        }
+        let made = self
+            .run_locked(false)
+            .and_then(|made| Pruner::new(self.epochs, self.store.limits()).prune(GRACE_PERIOD_MS).map(|_| made));
+        lock.unlock(CHECKPOINT);
+        made.map(Some)
+    }
+
+    /// Writes a checkpoint. A `full` one always ends the segment and looks for sparse packs to
+    /// compact. The caller must hold the checkpoint lock.
+    pub(crate) fn run_locked(&self, full: bool) -> Result<Option<Checkpoint>, StoreError> {
+        reload_keys(self.log)?;
+        restore_catalog(self.log)?;
+        // Another process may have written a checkpoint meanwhile.
+        self.epochs.switch_if_outdated()?;
+        let version = self.epochs.refresh()?;
+        if version == self.epochs.current().index.read().start() {
+            return Ok(None);
+        }
+        // Use a private epoch that ends at this version, because the shared one keeps advancing.
+        let epoch = Arc::new(Epoch::newest(self.log)?);
+        epoch.read_to(version)?;
+        let position = {
+            let cursor = epoch.cursor.lock();
+            (epoch.log_reader.segment(cursor.segment).first, cursor.offset)
+        };
+        let (page_size, has_unknown, is_old) = {
+            let index = epoch.index.read();
+            (index.page_size(), index.has_unknown(), index.spans_step(self.store.limits().age_ms))
+        };
+        if page_size == 0 || has_unknown || self.is_inside_group(&epoch, version)? {
+            return Ok(None);
+        }
+        self.log.durable_to(version, self.log.truncations())?;
+        // End the segment, so that the log before the checkpoint can be removed as whole files.
+        let end = self.log.end_segment(if full || is_old { 0 } else { self.store.limits().segment_bytes })?;
+        let (segment, offset) = if end.version == version { (end.segment, end.position) } else { position };
+        let disk = self.log.disk();
+        for dir in [pack_directory(self.log), catalog::directory(self.log.path())] {
+            match disk.create_directory(&dir) {
+                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => (),
+                made => made.map_err(StoreError::io(&dir, "create the directory"))?,
+            }
+        }
+        disk.sync_directory(self.log.path()).map_err(StoreError::io(self.log.path(), "fsync"))?;
+        let number = self.next_pack()?.max(epoch.index.read().last_pack().saturating_add(1));
+        check_pack_number(number, &pack_directory(self.log))?;
+        let unreferenced = UnreferencedPacks { log: self.log, first: number };
+        let none = Packs::new(disk.clone(), pack_directory(self.log), self.store.id().0, page_size, [])
+            .with_keys(self.log.shared_keys());
+        let packs = epoch.packs.as_ref().unwrap_or(&none);
+        let (packs, dictionary, number) = with_dictionary(self.store, &epoch, version, packs, number)?;
+        let compression = epoch.index.read().compression();
+        let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
+        let roots = self.write_branches(&epoch, version, &mut writer)?;
+        let pins = self.write_pins(&epoch, version, &roots, &mut writer)?;
+        let bytes = if writer.is_empty() { 0 } else { writer.finish()? };
+        let packs = packs.with(packs.numbers().chain((bytes > 0).then_some(number)).collect::<Vec<u32>>());
+        let mut manifest = {
+            let index = epoch.index.read();
+            let branches = (0..index.next_branch().0).map(BranchId).zip(&roots);
+            let branches = branches.map(|(id, (head, root))| {
+                let state = index.branch_or_dropped(id).expect("branches have numbers in order");
+                at_checkpoint(state, *head, *root)
+            });
+            Manifest {
+                version,
+                time_ms: index.last_time_ms(),
+                segment,
+                offset,
+                page_size: index.page_size(),
+                branches: branches.collect(),
+                pins,
+                tags: index.tags().cloned().collect(),
+                retention: index.retention(),
+                compression,
+                packs: packs.sorted_numbers(),
+                live_bytes: index.live_bytes(),
+                last_pack: number,
+            }
+        };
+        let copied = compact(&mut manifest, &packs, number + 1, dictionary, full)?;
+        // Keep the packs from here on: the manifest may exist even if writing it fails.
+        std::mem::forget(unreferenced);
+        manifest.write(&**disk, self.log.path(), self.store.id(), self.log.data_keys())?;
+        self.epochs.switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
+        tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
+        Ok(Some(Checkpoint { version, bytes: bytes + copied }))
+    }
+
+    /// Writes each branch as of `version`, and returns its head and root, indexed by branch id.
+    fn write_branches(
+        &self,
+        epoch: &Arc<Epoch>,
+        version: Version,
+        writer: &mut Writer<'_>,
+    ) -> Result<Vec<(Version, Root)>, StoreError> {
+        let mut roots: Vec<(Version, Root)> = Vec::new();
+        let branches = epoch.index.read().next_branch();
+        for id in (0..branches.0).map(BranchId) {
+            let (dropped, root, parent, head) = {
+                let index = epoch.index.read();
+                let state = index.branch_or_dropped(id).expect("branches have numbers in order");
+                (state.dropped, state.root(), state.parent, state.head())
+            };
+            if dropped {
+                roots.push((head, Root::EMPTY));
+                continue;
+            }
+            let snapshot = Snapshot::from_epoch(self.store, epoch, id, version)?;
+            let (old, changed) = match (root, parent) {
+                (Some(root), _) => (root, snapshot.touched()),
+                (None, Some(parent)) => {
+                    let beside = Snapshot::from_epoch(self.store, epoch, parent, version)?;
+                    (roots[parent.0 as usize].1, beside.differing_pages(&snapshot)?)
+                }
+                // Read all pages, so that one lost with the start of the log fails instead of
+                // becoming zeroes.
+                (None, None) => (Root::EMPTY, (1..=snapshot.page_count()).map(PageNo).collect()),
+            };
+            let root = write_pages(&snapshot, &old, &changed, writer)?;
+            roots.push((snapshot.version(), root));
+        }
+        Ok(roots)
+    }
+
+    /// Writes the older versions that must be kept: tagged versions and merge bases.
+    fn write_pins(
+        &self,
+        epoch: &Arc<Epoch>,
+        version: Version,
+        roots: &[(Version, Root)],
+        writer: &mut Writer<'_>,
+    ) -> Result<Vec<Pin>, StoreError> {
+        let (wanted, known): (BTreeSet<(BranchId, Version)>, _) = {
+            let index = epoch.index.read();
+            let tags = index.tags().map(|tag| (tag.branch, tag.version));
+            let wanted: BTreeSet<_> = tags.chain(index.ancestors()).collect();
+            let known: Vec<_> = wanted.iter().map(|(branch, at)| index.pin(*branch, *at)).collect();
+            (wanted, known)
+        };
+        let mut pins = Vec::new();
+        for ((branch, at), known) in wanted.into_iter().zip(known) {
+            if let Some((version, root)) = known {
+                pins.push(Pin { branch, at, version, root });
+                continue;
+            }
+            let snapshot = match Snapshot::from_epoch(self.store, epoch, branch, at) {
+                // The version was pruned before anything referenced it.
+                Err(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }) => continue,
+                snapshot => snapshot?,
+            };
+            // Share pages with the head of the same branch, or with `main` if it was dropped.
+            let beside = if epoch.index.read().branch(branch).is_some() { branch } else { BranchId::MAIN };
+            let (newest, (_, old)) =
+                (Snapshot::from_epoch(self.store, epoch, beside, version)?, roots[beside.0 as usize]);
+            let changed = newest.differing_pages(&snapshot)?;
+            let root = write_pages(&snapshot, &old, &changed, writer)?;
+            pins.push(Pin { branch, at, version: snapshot.version(), root });
+        }
+        Ok(pins)
+    }
+
+    /// Returns true if the entry commits atomically with the next one.
+    fn is_inside_group(&self, epoch: &Epoch, version: Version) -> Result<bool, StoreError> {
+        let index = epoch.index.read();
+        let Some(meta) = index.entry(version) else { return Ok(false) };
+        Ok(epoch.log_reader.segment(meta.segment).entry(meta.offset)?.header.more)
+    }
+
+    /// Removes unfinished files, and returns the next unused pack number.
+    fn next_pack(&self) -> Result<u32, StoreError> {
+        let (disk, dir) = (self.log.disk(), pack_directory(self.log));
+        let mut last = 0;
+        for dir in [&dir, &catalog::directory(self.log.path())] {
+            for name in disk.list(dir).map_err(StoreError::io(dir, "list"))? {
+                let name = name.to_string_lossy();
+                if name.ends_with(".new") {
+                    let path = dir.join(&*name);
+                    disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
+                }
+                let number = name.strip_suffix(".pack").and_then(|stem| u32::from_str_radix(stem, 16).ok());
+                last = last.max(number.unwrap_or(0));
+            }
+        }
+        Ok(last + 1)
+    }
+}
+
+/// Removes the new packs of a failed checkpoint, so that retries do not accumulate them.
+struct UnreferencedPacks<'s> {
+    log: &'s Log,
+    first: u32,
+}
+
+impl Drop for UnreferencedPacks<'_> {
+    fn drop(&mut self) {
+        let (disk, dir) = (self.log.disk(), pack_directory(self.log));
+        for number in self.first..self.first + MAX_NEW_PACKS {
+            // The next successful checkpoint prunes any that remain.
+            if let Err(error) = disk.remove(&pack_path(&dir, number))
+                && error.kind() != std::io::ErrorKind::NotFound
+            {
+                tracing::warn!(pack = number, %error, "cannot remove a pack of a failed checkpoint");
+            }
+        }
+    }
+}
+
+/// Checks that enough pack numbers remain for a checkpoint that starts at `first`.
+pub(crate) fn check_pack_number(first: u32, directory: &Path) -> Result<(), StoreError> {
+    if first > PackAddress::MAX_PACK - MAX_NEW_PACKS {
+        return Err(StoreError::corrupt(directory, 0, "no numbers are left for packs"));
+    }
+    Ok(())
+}
+
+/// Writes a snapshot as an update of the tree `old`, from which only the `changed` pages differ.
+pub(crate) fn write_pages(
+    snapshot: &Snapshot,
+    old: &Root,
+    changed: &[PageNo],
+    writer: &mut Writer<'_>,
+) -> Result<Root, StoreError> {
+    let mut read = |no: PageNo| snapshot.page(no).map_err(|error| snapshot.read_error(&error).into());
+    writer.update::<StoreError>(old, snapshot.page_count(), changed, &mut read)
+}
+
+fn at_checkpoint(state: &BranchState, head: Version, root: Root) -> BranchRecord {
+    BranchRecord {
+        name: state.name.clone(),
+        parent: state.parent,
+        fork: state.fork,
+        created_ms: state.created_ms,
+        dropped: state.dropped,
+        head,
+        commits: state.commit_count(),
+        merges: state.merges().to_vec(),
+        root,
+    }
+}

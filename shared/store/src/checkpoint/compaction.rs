@@ -1,0 +1,111 @@
+//! Measures the live bytes of packs, and rewrites the sparse ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_chunk::{Packs, Root, Writer};
+
+use crate::error::StoreError;
+use crate::manifests::manifest::Manifest;
+
+/// An explicit garbage collection compacts only if that frees more than this.
+const MIN_WASTE_BYTES: u64 = 64 << 10;
+/// Packs are scanned once they exceed their last measured live size by `1 / WASTE_DIVISOR`.
+const WASTE_DIVISOR: u64 = 7;
+
+pub(crate) struct PackUsage {
+    /// The total and the live bytes, by pack number.
+    packs: BTreeMap<u32, (u64, u64)>,
+    /// Packs that must be rewritten because they use another compression method.
+    recompress: BTreeSet<u32>,
+    /// The pack of the newest dictionary, which stays.
+    dictionary: u32,
+}
+
+impl PackUsage {
+    pub fn count(
+        manifest: &Manifest,
+        packs: &Packs,
+        recompress: BTreeSet<u32>,
+        dictionary: u32,
+    ) -> Result<PackUsage, StoreError> {
+        let used = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
+        let of = |number: &u32| Ok((*number, (packs.content(*number)?, used.get(number).copied().unwrap_or(0))));
+        let packs = manifest.packs.iter().map(of).collect::<Result<_, StoreError>>()?;
+        Ok(PackUsage { packs, recompress, dictionary })
+    }
+
+    /// Returns true if less than four fifths of a pack are live, or it must be recompressed.
+    pub fn is_sparse(&self, pack: u32) -> bool {
+        let little = self.packs.get(&pack).is_none_or(|(length, used)| *used < length / 5 * 4);
+        pack != self.dictionary && (little || self.recompress.contains(&pack))
+    }
+
+    /// Returns the number and the live bytes of each sparse pack.
+    pub fn sparse(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.packs.iter().filter(|(pack, _)| self.is_sparse(**pack)).map(|(pack, (_, used))| (*pack, *used))
+    }
+
+    /// Returns true if a pack must be recompressed, or compaction frees more than the few page
+    /// lists that it makes obsolete itself.
+    pub fn is_worth_compacting(&self) -> bool {
+        let waste = |(pack, used): (u32, u64)| self.packs[&pack].0.saturating_sub(used);
+        !self.recompress.is_empty() || self.sparse().map(waste).sum::<u64>() > MIN_WASTE_BYTES
+    }
+
+    /// Returns the live bytes of the packs that are not sparse.
+    pub fn dense_bytes(&self) -> u64 {
+        self.packs.iter().filter(|(pack, _)| !self.is_sparse(**pack)).map(|(_, (_, used))| used).sum()
+    }
+}
+
+pub(crate) fn packs_to_recompress(manifest: &Manifest, packs: &Packs) -> Result<BTreeSet<u32>, StoreError> {
+    let mut recompress = BTreeSet::new();
+    for number in &manifest.packs {
+        let pack = packs.pack(*number)?;
+        let has_pages = pack.plain_bytes() > 0 || pack.header().has_dictionary;
+        if has_pages && pack.header().compression.method != manifest.compression.method {
+            recompress.insert(*number);
+        }
+    }
+    Ok(recompress)
+}
+
+/// Copies the live data of sparse packs into the pack `number`, updates the manifest, and returns
+/// the bytes written. Without `full`, it scans only if the packs have grown enough or the
+/// compression has changed.
+pub(crate) fn compact(
+    manifest: &mut Manifest,
+    packs: &Packs,
+    number: u32,
+    dictionary: u32,
+    full: bool,
+) -> Result<u64, StoreError> {
+    let lengths = manifest.packs.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
+    let max_bytes = manifest.live_bytes.saturating_add(manifest.live_bytes / WASTE_DIVISOR + (256 << 10));
+    let recompress = packs_to_recompress(manifest, packs)?;
+    if !full && recompress.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
+        return Ok(0);
+    }
+    let usage = PackUsage::count(manifest, packs, recompress, dictionary)?;
+    if full && !usage.is_worth_compacting() {
+        return Ok(0);
+    }
+    let is_sparse = |pack: u32| usage.is_sparse(pack);
+    let mut written = 0;
+    if usage.sparse().any(|(_, used)| used > 0) {
+        let mut writer = Writer::begin(packs, number, manifest.compression, dictionary)?;
+        for root in manifest.roots_mut() {
+            *root = writer.copy_out_of(root, &is_sparse)?;
+        }
+        written = writer.finish()?;
+        manifest.last_pack = number;
+    }
+    manifest.packs.retain(|pack| !is_sparse(*pack));
+    manifest.packs.extend((written > 0).then_some(number));
+    if usage.sparse().next().is_some() {
+        // Verify the result, because removing a miscounted pack would lose data.
+        packs.with(manifest.packs.iter().copied()).check_complete(manifest.roots())?;
+    }
+    manifest.live_bytes = usage.dense_bytes() + written;
+    Ok(written)
+}

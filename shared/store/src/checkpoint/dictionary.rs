@@ -1,0 +1,65 @@
+//! Trains the Zstandard dictionary that checkpointed pages share.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_chunk::{Dictionary, Method, Packs, Writer};
+
+use crate::epoch::Epoch;
+use crate::error::StoreError;
+use crate::snapshot::Snapshot;
+use crate::store::Store;
+
+const MAX_SAMPLE_BYTES: usize = 8 << 20;
+/// The dictionary is retrained when the database has grown by this factor.
+const RETRAIN_GROWTH: u32 = 8;
+
+/// Trains and writes a dictionary from the largest branch if one is needed. Returns the packs
+/// including it, the number of its pack (0 for none), and the next free pack number.
+pub(crate) fn with_dictionary(
+    store: &Arc<Store>,
+    epoch: &Arc<Epoch>,
+    version: Version,
+    packs: &Packs,
+    number: u32,
+) -> Result<(Packs, u32, u32), StoreError> {
+    let same = |packs: &Packs| packs.with(packs.numbers().collect::<Vec<u32>>());
+    if epoch.index.read().compression().method != Method::Zstd {
+        return Ok((same(packs), 0, number));
+    }
+    let branches: Vec<BranchId> = epoch.index.read().branches().map(|(id, _)| id).collect();
+    let mut largest: Option<Snapshot> = None;
+    for id in branches {
+        let snapshot = Snapshot::from_epoch(store, epoch, id, version)?;
+        if largest.as_ref().is_none_or(|largest| largest.page_count() < snapshot.page_count()) {
+            largest = Some(snapshot);
+        }
+    }
+    let known = packs.newest_dictionary()?.map(|(pack, dictionary)| (pack, dictionary.pages()));
+    let Some(largest) = largest else { return Ok((same(packs), known.map_or(0, |(pack, _)| pack), number)) };
+    if let Some((pack, pages)) = known
+        && largest.page_count() < pages.saturating_mul(RETRAIN_GROWTH)
+    {
+        return Ok((same(packs), pack, number));
+    }
+    match Dictionary::train(&samples(&largest)?, largest.page_size(), largest.page_count()) {
+        None => Ok((same(packs), known.map_or(0, |(pack, _)| pack), number)),
+        Some(dictionary) => {
+            Writer::write_dictionary(packs, number, &dictionary)?;
+            let with = packs.with(packs.numbers().chain([number]).collect::<Vec<u32>>());
+            Ok((with, number, number + 1))
+        }
+    }
+}
+
+/// Returns evenly spaced pages of a database, concatenated.
+fn samples(snapshot: &Snapshot) -> Result<Vec<u8>, StoreError> {
+    let (size, count) = (snapshot.page_size(), snapshot.page_count());
+    let wanted = (MAX_SAMPLE_BYTES / size).min(count as usize);
+    let mut samples = Vec::with_capacity(wanted * size);
+    for n in 0..wanted {
+        let no = PageNo((n as u64 * u64::from(count) / wanted as u64) as u32 + 1);
+        samples.extend_from_slice(&snapshot.page(no).map_err(|error| snapshot.read_error(&error))?);
+    }
+    Ok(samples)
+}

@@ -1,0 +1,316 @@
+//! Removes the log segments, checkpoints and packs that are no longer needed.
+//!
+//! ```text
+//!   log          1 2 3 | 4 5 6 | 7 8 9 | 10 11 12        checkpoints at 3, 6, 9 and 11
+//!                        └ base         └ now            kept: what was current from version 7 on
+//! ```
+//!
+//! The *base* is the newest checkpoint from which all retained versions can be read. Files before
+//! it are removed; current readers keep them open. Most checkpoints between the base and the newest
+//! are removed too, because the log covers them. A store that is younger than its retention has no
+//! base and keeps its whole log.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_log::{CLOCK_TOLERANCE_MS, Log, TARGET_BYTES, segment_path};
+
+use crate::checkpoint::references::referenced_by;
+use crate::clock_file::ClockFile;
+use crate::commit::tail_reader::TailReader;
+use crate::epoch::pack_directory;
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::limits::Limits;
+use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
+use crate::replication::upload_state::UploadState;
+use crate::retention::{Retention, STEPS};
+use crate::time_search::confirmed_time;
+
+/// Checkpoints are kept this long, because another program may be copying the directory.
+pub(crate) const GRACE_PERIOD_MS: i64 = 60_000;
+
+/// A clock that is briefly ahead expires versions at most this much too early.
+fn clock_margin_ms(retention: Retention) -> i64 {
+    const HOUR_MS: u64 = 3_600_000;
+    retention.step_ms(CLOCK_TOLERANCE_MS as u64).min(HOUR_MS) as i64
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ObsoleteFile {
+    /// Relative to the store's directory.
+    pub file: PathBuf,
+    pub bytes: u64,
+}
+
+/// The checkpoints and segments to keep.
+pub(crate) struct RetainedSet<'a> {
+    checkpoints: Vec<&'a Manifest>,
+    /// The first segment to keep.
+    segment: Version,
+}
+
+/// Decides which checkpoints, packs and log segments are obsolete, and removes them.
+pub struct Pruner<'a> {
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+    limits: Limits,
+}
+
+impl<'a> Pruner<'a> {
+    pub(crate) fn new(epochs: &'a EpochSet, limits: Limits) -> Self {
+        Pruner { log: epochs.log(), epochs, limits }
+    }
+
+    /// Removes obsolete checkpoints, and returns the other files that were removed with them.
+    /// Checkpoints after the base are kept for `grace_ms`. The caller must hold the checkpoint
+    /// lock.
+    pub(crate) fn prune(&self, grace_ms: i64) -> Result<Vec<ObsoleteFile>, StoreError> {
+        let checkpoints = Manifest::read_all(self.log)?;
+        if checkpoints.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (retained, intermediate) =
+            (self.base(&checkpoints, grace_ms)?, self.intermediate_checkpoints(&checkpoints, grace_ms)?);
+        if let Some(base) = retained
+            .filter(|base| *base > 0 || self.log.start().is_ok_and(|start| start.next() < checkpoints[0].segment))
+        {
+            // The base and the newest checkpoint are about to become the only source of their
+            // pages.
+            for checkpoint in BTreeSet::from([base, checkpoints.len() - 1]).into_iter().map(|n| &checkpoints[n]) {
+                checkpoint.packs(self.log).check_complete(checkpoint.roots())?;
+                self.log.reader_at(checkpoint.segment, checkpoint.offset)?;
+            }
+        }
+        // Creating a branch or tag checks under the same lock that its version still exists.
+        let kept = self.log.with_appends_blocked(|| {
+            let kept = self.retained_set(&checkpoints, retained, &intermediate)?;
+            self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
+            Ok::<_, StoreError>(kept)
+        })?;
+        self.record_clock()?;
+        self.remove_obsolete(&kept)
+    }
+
+    /// Records the clock of an idle store, which has no commits that could confirm a later reading.
+    fn record_clock(&self) -> Result<(), StoreError> {
+        let (now_ms, last_ms, before) =
+            (self.log.disk().now_ms(), self.epochs.last_time_ms(), ClockFile::read(self.log));
+        let (recent, mut clock) = (now_ms - clock_margin_ms(self.epochs.retention()?)..=now_ms, before);
+        if last_ms < *recent.start() && !recent.contains(&clock.reading_ms) {
+            clock.reading_ms = now_ms;
+        }
+        if last_ms <= now_ms {
+            clock.backdated_until_ms = clock.backdated_until_ms.min(now_ms);
+        }
+        if clock != before {
+            clock.write(self.log);
+        }
+        Ok(())
+    }
+
+    /// Keeps only the given number of newest checkpoints and the log after them, regardless of
+    /// retention. This is for replicas whose source has the full history.
+    ///
+    /// # Errors
+    /// `Log` if a file operation fails. Some files may have been removed.
+    pub fn keep_newest(&self, checkpoints: usize) -> Result<(), StoreError> {
+        let all = Manifest::read_all(self.log)?;
+        let kept: Vec<&Manifest> = all[all.len().saturating_sub(checkpoints)..].iter().collect();
+        if kept.is_empty() {
+            return Ok(());
+        }
+        self.remove_checkpoints(&all, &kept)?;
+        self.remove_obsolete(&RetainedSet { segment: kept[0].segment, checkpoints: kept }).map(drop)
+    }
+
+    /// Returns the version up to which the log could be removed if no other node needed it.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn purgeable_version(&self) -> Result<Version, StoreError> {
+        // Checkpoints before the base have been removed, so only the first can be the base.
+        let Some(first) = catalog::list(&**self.log.disk(), self.log.path())?.first().copied() else {
+            return Ok(Version(0));
+        };
+        let first = [Manifest::read(self.log, first)?];
+        Ok(self.base(&first, 0)?.map_or(Version(0), |_| Version(first[0].segment.0.saturating_sub(1))))
+    }
+
+    /// Removes the packs and segments that are not in `kept`.
+    fn remove_obsolete(&self, kept: &RetainedSet<'_>) -> Result<Vec<ObsoleteFile>, StoreError> {
+        let disk = self.log.disk();
+        let copies = catalog::list_copies(&**disk, self.log.path())?;
+        for checkpoint in kept.checkpoints.iter().filter(|kept| !copies.contains(&kept.version)) {
+            catalog::copy(&**disk, self.log.path(), checkpoint.version)?;
+        }
+        let obsolete = self.obsolete_files(kept, &self.log.list()?)?;
+        if !obsolete.is_empty() {
+            // Sync the catalog first. After a crash, a removed manifest must not reappear without
+            // its packs, and a new one must not be lost along with its log.
+            let dir = catalog::directory(self.log.path());
+            disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))?;
+        }
+        for ObsoleteFile { file, .. } in obsolete.iter().filter(|obsolete| obsolete.file.starts_with("chunks")) {
+            let path = self.log.path().join(file);
+            disk.remove(&path).map_err(StoreError::io(&path, "remove"))?;
+        }
+        if self.log.start()?.next() < kept.segment {
+            self.log.purge(kept.segment)?;
+        }
+        if !obsolete.is_empty() {
+            tracing::info!(store = %self.log.path().display(), files = obsolete.len(), "removed obsolete files");
+        }
+        Ok(obsolete)
+    }
+
+    /// Lists the packs, manifest copies and segments that are not in `kept`.
+    pub(crate) fn obsolete_files(
+        &self,
+        kept: &RetainedSet<'_>,
+        segments: &[Version],
+    ) -> Result<Vec<ObsoleteFile>, StoreError> {
+        let (disk, dir) = (self.log.disk(), pack_directory(self.log));
+        let RetainedSet { checkpoints: kept, segment } = kept;
+        let packs: BTreeSet<u32> = kept.iter().flat_map(|kept| kept.packs.iter().copied()).collect();
+        let is_obsolete = |name: &str| match name.rsplit_once('.') {
+            Some((number, "pack")) => u32::from_str_radix(number, 16).is_ok_and(|number| !packs.contains(&number)),
+            Some((version, "manifest")) => {
+                u64::from_str_radix(version, 16).is_ok_and(|at| kept.iter().all(|kept| kept.version.0 != at))
+            }
+            _ => false,
+        };
+        let names = catalog::names_in(&**disk, &dir)?;
+        let mut paths: Vec<PathBuf> =
+            names.iter().filter(|name| name.to_str().is_some_and(is_obsolete)).map(|name| dir.join(name)).collect();
+        paths.sort_unstable();
+        let before = segments.windows(2).take_while(|pair| pair[1] <= *segment);
+        paths.extend(before.map(|pair| segment_path(self.log.path(), pair[0])));
+        let obsolete = paths.into_iter().map(|path| {
+            let bytes = disk.stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
+            Ok(ObsoleteFile { file: path.strip_prefix(self.log.path()).expect("it is in the store").to_owned(), bytes })
+        });
+        obsolete.collect()
+    }
+
+    /// Selects the files to keep. `retained` is the index of the base, which moves back if recent
+    /// entries reference older versions. The caller must hold the append lock.
+    pub(crate) fn retained_set<'e>(
+        &self,
+        checkpoints: &'e [Manifest],
+        retained: Option<usize>,
+        intermediate: &BTreeSet<Version>,
+    ) -> Result<RetainedSet<'e>, StoreError> {
+        let referred = self.oldest_referenced()?;
+        let base = referred.map_or(checkpoints.len(), |oldest| checkpoints.partition_point(|at| at.version <= oldest));
+        let base = base.checked_sub(1).min(retained);
+        // Keep the first checkpoint even without a base, because the log may start after it.
+        let mut rest = checkpoints[base.unwrap_or(0)..].iter();
+        let kept = rest.next().into_iter().chain(rest.filter(|at| intermediate.contains(&at.version)));
+        Ok(RetainedSet {
+            checkpoints: kept.collect(),
+            segment: base.map_or(Version(0), |base| checkpoints[base].segment),
+        })
+    }
+
+    /// Returns the oldest version that is referenced after the newest checkpoint, and so may not be
+    /// pinned by it. The caller must hold the append lock.
+    fn oldest_referenced(&self) -> Result<Option<Version>, StoreError> {
+        self.epochs.refresh()?;
+        let visited = TailReader::new(self.epochs).visit(|referred: &mut Vec<Version>, item| {
+            let position = item.entry.position;
+            let entry = item.epoch.log_reader.segment(position.segment).entry(position.offset)?;
+            let found = referenced_by(&entry).map_err(|defect| defect.at(self.log.path(), position.offset))?;
+            referred.extend(found.map(|(_, version)| version));
+            Ok(true)
+        })?;
+        let before = visited.epoch.index.read().unpinned_references();
+        Ok(visited.found.into_iter().chain(before).min())
+    }
+
+    /// Removes manifests without syncing, because writers are blocked. `remove_obsolete` syncs.
+    fn remove_checkpoints(&self, all: &[Manifest], kept: &[&Manifest]) -> Result<(), StoreError> {
+        let disk = self.log.disk();
+        let is_kept = |one: &Manifest| kept.iter().any(|kept| kept.version == one.version);
+        let mut gone = all.iter().filter(|checkpoint| !is_kept(checkpoint));
+        gone.try_for_each(|checkpoint| catalog::remove(&**disk, self.log.path(), checkpoint.version))
+    }
+
+    /// Returns the number of checkpoints at or before the start of the retention period.
+    ///
+    /// A cluster node uses the time of its log instead of its clock, and keeps `slack_ms` more. It
+    /// then has every version that an entry may reference, however late the entry arrives.
+    fn expired(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<usize, StoreError> {
+        let (retention, is_node) = (self.epochs.retention()?, self.log.is_replica());
+        let now_ms = if is_node { self.epochs.last_time_ms() - slack_ms } else { self.log.disk().now_ms() };
+        let clock = ClockFile::read(self.log);
+        // A time that a later commit has contradicted confirms nothing.
+        let recorded = checkpoints
+            .iter()
+            .map(|at| at.time_ms)
+            .chain([self.log.created_ms()])
+            .map(|time| time.min(self.epochs.last_time_ms()));
+        let recorded = recorded.chain((clock.reading_ms > 0).then_some(clock.reading_ms));
+        let confirmed_ms = confirmed_time(now_ms, clock_margin_ms(retention), recorded);
+        let is_expired = |index: &usize| {
+            let at = &checkpoints[*index];
+            match retention {
+                Retention::Versions(versions) => {
+                    at.version.0 <= self.log.visible().0.saturating_sub(versions) && (!is_node || at.time_ms <= now_ms)
+                }
+                Retention::Time(0) => at.time_ms <= now_ms,
+                // A checkpoint whose time has stepped back may be the one that is wrong.
+                Retention::Time(ms) => {
+                    let backdated_ms = if at.version >= clock.backdated { clock.backdated_until_ms } else { 0 };
+                    at.time_ms.max(checkpoints[index.saturating_sub(1)].time_ms).max(backdated_ms)
+                        <= confirmed_ms.saturating_sub_unsigned(ms)
+                }
+            }
+        };
+        Ok((0..checkpoints.len()).rfind(is_expired).map_or(0, |index| index + 1))
+    }
+
+    /// Returns the index of the base checkpoint, if there is one.
+    pub(crate) fn base(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<Option<usize>, StoreError> {
+        let behind = self.expired(checkpoints, slack_ms)?;
+        // Keep everything that has not been uploaded yet.
+        let prune_limit = UploadState::new(self.log).prune_limit(slack_ms > 0)?;
+        Ok(behind.min(checkpoints.partition_point(|checkpoint| checkpoint.version <= prune_limit)).checked_sub(1))
+    }
+
+    /// Selects the checkpoints to keep after the base:
+    ///
+    /// - the newest, and those younger than `grace_ms`;
+    /// - one per 64 MiB of log, which bounds the log that opening an old version must read;
+    /// - the last of each retention step, which will later become the base.
+    pub(crate) fn intermediate_checkpoints(
+        &self,
+        checkpoints: &[Manifest],
+        grace_ms: i64,
+    ) -> Result<BTreeSet<Version>, StoreError> {
+        let (grace_start_ms, retention) = (self.log.disk().now_ms() - grace_ms, self.epochs.retention()?);
+        let step = |at: &Manifest| match retention {
+            Retention::Versions(versions) => at.version.0 / (versions / STEPS).max(1),
+            Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
+        };
+        let expired = self.expired(checkpoints, grace_ms)?;
+        let (mut intermediate, mut bytes) = (BTreeSet::new(), 0);
+        let mut segments = self.log.list()?.into_iter().peekable();
+        for (n, checkpoint) in checkpoints.iter().enumerate() {
+            while let Some(first) = segments.next_if(|first| *first <= checkpoint.version) {
+                let path = segment_path(self.log.path(), first);
+                bytes += self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
+            }
+            let ends_step =
+                n + 1 >= expired && checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
+            if ends_step || checkpoint.time_ms > grace_start_ms || bytes >= TARGET_BYTES {
+                intermediate.insert(checkpoint.version);
+                bytes = 0;
+            }
+        }
+        Ok(intermediate)
+    }
+}

@@ -1,0 +1,216 @@
+//! Appends entries after checking them under the append lock, and publishes them.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{BranchId, Version};
+use maniac_log::{Durability, EntryKind, LockName, Log, LogError, Proposal, TruncationCount};
+
+use crate::checkpoint::checkpointer::Checkpointer;
+use crate::cluster_node::ClusterNode;
+use crate::commit::cluster_appender::ClusterAppender;
+use crate::commit::request::{AppendRequest, Appended, ControlEntry, MakeDraft};
+use crate::commit::tail_reader::{Tail, TailReader, Visited};
+use crate::commit::write_queue::has_waiters;
+use crate::conflict;
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::index::Index;
+use crate::lock::{pending, writer};
+use crate::snapshot::Snapshot;
+use crate::snapshot::overlay::TailOverlay;
+use crate::store::Store;
+use crate::tail_cache::TailEntry;
+
+/// Checks entries for conflicts, appends them to the log and makes them visible.
+///
+/// On a cluster node, entries go through the leader instead.
+pub struct Appender<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> Appender<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        Appender { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Appends and publishes entries atomically. `appended` receives the first version as soon as
+    /// they are written.
+    pub(crate) fn append(
+        &self,
+        durability: Durability,
+        requests: Vec<AppendRequest<'_>>,
+        appended: &mut dyn FnMut(Version, TruncationCount),
+    ) -> Result<Appended, StoreError> {
+        if self.log.is_replica() {
+            return ClusterAppender::new(self.store).append(durability, requests, appended);
+        }
+        let written = self.log.append(durability, || self.propose(requests))?;
+        let first = written.start.version.next();
+        appended(first, written.truncations);
+        self.log.publish(durability, &written)?;
+        self.epochs.refresh()?;
+        Checkpointer::new(self.store).schedule_if_due();
+        self.store.reencryption_scheduler().spawn_if_due(self.log, self.store);
+        Ok(Appended { first, pending: None })
+    }
+
+    fn propose<'e>(&self, requests: Vec<AppendRequest<'e>>) -> Result<Proposal<'e>, StoreError> {
+        for (version, truncations) in requests.iter().filter_map(|request| request.truncations) {
+            if self.log.head().is_lost(version, truncations) {
+                return Err(LogError::Lost { path: self.log.path().to_owned(), version }.into());
+            }
+        }
+        let has_tail = self.epochs.refresh()? < self.log.head().written();
+        let mut tail = if has_tail { TailReader::new(self.epochs).summary()? } else { Tail::default() };
+        // Control entries are checked against the index only, so publish a tail that affects them.
+        let lags = |request: &AppendRequest<'_>| request.is_control && tail.head(request.branch).is_some();
+        if tail.changes_branches || requests.iter().any(lags) {
+            self.publish_up_to(self.log.head().written(), self.log.truncations())?;
+            tail = Tail::default();
+        }
+        let time_ms =
+            ClusterNode::new(self.store).commit_time(tail.time_ms.unwrap_or_else(|| self.store.last_time_ms()));
+        let epoch = self.epochs.current();
+        let index = epoch.index.read();
+        let drafts = requests.into_iter().map(|request| Ok(((request.draft)(&index, &tail)?, request.prepared)));
+        Ok(Proposal { drafts: drafts.collect::<Result<_, StoreError>>()?, time_ms })
+    }
+
+    /// Publishes the commits of a writer that died between writing and publishing them. Otherwise
+    /// the next transaction on the branch would start without them and fail as stale.
+    ///
+    /// # Errors
+    /// `Log` if the entries cannot be read or synced.
+    pub fn publish_abandoned(&self, branch: BranchId) -> Result<(), StoreError> {
+        // Read the tail before the locks. A live writer holds the write lock or the pending lock
+        // until its entry is visible, so an entry is abandoned if both are then free. A queued
+        // writer will publish it anyway.
+        let head = self.log.head();
+        let nothing = head.written() == head.visible() || self.log.is_replica() || has_waiters(self.store, branch);
+        if nothing || !TailReader::new(self.epochs).touches(branch)? {
+            return Ok(());
+        }
+        let is_abandoned = |locks: &maniac_log::LockFile| {
+            let held = |name: LockName| locks.is_held_elsewhere(name);
+            Ok::<_, StoreError>(!held(writer(branch))? && !held(pending(branch))?)
+        };
+        // Readers do not wait for the append lock. The next reader tries again.
+        self.log.try_with_append_lock(is_abandoned, || match TailReader::new(self.epochs).touches(branch)? {
+            true => self.publish_up_to(head.written(), head.truncations()),
+            false => Ok(()),
+        })?;
+        Ok(())
+    }
+
+    fn publish_up_to(&self, version: Version, truncations: TruncationCount) -> Result<(), StoreError> {
+        self.publish_within(Duration::MAX, version, truncations)
+    }
+
+    /// Makes all entries up to `version` durable and visible, so that a writer that has read them
+    /// still sees them after a rollback. In a cluster, waits at most `timeout` for a quorum.
+    ///
+    /// # Errors
+    /// `Log` if the version was truncated or cannot be synced, and `Cluster` on a timeout.
+    pub fn publish_within(
+        &self,
+        timeout: Duration,
+        version: Version,
+        truncations: TruncationCount,
+    ) -> Result<(), StoreError> {
+        if self.log.is_replica() {
+            ClusterNode::new(self.store).wait_for_quorum(timeout, version, truncations)?;
+        }
+        self.log.publish_up_to(version, truncations)?;
+        self.epochs.refresh()?;
+        Ok(())
+    }
+
+    /// Returns the branch's newest written version if it is not `base`, in which case a transaction
+    /// on `base` would conflict. The caller must hold the write lock.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
+    pub fn conflicting_head(&self, base: &Snapshot) -> Result<Option<Version>, StoreError> {
+        let head = self.written_head(base.branch())?;
+        Ok((!conflict::takes_effect(base.version(), head)).then_some(head))
+    }
+
+    /// Returns the branch's newest written version. The caller must hold the write lock.
+    fn written_head(&self, branch: BranchId) -> Result<Version, StoreError> {
+        // Read the tail first: an entry that leaves it meanwhile is then found in the index.
+        let has_tail = self.log.head().written() > self.log.head().visible();
+        let written =
+            has_tail.then(|| self.epochs.refresh().and_then(|_| TailReader::new(self.epochs).summary())).transpose()?;
+        let head = self.store.branch_head(branch)?;
+        Ok(written.and_then(|tail| tail.head(branch)).map_or(head, |written| written.version))
+    }
+
+    /// Returns the snapshot for the next transaction on a branch, including commits that are
+    /// written but not visible yet. The caller must hold the write lock.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
+    pub fn snapshot_to_write(&self, branch: BranchId) -> Result<Snapshot, StoreError> {
+        self.epochs.retry_if_pruned(|| self.snapshot_with_tail(branch))
+    }
+
+    fn snapshot_with_tail(&self, branch: BranchId) -> Result<Snapshot, StoreError> {
+        let truncations = self.log.truncations();
+        let visible = self.epochs.refresh()?;
+        if self.log.head().written() == visible {
+            return Snapshot::at_version(self.store, branch, visible);
+        }
+        let Visited { found, epoch, end: base } =
+            TailReader::new(self.epochs).visit(|found: &mut BranchTail, item| {
+                found.changes_branches |= item.changes_branches;
+                if item.commits && item.entry.header.branch == branch {
+                    found.entries.push(item.entry.clone());
+                }
+                Ok(!found.changes_branches)
+            })?;
+        let BranchTail { entries, changes_branches } = found;
+        if changes_branches {
+            self.publish_up_to(self.log.head().written(), truncations)?;
+            return Ok(Snapshot::newest(self.store, branch)?.1);
+        }
+        self.epochs.known_branch(&epoch.index.read(), branch)?;
+        let snapshot = Snapshot::from_epoch(self.store, &epoch, branch, base)?;
+        let Some(newest) = entries.last().map(|entry| entry.header) else { return Ok(snapshot) };
+        let ahead = TailOverlay { epoch, entries, truncations, is_acknowledged: false.into() };
+        Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, ahead))
+    }
+
+    /// Appends a control entry. In a cluster, a branch change is drafted again if it loses a
+    /// conflict with another node's entry.
+    pub(crate) fn append_control(
+        &self,
+        branch: BranchId,
+        draft: impl Fn(&Index, &Tail) -> Result<ControlEntry, StoreError>,
+    ) -> Result<Version, StoreError> {
+        let may_lose = Cell::new(false);
+        loop {
+            let draft: MakeDraft<'_> = Box::new(|index, tail| {
+                let draft = draft(index, tail)?;
+                let kinds = [EntryKind::BranchCreated, EntryKind::BranchDropped, EntryKind::BranchRenamed];
+                may_lose.set(self.log.is_replica() && kinds.contains(&draft.kind));
+                Ok(draft.into_draft())
+            });
+            let request = AppendRequest { branch, is_control: true, truncations: None, prepared: None, draft };
+            let version = self.append(Durability::Full, vec![request], &mut |_, _| ())?.first;
+            if !may_lose.get() || ClusterNode::new(self.store).took_effect(version)? {
+                return Ok(version);
+            }
+        }
+    }
+}
+
+/// The entries of the tail that affect one branch.
+#[derive(Default)]
+struct BranchTail {
+    entries: Vec<Arc<TailEntry>>,
+    changes_branches: bool,
+}

@@ -1,0 +1,145 @@
+//! Turns transactions into log entries, storing each page as an image or a difference.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, PageSource, Term, Version};
+use maniac_log::{Draft, EntryKind, Form, LogError, Stored, TransactionNote};
+use smallvec::SmallVec;
+
+use crate::commit::request::AppendRequest;
+use crate::commit::tail_reader::Tail;
+use crate::commit::transaction::{LARGE_TRANSACTION_PAGES, Transaction};
+use crate::commit::write_lock::WriteLock;
+use crate::conflict;
+use crate::error::StoreError;
+use crate::index::Index;
+
+/// Larger transactions do not cache their page images, which would evict other pages.
+const MAX_CACHED_IMAGES: usize = 16;
+
+/// The row-level changes that are stored with a transaction.
+#[derive(Default)]
+pub struct Payload {
+    /// The session changeset of the changed `sqlite_schema` rows.
+    pub schema: Vec<u8>,
+    /// The session changeset of the changed rows.
+    pub changeset: Vec<u8>,
+    /// True if the changesets are omitted, and readers must derive them from the pages.
+    pub derived: bool,
+    /// The branch and version that this transaction merges, if any.
+    pub merged: Option<(BranchId, Version)>,
+}
+
+/// A transaction that is ready to commit.
+pub struct Commit<'a> {
+    /// The written pages.
+    pub transaction: &'a Transaction,
+    /// The branch's write lock, which must be held.
+    pub lock: &'a WriteLock,
+    /// The result of [`Transaction::changed`].
+    pub changed: &'a [PageNo],
+    /// The row-level changes.
+    pub payload: &'a Payload,
+}
+
+/// A transaction with the stored form of each changed page.
+pub(crate) struct EncodedTransaction<'a> {
+    transaction: &'a Transaction,
+    payload: &'a Payload,
+    pages: SmallVec<[(PageNo, Stored); 4]>,
+}
+
+impl<'a> EncodedTransaction<'a> {
+    pub(crate) fn new(commit: &Commit<'a>) -> EncodedTransaction<'a> {
+        assert!(commit.lock.is_held(), "a commit without the branch's write lock");
+        let Commit { transaction, changed, payload, .. } = *commit;
+        let stored = |page: &PageNo| match transaction.difference(*page) {
+            Some(difference) => Stored::new(Form::Difference, difference.len()),
+            None => Stored::new(Form::Image, transaction.page_size()),
+        };
+        let pages = changed.iter().map(|page| (*page, stored(page))).collect();
+        EncodedTransaction { transaction, payload, pages }
+    }
+
+    fn bytes(&self, page: PageNo) -> Result<Cow<'_, [u8]>, LogError> {
+        match self.transaction.difference(page) {
+            Some(difference) => Ok(Cow::Borrowed(difference)),
+            None => self.transaction.page(page).map_err(|error| self.transaction.read_error(&error)),
+        }
+    }
+
+    fn draft(&self) -> Draft<'_> {
+        let base = self.transaction.base();
+        Draft {
+            kind: EntryKind::Transaction,
+            term: Term(0),
+            branch: base.branch(),
+            base: base.version(),
+            page_size: self.transaction.page_size() as u32,
+            page_count: self.transaction.page_count(),
+            pages: &self.pages,
+            stored: Box::new(|page| self.bytes(page)),
+            schema: &self.payload.schema,
+            changeset: &self.payload.changeset,
+            derived: self.payload.derived,
+            note: Cow::Owned(TransactionNote { merged: self.payload.merged, identity: None }.encode()),
+        }
+    }
+
+    /// Builds the append request. `alone` is false in an atomic group, which must stay in one
+    /// segment.
+    pub(crate) fn request(&self, alone: bool) -> Result<AppendRequest<'_>, StoreError> {
+        let store = self.transaction.base().store();
+        let large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
+        let prepared = if large { store.log().prepare(&self.draft())? } else { None };
+        let branch = self.transaction.base().branch();
+        let base_losses =
+            self.transaction.base().truncations().map(|truncations| (self.transaction.base().version(), truncations));
+        Ok(AppendRequest {
+            branch,
+            is_control: false,
+            prepared,
+            truncations: base_losses,
+            draft: Box::new(|index, tail| self.check(index, tail).map(|()| self.draft())),
+        })
+    }
+
+    /// Checks that the base is still the head of the branch, and that the page size matches.
+    fn check(&self, index: &Index, tail: &Tail) -> Result<(), StoreError> {
+        let base = self.transaction.base();
+        let state = base.store().epochs().known_branch(index, base.branch())?;
+        let head = tail.head(base.branch()).map_or(state.head(), |head| head.version);
+        conflict::check(&state.name, base.version(), head)?;
+        let asked = self.transaction.page_size() as u32;
+        let have = if index.page_size() == 0 { tail.page_size } else { index.page_size() };
+        if have != 0 && have != asked {
+            return Err(StoreError::PageSize { store: have, asked });
+        }
+        Ok(())
+    }
+
+    /// Returns the pages that are worth caching, because reading them back is expensive.
+    pub(crate) fn assembled(&self) -> impl Iterator<Item = (PageNo, Arc<[u8]>)> {
+        // An image is read directly from the mapped log, unless it must be decrypted.
+        let keeps_images = self.transaction.base().store().is_encrypted() && self.pages.len() <= MAX_CACHED_IMAGES;
+        let pages = self.pages.iter().filter(move |(_, stored)| keeps_images || !stored.is_image());
+        pages.filter_map(|(page, _)| Some((*page, self.transaction.shared(*page)?)))
+    }
+
+    /// Caches the committed pages, which the next transaction is likely to read.
+    pub(crate) fn cache_assembled(&self, version: Version) {
+        let base = self.transaction.base();
+        let epoch = base.store().epochs().current();
+        let index = epoch.index.read();
+        let lineage = index.lineage(base.branch(), version);
+        let mut assembled = epoch.assembled.lock();
+        for (page, image) in self.assembled() {
+            if let Some(newest) = index.find(&lineage[..1], page) {
+                // Evict the previous image: it is rarely read, and its memory is warm for reuse.
+                index.older(newest).and_then(|older| assembled.pop(&index.location(older)));
+                assembled.put(index.location(newest), image);
+            }
+        }
+    }
+}

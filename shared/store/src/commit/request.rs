@@ -1,0 +1,61 @@
+//! The input and the result of an append, with or without a cluster.
+
+use std::borrow::Cow;
+
+use maniac_base::{BranchId, Term, Version};
+use maniac_log::{Draft, EntryKind, Prepared, TruncationCount};
+
+use crate::commit::id::PendingCommit;
+use crate::commit::tail_reader::Tail;
+use crate::error::StoreError;
+use crate::index::Index;
+
+pub(crate) type MakeDraft<'a> = Box<dyn FnOnce(&Index, &Tail) -> Result<Draft<'a>, StoreError> + 'a>;
+
+/// A request to append one entry. `draft` builds or refuses it, given the latest index and tail.
+pub(crate) struct AppendRequest<'a> {
+    pub branch: BranchId,
+    /// True for a [`ControlEntry`], false for a transaction.
+    pub is_control: bool,
+    /// The base version and the truncation count when it was read, if it was not visible then.
+    pub truncations: Option<(Version, TruncationCount)>,
+    pub prepared: Option<Box<Prepared>>,
+    pub draft: MakeDraft<'a>,
+}
+
+pub(crate) struct Appended {
+    /// The version of the first entry; the others follow it.
+    pub first: Version,
+    pub pending: Option<PendingCommit>,
+}
+
+/// An entry without pages, such as a change to a branch, a tag or a setting.
+pub(crate) struct ControlEntry {
+    pub kind: EntryKind,
+    branch: BranchId,
+    base: Version,
+    note: Vec<u8>,
+}
+
+pub(crate) fn control_entry(kind: EntryKind, branch: BranchId, base: Version, note: Vec<u8>) -> ControlEntry {
+    ControlEntry { kind, branch, base, note }
+}
+
+impl ControlEntry {
+    pub fn into_draft<'a>(self) -> Draft<'a> {
+        Draft {
+            kind: self.kind,
+            term: Term(0),
+            branch: self.branch,
+            base: self.base,
+            page_size: 0,
+            page_count: 0,
+            pages: &[],
+            stored: Box::new(|n| unreachable!("page {n} of an entry without pages")),
+            schema: &[],
+            changeset: &[],
+            derived: false,
+            note: Cow::Owned(self.note),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The per-branch lock that serializes writers across processes and cluster nodes.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::BranchId;
+use maniac_log::{LockFile, LogError};
+
+use crate::commit::appender::Appender;
+use crate::commit::id::PendingCommit;
+use crate::commit::write_queue::{QueueTicket, has_waiters, wake_next};
+use crate::error::StoreError;
+use crate::lock::{pending, writer};
+use crate::snapshot::Snapshot;
+use crate::store::{Lease, Store};
+
+/// The minimum wait for another node's lease, whose release may already be in transit. A retry
+/// within this time does not wait again: it comes from SQLite's busy handler, which sleeps 100 ms
+/// at most.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// The number of commits to batch into one replication round. Further writers prepare theirs while
+/// that round is in flight.
+pub const WRITERS_PER_ROUND: usize = 8;
+
+/// The write lock of a branch, which one connection across all processes can hold at a time.
+pub struct WriteLock {
+    store: Arc<Store>,
+    branch: BranchId,
+    file: Arc<LockFile>,
+    held: Cell<bool>,
+    /// True while the pending lock is shared, after an early release.
+    pending: Cell<bool>,
+    /// The snapshot that includes the last commit, taken at the early release.
+    handover_snapshot: Cell<Option<Snapshot>>,
+    unconfirmed: Cell<Option<PendingCommit>>,
+    ticket: Arc<QueueTicket>,
+    /// The cluster-wide lease. `refused_at` is the time of the last request for it, if that failed.
+    lease: Cell<Option<Lease>>,
+    refused_at: Option<Duration>,
+}
+
+impl WriteLock {
+    pub(crate) fn new(store: &Arc<Store>, branch: BranchId) -> Result<WriteLock, StoreError> {
+        if !store.is_writable() {
+            return Err(LogError::ReadOnly { path: store.path().to_owned() }.into());
+        }
+        let file = Arc::new(LockFile::open(&**store.disk(), store.path())?);
+        let ticket = Arc::new(QueueTicket::new(store.clone(), branch, file.clone()));
+        Ok(WriteLock {
+            store: store.clone(),
+            branch,
+            file,
+            held: Cell::new(false),
+            pending: Cell::new(false),
+            handover_snapshot: Cell::default(),
+            unconfirmed: Cell::default(),
+            ticket,
+            lease: Cell::default(),
+            refused_at: None,
+        })
+    }
+
+    /// Takes the lock without waiting.
+    ///
+    /// # Errors
+    /// `Busy` if another connection holds it or is ahead in the queue.
+    pub fn acquire(&mut self) -> Result<(), StoreError> {
+        if self.try_acquire()? {
+            return Ok(());
+        }
+        let (branch, _) = self.store.epochs().branch_name_and_head(self.branch)?;
+        Err(StoreError::Busy { branch })
+    }
+
+    /// Takes the lock, or returns false if another connection holds it or is ahead in the queue.
+    ///
+    /// # Errors
+    /// `Log` if the lock file cannot be used.
+    pub fn try_acquire(&mut self) -> Result<bool, StoreError> {
+        self.store.check_process()?;
+        if !self.held.get() && !self.ticket.must_wait() && self.file.try_lock(writer(self.branch))? {
+            self.held.set(true);
+            self.ticket.leave();
+        }
+        if !self.held.get() {
+            self.ticket.refused();
+        }
+        Ok(self.held.get())
+    }
+
+    /// Takes the cluster-wide lease while this lock is held. Returns false if another node keeps
+    /// the lease beyond `timeout` or a short grace period. Without a cluster, returns true.
+    ///
+    /// # Errors
+    /// The errors of [`Cluster::lease`](crate::Cluster::lease).
+    pub fn extend_to_cluster(&mut self, timeout: Option<Duration>) -> Result<bool, StoreError> {
+        let Some(cluster) = self.store.cluster().filter(|_| self.store.is_replica()) else { return Ok(true) };
+        let now = || Duration::from_nanos(self.store.disk().monotonic_ns());
+        let again = self.refused_at.is_some_and(|refused_at| now() < refused_at + GRACE);
+        let min_wait = if again { Duration::ZERO } else { GRACE };
+        let lease = cluster.lease(&self.store, self.branch, timeout.unwrap_or_default().max(min_wait), again);
+        self.refused_at = matches!(lease, Ok(None) | Err(StoreError::NoLeader { .. })).then(now);
+        self.lease.set(lease?);
+        Ok(self.refused_at.is_none())
+    }
+
+    /// Releases the lock and wakes the next writer. A forked child leaves the file lock alone,
+    /// because it shares that with its parent.
+    pub fn release(&mut self) {
+        self.handover_snapshot.set(None);
+        if self.held.take() && self.store.check_process().is_ok() {
+            self.lease.set(None);
+            self.file.unlock(writer(self.branch));
+            wake_next(&self.store, self.branch);
+        }
+    }
+
+    /// Returns true if this handle holds the lock.
+    pub fn is_held(&self) -> bool {
+        self.held.get()
+    }
+
+    /// Returns this connection's ticket for the lock's queue.
+    pub fn ticket(&self) -> &Arc<QueueTicket> {
+        &self.ticket
+    }
+
+    /// Releases the lock before the commit is durable, if another writer is waiting or expected.
+    /// `prepare` receives the snapshot on which that writer will build.
+    pub(crate) fn release_early(&self, base: &Snapshot, prepare: impl FnOnce(&Snapshot)) {
+        let is_node = self.store.is_replica();
+        // The writers of earlier in-flight commits finish first, and are likely to write again.
+        let follows_others =
+            base.overlay_commits() >= if is_node { WRITERS_PER_ROUND } else { 1 } && !base.is_acknowledged();
+        if self.held.get()
+            && (follows_others || has_waiters(&self.store, self.branch))
+            && let Ok(snapshot) = Appender::new(&self.store).snapshot_to_write(self.branch)
+            // The pending lock marks the commit as not abandoned. Nodes do not need it.
+            && (is_node || self.file.share(pending(self.branch)).is_ok())
+        {
+            prepare(&snapshot);
+            self.handover_snapshot.set(Some(snapshot));
+            self.pending.set(!is_node);
+            self.held.set(false);
+            self.lease.set(None);
+            self.file.unlock(writer(self.branch));
+            wake_next(&self.store, self.branch);
+        }
+    }
+
+    /// Takes the snapshot of the last commit, if the lock was released early. By the time the
+    /// commit returns, others may have followed it and its version may have been pruned.
+    pub fn take_handover_snapshot(&self) -> Option<Snapshot> {
+        self.handover_snapshot.take()
+    }
+
+    /// Takes the last commit, if it was acknowledged before the cluster committed it.
+    pub fn take_unconfirmed(&self) -> Option<PendingCommit> {
+        self.unconfirmed.take()
+    }
+
+    pub(crate) fn set_unconfirmed(&self, commit: Option<PendingCommit>) {
+        self.unconfirmed.set(commit);
+    }
+
+    /// Releases the pending lock after the commit has become visible or failed.
+    pub(crate) fn finish_commit(&self) {
+        if self.pending.take() {
+            self.file.unlock(pending(self.branch));
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Iterates over the log entries of a branch and its ancestors, in version order.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, Version};
+use maniac_log::{Defect, EntryKind, Header, TARGET_BYTES};
+
+use crate::epoch::Epoch;
+use crate::error::StoreError;
+use crate::index::Lineage;
+use crate::store::Store;
+
+/// A transaction, or another entry that affects a branch.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// The version of the entry.
+    pub version: Version,
+    /// The branch on which it was committed.
+    pub branch: BranchId,
+    /// The version that it was built on.
+    pub base: Version,
+    /// Milliseconds since 1970-01-01 UTC.
+    pub time_ms: i64,
+    /// The kind of the entry.
+    pub kind: EntryKind,
+    /// Its size in the log, in bytes.
+    pub bytes: u64,
+    /// Pages that it wrote, in ascending order.
+    pub pages: Vec<PageNo>,
+    /// Session changeset of the changed `sqlite_schema` rows; empty if there are none.
+    pub schema: Vec<u8>,
+    /// Session changeset of the changed rows, in the shapes of the schema after the transaction.
+    pub changeset: Vec<u8>,
+    /// True if the changesets are not stored, and must be derived by comparing snapshots.
+    pub derived: bool,
+    /// The tables that the reader excluded when the changesets were derived.
+    pub left_out: Vec<String>,
+    /// The version that the changesets apply to. This is `base`, unless that is unreadable and they
+    /// were derived from an earlier version.
+    pub since: Version,
+    /// The oldest version that any part of the changesets applies to. A table that becomes readable
+    /// again reports all changes since it was last readable.
+    pub reaches: Version,
+    /// The tables whose changes are missing because a snapshot cannot be read.
+    pub unreadable: Vec<Unreadable>,
+}
+
+/// A table whose changes cannot be reported yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The name of the table, or `None` if no table is readable.
+    pub table: Option<String>,
+    /// Its name when it was last readable, if it has been renamed.
+    pub was: Option<String>,
+    /// The error that reading it gave.
+    pub reason: String,
+}
+
+/// The iterator that [`Store::entries`] returns.
+pub struct Entries {
+    store: Arc<Store>,
+    /// The epoch that is being read.
+    epoch: Arc<Epoch>,
+    lineage: Lineage,
+    next: Version,
+    head: Version,
+    /// The segment that was read last.
+    segment: Option<u32>,
+    /// True if entries other than transactions are skipped.
+    transactions: bool,
+}
+
+impl Iterator for Entries {
+    type Item = Result<Entry, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let position = self.find()?;
+        Some(position.and_then(|(segment, offset)| self.read(segment, offset)))
+    }
+}
+
+impl Entries {
+    pub(crate) fn new(store: &Arc<Store>, branch: BranchId, after: Version) -> Result<Entries, StoreError> {
+        let head = store.epochs().refresh()?;
+        let epoch = store.epochs().current();
+        let index = epoch.index.read();
+        store.epochs().known_branch(&index, branch)?;
+        Ok(Entries {
+            store: store.clone(),
+            epoch: epoch.clone(),
+            lineage: index.lineage(branch, head),
+            next: after.next(),
+            head,
+            segment: None,
+            transactions: false,
+        })
+    }
+
+    /// Ends the iteration at `version`, inclusive.
+    pub fn up_to(self, version: Version) -> Entries {
+        Entries { head: self.head.min(version), ..self }
+    }
+
+    /// Yields only transactions. The log before the newest checkpoint is not read if the branch has
+    /// no remaining transaction there.
+    pub fn transactions(self) -> Entries {
+        Entries { transactions: true, ..self }
+    }
+
+    /// Returns a new iterator with the same filter, from after `after` to the current head.
+    ///
+    /// # Errors
+    /// As for [`Store::entries`].
+    pub fn restart_after(&self, after: Version) -> Result<Entries, StoreError> {
+        let (branch, _) = self.lineage[0];
+        Ok(Entries { transactions: self.transactions, ..Entries::new(&self.store, branch, after)? })
+    }
+
+    /// Yields only the headers, at a cost that is independent of the size of the entries.
+    pub fn headers(mut self) -> impl Iterator<Item = Result<Header, StoreError>> {
+        std::iter::from_fn(move || {
+            let position = self.find()?;
+            Some(
+                position.and_then(|(segment, offset)| Ok(self.epoch.log_reader.segment(segment).entry(offset)?.header)),
+            )
+        })
+    }
+
+    /// Returns the segment and offset of the next entry.
+    fn find(&mut self) -> Option<Result<(u32, u64), StoreError>> {
+        while self.next <= self.head {
+            let version = self.next;
+            match self.find_epoch(version) {
+                Ok(None) => self.next = version.next(),
+                Ok(Some(later)) => {
+                    self.next = later;
+                    continue;
+                }
+                Err(error) => {
+                    // End the iteration after an error.
+                    self.next = self.head.next();
+                    return Some(Err(error));
+                }
+            }
+            let (segment, offset) = {
+                let index = self.epoch.index.read();
+                let meta = index.entry(version)?;
+                if !meta.takes_effect
+                    || self.transactions && !meta.is_transaction
+                    || !self.lineage.iter().any(|(branch, limit)| *branch == meta.branch && version <= *limit)
+                {
+                    continue;
+                }
+                (meta.segment, meta.offset)
+            };
+            // Keep only one segment in memory at a time.
+            if let Some(done) = self.segment.replace(segment).filter(|done| *done != segment) {
+                self.epoch.log_reader.segment(done).release();
+            }
+            return Some(Ok((segment, offset)));
+        }
+        None
+    }
+
+    /// Switches to the epoch that contains `version`. Returns a later version to resume at instead,
+    /// if the entries before that one can be skipped.
+    fn find_epoch(&mut self, version: Version) -> Result<Option<Version>, StoreError> {
+        let is_here = {
+            let index = self.epoch.index.read();
+            index.start() < version && version <= index.last()
+        };
+        if is_here {
+            return Ok(None);
+        }
+        if self.transactions
+            && let Some(start) = self.skip_to_checkpoint(version)
+        {
+            return Ok(Some(start));
+        }
+        // Keep only one segment in memory at a time.
+        self.segment = None;
+        self.epoch.log_reader.release();
+        let before = Version(version.0 - 1);
+        match self.store.epochs().containing(&self.store.epochs().current(), before) {
+            Ok(epoch) => {
+                self.epoch = epoch;
+                Ok(None)
+            }
+            // Pruned entries can be skipped if none was a transaction of this lineage.
+            Err(error @ StoreError::HistoryPruned { .. }) => {
+                match self.store.epochs().equivalent_checkpoint(&self.lineage, before) {
+                    Ok(Some(oldest)) => Ok(Some(oldest.next())),
+                    _ => Err(error),
+                }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the first version after the newest checkpoint, if the lineage has no transaction
+    /// between `version` and that checkpoint.
+    fn skip_to_checkpoint(&self, version: Version) -> Option<Version> {
+        let epoch = self.store.epochs().current();
+        let index = epoch.index.read();
+        let visible = self.lineage.iter().find_map(|(branch, limit)| {
+            let before = index.branch_or_dropped(*branch)?.checkpoint_head()?;
+            Some(before.min(*limit))
+        });
+        (visible? < version && version <= index.start()).then(|| index.start().next())
+    }
+
+    fn read(&self, segment: u32, offset: u64) -> Result<Entry, StoreError> {
+        let segment = self.epoch.log_reader.segment(segment);
+        let entry = segment.entry(offset)?;
+        let corrupt = |defect: Defect| defect.at(segment.path(), offset);
+        let header = entry.header;
+        // Pages are verified when they are read. Verifying them here would load all of a large
+        // transaction into memory.
+        if !header.has_only_pages() {
+            entry.check_body().map_err(corrupt)?;
+        }
+        let read = Entry {
+            version: header.version,
+            branch: header.branch,
+            base: header.base,
+            time_ms: header.time_ms,
+            kind: header.kind.expect("entries that count are of known kinds"),
+            bytes: header.length,
+            pages: entry.frames().map(|frame| frame.page).collect(),
+            schema: entry.schema().map_err(corrupt)?.into_owned(),
+            changeset: entry.changeset().map_err(corrupt)?.into_owned(),
+            derived: header.derived,
+            left_out: Vec::new(),
+            since: header.base,
+            reaches: header.base,
+            unreadable: Vec::new(),
+        };
+        // Release the memory that verifying a large entry has mapped.
+        if header.length > TARGET_BYTES {
+            segment.release();
+        }
+        Ok(read)
+    }
+}

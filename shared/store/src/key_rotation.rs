@@ -1,0 +1,171 @@
+//! Key rotation. The new key applies at once to opening and to new writes. Existing files are
+//! re-encrypted in the background.
+//!
+//! ```text
+//!   new master key and data key in KEY ──> new segment
+//!     ──> old segments, packs and manifests, one by one ──> old data key removed from KEY
+//! ```
+//!
+//! Each file is rewritten under a temporary name, synced and renamed. Offsets do not change, so
+//! readers can use either file. After a crash, another process resumes with the remaining files.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_chunk::{Packs, Root, pack_path, salt_of};
+use maniac_crypto::{DataKeys, MasterKey};
+use maniac_log::{Keys, LockFile, Log, segment_path};
+
+use crate::epoch::pack_directory;
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::lock::{CHECKPOINT, reload_keys};
+use crate::manifests::manifest::Manifest;
+use crate::manifests::repair::restore_catalog;
+use crate::manifests::{catalog, encrypted_manifest};
+use crate::settings::Settings;
+use crate::store::Store;
+
+/// Changes the master key of an encrypted store and re-encrypts its files.
+pub struct KeyRotation<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> KeyRotation<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        KeyRotation { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Replaces the master key and the data key, and starts re-encrypting existing files in the
+    /// background. Processes that have the store open can continue.
+    ///
+    /// # Errors
+    /// `BadNode` in a cluster, and `Log` if the store is not encrypted or a write fails.
+    pub fn rekey(&self, master: &MasterKey) -> Result<(), StoreError> {
+        if self.log.is_replica() {
+            let reason = "the nodes of a cluster share their keys: give the new key to a backup, and start a new cluster from that";
+            return Err(StoreError::BadNode { reason: reason.into() });
+        }
+        while !self.log.rekeying().rekey(master)? {
+            Settings::new(self.store).append_noop()?;
+        }
+        // The key has changed, so a failure from here on must not fail the call.
+        if let Err(error) = self.end_old_segment() {
+            tracing::warn!(%error, "cannot start a segment with the new key; the next append retries");
+        }
+        tracing::info!(store = %self.log.path().display(), "master key changed");
+        self.store.reencryption_scheduler().spawn_if_due(self.log, self.store);
+        Ok(())
+    }
+
+    /// Re-encrypts all files that use an older data key, and returns when none is left.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be rewritten. A later call resumes with the remaining files.
+    pub fn reencrypt(&self) -> Result<(), StoreError> {
+        self.store.check_process()?;
+        while self.reencrypt_next(true)? {}
+        Ok(())
+    }
+
+    /// Returns the size of the files that use an older data key, or `None` without encryption.
+    pub(crate) fn bytes_with_older_keys(&self) -> Result<Option<u64>, StoreError> {
+        let Some(keys) = self.log.keys() else { return Ok(None) };
+        self.store.check_process()?;
+        keys.reload()?;
+        if !keys.is_rotating() {
+            return Ok(Some(0));
+        }
+        let (disk, store) = (self.log.disk(), self.log.path());
+        let mut paths: Vec<_> =
+            self.log.rekeying().with_older_keys()?.into_iter().map(|first| segment_path(store, first)).collect();
+        paths.extend(self.manifests_with_older_keys(keys)?.into_iter().map(|at| catalog::path_of(store, at)));
+        let packs = self.epochs.current().packs.as_ref().map(Packs::sorted_numbers).unwrap_or_default();
+        let old = packs.into_iter().filter(|number| self.has_older_key(keys, *number));
+        paths.extend(old.map(|number| pack_path(&pack_directory(self.log), number)));
+        // Skip files that were pruned meanwhile.
+        Ok(Some(paths.iter().filter_map(|path| disk.stat(path).ok()).map(|stat| stat.length).sum()))
+    }
+
+    /// Re-encrypts one file, and returns true if more may remain. Without `wait`, it skips the work
+    /// if the checkpoint lock is busy.
+    pub(crate) fn reencrypt_next(&self, wait: bool) -> Result<bool, StoreError> {
+        let Some(keys) = self.log.keys().filter(|keys| keys.is_rotation_due()) else { return Ok(false) };
+        self.end_old_segment()?;
+        self.log.durable_to(self.log.head().written(), self.log.truncations())?;
+        // The lock prevents pruning and the writing of packs.
+        let lock = LockFile::open(&**self.log.disk(), self.log.path())?;
+        if wait {
+            lock.lock(CHECKPOINT)?;
+        } else if !lock.try_lock(CHECKPOINT)? {
+            return Ok(true);
+        }
+        let more = self.reencrypt_locked(keys);
+        lock.unlock(CHECKPOINT);
+        more
+    }
+
+    fn reencrypt_locked(&self, keys: &Keys) -> Result<bool, StoreError> {
+        reload_keys(self.log)?;
+        // Restore lost manifests first, or the pages that only they need would be omitted.
+        restore_catalog(self.log)?;
+        let segments = self.log.rekeying().with_older_keys()?;
+        for first in &segments {
+            if self.log.rekeying().reencrypt(*first)? {
+                return Ok(true);
+            }
+        }
+        let (disk, store) = (self.log.disk(), self.log.path());
+        let manifests = Manifest::read_all(self.log)?;
+        let numbers: BTreeSet<u32> = manifests.iter().flat_map(|manifest| manifest.packs.iter().copied()).collect();
+        if let Some(number) = numbers.iter().find(|number| self.has_older_key(keys, **number)) {
+            let roots: Vec<Root> = manifests.iter().flat_map(Manifest::roots).copied().collect();
+            let (dir, page_size) = (pack_directory(self.log), manifests[0].page_size);
+            let packs = Packs::new(disk.clone(), dir, self.store.id().0, page_size, numbers.iter().copied());
+            packs.with_keys(self.log.shared_keys()).reencrypt(*number, &roots)?;
+            return Ok(true);
+        }
+        let older = self.manifests_with_older_keys(keys)?;
+        if let Some(manifest) = manifests.iter().find(|manifest| older.contains(&manifest.version)) {
+            manifest.write(&**disk, store, self.store.id(), self.log.data_keys())?;
+            catalog::copy(&**disk, store, manifest.version)?;
+            return Ok(true);
+        }
+        self.log.rekeying().retire_old_keys(false)?;
+        if !segments.is_empty() {
+            // Entries in these segments are still being committed.
+            disk.sleep(Duration::from_millis(1));
+        }
+        Ok(!segments.is_empty())
+    }
+
+    fn has_older_key(&self, keys: &Keys, pack: u32) -> bool {
+        let found = salt_of(&**self.log.disk(), &pack_directory(self.log), pack);
+        found.is_some_and(|(_, mark)| mark != keys.newest().mark())
+    }
+
+    fn manifests_with_older_keys(&self, keys: &Keys) -> Result<Vec<Version>, StoreError> {
+        let (disk, store) = (&**self.log.disk(), self.log.path());
+        let mut versions = catalog::list(disk, store)?;
+        let key_of = |version| {
+            let files = [catalog::path_of(store, version), catalog::path_of_copy(store, version)];
+            files.iter().filter_map(|file| encrypted_manifest::key_of(disk, file)).collect::<Vec<u32>>()
+        };
+        versions.retain(|version| key_of(*version).into_iter().any(|key| key < keys.newest_number()));
+        Ok(versions)
+    }
+
+    /// Starts a new segment if the active one uses an older data key.
+    fn end_old_segment(&self) -> Result<(), StoreError> {
+        if self.log.rekeying().with_older_keys()?.contains(&self.log.head().end().segment) {
+            // An empty segment cannot be ended. The new version also triggers an upload.
+            Settings::new(self.store).append_noop()?;
+            self.log.end_segment(0)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! The thresholds that trigger automatic checkpoints.
+
+/// The thresholds for automatic checkpoints. They bound the log that opening a store must read.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// A checkpoint is due after this many entries.
+    pub entries: u64,
+    /// A checkpoint is due after this many bytes of log.
+    pub bytes: u64,
+    /// A checkpoint is due when the entries since the last one span a retention step. This is the
+    /// minimum length of that step, in milliseconds.
+    pub age_ms: u64,
+    /// A checkpoint ends the active segment if it has this size, so that it can be pruned later.
+    pub segment_bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment_bytes: 1 << 20 }
+    }
+}

@@ -1,0 +1,167 @@
+//! The encrypted form of a manifest. It includes the salts of its packs, which distinguish them
+//! from other packs with the same numbers. See docs/format.md.
+//!
+//! ```text
+//! magic (4) | format (4) | store (16) | version (8) | salt (16) | key number (4) | zero (4)
+//! | manifest, salts of its packs, encrypted (n) | tag (16) | checksum (8)
+//! encrypted: length of the manifest (8) | manifest | salt of each pack (16)
+//! ```
+
+use std::path::{Path, PathBuf};
+
+use maniac_base::{Unreadable, Version, checksum};
+use maniac_chunk::{Salt, pack_path, salt_of};
+use maniac_crypto::{DataKeys, NONCE, Purpose, TAG, fresh_nonce};
+use maniac_disk::{Disk, Open};
+use maniac_log::StoreId;
+
+use crate::error::StoreError;
+
+const MAGIC: [u8; 4] = *b"MCSE";
+/// In format 1, the header ended before the key number, which was always 0.
+const FORMAT: u32 = 2;
+const HEADER: usize = 56;
+const HEADER_1: usize = 48;
+const SALT: usize = 16;
+
+mod at {
+    pub const FORMAT: usize = 4;
+    pub const STORE: usize = 8;
+    pub const VERSION: usize = 24;
+    pub const SALT: usize = 32;
+    pub const KEY: usize = 48;
+}
+
+/// Encrypts a manifest. `salt` must be unique: it gives the file its own key, so the nonce is
+/// fixed.
+pub fn encrypt(plain: &[u8], packs: &[Salt], version: Version, keys: &dyn DataKeys, salt: [u8; SALT]) -> Vec<u8> {
+    let key = keys.newest();
+    let mut out = vec![0; HEADER];
+    out[..4].copy_from_slice(&MAGIC);
+    out[at::FORMAT..][..4].copy_from_slice(&FORMAT.to_le_bytes());
+    out[at::STORE..][..16].copy_from_slice(&keys.store().to_be_bytes());
+    out[at::VERSION..][..8].copy_from_slice(&version.0.to_le_bytes());
+    out[at::SALT..][..SALT].copy_from_slice(&salt);
+    out[at::KEY..][..4].copy_from_slice(&key.number().to_le_bytes());
+    out.extend_from_slice(&(plain.len() as u64).to_le_bytes());
+    out.extend_from_slice(plain);
+    packs.iter().for_each(|salt| out.extend_from_slice(salt));
+    let (header, body) = out.split_at_mut(HEADER);
+    let tag = key.cipher(Purpose::Manifest, &salt).encrypt([0; NONCE], header, body);
+    out.extend_from_slice(&tag);
+    let sum = checksum(&out);
+    out.extend_from_slice(&sum.to_le_bytes());
+    out
+}
+
+/// Returns the data key number of a manifest file, or `None` if it cannot be read.
+pub fn key_of(disk: &dyn Disk, path: &Path) -> Option<u32> {
+    let mut header = [0; HEADER];
+    disk.open(path, Open::Read).and_then(|file| file.read_exact_at(&mut header, 0)).ok()?;
+    Some(key_number(&header))
+}
+
+fn key_number(bytes: &[u8]) -> u32 {
+    let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+    if u32_at(at::FORMAT) == 1 { 0 } else { u32_at(at::KEY) }
+}
+
+/// Returns the plaintext manifest and the salts of its packs.
+pub fn decrypt(
+    bytes: &[u8],
+    id: StoreId,
+    version: Version,
+    keys: &dyn DataKeys,
+) -> Result<(Vec<u8>, Vec<Salt>), Unreadable> {
+    if bytes.len() < HEADER + TAG + 8 || bytes[..4] != MAGIC {
+        return Err("there is no manifest of an encrypted store here".into());
+    }
+    let (bytes, sum) = bytes.split_at(bytes.len() - 8);
+    if checksum(bytes).to_le_bytes() != sum {
+        return Err("a manifest does not match its checksum".into());
+    }
+    let format = u32::from_le_bytes(bytes[at::FORMAT..][..4].try_into().expect("four bytes"));
+    if format > FORMAT {
+        return Err(Unreadable::Newer { found: format, supported: FORMAT });
+    }
+    if bytes[at::STORE..][..16] != id.0.to_be_bytes() || bytes[at::VERSION..][..8] != version.0.to_le_bytes() {
+        return Err("the manifest belongs to another store, or has been put in another's place".into());
+    }
+    let (header, body) = bytes.split_at(if format == 1 { HEADER_1 } else { HEADER });
+    let key = keys.numbered(key_number(bytes)).map_err(|no_key| no_key.to_string())?;
+    let cipher = key.cipher(Purpose::Manifest, &header[at::SALT..][..SALT]);
+    let opened = cipher.decrypt([0; NONCE], header, body).map_err(|error| error.to_string())?;
+    let parts = opened
+        .split_first_chunk::<8>()
+        .and_then(|(length, rest)| rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?));
+    let (plain, salts) = parts.ok_or("a manifest's parts do not add up")?;
+    Ok((plain.to_vec(), salts.as_chunks::<SALT>().0.to_vec()))
+}
+
+fn pack_directory(store: &Path) -> PathBuf {
+    store.join("chunks")
+}
+
+/// Reads the salts of the given packs.
+pub fn salts(disk: &dyn Disk, store: &Path, packs: &[u32]) -> Result<Vec<Salt>, StoreError> {
+    let dir = pack_directory(store);
+    let salt = |number: &u32| {
+        let missing = || StoreError::corrupt(&pack_path(&dir, *number), 0, "the pack's header can't be read");
+        salt_of(disk, &dir, *number).map(|(salt, _)| salt).ok_or_else(missing)
+    };
+    packs.iter().map(salt).collect()
+}
+
+/// Checks that no pack was replaced by another with the same number. A missing pack is reported
+/// later, when it is opened.
+pub fn check_packs(disk: &dyn Disk, store: &Path, packs: &[u32], salts: &[Salt]) -> Result<(), StoreError> {
+    let dir = pack_directory(store);
+    for (number, salt) in packs.iter().zip(salts) {
+        if salt_of(disk, &dir, *number).is_some_and(|(found, _)| found != *salt) {
+            let reason = "the pack has the right number but does not belong to its checkpoint: it is older, or altered";
+            return Err(StoreError::corrupt(&pack_path(&dir, *number), 32, reason));
+        }
+    }
+    match packs.len() == salts.len() {
+        true => Ok(()),
+        false => Err(StoreError::corrupt(&dir, 0, "a manifest has more or fewer salts than packs")),
+    }
+}
+
+/// Generates a unique salt.
+pub fn new_salt(disk: &dyn Disk, store: &Path) -> Result<[u8; SALT], StoreError> {
+    let random = || disk.random().map_err(StoreError::io(store, "find a random number for"));
+    let hashed = fresh_nonce(random()?, disk.monotonic_ns(), &disk.now_ms().to_le_bytes());
+    let mut salt = random()?.to_le_bytes();
+    salt.iter_mut().zip(hashed).for_each(|(byte, hashed)| *byte ^= hashed);
+    Ok(salt)
+}
+
+#[cfg(test)]
+mod tests {
+    use maniac_crypto::DataKey;
+
+    use super::*;
+
+    #[test]
+    fn any_changed_byte_is_noticed() {
+        let keys = DataKey::new(9, 0, [1; 32]);
+        let bytes = encrypt(b"plain manifest", &[[3; 16]], Version(7), &keys, [5; 16]);
+        let decrypt = |bytes: &[u8]| decrypt(bytes, StoreId(9), Version(7), &keys);
+        assert_eq!(decrypt(&bytes).unwrap(), (b"plain manifest".to_vec(), vec![[3; 16]]));
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0x10;
+            assert!(decrypt(&changed).is_err(), "byte {at}");
+            assert!(decrypt(&bytes[..at]).is_err(), "cut at {at}");
+            // The change is detected even with a recomputed checksum.
+            let end = changed.len() - 8;
+            let sum = checksum(&changed[..end]).to_le_bytes();
+            changed[end..].copy_from_slice(&sum);
+            assert!(at >= end || decrypt(&changed).is_err(), "byte {at} with a checksum");
+        }
+        assert!(super::decrypt(&bytes, StoreId(8), Version(7), &keys).is_err());
+        assert!(super::decrypt(&bytes, StoreId(9), Version(8), &keys).is_err());
+        assert!(super::decrypt(&bytes, StoreId(9), Version(7), &DataKey::new(9, 0, [2; 32])).is_err());
+    }
+}

@@ -1,0 +1,56 @@
+//! Repairs manifests from their second copies, and the copies from the manifests.
+
+use maniac_log::{Log, segment_path};
+
+use crate::error::StoreError;
+use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
+
+/// Restores missing manifests whose packs and log segment still exist, and returns their number.
+/// The caller must hold the checkpoint lock.
+pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
+    let (disk, path) = (&**log.disk(), log.path());
+    let there = catalog::list_originals(disk, path)?;
+    let mut lost = catalog::list_copies(disk, path)?;
+    lost.retain(|version| !there.contains(version) && *version <= log.visible());
+    if lost.is_empty() {
+        return Ok(0);
+    }
+    let (dir, mut restored) = (catalog::directory(path), 0);
+    if let Err(error) = disk.create_directory(&dir)
+        && error.kind() != std::io::ErrorKind::AlreadyExists
+    {
+        return Err(StoreError::io(&dir, "create the directory")(error));
+    }
+    for version in lost {
+        let copy = Manifest::read_copy(disk, path, log.id(), version, log.data_keys());
+        let Some(copy) = StoreError::readable(copy)? else { continue };
+        let is_intact = disk.stat(&segment_path(path, copy.segment)).is_ok()
+            && copy.packs.iter().all(|pack| disk.stat(&maniac_chunk::pack_path(&path.join("chunks"), *pack)).is_ok());
+        if is_intact {
+            catalog::restore(disk, path, version)?;
+            tracing::info!(store = %path.display(), %version, "restored a manifest from its copy");
+            restored += 1;
+        }
+    }
+    disk.sync_directory(&dir).map_err(StoreError::io(&dir, "fsync"))?;
+    Ok(restored)
+}
+
+/// Replaces each unreadable manifest or copy with its counterpart, and returns their number.
+pub(crate) fn repair_manifests(log: &Log) -> Result<usize, StoreError> {
+    let (disk, path, id, keys) = (&**log.disk(), log.path(), log.id(), log.data_keys());
+    let (copies, mut repaired) = (catalog::list_copies(disk, path)?, 0);
+    for version in catalog::list(disk, path)? {
+        let original = StoreError::readable(Manifest::read_original(disk, path, id, version, keys))?;
+        let copy = StoreError::readable(Manifest::read_copy(disk, path, id, version, keys))?;
+        match (original.is_some(), copy.is_some()) {
+            (false, true) => catalog::restore(disk, path, version)?,
+            (true, false) if copies.contains(&version) => catalog::copy(disk, path, version)?,
+            _ => continue,
+        }
+        tracing::info!(store = %path.display(), %version, "repaired a manifest");
+        repaired += 1;
+    }
+    Ok(repaired)
+}

@@ -1,0 +1,400 @@
+//! Branches and tags.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageSource, Version};
+use maniac_log::{BranchNote, EntryKind, Log, TagNote};
+
+use crate::checkpoint::references::references_before;
+use crate::commit::appender::Appender;
+use crate::commit::request::control_entry;
+use crate::commit::write_lock::WriteLock;
+use crate::epoch_set::EpochSet;
+use crate::error::{StoreError, before_history};
+use crate::index::{BranchState, Index};
+use crate::manifests::catalog;
+use crate::replication::source::{LogPosition, ReplicationSource};
+use crate::retention::{Retention, Tag};
+use crate::snapshot::Snapshot;
+use crate::store::Store;
+use crate::version_ref::{VersionRef, check_name, time_text};
+
+/// The description of a branch at the time of the call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Branch {
+    /// The id, which a rename does not change.
+    pub id: BranchId,
+    /// The current name.
+    pub name: String,
+    /// The branch that it was forked from, or `None` for `main`.
+    pub parent: Option<BranchId>,
+    /// The parent's version that the branch starts from.
+    pub fork: Version,
+    /// The newest visible version.
+    pub head: Version,
+    /// The creation time in milliseconds since the Unix epoch; for `main`, that of the store.
+    pub created_ms: i64,
+    /// Pages of the database at the head.
+    pub pages: u32,
+    /// Transactions committed on the branch itself.
+    pub commits: u64,
+}
+
+/// Manages branches and tags, and resolves a [`VersionRef`] to a version.
+///
+/// Each change is one small log entry, whatever the size of the database. It is durable when the
+/// method returns.
+pub struct Refs<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> Refs<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        Refs { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Returns all branches in creation order.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn branches(&self) -> Result<Vec<Branch>, StoreError> {
+        self.describe(|index| Ok(index.branches().map(|(id, _)| id).collect()))
+    }
+
+    /// Returns the branch with this name.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` if there is none.
+    pub fn branch(&self, name: &str) -> Result<Branch, StoreError> {
+        let mut found = self.describe(|index| Ok(vec![self.find_branch(index, name)?.0]))?;
+        Ok(found.remove(0))
+    }
+
+    /// Returns the branch with this id.
+    ///
+    /// # Errors
+    /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
+    pub fn branch_by_id(&self, id: BranchId) -> Result<Branch, StoreError> {
+        let mut found = self.describe(|index| self.epochs.known_branch(index, id).map(|_| vec![id]))?;
+        Ok(found.remove(0))
+    }
+
+    fn describe(&self, which: impl Fn(&Index) -> Result<Vec<BranchId>, StoreError>) -> Result<Vec<Branch>, StoreError> {
+        self.epochs.retry_if_pruned(|| {
+            self.epochs.refresh()?;
+            let epoch = self.epochs.current();
+            let found: Vec<(Branch, Option<u32>)> = {
+                let index = epoch.index.read();
+                let describe = |id| {
+                    let state = self.epochs.known_branch(&index, id)?;
+                    let branch = Branch {
+                        id,
+                        name: state.name.clone(),
+                        parent: state.parent,
+                        fork: state.fork,
+                        head: state.head(),
+                        created_ms: state.created_ms,
+                        pages: 0,
+                        commits: state.commit_count(),
+                    };
+                    Ok((branch, index.pages_at_head(id)))
+                };
+                which(&index)?.into_iter().map(describe).collect::<Result<_, StoreError>>()?
+            };
+            let pages = |(branch, pages): (Branch, Option<u32>)| match pages {
+                Some(pages) => Ok(Branch { pages, ..branch }),
+                None => {
+                    let pages = Snapshot::from_epoch(self.store, &epoch, branch.id, branch.head)?.page_count();
+                    Ok(Branch { pages, ..branch })
+                }
+            };
+            found.into_iter().map(pages).collect()
+        })
+    }
+
+    /// Returns the version of the branch's newest transaction as of a version, time or tag.
+    ///
+    /// # Errors
+    /// `Future`, `BeforeHistory` or `HistoryPruned` outside the stored history, `NoSuchTag` or
+    /// `TagOfAnother` for a tag, and `WrongClock` if a time is ambiguous.
+    pub fn resolve(&self, branch: BranchId, version_ref: VersionRef) -> Result<Version, StoreError> {
+        self.epochs.retry_if_pruned(|| self.resolve_once(branch, &version_ref))
+    }
+
+    fn resolve_once(&self, branch: BranchId, version_ref: &VersionRef) -> Result<Version, StoreError> {
+        let head = self.epochs.refresh()?;
+        let epoch = self.epochs.current();
+        let state = self.branch_by_id(branch)?;
+        let future = |asked| StoreError::Future { asked, branch: state.name.clone(), head: state.head };
+        let lacks_base = epoch.index.read().lacks_base();
+        let start = if lacks_base { self.log.start()? } else { Version(0) };
+        let last = match *version_ref {
+            VersionRef::Version(version) if version > head => return Err(future(format!("version {version}"))),
+            VersionRef::Version(version) if version < start => {
+                let first = start.next().to_string();
+                return Err(before_history(&state.name, version.to_string(), first));
+            }
+            VersionRef::Version(version) => version,
+            VersionRef::Tag(ref name) => {
+                let index = epoch.index.read();
+                let tag = index.tag(name).ok_or_else(|| self.no_such_tag(&index, name))?;
+                let line = index.lineage(branch, head);
+                if !line.iter().any(|(branch, limit)| *branch == tag.branch && tag.version <= *limit) {
+                    let of = index.branch_or_dropped(tag.branch).map_or_else(String::new, |of| of.name.clone());
+                    return Err(StoreError::TagOfAnother { name: name.clone(), of, branch: state.name });
+                }
+                tag.version
+            }
+            VersionRef::Time(ms) if ms > self.log.disk().now_ms() => return Err(future(time_text(ms))),
+            VersionRef::Time(ms) => self.epochs.search_time(&epoch, ms)?.finish(self.store.now_ms())?,
+        };
+        let visible = lacks_base.then(|| epoch.index.read().version_at(branch, last));
+        let visible = visible.map_or_else(
+            || Ok(Snapshot::from_epoch(self.store, &epoch, branch, last)?.version()),
+            Ok::<_, StoreError>,
+        )?;
+        match *version_ref {
+            VersionRef::Time(ms) if visible <= start && state.head > visible => {
+                let oldest = self.epochs.containing(&epoch, start)?;
+                let first = oldest.index.read().entry(start.next()).map(|entry| time_text(entry.time_ms));
+                Err(before_history(&state.name, time_text(ms), first.unwrap_or_default()))
+            }
+            _ => Ok(visible),
+        }
+    }
+
+    /// Creates a branch from the branch `from`, as of `at` or else at its head.
+    ///
+    /// # Errors
+    /// `BadBranchName`, `BranchExists`, `NoSuchBranch`, or an error of [`Refs::resolve`].
+    pub fn create_branch(&self, name: &str, from: &str, at: Option<VersionRef>) -> Result<Branch, StoreError> {
+        check_branch_name(name)?;
+        let parent = self.branch(from)?.id;
+        let fork = at.map(|version_ref| self.resolve(parent, version_ref)).transpose()?;
+        // No entry in the tail can affect a new branch, so pass an id that matches none.
+        self.append_reference(BranchId(u32::MAX), &|index| {
+            if index.is_taken(name, index.next_branch()) {
+                return Err(StoreError::BranchExists { name: name.to_owned() });
+            }
+            let state = self.epochs.known_branch(index, parent)?;
+            let fork = fork.unwrap_or(state.head());
+            let note = BranchNote { parent, fork, name: name.to_owned() }.encode();
+            let branch = index.next_branch();
+            Ok(Reference { kind: EntryKind::BranchCreated, branch, to: (parent, fork), note })
+        })?;
+        self.branch(name)
+    }
+
+    /// Drops a branch.
+    ///
+    /// # Errors
+    /// `NoSuchBranch`, `Busy` if a writer holds its lock, and `CannotDrop` if it is `main` or has
+    /// child branches or tags.
+    pub fn drop_branch(&self, name: &str) -> Result<(), StoreError> {
+        let id = self.branch(name)?.id;
+        // The lock ensures that no transaction is open on the branch.
+        let mut lock = WriteLock::new(self.store, id)?;
+        lock.acquire()?;
+        Appender::new(self.store).append_control(id, |index, _| {
+            let refuse = |reason: String| StoreError::CannotDrop { name: name.to_owned(), reason };
+            let state = self.epochs.known_branch(index, id)?;
+            if id == BranchId::MAIN {
+                return Err(refuse("it is the store's first branch".into()));
+            }
+            if let Some((_, child)) = index.branches().find(|(_, child)| child.parent == Some(id)) {
+                return Err(refuse(format!("branch \"{}\" was forked from it; drop that one first", child.name)));
+            }
+            if let Some(tag) = index.tags().find(|tag| tag.branch == id) {
+                return Err(refuse(format!(
+                    "tag \"{}\" refers to one of its versions; call maniac_untag first",
+                    tag.name
+                )));
+            }
+            Ok(control_entry(EntryKind::BranchDropped, id, state.head(), Vec::new()))
+        })?;
+        Ok(())
+    }
+
+    /// Renames a branch.
+    ///
+    /// # Errors
+    /// `NoSuchBranch`, `BadBranchName` or `BranchExists`.
+    pub fn rename_branch(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        check_branch_name(to)?;
+        let id = self.branch(from)?.id;
+        Appender::new(self.store).append_control(id, |index, _| {
+            let state = self.epochs.known_branch(index, id)?;
+            if index.is_taken(to, id) {
+                return Err(StoreError::BranchExists { name: to.to_owned() });
+            }
+            Ok(control_entry(EntryKind::BranchRenamed, id, state.head(), to.as_bytes().to_vec()))
+        })?;
+        Ok(())
+    }
+
+    /// Returns all tags, sorted by name.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn tags(&self) -> Result<Vec<Tag>, StoreError> {
+        self.epochs.refresh()?;
+        Ok(self.epochs.current().index.read().tags().cloned().collect())
+    }
+
+    /// Tags a branch as of `at`, or else at its head. The tag protects that version from pruning.
+    ///
+    /// # Errors
+    /// `BadTagName`, `TagExists`, or an error of [`Refs::resolve`].
+    pub fn create_tag(&self, name: &str, branch: BranchId, at: Option<VersionRef>) -> Result<Tag, StoreError> {
+        let refuse = |reason| StoreError::BadTagName { name: name.to_owned(), reason };
+        check_name(name).map_err(refuse)?;
+        if !matches!(VersionRef::parse(name), Ok(VersionRef::Tag(_))) {
+            return Err(refuse("it would be parsed as a version or a time"));
+        }
+        let head = self.branch_by_id(branch)?.head;
+        let version = match at {
+            Some(version_ref) => self.resolve(branch, version_ref)?,
+            None => head,
+        };
+        self.append_reference(branch, &|index| {
+            if index.tag(name).is_some() {
+                return Err(StoreError::TagExists { name: name.to_owned() });
+            }
+            self.epochs.known_branch(index, branch)?;
+            let note = TagNote { version, name: name.to_owned() }.encode();
+            Ok(Reference { kind: EntryKind::Tagged, branch, to: (branch, version), note })
+        })?;
+        self.epochs.refresh()?;
+        let epoch = self.epochs.current();
+        let index = epoch.index.read();
+        self.epochs.known_branch(&index, branch)?;
+        let tag = index.tag(name).cloned().ok_or_else(|| self.no_such_tag(&index, name))?;
+        // Another node of a cluster may have been first.
+        if (tag.branch, tag.version) == (branch, version) {
+            Ok(tag)
+        } else {
+            Err(StoreError::TagExists { name: tag.name })
+        }
+    }
+
+    /// Drops a tag, which allows its version to be pruned.
+    ///
+    /// # Errors
+    /// `NoSuchTag` if there is none.
+    pub fn drop_tag(&self, name: &str) -> Result<(), StoreError> {
+        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
+            index.tag(name).ok_or_else(|| self.no_such_tag(index, name))?;
+            let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
+            Ok(control_entry(EntryKind::Untagged, BranchId::MAIN, head, name.as_bytes().to_vec()))
+        })?;
+        Ok(())
+    }
+
+    /// Returns true if the retention covers a version of a branch, so that no node has pruned it.
+    ///
+    /// # Errors
+    /// Fails if the branch is unknown, or the start of the retention cannot be resolved.
+    pub fn retains(&self, branch: BranchId, at: Version) -> Result<bool, StoreError> {
+        let since_ms = match self.epochs.retention()? {
+            Retention::Versions(versions) => return Ok(at.0 >= self.store.head().0.saturating_sub(versions)),
+            Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),
+        };
+        match self.resolve(branch, VersionRef::Time(since_ms)) {
+            Err(StoreError::BeforeHistory { .. } | StoreError::HistoryPruned { .. }) => Ok(true),
+            oldest => Ok(oldest? <= at),
+        }
+    }
+
+    /// Returns true if a version of a branch is on this node's disk. Removed files that this
+    /// process still has open do not count.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn has_version(&self, branch: BranchId, at: Version) -> Result<bool, StoreError> {
+        if at > self.log.head().written() {
+            return Ok(false);
+        }
+        self.epochs.refresh()?;
+        self.epochs.switch_if_outdated()?;
+        let checkpoints = catalog::list(&**self.log.disk(), self.log.path())?;
+        let epoch = self.epochs.current();
+        let index = epoch.index.read();
+        let is_new = branch >= index.next_branch();
+        Ok(is_new
+            || self.log.start()? == Version(0)
+            || self.epochs.pruned_dependency(&index, &checkpoints, branch, at)?.is_none())
+    }
+
+    /// Returns true if the entries after `from`, up to `to`, may reference a version that is older
+    /// than `checkpoint` and cannot be read from it.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn log_references_older(
+        &self,
+        checkpoint: Version,
+        from: LogPosition,
+        to: Version,
+    ) -> Result<bool, StoreError> {
+        if from.version >= to {
+            return Ok(false);
+        }
+        let from = ReplicationSource::new(self.store).local_position(Some(from))?;
+        references_before(self.store, checkpoint, (from.segment, from.offset), (from.version, to))
+    }
+
+    /// Appends an entry that references a version, unless that version has been pruned. Later
+    /// checkpoints pin it.
+    fn append_reference(
+        &self,
+        about: BranchId,
+        refer: &dyn Fn(&Index) -> Result<Reference, StoreError>,
+    ) -> Result<Version, StoreError> {
+        loop {
+            // Other processes may not be able to read what this one still has in memory.
+            self.epochs.switch_if_outdated()?;
+            let moved = Cell::new(false);
+            let appended = Appender::new(self.store).append_control(about, |index, _| {
+                let checkpoints = catalog::list(&**self.log.disk(), self.log.path())?;
+                moved.set(checkpoints.last().is_some_and(|newest| *newest > index.start()));
+                let Reference { kind, branch, to: (referred, at), note } = refer(index)?;
+                match self.epochs.pruned_dependency(index, &checkpoints, referred, at)? {
+                    Some(at) if moved.get() || self.log.start()? > Version(0) => {
+                        Err(self.epochs.pruned_error(format!("version {at}"), checkpoints[0]))
+                    }
+                    _ if moved.get() => Err(StoreError::Interrupted { what: "the change of branches" }),
+                    _ => Ok(control_entry(kind, branch, at, note)),
+                }
+            });
+            match appended {
+                Err(error) if moved.get() => tracing::debug!(%error, "a checkpoint intervened; retrying the change"),
+                done => return done,
+            }
+        }
+    }
+
+    fn find_branch<'e>(&self, index: &'e Index, name: &str) -> Result<(BranchId, &'e BranchState), StoreError> {
+        index.branches().find(|(_, state)| state.name == name).ok_or_else(|| self.epochs.no_such_branch(index, name))
+    }
+
+    fn no_such_tag(&self, index: &Index, name: &str) -> StoreError {
+        let known: Vec<&str> = index.tags().map(|tag| tag.name.as_str()).collect();
+        let known = if known.is_empty() { "there are none".to_owned() } else { known.join(", ") };
+        StoreError::NoSuchTag { path: self.log.path().to_owned(), name: name.to_owned(), known }
+    }
+}
+
+/// A control entry that references the earlier version `to`.
+pub(crate) struct Reference {
+    pub kind: EntryKind,
+    pub branch: BranchId,
+    pub to: (BranchId, Version),
+    pub note: Vec<u8>,
+}
+
+fn check_branch_name(name: &str) -> Result<(), StoreError> {
+    check_name(name).map_err(|reason| StoreError::BadBranchName { name: name.to_owned(), reason })
+}

@@ -1,0 +1,243 @@
+//! Transfers a checkpoint to a replica that is too far behind to catch up from the log.
+//!
+//! ```text
+//!   image ──> arriving/ ──sync, rename──> arrived/ ──> chunks/, catalog/ ──> log reset
+//! ```
+//!
+//! The store is unchanged until `arrived/` exists. After that, an interrupted installation is
+//! completed by the next process that opens the store. Current readers keep their files open.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_chunk::{Packs, pack_path};
+use maniac_disk::{Disk, File, Open};
+use maniac_log::{HEADER, LockFile, Log, StoreId};
+
+use crate::epoch::{open_packs, pack_directory};
+use crate::error::StoreError;
+use crate::lock::CHECKPOINT;
+use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
+use crate::store::Store;
+
+pub(super) const ARRIVING: &str = "arriving";
+const ARRIVED: &str = "arrived";
+pub(super) const INCOMING: &str = "incoming";
+/// A sanity limit in bytes. A manifest has about 100 bytes per branch.
+const MAX_MANIFEST: usize = 256 << 20;
+/// Bytes that are copied at a time.
+const PIECE: usize = 1 << 20;
+
+/// A checkpoint whose files are held open, so that pruning cannot interrupt its transfer.
+#[derive(Clone)]
+pub struct CheckpointImage {
+    manifest: Manifest,
+    packs: Arc<Packs>,
+}
+
+impl CheckpointImage {
+    /// Opens the newest checkpoint of a store, if it has one.
+    pub(crate) fn newest(log: &Log) -> Result<Option<CheckpointImage>, StoreError> {
+        let disk = log.disk();
+        let Some(newest) = catalog::list(&**disk, log.path())?.last().copied() else { return Ok(None) };
+        let manifest = Manifest::read(log, newest)?;
+        let packs = open_packs(log, &manifest)?;
+        Ok(Some(CheckpointImage { manifest, packs: Arc::new(packs) }))
+    }
+
+    /// Copies the checkpoint into the directory `arrived` of a store, atomically and durably.
+    pub(crate) fn stage(&self, log: &Log) -> Result<(), StoreError> {
+        let (disk, arriving) = (log.disk(), log.path().join(ARRIVING));
+        if disk.stat(&arriving).is_ok() {
+            disk.remove_directory(&arriving).map_err(StoreError::io(&arriving, "remove"))?;
+        }
+        let (chunks, catalog) = (arriving.join("chunks"), catalog::directory(&arriving));
+        for dir in [&arriving, &chunks, &catalog] {
+            disk.create_directory(dir).map_err(StoreError::io(dir, "create the directory"))?;
+        }
+        for number in &self.manifest.packs {
+            let pack = self.packs.pack(*number)?;
+            let path = pack_path(&chunks, *number);
+            let file = disk.open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
+            for at in (0..pack.length()).step_by(PIECE) {
+                let piece = pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?;
+                file.write_all_at(piece, at).map_err(StoreError::io(&path, "write"))?;
+            }
+            file.sync_all().map_err(StoreError::io(&path, "fsync"))?;
+        }
+        disk.sync_directory(&chunks).map_err(StoreError::io(&chunks, "fsync"))?;
+        let segment = self.manifest.version.next();
+        let manifest = Manifest { segment, offset: HEADER, ..self.manifest.clone() };
+        manifest.write(&**disk, &arriving, log.id(), log.data_keys())?;
+        disk.sync_directory(&arriving).map_err(StoreError::io(&arriving, "fsync"))?;
+        let arrived = log.path().join(ARRIVED);
+        disk.rename(&arriving, &arrived).map_err(StoreError::io(&arrived, "put in place"))?;
+        disk.sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
+    }
+
+    /// Returns the newest version in the checkpoint.
+    pub fn version(&self) -> Version {
+        self.manifest.version
+    }
+
+    /// Returns the numbers of its packs.
+    pub fn packs(&self) -> &[u32] {
+        &self.manifest.packs
+    }
+
+    /// Passes the bytes of one pack to `take`, in pieces.
+    ///
+    /// # Errors
+    /// `Log` if the pack cannot be read, or the error of `take`.
+    pub fn pieces_of(&self, number: u32, take: &mut PieceSink<'_>) -> Result<(), StoreError> {
+        let pack = self.packs.pack(number)?;
+        for at in (0..pack.length()).step_by(PIECE) {
+            take(Some(number), pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?)?;
+        }
+        Ok(())
+    }
+
+    /// Passes the packs that are not `present` at the receiver to `take`, and then the manifest.
+    ///
+    /// # Errors
+    /// `Log` if a pack cannot be read, or the error of `take`.
+    pub fn pieces(&self, id: StoreId, present: &[u32], take: &mut PieceSink<'_>) -> Result<(), StoreError> {
+        self.packs()
+            .iter()
+            .filter(|number| !present.contains(number))
+            .try_for_each(|number| self.pieces_of(*number, take))?;
+        self.manifest.encode(id).chunks(PIECE).try_for_each(|piece| take(None, piece))
+    }
+}
+
+/// Receives a piece of the pack with the given number, or of the manifest for `None`.
+pub type PieceSink<'a> = dyn FnMut(Option<u32>, &[u8]) -> Result<(), StoreError> + 'a;
+
+/// A checkpoint that is being received from another machine.
+pub struct IncomingCheckpoint {
+    store: Arc<Store>,
+    directory: PathBuf,
+    /// The number, file and length of the pack that is being written.
+    pack: Option<(u32, Box<dyn File>, u64)>,
+    manifest: Vec<u8>,
+}
+
+impl IncomingCheckpoint {
+    pub(crate) fn new(store: &Arc<Store>) -> Result<IncomingCheckpoint, StoreError> {
+        let (disk, directory) = (store.disk(), store.path().join(INCOMING));
+        if disk.stat(&directory).is_ok() {
+            disk.remove_directory(&directory).map_err(StoreError::io(&directory, "remove"))?;
+        }
+        for dir in [&directory, &directory.join("chunks")] {
+            disk.create_directory(dir).map_err(StoreError::io(dir, "create the directory"))?;
+        }
+        Ok(IncomingCheckpoint { store: store.clone(), directory, pack: None, manifest: Vec::new() })
+    }
+
+    /// Writes the next piece from [`CheckpointImage::pieces`].
+    ///
+    /// # Errors
+    /// `Log` if the write fails or the manifest is too large.
+    pub fn write(&mut self, pack: Option<u32>, bytes: &[u8]) -> Result<(), StoreError> {
+        let Some(number) = pack else {
+            if self.manifest.len() + bytes.len() > MAX_MANIFEST {
+                return Err(StoreError::corrupt(&self.directory, 0, "the incoming manifest is too large"));
+            }
+            self.manifest.extend_from_slice(bytes);
+            return Ok(());
+        };
+        let path = pack_path(&self.directory.join("chunks"), number);
+        if self.pack.as_ref().is_none_or(|(open, ..)| *open != number) {
+            let file = self.store.disk().open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
+            self.pack = Some((number, file, 0));
+        }
+        let (_, file, end) = self.pack.as_mut().expect("it is open");
+        file.write_all_at(bytes, *end).map_err(StoreError::io(&path, "write"))?;
+        *end += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Returns the checkpoint after its last piece.
+    ///
+    /// # Errors
+    /// `Log` if the manifest is invalid or a pack cannot be opened.
+    pub fn finish(self) -> Result<CheckpointImage, StoreError> {
+        let log = self.store.log();
+        let manifest = Manifest::decode(&self.manifest, log.id()).map_err(StoreError::unreadable(&self.directory))?;
+        let packs = manifest.packs_in(log.disk(), &self.directory, log.id(), log.shared_keys());
+        // Open the packs before their files are removed.
+        packs.numbers().try_for_each(|number| packs.pack(number).map(drop))?;
+        log.disk().remove_directory(&self.directory).map_err(StoreError::io(&self.directory, "remove"))?;
+        Ok(CheckpointImage { manifest, packs: Arc::new(packs) })
+    }
+}
+
+/// Completes an installation that a crash interrupted. Call this before reading the store.
+pub(crate) fn finish_interrupted_install(log: &Arc<Log>) -> Result<(), StoreError> {
+    if !log.is_replica() || !log.is_writable() || log.disk().stat(&log.path().join(ARRIVED)).is_err() {
+        return Ok(());
+    }
+    let lock = LockFile::open(&**log.disk(), log.path())?;
+    lock.lock(CHECKPOINT)?;
+    let finished = finish_install(log);
+    lock.unlock(CHECKPOINT);
+    finished
+}
+
+/// Makes a node's newest checkpoint visible. It is committed and durable, whereas the version in
+/// `HEAD` may not have been synced.
+pub(crate) fn publish_checkpoint(log: &Log) -> Result<(), StoreError> {
+    if log.is_replica()
+        && log.is_writable()
+        && let Some(newest) = catalog::list(&**log.disk(), log.path())?.last()
+    {
+        log.replica().publish_committed(*newest);
+    }
+    Ok(())
+}
+
+/// Replaces the store's checkpoints with the one in `arrived/`. It is idempotent. The caller must
+/// hold the checkpoint lock.
+pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
+    let (disk, arrived) = (&**log.disk(), log.path().join(ARRIVED));
+    if disk.stat(&arrived).is_err() {
+        return Ok(());
+    }
+    let (catalog, chunks) = (catalog::directory(log.path()), pack_directory(log));
+    for dir in [&catalog, &chunks] {
+        match disk.create_directory(dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => (),
+            made => made.map_err(StoreError::io(dir, "create the directory"))?,
+        }
+    }
+    if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {
+        // Remove the old manifests first, because the new packs may reuse their pack numbers.
+        for older in catalog::list(disk, log.path())?.into_iter().filter(|older| *older != version) {
+            catalog::remove_with_copy(disk, log.path(), older)?;
+        }
+        disk.sync_directory(&catalog).map_err(StoreError::io(&catalog, "fsync"))?;
+        move_all(disk, &arrived.join("chunks"), &chunks)?;
+        // Readers need the manifest as soon as the log is reset, so copy it first.
+        catalog::copy_between(disk, &arrived, log.path(), version)?;
+        disk.sync_directory(&catalog).map_err(StoreError::io(&catalog, "fsync"))?;
+        // This also completes an interrupted reset that left old segments.
+        if log.head().written() <= version && log.start()? < version {
+            log.replica().reset_after(version)?;
+        }
+        // Moving the manifest marks the installation as complete.
+        move_all(disk, &catalog::directory(&arrived), &catalog)?;
+    }
+    disk.remove_directory(&arrived).map_err(StoreError::io(&arrived, "remove"))?;
+    disk.sync_directory(log.path()).map_err(StoreError::io(log.path(), "fsync"))
+}
+
+fn move_all(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StoreError> {
+    let names = disk.list(from).map_err(StoreError::io(from, "list"))?;
+    for path in names.into_iter().map(PathBuf::from) {
+        let target = to.join(&path);
+        disk.rename(&from.join(&path), &target).map_err(StoreError::io(&target, "put in place"))?;
+    }
+    disk.sync_directory(to).map_err(StoreError::io(to, "fsync"))
+}

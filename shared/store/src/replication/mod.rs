@@ -1,0 +1,7 @@
+//! The store's side of replication to buckets and cluster nodes.
+
+pub mod install;
+pub mod partial;
+pub mod source;
+pub mod target;
+pub mod upload_state;

@@ -1,0 +1,275 @@
+//! The sending side of replication. Durable entries and checkpoints can be read while other
+//! processes write.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_chunk::pack_path;
+use maniac_disk::Open;
+use maniac_log::{HEADER, Log, LogError, TARGET_BYTES, segment_path};
+
+use crate::epoch::pack_directory;
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
+use crate::replication::install::CheckpointImage;
+use crate::retention::Retention;
+use crate::store::Store;
+
+/// How long a cluster may take to commit what its leader has written.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The position just after an entry of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogPosition {
+    /// The version of the entry.
+    pub version: Version,
+    /// The first version of the segment.
+    pub segment: Version,
+    /// The byte offset in the segment.
+    pub offset: u64,
+}
+
+/// A run of whole entries in one segment's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogPiece {
+    /// The first version of the segment.
+    pub segment: Version,
+    /// The byte offset of the start. A piece that starts at 0 includes the segment header.
+    pub start: u64,
+    /// The byte offset of the end, exclusive.
+    pub end: u64,
+    /// The newest version in the piece, or the version before the segment if it has no entry.
+    pub last: Version,
+    /// The commit time of `last`, in milliseconds since the Unix epoch.
+    pub time_ms: i64,
+}
+
+/// A checkpoint's files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckpointFiles {
+    /// The newest version in the checkpoint.
+    pub version: Version,
+    /// Its commit time, in milliseconds since the Unix epoch.
+    pub time_ms: i64,
+    /// The first version of the segment in which the log continues.
+    pub segment: Version,
+    /// The byte offset at which it continues.
+    pub offset: u64,
+    /// The numbers of the checkpoint's packs.
+    pub packs: Vec<u32>,
+}
+
+/// Reads the parts of a store that can be sent to a replica: durable entries and checkpoints.
+pub struct ReplicationSource<'a> {
+    store: &'a Store,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> ReplicationSource<'a> {
+    pub(crate) fn new(store: &'a Store) -> Self {
+        ReplicationSource { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Syncs the visible log and returns its pieces after `from`, or from its start. `max` is an
+    /// inclusive limit, and must be the version of a checkpoint.
+    ///
+    /// # Errors
+    /// `Log` with `Purged` if the log no longer reaches back to `from`.
+    pub fn log_pieces(&self, from: Option<LogPosition>, max: Option<Version>) -> Result<Vec<LogPiece>, StoreError> {
+        let to = self.epochs.last_complete_version()?.min(max.unwrap_or(Version(u64::MAX)));
+        self.log.durable_to(to, self.log.truncations())?;
+        let from = self.local_position(from)?;
+        let (log_reader, mut cursor) = self.log.reader_at(from.segment, from.offset.max(HEADER))?;
+        let mut version = from.version;
+        // A log that was just reset to a checkpoint has a header but no entry.
+        let end = if from.offset == 0 { HEADER } else { from.offset };
+        let mut piece = LogPiece { segment: from.segment, start: from.offset, end, last: version, time_ms: 0 };
+        let mut pieces = Vec::new();
+        while version < to {
+            let entry = log_reader.read(version, &mut cursor)?;
+            let segment = log_reader.segment(cursor.segment).first;
+            if segment != piece.segment {
+                pieces.push(piece);
+                piece = LogPiece { segment, start: 0, end: 0, last: version, time_ms: 0 };
+            }
+            version = entry.header.version;
+            cursor.offset += entry.header.length;
+            piece = LogPiece { end: cursor.offset, last: version, time_ms: entry.header.time_ms, ..piece };
+        }
+        log_reader.release();
+        pieces.push(piece);
+        // Include an empty new segment, because a checkpoint may point to it.
+        let segment = self.log.head().end().segment;
+        if segment > piece.segment && segment == to.next() {
+            pieces.push(LogPiece { segment, start: 0, end: HEADER, ..piece });
+        }
+        pieces.retain(|piece| piece.start < piece.end);
+        Ok(pieces)
+    }
+
+    /// Translates a position, whose segment may be pruned or from another node, to the local log.
+    pub(crate) fn local_position(&self, from: Option<LogPosition>) -> Result<LogPosition, StoreError> {
+        let segments = self.log.list()?;
+        let begin = |segment: Version| LogPosition { version: Version(segment.0 - 1), segment, offset: 0 };
+        let Some(from) = from else {
+            return Ok(begin(segments.first().copied().unwrap_or(Version(1))));
+        };
+        let next = from.version.next();
+        // Ignore a segment after the end of the log: a crashed writer left it.
+        let has_next = segments.contains(&next) && next <= self.log.head().end().segment;
+        match (has_next && from.segment != next, segments.contains(&from.segment)) {
+            (true, _) => Ok(begin(next)),
+            (false, true) => Ok(from),
+            _ => Err(LogError::Purged { path: self.log.path().to_owned(), version: next }.into()),
+        }
+    }
+
+    /// Returns the entries from `from` to the next local segment boundary as a segment of their
+    /// own, and ends the active segment if needed. This continues a log that another node has
+    /// uploaded. Returns `None` if `from` is at a boundary.
+    ///
+    /// # Errors
+    /// `InDoubt` if the end of the segment is not committed in time, and `Log` on an I/O error.
+    pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogPiece, Vec<u8>)>, StoreError> {
+        if self.log.head().end().segment == from.segment {
+            let end = self.log.end_segment(0)?.version;
+            self.store.wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
+        }
+        let first = from.version.next();
+        match self.log_pieces(Some(from), None)?[..] {
+            _ if self.log.list()?.contains(&first) => Ok(None),
+            [rest, _, ..] => {
+                let bytes = self.log.shipping().excerpt(rest.segment, rest.start..rest.end)?;
+                Ok(Some((LogPiece { segment: first, start: 0, end: bytes.len() as u64, ..rest }, bytes)))
+            }
+            _ => Err(StoreError::InDoubt { reason: "the end of the log is not committed yet".into() }),
+        }
+    }
+
+    /// Reads bytes of a segment at offset `start`. They must lie within a [`LogPiece`].
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn read_log(&self, segment: Version, start: u64, buffer: &mut [u8]) -> Result<(), StoreError> {
+        let path = segment_path(self.log.path(), segment);
+        let file = self.log.disk().open(&path, Open::Read).map_err(StoreError::io(&path, "open"))?;
+        file.read_exact_at(buffer, start).map_err(StoreError::io(&path, "read"))
+    }
+
+    /// Returns the end position and the commit time of a version, or `None` if it is not stored.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn end_of(&self, version: Version) -> Result<Option<(LogPosition, i64)>, StoreError> {
+        self.epochs.refresh()?;
+        let epoch = match self.epochs.containing(&self.epochs.current(), version) {
+            Err(StoreError::HistoryPruned { .. }) => return Ok(None),
+            epoch => epoch?,
+        };
+        let index = epoch.index.read();
+        if index.start() == version && index.checkpoint_ms().is_some() {
+            let Manifest { segment, offset, time_ms, .. } = Manifest::read(self.log, version)?;
+            return Ok(Some((LogPosition { version, segment, offset }, time_ms)));
+        }
+        let Some(at) = index.entry(version) else { return Ok(None) };
+        let segment = epoch.log_reader.segment(at.segment);
+        let offset = at.offset + segment.entry(at.offset)?.header.length;
+        Ok(Some((LogPosition { version, segment: segment.first, offset }, at.time_ms)))
+    }
+
+    /// Returns the version before the first entry of the log.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn log_start(&self) -> Result<Version, StoreError> {
+        Ok(self.log.start()?)
+    }
+
+    /// Returns the newest checkpoint at or before a position whose following log still exists.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn newest_checkpoint(&self, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
+        self.first_checkpoint(before, catalog::list(&**self.log.disk(), self.log.path())?.into_iter().rev())
+    }
+
+    /// Returns the oldest checkpoint at or before a position whose following log still exists.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn oldest_checkpoint(&self, before: LogPosition) -> Result<Option<CheckpointFiles>, StoreError> {
+        self.first_checkpoint(before, catalog::list(&**self.log.disk(), self.log.path())?.into_iter())
+    }
+
+    fn first_checkpoint(
+        &self,
+        before: LogPosition,
+        versions: impl Iterator<Item = Version>,
+    ) -> Result<Option<CheckpointFiles>, StoreError> {
+        let start = self.log.list()?.first().copied();
+        for version in versions.filter(|version| *version <= before.version) {
+            let Manifest { time_ms, segment, offset, packs, .. } = Manifest::read(self.log, version)?;
+            if segment <= before.segment && start.is_some_and(|start| start <= segment) {
+                return Ok(Some(CheckpointFiles { version, time_ms, segment, offset, packs }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the index of the newest checkpoint from which all retained history can be read.
+    /// `checkpoints` has their versions and times in milliseconds, oldest first.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn retention_base(&self, checkpoints: &[(Version, i64)]) -> Result<Option<usize>, StoreError> {
+        // Local pruning accounts for references to old versions, so never go beyond it.
+        let Some(oldest) = catalog::list(&**self.log.disk(), self.log.path())?.first().copied() else {
+            return Ok(None);
+        };
+        let retention = self.epochs.retention()?;
+        let (head, now_ms) = (self.store.head(), self.log.disk().now_ms());
+        let is_old = |&(version, time_ms): &(Version, i64)| {
+            version <= oldest
+                && match retention {
+                    Retention::Versions(versions) => version.0 <= head.0.saturating_sub(versions),
+                    Retention::Time(ms) => time_ms <= now_ms.saturating_sub_unsigned(ms),
+                }
+        };
+        Ok(checkpoints.iter().rposition(is_old))
+    }
+
+    /// Returns the oldest version that is referenced after the newest checkpoint and missing from
+    /// it.
+    pub fn oldest_unpinned_reference(&self) -> Option<Version> {
+        self.epochs.current().index.read().unpinned_references().into_iter().min()
+    }
+
+    /// Opens the newest checkpoint for transfer to a replica, if there is one.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn checkpoint_image(&self) -> Result<Option<CheckpointImage>, StoreError> {
+        CheckpointImage::newest(self.log)
+    }
+
+    /// Returns the path of a pack file.
+    pub fn pack_path(&self, number: u32) -> PathBuf {
+        pack_path(&pack_directory(self.log), number)
+    }
+
+    /// Returns the content of the `KEY` file, or `None` if the store is not encrypted.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn key_file(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(self.log.key_file()?)
+    }
+}
+
+/// A new checkpoint is worth uploading after this many bytes of log.
+pub const CHECKPOINT_UPLOAD_BYTES: u64 = TARGET_BYTES;

@@ -1,0 +1,148 @@
+//! The receiving side of replication: a store that follows a leader or a bucket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_log::{LockFile, Log, LogError, StoreId, open_key_file};
+
+use crate::checkpoint::checkpointer::Checkpointer;
+use crate::cluster_node::ClusterNode;
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::lock::CHECKPOINT;
+use crate::open::key_choice;
+use crate::replication::install::{ARRIVING, CheckpointImage, INCOMING, IncomingCheckpoint, finish_install};
+use crate::store::Store;
+
+/// Brings a replica up to date with the store that it follows.
+pub struct ReplicationTarget<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> ReplicationTarget<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        ReplicationTarget { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Indexes newly committed entries, and schedules a checkpoint if one is due.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn catch_up(&self) -> Result<(), StoreError> {
+        self.epochs.refresh()?;
+        Checkpointer::new(self.store).schedule_if_due();
+        Ok(())
+    }
+
+    /// Waits until everything that was committed at least `age` ago is visible. Returns at once if
+    /// this process has no connection to a cluster.
+    ///
+    /// # Errors
+    /// The errors of [`Cluster::read_within`](crate::Cluster::read_within).
+    pub fn read_within(&self, age: Duration) -> Result<(), StoreError> {
+        match self.store.cluster() {
+            Some(cluster) if self.log.is_replica() => cluster.read_within(self.store, age),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes this process take over the node when the process that runs it exits.
+    ///
+    /// # Errors
+    /// `Cluster` if the store is not a node.
+    pub fn stand_by(&self) -> Result<(), StoreError> {
+        if !self.log.is_replica() {
+            let reason = format!("{} is not a node of a cluster: see maniac_cluster_start", self.log.path().display());
+            return Err(StoreError::Cluster { reason });
+        }
+        ClusterNode::new(self.store).cluster()?.stand_by(self.store)
+    }
+
+    /// Drops cached history and looks for a newer checkpoint, after files may have been repaired.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn reload_checkpoints(&self) -> Result<(), StoreError> {
+        self.epochs.clear_past();
+        self.epochs.switch_if_outdated()
+    }
+
+    /// Replaces an empty store with a replica of the store `id`, whose `KEY` file is `key_file`.
+    /// Returns the reopened store; all other users must reopen it too.
+    ///
+    /// # Errors
+    /// `BadNode` if the store is not empty, or its key does not match.
+    pub fn take_identity(&self, id: StoreId, key_file: Option<&[u8]>) -> Result<Arc<Store>, StoreError> {
+        let path = self.log.path();
+        let given =
+            key_choice(self.log).find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
+        let refused = |reason: &str| StoreError::BadNode { reason: format!("{} {reason}", path.display()) };
+        if self.store.is_encrypted() && given.is_none() {
+            return Err(refused("is encrypted, and its key has been withdrawn: give it again before you join"));
+        }
+        let keys = match (key_file, &given) {
+            (None, None) => None,
+            (Some(file), Some(given)) => match open_key_file(path, file, Some(given)) {
+                Err(LogError::WrongKey { from, given, wanted, .. }) => {
+                    return Err(refused(&format!(
+                        "can't join: the cluster's store has key {wanted}, and {from} gave key {given}. Join with a new store \
+                         that has the cluster's key"
+                    )));
+                }
+                keys => Some((file, keys?)),
+            },
+            (Some(_), None) => {
+                return Err(refused(
+                    "is not encrypted, but the cluster's store is encrypted: join with a new one that has its key",
+                ));
+            }
+            (None, Some(_)) => {
+                return Err(refused("is encrypted, and the cluster's store is not: join with a new one without a key"));
+            }
+        };
+        // Refuse even a copy of the cluster's store, because it may have diverged.
+        if !self.log.replace_by_copy(id, keys)? {
+            return Err(refused("is not empty: join with a new store"));
+        }
+        self.store.reopen()
+    }
+
+    /// Replaces the content of the store with a checkpoint that is newer than all local entries.
+    /// The log restarts after it.
+    ///
+    /// # Errors
+    /// `Log` if a file operation fails. If the checkpoint was fully copied by then, the next open
+    /// completes the installation.
+    pub fn install(&self, image: &CheckpointImage) -> Result<(), StoreError> {
+        self.store.check_process()?;
+        let disk = self.log.disk();
+        let lock = LockFile::open(&**disk, self.log.path())?;
+        lock.lock(CHECKPOINT)?;
+        let adopted = image.stage(self.log).and_then(|()| finish_install(self.log));
+        lock.unlock(CHECKPOINT);
+        adopted?;
+        tracing::info!(store = %self.log.path().display(), version = %image.version(), "checkpoint installed");
+        self.epochs.switch_if_outdated()
+    }
+
+    /// Starts receiving a checkpoint, and discards any earlier incomplete one.
+    ///
+    /// # Errors
+    /// `Log` if the staging directory cannot be created.
+    pub fn begin_receive(&self) -> Result<IncomingCheckpoint, StoreError> {
+        IncomingCheckpoint::new(self.store)
+    }
+
+    /// Returns the bytes of packs that any process has staged so far, as a measure of progress.
+    pub fn received_bytes(&self) -> u64 {
+        let disk = self.log.disk();
+        let bytes_in = |directory| -> u64 {
+            let packs = self.log.path().join(directory).join("chunks");
+            let names = disk.list(&packs).unwrap_or_default();
+            names.iter().filter_map(|name| disk.stat(&packs.join(name)).ok()).map(|stat| stat.length).sum()
+        };
+        bytes_in(INCOMING) + bytes_in(ARRIVING)
+    }
+}

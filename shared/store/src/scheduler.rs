@@ -1,0 +1,139 @@
+//! Runs automatic checkpoints and re-encryption in rate-limited background threads.
+//!
+//! The schedulers own the timing and the failure state, and are given the work as a function. A
+//! sleeping thread holds only a weak reference, so it does not keep the store open.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use maniac_disk::Disk;
+use maniac_log::Log;
+use parking_lot::Mutex;
+
+use crate::error::StoreError;
+
+/// A pause lasts this many times as long as the preceding step, which limits a background task to
+/// a fifth of one processor.
+const PAUSE_FACTOR: u32 = 4;
+const MIN_CHECKPOINT_PAUSE: Duration = Duration::from_millis(50);
+const MIN_REENCRYPTION_PAUSE: Duration = Duration::from_millis(10);
+const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Runs at most one automatic checkpoint at a time in this process.
+#[derive(Default)]
+pub(crate) struct CheckpointScheduler {
+    running: AtomicBool,
+    /// The earliest start of the next checkpoint, by the monotonic clock.
+    next_start_ns: AtomicU64,
+    /// The monotonic time in nanoseconds and the error of the last checkpoint, if it failed.
+    failure: Mutex<Option<(u64, String)>>,
+}
+
+impl CheckpointScheduler {
+    /// Runs `checkpoint` in a new thread after the current pause, unless such a thread exists.
+    pub fn spawn<S: Send + Sync + 'static>(
+        self: &Arc<Self>,
+        disk: &Arc<dyn Disk>,
+        store: &Arc<S>,
+        checkpoint: fn(&Arc<S>),
+    ) {
+        if self.running.swap(true, AcqRel) {
+            return;
+        }
+        let (scheduler, store, clock) = (self.clone(), Arc::downgrade(store), disk.clone());
+        let pause = Duration::from_nanos(self.next_start_ns.load(Acquire).saturating_sub(clock.monotonic_ns()));
+        let run = Box::new(move || {
+            if !pause.is_zero() {
+                clock.sleep(pause);
+            }
+            if let Some(store) = store.upgrade() {
+                let began = clock.monotonic_ns();
+                checkpoint(&store);
+                let ended = clock.monotonic_ns();
+                let pause = (Duration::from_nanos(ended - began) * PAUSE_FACTOR).max(MIN_CHECKPOINT_PAUSE);
+                scheduler.next_start_ns.store(ended + pause.as_nanos() as u64, Release);
+                scheduler.running.store(false, Release);
+            }
+        });
+        if let Err(error) = disk.spawn("maniac-checkpoint", run) {
+            tracing::warn!(%error, "cannot start the checkpoint thread; the next commit retries");
+            self.running.store(false, Release);
+        }
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.running.load(Acquire)
+    }
+
+    /// Records the error of an automatic checkpoint, or `None` if it succeeded.
+    pub fn record_outcome(&self, disk: &dyn Disk, error: Option<StoreError>) {
+        if let Some(error) = &error {
+            tracing::warn!(%error, "automatic checkpoint failed");
+        }
+        let failure = error.map(|error| (disk.monotonic_ns(), error.to_string()));
+        *self.failure.lock() = failure;
+    }
+
+    /// Returns true if the last checkpoint failed and it is too early to retry.
+    pub fn failed_recently(&self, disk: &dyn Disk) -> bool {
+        let is_recent = |(failed_ns, _): &(u64, String)| {
+            Duration::from_nanos(disk.monotonic_ns() - failed_ns) < CHECKPOINT_RETRY_DELAY
+        };
+        self.failure.lock().as_ref().is_some_and(is_recent)
+    }
+
+    pub fn last_error(&self) -> Option<String> {
+        self.failure.lock().as_ref().map(|(_, error)| error.clone())
+    }
+}
+
+/// Re-encrypts one file of a store, and returns true if more may remain.
+type ReencryptionStep<S> = fn(&Arc<S>) -> Result<bool, StoreError>;
+
+/// Runs at most one re-encryption thread at a time in this process.
+///
+/// An append resumes an unfinished key rotation, and a rotation appends entries. The step is set
+/// when the store is opened, so that `Appender` does not depend on `KeyRotation`.
+pub(crate) struct ReencryptionScheduler<S> {
+    /// Remains set after a failure, so that this process does not retry in the background.
+    running: Arc<AtomicBool>,
+    step: ReencryptionStep<S>,
+}
+
+impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
+    pub fn new(step: ReencryptionStep<S>) -> Self {
+        ReencryptionScheduler { running: Arc::default(), step }
+    }
+
+    /// Starts the thread if a key rotation is unfinished.
+    pub fn spawn_if_due(&self, log: &Log, store: &Arc<S>) {
+        let is_due = log.keys().is_some_and(|keys| keys.is_rotation_due()) && log.is_writable();
+        if !is_due || self.running.swap(true, AcqRel) {
+            return;
+        }
+        let (store, disk) = (Arc::downgrade(store), log.disk().clone());
+        let (running, step) = (self.running.clone(), self.step);
+        let run = Box::new(move || {
+            while let Some(store) = store.upgrade() {
+                let began = disk.monotonic_ns();
+                match step(&store) {
+                    Ok(true) => (),
+                    Ok(false) => return running.store(false, Release),
+                    Err(error) => {
+                        tracing::warn!(%error, "background re-encryption failed; this process will not retry");
+                        return;
+                    }
+                }
+                drop(store);
+                let elapsed = Duration::from_nanos(disk.monotonic_ns() - began);
+                disk.sleep((elapsed * PAUSE_FACTOR).max(MIN_REENCRYPTION_PAUSE));
+            }
+        });
+        if let Err(error) = log.disk().spawn("maniac-rekey", run) {
+            tracing::warn!(%error, "cannot start the re-encryption thread; the next commit retries");
+            self.running.store(false, Release);
+        }
+    }
+}

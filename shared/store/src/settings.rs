@@ -1,0 +1,80 @@
+//! Store-wide settings. Each change is one log entry, and applies from the next checkpoint.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, Version};
+use maniac_chunk::Compression;
+use maniac_log::{EntryKind, Log};
+
+use crate::commit::appender::Appender;
+use crate::commit::request::control_entry;
+use crate::epoch_set::EpochSet;
+use crate::error::StoreError;
+use crate::retention::Retention;
+use crate::store::Store;
+
+/// Changes the settings that are stored in the log: retention and compression.
+pub struct Settings<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+    epochs: &'a EpochSet,
+}
+
+impl<'a> Settings<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        Settings { store, log: store.log(), epochs: store.epochs() }
+    }
+
+    /// Sets the retention. The next checkpoint prunes accordingly.
+    ///
+    /// # Errors
+    /// Fails if the entry cannot be committed, as for [`Store::commit`].
+    pub fn set_retention(&self, retention: Retention) -> Result<(), StoreError> {
+        self.append_retention(Some(retention))
+    }
+
+    /// Returns the compression of checkpointed pages.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn compression(&self) -> Result<Compression, StoreError> {
+        self.epochs.refresh()?;
+        Ok(self.epochs.current().index.read().compression())
+    }
+
+    /// Sets the compression. The next checkpoint rewrites the packs that use another method.
+    ///
+    /// # Errors
+    /// Fails if the entry cannot be committed, as for [`Store::commit`].
+    pub fn set_compression(&self, compression: Compression) -> Result<(), StoreError> {
+        if self.compression()? == compression {
+            return Ok(());
+        }
+        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
+            let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
+            Ok(control_entry(EntryKind::Compression, BranchId::MAIN, head, compression.encode().to_vec()))
+        })?;
+        Ok(())
+    }
+
+    /// Appends an entry that changes nothing, by repeating the current retention. In a cluster that
+    /// could undo another node's change, so a blank entry is used there.
+    pub(crate) fn append_noop(&self) -> Result<(), StoreError> {
+        if !self.log.is_replica() {
+            return self.append_retention(None);
+        }
+        Appender::new(self.store).append_control(BranchId::MAIN, |_, _| {
+            Ok(control_entry(EntryKind::Blank, BranchId::MAIN, Version(0), Vec::new()))
+        })?;
+        Ok(())
+    }
+
+    fn append_retention(&self, retention: Option<Retention>) -> Result<(), StoreError> {
+        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
+            let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
+            let retention = retention.unwrap_or(index.retention());
+            Ok(control_entry(EntryKind::Retention, BranchId::MAIN, head, retention.encode().to_vec()))
+        })?;
+        Ok(())
+    }
+}

@@ -1,0 +1,78 @@
+//! Parses and formats references to points in history.
+
+use maniac_base::Version;
+
+use crate::error::StoreError;
+
+/// A point in a store's history. [`Refs::resolve`](crate::Refs::resolve) turns it into a version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VersionRef {
+    /// A version number.
+    Version(Version),
+    /// Milliseconds since 1970-01-01 UTC.
+    Time(i64),
+    /// The name of a tag.
+    Tag(String),
+}
+
+impl VersionRef {
+    /// Parses a decimal version, an ISO-8601 date or time (UTC by default), or a tag name.
+    ///
+    /// # Errors
+    /// `BadVersionRef` if the text is none of these.
+    pub fn parse(text: &str) -> Result<VersionRef, StoreError> {
+        let text = text.trim();
+        if let Ok(version) = text.parse() {
+            return Ok(VersionRef::Version(Version(version)));
+        }
+        let zoned = text.parse::<jiff::Timestamp>().map(|t| t.as_millisecond());
+        let civil = || {
+            let time = text.parse::<jiff::civil::DateTime>()?;
+            time.to_zoned(jiff::tz::TimeZone::UTC).map(|zoned| zoned.timestamp().as_millisecond())
+        };
+        match zoned.or_else(|_| civil()) {
+            Ok(ms) => Ok(VersionRef::Time(ms)),
+            Err(_) if check_name(text).is_ok() => Ok(VersionRef::Tag(text.to_owned())),
+            Err(_) => Err(StoreError::BadVersionRef { asked: text.to_owned() }),
+        }
+    }
+}
+
+/// Validates the name of a branch or a tag, and returns the reason if it is invalid.
+pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
+    match name {
+        "" => Err("it is empty"),
+        _ if name.len() > 255 => Err("it has more than 255 bytes"),
+        _ if name.trim() != name || name.chars().any(char::is_control) => {
+            Err("it starts or ends with a space, or holds a control character")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Formats milliseconds since the Unix epoch as ISO-8601 in UTC.
+pub fn time_text(ms: i64) -> String {
+    jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| format!("{time:.3}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_versions_and_times() {
+        let time = |text: &str| VersionRef::parse(text).unwrap();
+        assert_eq!(time("17"), VersionRef::Version(Version(17)));
+        assert_eq!(time("1970-01-01T00:00:01Z"), VersionRef::Time(1000));
+        assert_eq!(time("1970-01-01 00:00:01.250"), VersionRef::Time(1250));
+        assert_eq!(time("1970-01-01T01:00:00+01:00"), VersionRef::Time(0));
+        assert_eq!(time("1970-01-02"), VersionRef::Time(86_400_000));
+        assert_eq!(time("yesterday"), VersionRef::Tag("yesterday".into()));
+    }
+
+    #[test]
+    fn the_error_names_the_accepted_forms() {
+        let error = VersionRef::parse("yester\nday").unwrap_err().to_string();
+        assert!(error.contains("is neither a version nor an ISO-8601 time"), "{error}");
+    }
+}

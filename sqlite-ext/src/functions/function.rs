@@ -1,0 +1,92 @@
+//! Registers a scalar function, checks the caller's right to call it, and records its errors.
+
+use std::ffi::c_int;
+use std::sync::Arc;
+
+use maniac_history::relations::FunctionInfo;
+use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::{Type, Value};
+use rusqlite::{Connection, Error, Result};
+
+use super::caller::{check_connection_writable, check_writable};
+use crate::errors::VfsError;
+use crate::last_error::Registration;
+
+/// The declaration of a scalar function.
+pub struct Function {
+    pub name: &'static str,
+    pub description: &'static str,
+    /// The names of the parameters. Optional ones come last, in brackets.
+    pub parameters: &'static [&'static str],
+    pub access: Access,
+    pub call: fn(&Context<'_>) -> Result<Value>,
+}
+
+/// The effect of a function, which determines who may call it.
+///
+/// Only `Read` functions may be called from views and triggers, because a schema may be untrusted.
+#[derive(Clone, Copy)]
+pub enum Access {
+    /// Changes nothing.
+    Read,
+    /// Needs no write access, but is not safe in an untrusted schema.
+    DirectOnly,
+    /// Needs a store that is open for writing.
+    Write,
+    /// Needs a store that is open for writing only if it is called with arguments.
+    Setting,
+    /// Changes the process or other files. Needs a writable connection, but no store.
+    WriteExternal,
+}
+
+impl Function {
+    /// Registers the function for each valid number of arguments, so that SQLite rejects the
+    /// others.
+    pub fn register(&'static self, connection: &Connection, registration: &Arc<Registration>) -> Result<()> {
+        let flags = match self.access {
+            Access::Read => FunctionFlags::SQLITE_INNOCUOUS,
+            // SQLite 3.40 enforces DIRECTONLY in CHECK constraints only for deterministic
+            // functions.
+            _ => FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_DETERMINISTIC,
+        };
+        let required = self.parameters.iter().filter(|name| !name.starts_with('[')).count();
+        (required..=self.parameters.len()).try_for_each(|count| {
+            let registration = registration.clone();
+            let call = move |context: &Context<'_>| {
+                let result = self.check_access(context).and_then(|()| (self.call)(context));
+                result.map_err(|error| {
+                    Error::UserFunctionError(registration.error_slot.record(self.convert_error(error)).into())
+                })
+            };
+            connection.create_scalar_function(self.name, count as c_int, flags | FunctionFlags::SQLITE_UTF8, call)
+        })
+    }
+
+    pub fn describe(&self) -> FunctionInfo {
+        let parameters = self.parameters.iter().map(ToString::to_string).collect();
+        FunctionInfo { name: self.name, description: self.description, parameters, ..FunctionInfo::default() }
+    }
+
+    fn check_access(&self, context: &Context<'_>) -> Result<()> {
+        match self.access {
+            Access::Read | Access::DirectOnly => Ok(()),
+            Access::Setting if context.is_empty() => Ok(()),
+            Access::Write | Access::Setting => check_writable(context, self.name),
+            Access::WriteExternal => check_connection_writable(context, self.name),
+        }
+    }
+
+    /// Gives an error its kind. For an argument of the wrong type, also names function and
+    /// argument.
+    fn convert_error(&self, error: Error) -> VfsError {
+        let Error::InvalidFunctionParameterType(index, found) = error else { return VfsError::sql(error) };
+        let found = match found {
+            Type::Null => "NULL",
+            Type::Integer => "an integer",
+            Type::Real => "a real number",
+            Type::Text => "a text",
+            Type::Blob => "a blob",
+        };
+        VfsError::input(format!("argument {} of {} cannot be {found}", index + 1, self.name))
+    }
+}

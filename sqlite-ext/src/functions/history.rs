@@ -1,0 +1,66 @@
+//! Implements the functions for versions, branches and tags. `catalog` describes each of them.
+
+use maniac_store::VersionRef;
+use rusqlite::Result;
+use rusqlite::functions::Context;
+
+use super::caller::{point, version_ref, with_store};
+
+pub fn head(context: &Context<'_>) -> Result<i64> {
+    with_store(context, |database| Ok(database.version()?.0 as i64))
+}
+
+pub fn changeset(context: &Context<'_>) -> Result<Vec<u8>> {
+    let (from, to) = (point(context, 0)?, point(context, 1)?);
+    with_store(context, |database| {
+        let (store, branch) = (database.store(), database.branch());
+        Ok(maniac_history::changeset(store, branch, from.version(store, branch)?, to.version(store, branch)?)?)
+    })
+}
+
+pub fn branch(context: &Context<'_>) -> Result<String> {
+    with_store(context, |database| Ok(database.store().refs().branch_by_id(database.branch())?.name))
+}
+
+pub fn branch_create(context: &Context<'_>) -> Result<i64> {
+    let name: String = context.get(0)?;
+    let from: Option<String> = if context.len() > 1 { context.get(1)? } else { None };
+    let at = if context.len() > 2 { version_ref(context.get_raw(2)).transpose()? } else { None };
+    with_store(context, |database| {
+        let from = match from {
+            Some(from) => from,
+            None => database.store().refs().branch_by_id(database.branch())?.name,
+        };
+        Ok(database.store().refs().create_branch(&name, &from, at)?.fork.0 as i64)
+    })
+}
+
+pub fn branch_drop(context: &Context<'_>) -> Result<String> {
+    let name: String = context.get(0)?;
+    with_store(context, |database| Ok(database.store().refs().drop_branch(&name)?))?;
+    Ok(name)
+}
+
+pub fn branch_rename(context: &Context<'_>) -> Result<String> {
+    let (from, to): (String, String) = (context.get(0)?, context.get(1)?);
+    with_store(context, |database| Ok(database.store().refs().rename_branch(&from, &to)?))?;
+    Ok(to)
+}
+
+pub fn tag(context: &Context<'_>) -> Result<i64> {
+    let name: String = context.get(0)?;
+    let at = if context.len() > 1 { version_ref(context.get_raw(1)).transpose()? } else { None };
+    with_store(context, |database| {
+        let at = match at {
+            Some(at) => at,
+            None => VersionRef::Version(database.version()?),
+        };
+        Ok(database.store().refs().create_tag(&name, database.branch(), Some(at))?.version.0 as i64)
+    })
+}
+
+pub fn untag(context: &Context<'_>) -> Result<String> {
+    let name: String = context.get(0)?;
+    with_store(context, |database| Ok(database.store().refs().drop_tag(&name)?))?;
+    Ok(name)
+}

@@ -1,0 +1,110 @@
+//! Implements the functions that copy and maintain a store. `catalog` describes each of them.
+
+use std::time::Duration;
+
+use maniac_store::{Compression, Retention, StoreError};
+use rusqlite::Result;
+use rusqlite::functions::Context;
+use rusqlite::types::ValueRef;
+use serde_json::json;
+
+use super::caller::{should_continue, with_store};
+use super::{key, transfer};
+use crate::errors::{invalid_call, sql};
+use crate::vfs;
+
+pub fn import(context: &Context<'_>) -> Result<i64> {
+    let path: String = context.get(0)?;
+    // SAFETY: the connection is the one that is calling the function.
+    let connection = unsafe { context.get_connection() }?;
+    if !connection.is_autocommit() {
+        return Err(invalid_call("maniac_import cannot run inside a transaction"));
+    }
+    let timeout: u32 = connection.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
+    let timeout = Duration::from_millis(timeout.into());
+    let should_continue = should_continue(context)?;
+    with_store(context, |database| transfer::import(database, &path, timeout, &should_continue))
+}
+
+pub fn export(context: &Context<'_>) -> Result<i64> {
+    let path: String = context.get(0)?;
+    let should_continue = should_continue(context)?;
+    with_store(context, |database| transfer::export(database, &path, &should_continue))
+}
+
+pub fn backup(context: &Context<'_>) -> Result<i64> {
+    let path: String = context.get(0)?;
+    // SAFETY: the connection is the one that is calling the function.
+    let handle = unsafe { context.get_connection()?.handle() };
+    // SAFETY: as above.
+    with_store(context, |database| transfer::backup(database, &path, &|| unsafe { vfs::is_interrupted(handle) }))
+}
+
+pub fn checkpoint(context: &Context<'_>) -> Result<Option<i64>> {
+    let should_continue = should_continue(context)?;
+    with_store(context, |database| {
+        let made = database.store().checkpointer().run_blocking(&should_continue)?;
+        database.store().key_rotation().reencrypt()?;
+        Ok(made.map(|made| made.version.0 as i64))
+    })
+}
+
+pub fn rebuild(context: &Context<'_>) -> Result<i64> {
+    with_store(context, |database| Ok(database.store().rebuilder().rebuild()? as i64))
+}
+
+pub fn rekey(context: &Context<'_>) -> Result<String> {
+    let key = key::parse(context.get_raw(0), "maniac_rekey")?;
+    with_store(context, |database| Ok(database.store().key_rotation().rekey(&key)?))?;
+    Ok(key.id().to_string())
+}
+
+pub fn gc(context: &Context<'_>) -> Result<String> {
+    let dry_run = match context.len() {
+        0 => false,
+        _ if context.get_raw(0) == ValueRef::Text(b"dry run") => true,
+        _ => return Err(invalid_call("maniac_gc takes no argument, or 'dry run'")),
+    };
+    let garbage = with_store(context, |database| {
+        let store = database.store();
+        Ok(if dry_run { store.garbage_collector().dry_run()? } else { store.garbage_collector().collect()? })
+    })?;
+    let files: Vec<_> = garbage.files.iter().map(|file| file.to_string_lossy()).collect();
+    Ok(json!({"bytes": garbage.bytes, "files": files}).to_string())
+}
+
+pub fn retain(context: &Context<'_>) -> Result<String> {
+    let retention = match context.len() {
+        0 => None,
+        _ => {
+            let text = match context.get_raw(0) {
+                ValueRef::Integer(versions) => versions.to_string(),
+                _ => context.get(0)?,
+            };
+            Some(Retention::parse(&text).map_err(sql)?)
+        }
+    };
+
+    with_store(context, |database| {
+        retention.map_or(Ok(()), |retention| database.store().settings().set_retention(retention))?;
+        Ok(database.store().retention()?.to_string())
+    })
+}
+
+pub fn compress(context: &Context<'_>) -> Result<String> {
+    let compression = match context.len() {
+        0 => None,
+        arguments => {
+            let method: String = context.get(0)?;
+            let level: Option<i64> = if arguments > 1 { context.get(1)? } else { None };
+            let level = level.map(|level| level.to_string());
+            let parsed = Compression::parse(&method, level.as_deref());
+            Some(parsed.map_err(|reason| sql(StoreError::BadCompression { reason }))?)
+        }
+    };
+
+    with_store(context, |database| {
+        compression.map_or(Ok(()), |compression| database.store().settings().set_compression(compression))?;
+        Ok(database.store().settings().compression()?.to_string())
+    })
+}
