@@ -10,7 +10,7 @@ use std::time::Duration;
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::tools::workspace_root;
 use maniac_torture::engine::scratch;
-use maniac_torture::host::{Host, HostKind};
+use maniac_torture::host::{Host, HostKind, Refusal};
 
 const WRITERS: usize = 16;
 const ACCOUNTS: u64 = 10;
@@ -190,6 +190,29 @@ fn without_a_timeout_busy_comes_at_once_and_leaves_no_trace() {
 /// beside others who queue.
 #[test]
 fn polling_writers_do_not_starve() {
+    poll_beside_queued_writers(|poller| {
+        poller.run("PRAGMA busy_timeout = 60000")?;
+        poller.run("BEGIN IMMEDIATE").map(drop)
+    });
+}
+
+/// An application's own retry loop, or a busy machine, polls less often than SQLite's busy handler.
+#[test]
+fn slowly_polling_writers_do_not_starve() {
+    poll_beside_queued_writers(|poller| {
+        poller.run("PRAGMA busy_timeout = 0")?;
+        for _ in 0..300 {
+            match poller.run("BEGIN IMMEDIATE") {
+                Err(refusal) if refusal.code & 0xff == 5 => std::thread::sleep(Duration::from_millis(200)),
+                outcome => return outcome.map(drop),
+            }
+        }
+        poller.run("BEGIN IMMEDIATE").map(drop)
+    });
+}
+
+/// Commits three transactions, which `begin` starts, while eight other writers never pause.
+fn poll_beside_queued_writers(begin: impl Fn(&mut Host) -> Result<(), Refusal>) {
     let directory = scratch();
     drop(bank(directory.path()));
     let over = AtomicBool::new(false);
@@ -209,9 +232,8 @@ fn polling_writers_do_not_starve() {
         let mut poller = Host::start(HostKind::Rust, directory.path());
         poller.open("file::memory:").unwrap();
         poller.run("ATTACH 'file:bank.maniac?vfs=maniac' AS bank").unwrap();
-        poller.run("PRAGMA busy_timeout = 60000").unwrap();
         let outcome = (0..3).try_for_each(|n| {
-            poller.run("BEGIN IMMEDIATE")?;
+            begin(&mut poller)?;
             poller.run(&format!("INSERT INTO bank.ledger VALUES ('poller', {n})"))?;
             poller.run("COMMIT").map(drop)
         });

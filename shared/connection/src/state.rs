@@ -278,6 +278,7 @@ fn reserve(snapshot: &Snapshot, kept: &mut Option<WriteLock>) -> Result<WriteLoc
             return Err(ConnectionError::Busy);
         }
         let Some(head) = store.appender().conflicting_head(snapshot)? else { return Ok(()) };
+        lock.release_stale();
         Err(ConnectionError::Stale { base: snapshot.version(), head })
     })();
     match taken {

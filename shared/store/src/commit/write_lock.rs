@@ -9,7 +9,7 @@ use maniac_log::{LockFile, LogError};
 
 use crate::commit::appender::Appender;
 use crate::commit::id::PendingCommit;
-use crate::commit::write_queue::{QueueTicket, has_waiters, wake_next};
+use crate::commit::write_queue::{QueueTicket, Refusals, has_waiters, wake_next};
 use crate::error::StoreError;
 use crate::lock::{pending, writer};
 use crate::snapshot::Snapshot;
@@ -36,6 +36,8 @@ pub struct WriteLock {
     handover_snapshot: Cell<Option<Snapshot>>,
     unconfirmed: Cell<Option<PendingCommit>>,
     ticket: Arc<QueueTicket>,
+    /// The failed attempts that preceded the last acquisition.
+    refusals: Option<Refusals>,
     /// The cluster-wide lease. `refused_at` is the time of the last request for it, if that failed.
     lease: Cell<Option<Lease>>,
     refused_at: Option<Duration>,
@@ -57,6 +59,7 @@ impl WriteLock {
             handover_snapshot: Cell::default(),
             unconfirmed: Cell::default(),
             ticket,
+            refusals: None,
             lease: Cell::default(),
             refused_at: None,
         })
@@ -82,7 +85,7 @@ impl WriteLock {
         self.store.check_process()?;
         if !self.held.get() && !self.ticket.must_wait() && self.file.try_lock(writer(self.branch))? {
             self.held.set(true);
-            self.ticket.leave();
+            self.refusals = self.ticket.acquired();
         }
         if !self.held.get() {
             self.ticket.refused();
@@ -115,6 +118,13 @@ impl WriteLock {
             self.file.unlock(writer(self.branch));
             wake_next(&self.store, self.branch);
         }
+    }
+
+    /// Releases a lock that was taken with a stale snapshot. The attempt counts as refused, so that
+    /// a polling writer keeps its claim to a slot in the queue.
+    pub fn release_stale(&mut self) {
+        self.ticket.refused_after(self.refusals.take());
+        self.release();
     }
 
     /// Returns true if this handle holds the lock.

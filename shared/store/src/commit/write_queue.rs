@@ -45,8 +45,11 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STALE_ASLEEP_NS: u64 = 100_000_000;
 /// A woken writer that has not taken the lock after this long has given up.
 const STALE_AWAKE_NS: u64 = 5_000_000;
-/// A writer that polls less often has given up. SQLite's busy handler sleeps up to 100 ms.
+/// A polling writer that is this late for its next attempt has given up. SQLite's busy handler
+/// sleeps up to 100 ms.
 const STALE_POLLING_NS: u64 = 130_000_000;
+/// Attempts that are further apart do not count as polling.
+const MAX_POLL_GAP_NS: u64 = 500_000_000;
 /// How long to poll before the lock is kept free.
 const MAX_POLLING_NS: u64 = 1_000_000_000;
 /// A slot that has not been updated for this long can be reused.
@@ -61,8 +64,14 @@ pub struct QueueTicket {
     reservation: Mutex<Option<Reservation>>,
     /// The end and the deadline of the last wait, in monotonic nanoseconds.
     woken: Mutex<Option<(u64, u64)>>,
-    /// The times of the first and the last failed attempt in the current series.
-    refusals: Mutex<Option<(u64, u64)>>,
+    refusals: Mutex<Option<Refusals>>,
+}
+
+/// The times of the first and the last failed attempt of a series, in monotonic nanoseconds.
+#[derive(Clone, Copy)]
+pub(crate) struct Refusals {
+    first: u64,
+    last: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -151,16 +160,31 @@ impl QueueTicket {
     pub(crate) fn refused(&self) {
         let now = self.now();
         let mut refusals = self.refusals.lock();
-        let first = refusals.filter(|(_, last)| now - *last < STALE_POLLING_NS).map_or(now, |(first, _)| first);
-        *refusals = Some((first, now));
+        let series = refusals.filter(|series| now - series.last < MAX_POLL_GAP_NS);
+        let Refusals { first, last } = series.unwrap_or(Refusals { first: now, last: now });
+        *refusals = Some(Refusals { first, last: now });
         if now - first > MAX_POLLING_NS && self.store.log().head().queued() > 0 {
             let Some(Reservation { slot, ticket }) = self.enter() else { return };
             let slot = self.store.log().head().slot(slot);
             if slot.ticket.load(SeqCst) == ticket && slot.state.load(SeqCst) != GRANTED {
-                slot.since.store(self.now(), SeqCst);
+                // The slot becomes stale relative to the expected time of the next attempt.
+                slot.since.store(now + (now - last), SeqCst);
                 slot.state.store(POLLING, SeqCst);
             }
         }
+    }
+
+    /// Leaves the queue after taking the lock, and returns the series of attempts that this ends.
+    pub(crate) fn acquired(&self) -> Option<Refusals> {
+        let series = *self.refusals.lock();
+        self.leave();
+        series
+    }
+
+    /// Records that the lock was taken but could not be used, which continues `series`.
+    pub(crate) fn refused_after(&self, series: Option<Refusals>) {
+        *self.refusals.lock() = series;
+        self.refused();
     }
 
     /// Returns true if another writer is ahead in the queue.
