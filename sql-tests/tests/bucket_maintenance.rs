@@ -223,7 +223,10 @@ fn secrets_are_never_exposed() {
     let by_password = format!(r#"{{"endpoint": "http://me:{SECRET}@{}"}}"#, bucket.proxy.address);
     told += &writer.refuses(&format!("SELECT maniac_remote('{url}', '{by_password}')"), "failed");
     for url in [format!("s3://id:{SECRET}@bucket/x"), format!("az://container/x?sig={SECRET}")] {
-        told += &writer.refuses(&format!("SELECT maniac_remote('{url}')"), "credentials and options belong");
+        told += &writer.refuses(
+            &format!("SELECT maniac_remote('{url}')"),
+            "must not contain a user, a password or a query string",
+        );
     }
     assert!(!told.contains(SECRET), "{told}");
     let grep = Command::new("grep").args(["-rl", SECRET]).arg(bucket.home()).output().unwrap();

@@ -197,7 +197,9 @@ fn an_encrypted_cluster_is_followed_with_its_key() {
     // Before there is a copy, and when there is one.
     for round in 2..4 {
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
-        for (key, reason) in [("", "is encrypted with key"), (", keyfile := 'wrong.key'", "give the other one")] {
+        for (key, reason) in
+            [("", "is encrypted with key"), (", keyfile := 'wrong.key'", "give the key that encrypts the store")]
+        {
             let error = attach(&mut duckdb, key).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }

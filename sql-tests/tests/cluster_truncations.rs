@@ -84,7 +84,9 @@ fn branches_that_no_checkpoint_could_bring_to_others_start_no_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(&Tools::find(), directory.path(), 1);
     node.text("SELECT maniac_branch_create('side')");
-    assert!(node.try_start(None, "").unwrap_err().contains("but no table: create one first"));
+    assert!(
+        node.try_start(None, "").unwrap_err().contains("but no table: create a table before you create the cluster")
+    );
     node.text("CREATE TABLE t(x)");
     node.start(None);
 }

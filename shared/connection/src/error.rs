@@ -20,7 +20,7 @@ pub enum ConnectionError {
     #[error("another connection is writing to the branch")]
     Busy,
     /// The snapshot is outdated. The caller should roll back and retry the transaction.
-    #[error("the snapshot at version {base} is no longer the head, {head}")]
+    #[error("the snapshot at version {base} is no longer the head, {head}: roll back and run the transaction again")]
     Stale { base: Version, head: Version },
     /// Another connection committed while this one was in exclusive locking mode.
     #[error(
@@ -28,7 +28,7 @@ pub enum ConnectionError {
          PRAGMA locking_mode = normal, and start the transaction again"
     )]
     StaleExclusive { base: Version, head: Version },
-    #[error("the transaction is committed in {}, and not in another store: {cause}", committed.display())]
+    #[error("the transaction is committed in {}, but failed in another attached store: {cause}", committed.display())]
     PartialCommit { committed: PathBuf, cause: Box<ConnectionError> },
     #[error("cannot write to a read-only snapshot")]
     ReadOnly,

@@ -89,7 +89,7 @@ pub enum LogError {
         version: Version,
     },
     /// The version has been removed from the start of the log.
-    #[error("version {version} of {path} is not kept any more")]
+    #[error("version {version} of {path} is not kept any more: it was pruned from the log")]
     Purged {
         /// The affected file or store.
         path: PathBuf,
@@ -108,7 +108,7 @@ pub enum LogError {
         wanted: KeyId,
     },
     /// The given key is not the store's master key.
-    #[error("{path} is encrypted with key {wanted}, and {from} gave key {given}: give the other one")]
+    #[error("{path} is encrypted with key {wanted}, and {from} gave key {given}: give the key that encrypts the store")]
     WrongKey {
         /// The affected file or store.
         path: PathBuf,

@@ -122,7 +122,10 @@ impl Reader<'_> {
                     let is_copy = durable.copied && segment.is_missing_from(offset)?;
                     if durable.durable > last && !is_copy {
                         let lost = versions(last.next(), durable.durable.next());
-                        found(corrupt(offset, format!("the log ends here: {lost} lost, and was on disk")));
+                        found(corrupt(
+                            offset,
+                            format!("the log ends here: {lost} lost, although the log was durable that far"),
+                        ));
                     }
                     return Ok(last);
                 }

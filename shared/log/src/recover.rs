@@ -151,11 +151,15 @@ fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Resul
     if !segment.is_zero_from(end.position)?
         && let Some((later, version)) = segment.later_entry(end.position, end.version)?
     {
-        let reason = format!("the entry here is broken, but was on disk before version {version} at byte {later}");
+        let reason = format!("the entry here is broken, but was durable before version {version} at byte {later}");
         return Err(LogError::corrupt(segment.path(), end.position, reason));
     }
     if durable > end.version {
-        let reason = format!("the log ends with version {}, but version {durable} was on disk", end.version);
+        let reason = format!(
+            "the log ends with version {}, but version {durable} was durable, so commits are missing: \
+             restore a backup",
+            end.version
+        );
         return Err(LogError::corrupt(segment.path(), end.position, reason));
     }
     Ok(())

@@ -104,7 +104,7 @@ impl Syncer {
     }
 
     pub fn cannot_sync(&self) -> LogError {
-        let reason = std::io::Error::other("an fsync of it has failed; the next transaction tries again");
+        let reason = std::io::Error::other("an fsync of the log has failed; the next transaction tries again");
         LogError::io(self.files.path(), "make the log durable")(reason)
     }
 

@@ -173,7 +173,8 @@ impl Config {
         let remote = addresses.into_iter().flatten().find(|address| !is_local(address));
         match remote {
             Some(address) if config.tls_cert.is_none() => Err(misconfigured(format!(
-                "{address} is not on this machine: nodes need a certificate to connect; set tls_cert, tls_key and tls_ca"
+                "{address} is not on this machine: nodes need a certificate to connect over TLS; \
+                 set tls_cert, tls_key and tls_ca"
             ))),
             _ => Ok(config),
         }

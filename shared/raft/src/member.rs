@@ -152,7 +152,7 @@ fn run_or_stand_by(store: &Arc<Store>, config: &Config) -> Result<(), StoreError
                 let other = config.to_json()?;
                 return Err(cluster_error(format!("a process runs this node already, with other settings: {other}")));
             }
-            None => return Err(cluster_error("another process is about to start or to stop this node")),
+            None => return Err(cluster_error("another process is about to start or to stop this node: try again")),
         }
     }
 }
@@ -180,7 +180,10 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
     let (id, address, creates) = (config.id, Address(config.address()), config.join.is_none());
     // History from before the cluster reaches other nodes as a checkpoint, which requires pages.
     if creates && !store.is_replica() && store.refresh()? > Version(0) && store.page_size() == 0 {
-        return Err(misconfigured("this store has branches or settings, but no table: create one first".to_owned()));
+        return Err(misconfigured(
+            "this store has branches or settings, but no table: create a table before you create the cluster"
+                .to_owned(),
+        ));
     }
     if creates && !store.is_replica() {
         // Packs are sent unchanged and each node drops old keys independently, so all packs must
@@ -544,7 +547,9 @@ impl Member {
         self.change(should_continue, async move { raft.trigger().transfer_leader(to).await })?;
         match poll_until(Instant::now() + self.timeout, || self.leader() == Some(to)) {
             true => Ok(()),
-            false => Err(cluster_error(format!("node {to} has not been elected yet"))),
+            false => {
+                Err(cluster_error(format!("node {to} has not been elected yet: check maniac_cluster for the outcome")))
+            }
         }
     }
 

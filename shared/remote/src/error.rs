@@ -41,7 +41,7 @@ pub enum RemoteError {
     )]
     Fenced { url: String, remote_version: Version },
     /// The root or the store changed during an upload. A retry may succeed.
-    #[error("another process uploads to {url} at the same time")]
+    #[error("another process uploads to {url} at the same time: try again later")]
     ConcurrentUpload { url: String },
     /// An object is missing or corrupt.
     #[error("{url}/{object} is corrupt: {reason}")]
@@ -50,7 +50,9 @@ pub enum RemoteError {
     #[error("{cause}. Version {newest_intact} is the newest restorable version: restore that one")]
     Incomplete { cause: Box<RemoteError>, newest_intact: Version },
     /// The bucket needs a newer build.
-    #[error("{url} was written by a newer Maniac (format {found}): this one reads formats up to {supported}")]
+    #[error(
+        "{url} was written by a newer Maniac (format {found}): this one reads formats up to {supported}; upgrade Maniac"
+    )]
     NewerFormat { url: String, found: u32, supported: u32 },
     /// The bucket does not cover the requested version or time.
     #[error("{url} has nothing at {asked}: its history spans from version {oldest} to version {newest}")]

@@ -94,7 +94,7 @@ pub enum StoreError {
     #[error("branch \"{branch}\" has moved on from version {base} to {head}: roll back and run the transaction again")]
     Stale { branch: String, base: Version, head: Version },
     /// The page size, in bytes, differs from that of the store.
-    #[error("pages of this store have {store} bytes, not {asked}: import into a new store to change that")]
+    #[error("pages of this store have {store} bytes, not {asked}: import into a new store to change the page size")]
     PageSize { store: u32, asked: u32 },
     /// The path cannot be the destination of a backup.
     #[error("{path} cannot be the destination of a backup: {reason}")]

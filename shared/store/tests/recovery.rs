@@ -107,7 +107,7 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
             let inside_header = cut > ends[2] && cut < ends[2] + 96;
             let store = match open_at(&path) {
                 Err(error) if inside_header => {
-                    assert!(error.to_string().contains("but version 3 was on disk"), "cut at {cut}: {error}");
+                    assert!(error.to_string().contains("but version 3 was durable"), "cut at {cut}: {error}");
                     continue;
                 }
                 opened => opened.unwrap_or_else(|error| panic!("cut at {cut}, zeroes {zeroes}: {error}")),
@@ -141,7 +141,7 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
             std::os::unix::fs::FileExt::write_all_at(&segment, &zeroes, from).unwrap();
             let in_place = copy(&path, &dir.path().join(format!("in place{from}")), false);
             let error = open_at(&in_place).err().expect("others came after it").to_string();
-            assert!(error.contains("the entry here is broken, but was on disk"), "hole at {from}: {error}");
+            assert!(error.contains("the entry here is broken, but was durable"), "hole at {from}: {error}");
             let store = open_at(&path).unwrap_or_else(|error| panic!("hole at {from}: {error}"));
             assert_eq!(store.head(), Version(last as u64), "hole at {from}");
             assert_eq!(commit(&store, BranchId::MAIN, &[(1, 99)]).unwrap(), Version(last as u64 + 1));

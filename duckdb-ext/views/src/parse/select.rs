@@ -114,7 +114,7 @@ impl Reader<'_> {
                 }
                 "ORDER_MODIFIER" => {
                     return Err(PlanError::not_incremental(
-                        "ORDER BY is of no use in a view, whose rows have no order",
+                        "ORDER BY is not incremental: the rows of a view have no order, so sort when you query the view",
                         node,
                     ));
                 }

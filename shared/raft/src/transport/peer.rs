@@ -48,7 +48,8 @@ fn channel(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Channel, Stat
     let invalid = |error: tonic::transport::Error| Status::invalid_argument(format!("{address}: {}", chain(&error)));
     if tls.is_none() && !is_local(address) {
         return Err(Status::invalid_argument(format!(
-            "{address} is not on this machine, and this node has no certificate"
+            "{address} is not on this machine, so the connection requires TLS, but this node has no certificate: \
+             set tls_cert, tls_key and tls_ca"
         )));
     }
     let scheme = if tls.is_some() { "https" } else { "http" };

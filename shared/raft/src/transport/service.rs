@@ -256,7 +256,7 @@ impl Handler {
             return Ok(());
         }
         if value_of(header::STORE) != self.store_header {
-            return Err(Status::failed_precondition("this node has another store"));
+            return Err(Status::failed_precondition("this node has another store: check the address"));
         }
         if value_of(header::NODE) != self.node_header {
             return Err(Status::failed_precondition(format!(
@@ -268,7 +268,7 @@ impl Handler {
         let Ok(sender) = value_of(header::SENDER).parse() else { return Ok(()) };
         if value_of(header::CLUSTER) != self.cluster_header {
             return Err(Status::failed_precondition(
-                "this node belongs to another cluster, which has a copy of the store",
+                "this node belongs to another cluster, which has a copy of the store: check the address",
             ));
         }
         if matches!(method, "Propose" | "Lease") && self.proposer.is_non_member(sender) {

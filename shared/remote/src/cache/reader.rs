@@ -186,7 +186,7 @@ impl File for PartialFile {
 }
 
 fn read_only() -> io::Error {
-    io::Error::other("a pack is never changed")
+    io::Error::other("cannot write to a pack in object storage: packs are immutable")
 }
 
 struct PartialMap {

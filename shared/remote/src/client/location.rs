@@ -81,7 +81,10 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
 
     let url: Url = text.parse().map_err(|_| bad("it is not a URL such as s3://bucket/prefix"))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
-        return Err(bad("credentials and options belong in environment variables or in the second argument"));
+        return Err(bad(
+            "the URL must not contain a user, a password or a query string: give credentials and options in \
+             environment variables, or in the JSON options argument of maniac_remote or maniac_restore",
+        ));
     }
     let (scheme, prefix) =
         ObjectStoreScheme::parse(&url).map_err(|_| bad("its scheme is not known: use s3, gs, az or file"))?;
@@ -121,7 +124,9 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
         }
         ObjectStoreScheme::Local => {
             reject_options(&options).map_err(bad_options)?;
-            folder = Some(url.to_file_path().map_err(|()| bad("it has no path on this machine"))?);
+            folder = Some(
+                url.to_file_path().map_err(|()| bad("it has no path on this machine: write file:///absolute/path"))?,
+            );
             Ok(Arc::new(LocalFileSystem::new().with_fsync(true)))
         }
         ObjectStoreScheme::Memory => {
@@ -140,7 +145,7 @@ fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
     use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, Token};
     for key in [Endpoint, Region, AccessKeyId, Token] {
         if builder.get_config_value(&key).is_some_and(|value| !value.chars().all(|char| char.is_ascii_graphic())) {
-            return Err(format!("{} has a space, a line break or a letter that is not ASCII", key.as_ref()));
+            return Err(format!("{} must not contain a space, a line break or a non-ASCII character", key.as_ref()));
         }
     }
     let is_web = |text: String| text.parse::<Url>().is_ok_and(|url| ["http", "https"].contains(&url.scheme()));

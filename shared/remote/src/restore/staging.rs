@@ -167,7 +167,10 @@ fn go_back_to(version: Version, bucket: &Bucket, state: &mut BucketState, at: Op
 /// Creates the staging directory, and locks it against concurrent restores.
 fn lock_staging(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<TaskLock, RemoteError> {
     files::create_directories(disk, staging)?;
-    let busy = || StoreError::BadTarget { path: target.to_owned(), reason: "another restore is under way".into() };
+    let busy = || StoreError::BadTarget {
+        path: target.to_owned(),
+        reason: "another restore is under way: wait for it, or choose another path".into(),
+    };
     let lock = TaskLock::take(disk, staging, Task::Upload)?.ok_or_else(busy)?;
     // Check the target again: another restore may just have finished.
     staging_path(disk, target).inspect_err(|_| {

@@ -86,7 +86,10 @@ pub fn connect_bucket(
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
     if bucket.folder().is_some_and(|folder| folder.starts_with(store.path())) {
-        return Err(RemoteError::BadUrl { url: bucket.url().to_owned(), reason: "it lies in the store itself".into() });
+        return Err(RemoteError::BadUrl {
+            url: bucket.url().to_owned(),
+            reason: "it lies in the store itself: choose a directory outside the store".into(),
+        });
     }
     probe(&bucket, should_continue)?;
     let writer = store.upload_state().writer_id(bucket.url())?;
