@@ -51,7 +51,7 @@ unsafe fn owned(mut value: ffi::duckdb_value) -> Value {
 /// # Safety
 /// `value` is alive.
 unsafe fn simple(value: ffi::duckdb_value) -> Value {
-    // SAFETY: guaranteed by the caller; what DuckDB allocates is copied and freed.
+    // SAFETY: guaranteed by the caller; the buffers that DuckDB allocates are copied and freed.
     unsafe {
         match ffi::duckdb_get_type_id(ffi::duckdb_get_value_type(value)) {
             _ if ffi::duckdb_is_null_value(value) => Value::Null,

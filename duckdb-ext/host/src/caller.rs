@@ -14,7 +14,7 @@ use super::hold::Hold;
 use super::session::Session;
 use maniac_model::error::Result;
 
-/// How long a bind waits for the workers: they may have other work.
+/// How long a bind waits for DuckDB's workers to park: they may be busy with other queries.
 const ARRIVAL: Duration = Duration::from_millis(5);
 /// The maximum time for which workers are parked. A bound call may never be executed.
 const LIMIT: Duration = Duration::from_millis(50);

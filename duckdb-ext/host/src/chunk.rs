@@ -43,9 +43,9 @@ impl TableWriter {
             capacity: 0,
             name: name.clone(),
         };
-        // SAFETY: the session's connection is open and the names end with NUL. What is created is
-        // owned by `writer`, whose drop destroys it on every path. Logical types are destroyed once
-        // the chunk has copied them.
+        // SAFETY: the session's connection is open and the names end with NUL. `writer` owns the
+        // appender and the chunk, and its drop destroys them on every path. Logical types are
+        // destroyed once the chunk has copied them.
         unsafe {
             let state = ffi::duckdb_appender_create_ext(
                 session.raw(),
@@ -151,7 +151,7 @@ impl TableWriter {
     }
 
     fn error(&self) -> Error {
-        // SAFETY: a failed appender can still be asked for its reason, which is copied at once.
+        // SAFETY: a failed appender still returns its error message, which is copied at once.
         let message = unsafe {
             let text = match self.appender.is_null() {
                 true => ptr::null(),

@@ -33,8 +33,8 @@ struct Description(ffi::duckdb_table_description);
 impl Description {
     fn new(session: &Session, (catalog, schema, table): (&CStr, &CStr, &CStr)) -> Option<Description> {
         let mut description = Description(ptr::null_mut());
-        // SAFETY: the session's connection is open and the names end with NUL. What is created,
-        // also on failure, is destroyed with the description.
+        // SAFETY: the session's connection is open and the names end with NUL. Dropping
+        // `description` destroys the handle that DuckDB creates, even if the call fails.
         let state = unsafe {
             let names = (catalog.as_ptr(), schema.as_ptr(), table.as_ptr());
             ffi::duckdb_table_description_create_ext(session.raw(), names.0, names.1, names.2, &mut description.0)
@@ -43,8 +43,8 @@ impl Description {
     }
 
     fn column_name(&self, column: u64) -> Option<String> {
-        // SAFETY: the description is alive; DuckDB gives a text of ours to free, or null where
-        // there is no such column.
+        // SAFETY: the description is alive; DuckDB returns a string that the caller must free, or
+        // null if there is no such column.
         unsafe {
             let name = ffi::duckdb_table_description_get_column_name(self.0, column);
             if name.is_null() {
@@ -59,7 +59,7 @@ impl Description {
 
 impl Drop for Description {
     fn drop(&mut self) {
-        // SAFETY: it is the description's own; DuckDB accepts null.
+        // SAFETY: `self` owns the handle; DuckDB accepts null.
         unsafe { ffi::duckdb_table_description_destroy(&mut self.0) }
     }
 }
@@ -71,7 +71,8 @@ struct Appender(ffi::duckdb_appender);
 impl Appender {
     fn new(session: &Session, (catalog, schema, table): (&CStr, &CStr, &CStr)) -> Option<Appender> {
         let mut appender = Appender(ptr::null_mut());
-        // SAFETY: as for a description.
+        // SAFETY: the session's connection is open and the names end with NUL. Dropping `appender`
+        // destroys the handle, even if the call fails.
         let state = unsafe {
             let names = (catalog.as_ptr(), schema.as_ptr(), table.as_ptr());
             ffi::duckdb_appender_create_ext(session.raw(), names.0, names.1, names.2, &mut appender.0)
@@ -97,7 +98,7 @@ impl Appender {
 
 impl Drop for Appender {
     fn drop(&mut self) {
-        // SAFETY: it is the appender's own; DuckDB accepts null.
+        // SAFETY: `self` owns the handle; DuckDB accepts null.
         unsafe { ffi::duckdb_appender_destroy(&mut self.0) };
     }
 }

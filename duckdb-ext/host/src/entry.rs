@@ -15,10 +15,12 @@ use super::internals::References;
 use super::{HandleRegistry, Session, allocation, exit, python};
 use maniac_model::error::Result;
 
-/// The stable C API that the binary is built against; the footer of the file names the same.
+/// The version of the stable C API that the binary is built against. The extension file's footer
+/// names the same version.
 const API_VERSION: &CStr = c"v1.2.0";
 
-/// Older hosts load the binary and then crash in table functions.
+/// The oldest supported DuckDB version. Older ones load the binary and then crash in table
+/// functions.
 const OLDEST_HOST: (u32, u32) = (1, 5);
 
 /// Starts the extension in an instance, with its connections.

@@ -23,7 +23,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 static GATE: RwLock<()> = RwLock::new(());
 static ENDING: AtomicBool = AtomicBool::new(false);
 
-/// How long an exit waits for what can't be interrupted, such as a commit.
+/// How long an exit waits for calls that cannot be interrupted, such as a commit.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A guard that delays the exit of the process.
@@ -61,7 +61,7 @@ pub fn is_awaited() -> bool {
     ENDING.load(Ordering::Acquire) && BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false)
 }
 
-/// Waits for the work under way and refuses all further work.
+/// Waits for the running calls into DuckDB, and refuses new ones.
 pub fn end() {
     ENDING.store(true, Ordering::Release);
     drop(GATE.try_write_for(TIMEOUT));

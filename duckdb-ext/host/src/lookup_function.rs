@@ -26,7 +26,7 @@ pub struct LookupFunction<C: 'static> {
     pub find: fn(&Arc<C>, &str, &str) -> Result<i64>,
 }
 
-/// The accepted types of the second argument.
+/// The accepted types of the point in time, the function's second argument.
 const MOMENTS: [ffi::duckdb_type; 4] = [
     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT,
     ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
@@ -43,9 +43,9 @@ pub fn register_lookup<C: Context>(
     function: &'static LookupFunction<C>,
     context: &Arc<C>,
 ) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies names and types, and owns the extra
-    // info from `set_extra_info` on, which it frees by the given function; the callback takes it
-    // for what is given here.
+    // SAFETY: the session's connection is open; DuckDB copies names and types. It owns the extra
+    // info from `set_extra_info` on, and frees it with the given destructor. The callback casts the
+    // extra info to the type that is stored here.
     let state = unsafe {
         let name = c_string(function.name);
         let mut set = ffi::duckdb_create_scalar_function_set(name.as_ptr());
@@ -86,8 +86,8 @@ unsafe extern "C" fn find<C: Context>(
     watch();
     contain(
         // SAFETY: the extra info was set at registration; DuckDB passes a chunk of two flat vectors
-        // of the types that were registered, and a BIGINT vector with capacity for as many rows.
-        // All are alive during the call. What is NULL is not looked at.
+        // of the registered types, and a BIGINT vector with capacity for as many rows. All are
+        // alive during the call. NULL slots are not read.
         || unsafe {
             let registered =
                 &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<Registered<LookupFunction<C>, C>>();

@@ -43,7 +43,7 @@ static METHOD: MethodDef =
 pub fn watch() {
     static ONCE: Once = Once::new();
     // SAFETY: the functions have the signatures of Python's stable ABI; `Ensure` may be called with
-    // or without the lock, and is paired with `Release`. References that are owned are given back.
+    // or without the GIL, and is paired with `Release`. Owned references are released.
     ONCE.call_once(|| unsafe {
         if register().is_none() {
             tracing::debug!("no Python exit callback was registered");
@@ -93,9 +93,9 @@ unsafe fn register() -> Option<()> {
 /// Python calls this with the GIL held. The GIL is released during the wait, because running
 /// statements may need it.
 unsafe extern "C" fn at_end(_: Object, _: Object) -> Object {
-    // SAFETY: as in `register`; the thread state that `save` returns is restored before Python goes
-    // on. Returning null without an error set is never reached, since a process that called this
-    // has these symbols.
+    // SAFETY: as in `register`; the thread state that `save` returns is restored before Python
+    // continues. The null return, which sets no Python error, is unreachable: a process that calls
+    // this has these symbols.
     unsafe {
         let Some((save, restore, build)) = find_symbol(c"PyEval_SaveThread")
             .and_then(|save| Some((save, find_symbol(c"PyEval_RestoreThread")?, find_symbol(c"PyBool_FromLong")?)))

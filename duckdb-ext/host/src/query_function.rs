@@ -64,8 +64,7 @@ pub struct QueryResult {
     is_final: bool,
 }
 
-// SAFETY: a result whose rows are all there depends on no connection, and one thread at a time
-// reads it.
+// SAFETY: a fully materialized result depends on no connection, and one thread at a time reads it.
 unsafe impl Send for QueryResult {}
 
 impl Session {
@@ -153,9 +152,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     contain(
-        // SAFETY: the bind data is what `bind` left; DuckDB owns the init data from here on and
-        // frees it by the given function. One thread produces rows, so that they stay in their
-        // order.
+        // SAFETY: `bind` has set the bind data; DuckDB owns the init data from here on and frees it
+        // with the given destructor. One thread produces rows, so that they stay in their order.
         || unsafe {
             let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<Bound>();
             let taken = bound.answer.lock().take();
@@ -184,7 +182,7 @@ struct Fetched(ffi::duckdb_data_chunk);
 
 impl Drop for Fetched {
     fn drop(&mut self) {
-        // SAFETY: the chunk is its own; DuckDB accepts null.
+        // SAFETY: `self` owns the chunk; DuckDB accepts null.
         unsafe { ffi::duckdb_destroy_data_chunk(&mut self.0) }
     }
 }
@@ -192,9 +190,9 @@ impl Drop for Fetched {
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
     contain(
-        // SAFETY: the init data is what `init` left there, alive as long as the call. Both chunks
-        // are alive, and have room for `duckdb_vector_size` rows. `init` made sure that they have
-        // the same columns.
+        // SAFETY: `init` has set the init data, which outlives the call. Both chunks are alive, and
+        // have capacity for `duckdb_vector_size` rows. `init` has checked that they have the same
+        // columns.
         || unsafe {
             let answer = &*ffi::duckdb_function_get_init_data(info).cast::<Mutex<QueryResult>>();
             let mut answer = answer.lock();

@@ -25,8 +25,8 @@ pub(super) unsafe fn columns_of(result: *mut ffi::duckdb_result) -> Vec<(String,
 /// # Safety
 /// The type is alive; it is destroyed here.
 unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {
-    // SAFETY: guaranteed by the caller. Each function is called for the types that it is for,
-    // within their counts; types and names that DuckDB gives are ours to free.
+    // SAFETY: guaranteed by the caller. Each accessor is called only on the types that it supports,
+    // with indexes in range. This function frees the types and names that DuckDB returns.
     unsafe {
         let id = ffi::duckdb_get_type_id(logical);
         let parts: Vec<String> = match id {

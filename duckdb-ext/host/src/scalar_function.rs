@@ -21,8 +21,8 @@ pub(super) unsafe fn register_scalar<T: Send + Sync + 'static, const N: usize>(
     extra: T,
     compute: Compute,
 ) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies name and types, and owns the extra
-    // info from `set_extra_info` on, which it frees by the given function.
+    // SAFETY: the session's connection is open; DuckDB copies name and types. It owns the extra
+    // info from `set_extra_info` on, and frees it with the given destructor.
     let state = unsafe {
         let mut scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());

@@ -1,5 +1,5 @@
-//! Table functions whose columns follow from their arguments, that fill only the columns asked for,
-//! on several threads.
+//! Table functions that scan in parallel, with projection pushdown. Their arguments determine their
+//! columns.
 //!
 //! ```text
 //!   bind (arguments) ── ScanPlan: columns ── start (columns asked for) ── Scan ── a Producer per thread
@@ -218,8 +218,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     contain(
-        // SAFETY: the bind data is what `bind` left; DuckDB owns the init data from here on and
-        // frees it by the given function.
+        // SAFETY: `bind` has set the bind data; DuckDB owns the init data from here on and frees it
+        // with the given destructor.
         || unsafe {
             let plan = &*ffi::duckdb_init_get_bind_data(info).cast::<ScanPlan>();
             let asked: Vec<usize> = (0..ffi::duckdb_init_get_column_count(info))
@@ -241,17 +241,17 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
 unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
     // The global state is not accessible here, so the producer is created on first use.
     let local: Box<Local> = Box::default();
-    // SAFETY: DuckDB owns the state from here on and frees it by the given function.
+    // SAFETY: DuckDB owns the state from here on and frees it with the given destructor.
     unsafe { ffi::duckdb_init_set_init_data(info, Box::into_raw(local).cast(), Some(destroy::<Local>)) };
 }
 
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
     contain(
-        // SAFETY: init data and local init data are what `init` and `local_init` left there, alive
-        // as long as the call; the chunk has the columns that were asked for and room for
-        // `duckdb_vector_size` rows, and its types are read from itself. A producer has written all
-        // columns of the rows that it counts.
+        // SAFETY: `init` and `local_init` have set the init data and the local init data, which
+        // outlive the call. The chunk has the projected columns and capacity for
+        // `duckdb_vector_size` rows, and the types are read from the chunk itself. A producer has
+        // written all columns of the rows that it counts.
         || unsafe {
             let running = &*ffi::duckdb_function_get_init_data(info).cast::<Running>();
             let local = &*ffi::duckdb_function_get_local_init_data(info).cast::<Local>();

@@ -91,7 +91,7 @@ impl Session {
     /// Changes a setting of this session.
     ///
     /// # Errors
-    /// Fails with the way out if `lock_configuration` forbids it.
+    /// Fails if `lock_configuration` forbids the change. The message says how to allow it.
     pub fn set(&self, name: &'static str, value: impl SqlPart) -> Result<()> {
         self.run(&sql!("SET SESSION {name} = {value}")).map(drop).map_err(|error| {
             match error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) {
@@ -174,7 +174,7 @@ impl Session {
         let sql = sql.as_sql();
         let prepare = || {
             let statement = self.prepare(&format!("WITH _maniac_unused AS (SELECT $1) {sql}"))?;
-            // SAFETY: the statement is valid. Should this fail, so does its start.
+            // SAFETY: the statement is valid. If binding fails, starting the statement fails too.
             unsafe { ffi::duckdb_bind_null(statement.0, 1) };
             Ok(statement)
         };
@@ -237,8 +237,8 @@ impl Session {
     fn prepare(&self, sql: &str) -> Result<Statement> {
         let text = CString::new(sql).map_err(|_| failed(sql, "a statement holds a NUL byte"))?;
         let mut statement = Statement(ptr::null_mut());
-        // SAFETY: the connection is open and the text ends with NUL; `statement` destroys what is
-        // made even when the call failed.
+        // SAFETY: the connection is open and the text ends with NUL. Dropping `statement` destroys
+        // the prepared statement, which DuckDB allocates even if the call fails.
         unsafe {
             if ffi::duckdb_prepare(self.connection, text.as_ptr(), &mut statement.0) != ffi::duckdb_state_DuckDBSuccess
             {
@@ -280,7 +280,8 @@ struct Statement(ffi::duckdb_prepared_statement);
 impl Statement {
     fn start(&self, sql: &str) -> Result<Query> {
         let mut query = Query(ptr::null_mut());
-        // SAFETY: the statement is valid; `query` destroys what is made even when the call failed.
+        // SAFETY: the statement is valid. Dropping `query` destroys the pending result, which
+        // DuckDB allocates even if the call fails.
         unsafe {
             if ffi::duckdb_pending_prepared(self.0, &mut query.0) != ffi::duckdb_state_DuckDBSuccess {
                 return Err(failed(sql, &reason(ffi::duckdb_pending_error(query.0))));
@@ -292,7 +293,7 @@ impl Statement {
 
 impl Drop for Statement {
     fn drop(&mut self) {
-        // SAFETY: null or the statement's own.
+        // SAFETY: the handle is null or owned by `self`.
         unsafe { ffi::duckdb_destroy_prepare(&mut self.0) }
     }
 }
@@ -301,7 +302,7 @@ struct Query(ffi::duckdb_pending_result);
 
 impl Drop for Query {
     fn drop(&mut self) {
-        // SAFETY: null or the query's own.
+        // SAFETY: the handle is null or owned by `self`.
         unsafe { ffi::duckdb_destroy_pending(&mut self.0) }
     }
 }

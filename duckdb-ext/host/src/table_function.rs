@@ -285,7 +285,7 @@ pub fn register<C: Context>(session: &Session, function: &'static Function<C>, c
 /// Registers a function whose callbacks `set_callbacks` sets.
 ///
 /// # Safety
-/// The callbacks take the extra info for a `Registered<F, C>`.
+/// The callbacks expect extra info of type `Registered<F, C>`.
 pub(super) unsafe fn register_with<F, C>(
     session: &Session,
     name: &str,
@@ -293,8 +293,8 @@ pub(super) unsafe fn register_with<F, C>(
     registered: Registered<F, C>,
     set_callbacks: impl FnOnce(ffi::duckdb_table_function),
 ) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies names and types, and owns the extra
-    // info from `set_extra_info` on, which it frees by the given function.
+    // SAFETY: the session's connection is open; DuckDB copies names and types. It owns the extra
+    // info from `set_extra_info` on, and frees it with the given destructor.
     unsafe {
         let mut table_function = ffi::duckdb_create_table_function();
         let text = c_string(name);
@@ -316,7 +316,7 @@ pub(super) unsafe fn register_with<F, C>(
 }
 
 /// # Safety
-/// `table_function` is one that is being made.
+/// `table_function` is a valid handle that has not been registered yet.
 unsafe fn add_parameters(table_function: ffi::duckdb_table_function, parameters: &[Parameter]) {
     for parameter in parameters {
         // SAFETY: guaranteed by the caller; DuckDB copies names and types.
@@ -368,8 +368,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
 
 unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
     let call = Box::new(Mutex::new(Call::Ready));
-    // SAFETY: DuckDB owns the state from here on and frees it by the given function. One thread at
-    // a time produces rows.
+    // SAFETY: DuckDB owns the state from here on and frees it with the given destructor. One thread
+    // at a time produces rows.
     unsafe {
         ffi::duckdb_init_set_init_data(info, Box::into_raw(call).cast(), Some(destroy::<Mutex<Call>>));
         ffi::duckdb_init_set_max_threads(info, 1);
@@ -379,9 +379,9 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
 unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
     watch();
     contain(
-        // SAFETY: extra info, bind data and init data are what registration, `bind` and `init` left
-        // there, alive as long as the call; the chunk has the columns that `bind` added and room
-        // for `duckdb_vector_size` rows.
+        // SAFETY: registration, `bind` and `init` have set the extra info, the bind data and the
+        // init data, which outlive the call. The chunk has the columns that `bind` added and
+        // capacity for `duckdb_vector_size` rows.
         || unsafe {
             let registered = &*ffi::duckdb_function_get_extra_info(info).cast::<Registered<Function<C>, C>>();
             let args = &*ffi::duckdb_function_get_bind_data(info).cast::<Args>();
@@ -422,7 +422,7 @@ unsafe extern "C" fn produce<C: Context>(info: ffi::duckdb_function_info, output
 /// # Safety
 /// `row` is within the vector's capacity, and the vector's type is the one of `kind`.
 unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field) {
-    // SAFETY: guaranteed by the caller: each arm writes what its kind of column stores.
+    // SAFETY: guaranteed by the caller: each arm writes the element type of its kind of column.
     unsafe {
         match (kind, field) {
             (_, Field::Null) => {
@@ -525,8 +525,8 @@ pub(super) fn contain(callback: impl FnOnce() -> Result<()>, set_error: impl FnO
 }
 
 pub(super) unsafe extern "C" fn destroy<T>(data: *mut c_void) {
-    // SAFETY: DuckDB calls this once for what `Box::into_raw` of a `Box<T>` gave it. A panic of a
-    // destructor stays here.
+    // SAFETY: DuckDB calls this once, with the pointer from `Box::<T>::into_raw`. A panic in the
+    // destructor is caught and does not unwind into DuckDB.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(unsafe { Box::from_raw(data.cast::<T>()) })));
 }
 

@@ -101,13 +101,12 @@ impl ColumnVector {
     /// The rows are within the vector's capacity, and the vector is alive.
     pub(super) unsafe fn clear_texts(&mut self, rows: usize) {
         if self.storage == Storage::Text {
-            // SAFETY: guaranteed by the caller; all zeroes are an empty text, which lies in the
-            // vector itself.
+            // SAFETY: guaranteed by the caller; all zeroes represent an empty inline string.
             unsafe { self.data.cast::<Inlined>().write_bytes(0, rows) };
         }
     }
 
-    /// Writes one cell; false if the cell is not of the column's form.
+    /// Writes one cell. Returns false if the cell does not match the column's storage type.
     ///
     /// # Safety
     /// `row` is within the vector's capacity, and the vector is alive.
@@ -172,9 +171,9 @@ impl ColumnVector {
         if !is_known || self.storage != Storage::Text || rows.iter().map(|row| row.1).sum::<usize>() != joined.len() {
             return false;
         }
-        // SAFETY: guaranteed by the caller; what is longer than `INLINED` is stored as `Pointed`,
-        // in memory that lives as long as the vector's content, and each string is a part of it
-        // since their lengths add up to `joined`'s.
+        // SAFETY: guaranteed by the caller. DuckDB stores a string longer than `INLINED` as
+        // `Pointed`, in a buffer that lives as long as the vector's content. Each string lies
+        // within that buffer, since their lengths add up to `joined`'s.
         unsafe {
             let strings = self.data.cast::<Pointed>();
             assign_string(self.vector, *first, joined);
@@ -190,14 +189,14 @@ impl ColumnVector {
         true
     }
 
-    /// Some rows of the vector.
+    /// Returns `rows` elements of the vector as a slice, starting at row `first`.
     ///
     /// # Safety
     /// The rows are within the vector's capacity, its elements are of the type `T`, and the vector
     /// is alive.
     pub(super) unsafe fn elements<T>(&mut self, first: usize, rows: usize) -> &mut [T] {
-        // SAFETY: guaranteed by the caller. DuckDB allocates vectors with a size of their elements'
-        // for each row of the capacity; any bytes are a value of the types that are asked for.
+        // SAFETY: guaranteed by the caller. DuckDB allocates one element for each row of the
+        // capacity, and any bit pattern is valid for the types that callers use as `T`.
         unsafe { slice::from_raw_parts_mut(self.data.cast::<T>().add(first), rows) }
     }
 }

@@ -28,8 +28,9 @@ enum Form {
 /// # Safety
 /// Both vectors are alive and have that capacity, and `to` has not been written to.
 pub(super) unsafe fn copy_vector(from: ffi::duckdb_vector, to: ffi::duckdb_vector, rows: usize) -> bool {
-    // SAFETY: guaranteed by the caller. Each form reads and writes what such vectors hold, children
-    // within the sizes that `from` tells; a child is looked up after `to` has got room for it.
+    // SAFETY: guaranteed by the caller. Each arm accesses the layout of its `Form`, and reads child
+    // vectors within the sizes that `from` reports. A child of `to` is looked up only after its
+    // capacity has been reserved.
     unsafe {
         let Some(form) = form_of(from).filter(|form| form_of(to) == Some(*form)) else { return false };
         let validity = ffi::duckdb_vector_get_validity(from);

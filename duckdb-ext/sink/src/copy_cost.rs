@@ -1,6 +1,7 @@
 //! Chooses the cheaper of two ways to bring a table up to date.
 //!
-//! - *Follow*: decode and net the changes, then find, delete and insert each changed row.
+//! - *Follow*: apply the changes incrementally. Decode them, reduce them to one per key, then find,
+//!   delete and insert each changed row.
 //! - *Copy*: reload the table at the batch's last version, without decoding its changes.
 //!
 //! The choice is made from estimated row counts, before a commit is decoded. While a mirror lags,
@@ -14,8 +15,8 @@ use maniac_base::Version;
 use crate::Costs;
 use maniac_model::source::Extent;
 
-/// Tables with fewer changed rows are always followed, which is quick and does not replace the
-/// table. The test feature `copy-all` copies tables whenever possible.
+/// The mirror always applies fewer changed rows than this incrementally, which is quick and does
+/// not replace the table. The test feature `copy-all` reloads tables whenever possible.
 pub const MIN_ROWS_FOR_COPY: u64 = if cfg!(feature = "copy-all") { 1 } else { 10_000 };
 
 /// The memory limit in bytes for one transaction's decoded changes to one table.
@@ -43,7 +44,7 @@ pub fn is_worth_joining(changesets: u64, pages: u64) -> bool {
 pub struct CopyCosts {
     /// The changed tables, by lowercase source name.
     pub tables: HashMap<String, TableCost>,
-    /// True if the current batch must not choose to copy any table.
+    /// True if the current batch must apply all changes incrementally, and not choose a reload.
     pub follow_all: bool,
     /// Becomes `follow_all` when the next batch begins.
     pub follow_next: bool,
@@ -58,7 +59,7 @@ pub enum Strategy {
     Follow,
     /// Reload the table.
     Copy,
-    /// Following would be cheaper, but would exceed the memory limit.
+    /// Applying the changes would be cheaper than a reload, but would exceed the memory limit.
     TooLarge,
 }
 
@@ -67,7 +68,8 @@ pub enum Strategy {
 pub struct TableCost {
     /// The number of changed rows in the current batch.
     pub rows: u64,
-    /// The estimated nanoseconds spent on following earlier batches of the backlog.
+    /// The estimated nanoseconds spent on applying the table's changes in earlier batches of the
+    /// backlog.
     pub spent: u64,
     /// The table's size, if it has been estimated for this batch.
     pub size: Option<Size>,
@@ -99,8 +101,8 @@ impl Costs {
         size.after.saturating_mul(self.copy).saturating_add(self.table)
     }
 
-    /// Returns true if a copy costs less than following `rows` changes plus the `spent`
-    /// nanoseconds.
+    /// Returns true if reloading the table costs less than applying `rows` changes incrementally.
+    /// The incremental cost includes the nanoseconds already `spent` on this backlog.
     pub fn prefer_copy(&self, spent: u64, rows: u64, size: Size) -> bool {
         cfg!(feature = "copy-all")
             || written(rows, size) >= MIN_ROWS_FOR_COPY
@@ -108,7 +110,7 @@ impl Costs {
     }
 }
 
-/// Estimates how many changes remain after netting.
+/// Estimates how many changes remain after they are reduced to one net change per key.
 fn written(rows: u64, size: Size) -> u64 {
     rows.min(size.before.max(size.after))
 }

@@ -97,7 +97,7 @@ pub(crate) fn write(
     search: Search,
     changes: &NetTable,
 ) -> Result<Outcome> {
-    // A patch remains only if its full row was not found in the source.
+    // A patch (a partial row) remains only if the applier did not find its full row in the source.
     if changes.has_patches() {
         return Ok(Outcome::Diverged);
     }

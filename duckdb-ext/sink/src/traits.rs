@@ -119,7 +119,8 @@ pub trait SchemaWriter: Send {
     /// Returns true if `alter` supports the table. Otherwise a schema change must reload it.
     fn can_alter(&self, table: &str) -> bool;
 
-    /// Returns true if the table is a view over several tables. It then accepts only whole rows.
+    /// Returns true if the table is a view over several tables. It then accepts only whole rows,
+    /// and no partial updates.
     fn is_composite(&self, table: &str) -> bool;
 
     /// Keeps the target's cached schema alive until the transaction ends. Call this before and
@@ -152,7 +153,8 @@ pub trait RowWriter: SchemaWriter {
         Ok(())
     }
 
-    /// Accounts for `changes`, and returns true if the table should be reloaded instead.
+    /// Returns true if the caller should reload the table instead of applying `changes`, for
+    /// example because they would leave too many dead rows. The sink may count those rows.
     fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool>;
 
     /// Chooses how the next changes of a table and its rejects are stored: inlined or in files.

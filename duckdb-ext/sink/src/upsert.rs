@@ -21,7 +21,7 @@ const LISTED_BYTES: usize = 1 << 20;
 /// Up to this many values are inserted into a native table with a cached plan. DuckDB's appender is
 /// cheaper per value, but plans every time.
 const FEW_VALUES: usize = 4_000;
-/// The byte limit for that path, which makes an extra copy of the rows.
+/// The byte limit for inserts with a cached plan, which make an extra copy of the rows.
 const FEW_BYTES: usize = 1 << 20;
 
 /// The session's temporary tables, which are recreated for each use.
@@ -140,7 +140,7 @@ pub(crate) fn apply(
         return Ok(Outcome::of_count(table, completed, patches.len()));
     }
     let found = delete_by(connection, table, search, &gone)?;
-    // A mapping may leave rows out.
+    // A mapping's row filter may have omitted some of the deleted rows from the mirror.
     let all_there = table.projection.as_ref().is_none_or(|projection| projection.condition.is_none());
     if found > gone.len() as u64 || all_there && found < gone.len() as u64 {
         return Ok(Outcome::of_count(table, found, gone.len()));

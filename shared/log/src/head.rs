@@ -42,7 +42,7 @@ pub struct LogEnd {
 /// The contents of a `HEAD` that is no longer valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StaleHead {
-    /// The newest version that was on disk.
+    /// The newest version that is known to have been durable.
     pub durable: Version,
     /// The newest version that readers saw. It may lag, because `HEAD` is rarely synced.
     pub visible: Version,

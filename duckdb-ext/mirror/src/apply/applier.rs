@@ -124,7 +124,8 @@ impl Applier {
         &self.source_views
     }
 
-    /// Lends the resources outside a transaction. Changes to the state take effect at once.
+    /// Returns a `Context` for work outside a transaction. Its changes to the state take effect at
+    /// once.
     pub(crate) fn context(&mut self) -> Context<'_> {
         let Applier { source, sink, options, state, rejects, source_views, .. } = self;
         Context { source: &**source, sink: &mut **sink, options, state, rejects, source_views }
@@ -144,7 +145,8 @@ impl Applier {
         (outcome, draft)
     }
 
-    /// Returns true if a view caused a draft's error. That view is then recomputed or stopped.
+    /// Returns true if a materialized view caused the error of a failed transaction. The applier
+    /// then recomputes or stops that view.
     fn blame_view(&mut self, mut draft: MirrorState, error: &Error) -> bool {
         let has_view_failed = draft.views.undo(&self.state.views, error);
         self.state.views = draft.views;

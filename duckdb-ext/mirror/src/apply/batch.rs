@@ -28,7 +28,7 @@ use crate::migration::records;
 /// The work that remains of a batch after its schema changes.
 struct RowPlan<'c> {
     rows: Vec<(String, NetTable)>,
-    /// Tables with changes that are not available row by row.
+    /// Tables to reload, because the commits do not contain their changes row by row.
     unfollowed: HashSet<&'c str>,
     /// Tables to create and load, by their lower-case source names.
     copies: HashSet<String>,
@@ -113,7 +113,8 @@ pub fn write(
         // reloaded.
         let has_drifted = recovery.has_drifted(&cx.state.tables[index].source)
             || !unfollowed.contains(name.as_str()) && !cx.sink.is_intact(&cx.state.tables[index]);
-        // Unfollowed changes either have a NULL key or cost more to apply than a reload.
+        // A table is `unfollowed` if its changes have a NULL key or cost more to apply than a
+        // reload.
         let needs_reload = narrow_columns(cx, index, commits, at)?
             || unfollowed.contains(name.as_str())
             || !has_drifted
@@ -239,7 +240,7 @@ fn apply_schema_changes<'c>(cx: &mut Context, commits: &'c [Commit], recovery: &
         let before = successors.iter().any(|(old, new)| old != new).then(|| cx.state.tables.clone());
         let mapped = remap::map_changes(cx, &mut changes, recovery.failed_mappings())?;
         reserve_existing_names(cx, &changes);
-        // Rejects contain table and column names, which a reload brings up to date.
+        // The rejects table contains table and column names, which a reload brings up to date.
         let rejects = &cx.rejects;
         let sink = &cx.sink;
         let to_copy = |table: &MirrorTable| {

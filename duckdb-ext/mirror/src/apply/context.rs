@@ -1,4 +1,4 @@
-//! Defines the resources that an applier lends to an operation.
+//! Defines the resources that an applier passes to an operation.
 
 use std::sync::Arc;
 

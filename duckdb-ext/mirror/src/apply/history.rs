@@ -84,7 +84,9 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
     let same = same.map(|key| sql!("t.{key} IS NOT DISTINCT FROM k.{key}")).joined(" AND ");
     let time = time_of(cx, at)?;
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
-    // SQLite reuses rowids, so a deleted row is replaced only by a row that has all of its values.
+    // SQLite reuses rowids, so a new row with a soft-deleted row's rowid may be unrelated to it.
+    // The new row replaces the soft-deleted one only if it repeats all of that row's non-NULL
+    // values.
     let has_same_values =
         table.output_columns().into_iter().filter(|_| table.key_is_rowid).map(|(column, _)| ident(column));
     let has_same_values: Sql = has_same_values

@@ -35,7 +35,8 @@ struct StoredMapper {
     resynced_ms: i64,
 }
 
-/// A table that receives no changes, because its mapping fails or it might reveal a column.
+/// A table that receives no changes, because its mapping fails or because it might reveal a column
+/// that a mapping conceals.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct StoppedTable {
     /// The name in the mirror, if the table exists there.
@@ -119,7 +120,8 @@ impl Mapper {
         self.edit().lineage = lineage;
     }
 
-    /// Records a table's definition in the lineage. A mirror without mappings keeps no lineage.
+    /// Records a table's definition in the lineage, which tracks how tables were renamed and
+    /// altered. A mirror without mappings keeps no lineage.
     pub fn accept(&mut self, table: &SourceTable) {
         if !self.mappings().is_empty() {
             self.edit().lineage.accept(table);
@@ -191,7 +193,8 @@ impl Mapper {
         (stored.histories_at, stored.resynced_ms) = (histories_at, resynced_ms);
     }
 
-    /// Returns the latest evolution of each table or view, ordered by their last update.
+    /// Returns the latest evolution (online change of a mapping or query) of each table or view,
+    /// ordered by their last update.
     pub fn evolutions(&self) -> &[Evolution] {
         &self.0.evolutions
     }
@@ -217,7 +220,7 @@ impl Mapper {
 /// The stored record of an online change to a table's mapping or a view's query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Evolution {
-    /// The suffix of the shadow's name.
+    /// The suffix of the name of the shadow table, which is built to replace the live one.
     pub number: u64,
     /// The table's name in the source, or the view's name.
     pub table: String,

@@ -20,7 +20,8 @@ pub enum Decision {
 #[derive(Default)]
 pub struct Recovery {
     changes_schema: bool,
-    /// The batch has a schema change among several commits. It is split before a table is blamed.
+    /// True if the batch has a schema change among several commits. The applier then splits the
+    /// batch before it stops a table.
     must_split_first: bool,
     has_repaired_sink: bool,
     repaired_views: u64,
@@ -73,7 +74,8 @@ impl Recovery {
         if is_new_finding { Decision::Retry } else { Decision::Fail }
     }
 
-    /// Returns true if tables whose schema changes must be reloaded instead of altered.
+    /// Returns true if DuckDB has refused a statement, so that the applier must reload the tables
+    /// with schema changes instead of altering them.
     pub fn is_alter_refused(&self) -> bool {
         self.is_alter_refused
     }

@@ -120,7 +120,8 @@ pub fn map_changes(
             match change.before.as_deref().or(cx.state.mapper.mappings().get(&after.name).map(|_| after.name.as_str()))
             {
                 Some(before) => cx.state.stop(before, &after.name, reason),
-                // A new table that is held back does not inherit the rows of its namesake.
+                // A new table that might reveal a concealed column does not inherit the rows of an
+                // earlier table with the same name.
                 None => cx.state.mapper.set_stopped(&after.name, None, reason),
             }
             continue;

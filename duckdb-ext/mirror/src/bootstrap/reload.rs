@@ -28,8 +28,8 @@ pub fn reject_empty_selection(cx: &Context, at: Version) -> Result<()> {
     }
 }
 
-/// Returns the selected tables as the mirror creates them. A table whose mapping fails stops, and
-/// a name that is taken gets a number. With `is_strict`, both are errors.
+/// Returns the selected tables as the mirror creates them. A table whose mapping fails stops, and a
+/// name that is in use gets a numeric suffix. With `is_strict`, both are errors.
 pub fn plan_tables(cx: &mut Context, at: Version, failed: &FailedMappings, is_strict: bool) -> Result<Tables> {
     cx.source.check_readable(at, table_filter(cx.options))?;
     let reserved = cx.sink.target().reserved_names();

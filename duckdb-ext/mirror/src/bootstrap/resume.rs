@@ -23,7 +23,8 @@ use crate::load::expressions::form;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
-/// An owner on another machine is presumed dead once it has been compacting for this long.
+/// The applier presumes that an owner on another machine is dead once that owner has been
+/// compacting for this long.
 const MAX_COMPACTING_SECONDS: i64 = 10 * 60;
 
 pub fn resume(

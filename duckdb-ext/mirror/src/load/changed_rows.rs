@@ -42,7 +42,8 @@ pub fn register(
         tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
     });
     let old: Vec<Row> = old.ok()?.into_iter().collect::<Option<_>>()?;
-    // A value that does not fit was rounded or rejected, so the mirror has a different one.
+    // The mirror has rounded or rejected any value that does not fit its column's type, so it holds
+    // another value than the source.
     let fits =
         |row: &Row| row.iter().zip(&table.columns).all(|(value, column)| fit(value, column.column_type).is_some());
     old.iter().all(fits).then(|| {

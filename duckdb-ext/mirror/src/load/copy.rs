@@ -51,7 +51,7 @@ pub struct CopyJob {
     pub output: CopyOutput,
     on_mismatch: OnMismatch,
     counter: Arc<CopyProgress>,
-    /// Values that were rounded.
+    /// The number of values that were rounded to fit their column's type.
     rounded: AtomicU64,
     /// For each column, whether a value did not fit its type.
     mismatches: Vec<AtomicBool>,

@@ -29,7 +29,7 @@ pub struct Rejects {
 
 /// The result of applying the mismatch policy to a table's changes.
 pub enum Resolution {
-    /// All values fit now, after this many were rounded or rejected.
+    /// All values fit their columns' types now. The fields count the rounded and rejected values.
     Fitting { rounded: u64, rejected: u64 },
     /// These columns must be widened. Nothing was written.
     Widen(Vec<usize>),

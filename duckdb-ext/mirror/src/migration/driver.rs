@@ -1,4 +1,5 @@
-//! Starts evolutions, and advances them one step at a time.
+//! Starts evolutions (online changes of a mapping or a view's query), and advances them one step at
+//! a time.
 
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
@@ -45,8 +46,8 @@ pub struct Migration {
 }
 
 impl Migration {
-    /// Starts to give a source table another mapping, and drops what its last evolution has kept.
-    /// After the swap, the old table is kept for the duration `keep`.
+    /// Starts an online change of a source table's mapping, and drops the old table that its last
+    /// evolution has kept. After the swap, the old table is kept for the duration `keep`.
     ///
     /// # Errors
     /// Returns `Input` if the table is unknown or evolving, `Mapping` or `HeldBack` if the mapping
@@ -62,7 +63,8 @@ impl Migration {
         self.commit(applier, &new, &|cx| records::drop_shadow(cx, table))
     }
 
-    /// Starts to give a view another query. Batches maintain its shadow like any other view.
+    /// Starts an online change of a view's query. Batches maintain the shadow view, which has the
+    /// new query, like any other view.
     ///
     /// # Errors
     /// Returns `Input` if the view is unknown or evolving or the query is not supported, or the
@@ -175,7 +177,7 @@ impl Migration {
         };
         applier.mark_in_doubt();
         applier.reconcile()?;
-        // The connection may have failed after the exchange was committed.
+        // The connection may have failed after the swap was committed.
         if applier.state().mapper.evolution_of(&evolution.table).as_ref() != Some(&evolution) {
             return Ok(true);
         }

@@ -28,7 +28,8 @@ use crate::load::whole_rows::complete;
 const STEP_DURATION: Duration = Duration::from_millis(50);
 const MAX_ROWS: usize = 122_880;
 const ROWS_PER_READ: usize = 2048;
-/// If one transaction changes more of the table than this, the shadow is filled again.
+/// If one transaction changes more bytes of the table than this, the shadow table is reloaded
+/// instead of updated incrementally.
 const MAX_FOLLOWED_BYTES: u64 = 64 << 20;
 
 pub struct Shadow {

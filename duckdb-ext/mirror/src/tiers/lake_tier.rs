@@ -12,14 +12,15 @@ use crate::apply::applier::Applier;
 use crate::tiers::backup;
 use crate::tiers::planner::TierPlanner;
 
-/// The event after which the lake tier publishes its inventory.
+/// The event after which the lake tier sends the hot tier a new inventory: the lake's tables and
+/// files at one snapshot, and the rows that may leave the hot tier.
 #[derive(Clone, Copy, PartialEq)]
 pub enum InventoryTrigger {
     /// A flush. The tiering rules are not evaluated again.
     Flush,
-    /// Maintenance. The rules are evaluated, and may use cached ranges.
+    /// Maintenance. The planner evaluates the tiering rules, and may use cached ranges.
     Maintenance,
-    /// A user's call. The rules are evaluated without the cache.
+    /// A user's call. The planner evaluates the tiering rules without its cache.
     Call,
 }
 

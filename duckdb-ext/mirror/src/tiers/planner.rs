@@ -12,7 +12,7 @@ use maniac_sink::{Connection, Ranges};
 /// The ranges of a warm-up rule are cached for this long, because finding them may scan the table.
 const WARM_UP_CACHE_MS: i64 = 60 * 60 * 1000;
 
-/// What the applier of the lake keeps between two surveys.
+/// Decides which rows may leave the hot tier, and caches ranges between two inventories.
 #[derive(Default)]
 pub struct TierPlanner {
     /// For each table, the ranges of its active warm-up rule and the time when they were computed.
@@ -20,8 +20,8 @@ pub struct TierPlanner {
 }
 
 impl TierPlanner {
-    /// Sets each table's `old` ranges. A table whose rules fail gets none and stays as it is; the
-    /// first such error is returned.
+    /// Sets each table's `old` ranges, whose rows may leave the hot tier. A table whose rules fail
+    /// gets none and stays as it is; the first such error is returned.
     pub fn decide(
         &mut self,
         connection: &Connection,

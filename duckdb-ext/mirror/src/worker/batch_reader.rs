@@ -125,7 +125,8 @@ impl BatchReader {
     fn strategy(&mut self, applier: &Applier, at: Version, table: &str, extent: Extent) -> Strategy {
         let costs = applier.sink().capabilities().costs;
         let known = applier.state().tables.position(table).map(|index| &applier.state().tables[index]);
-        // A reload would fail on the values that an earlier policy has moved to the rejects.
+        // Under the policy `error`, a reload would fail on the values that an earlier mismatch
+        // policy has moved to the rejects table.
         let must_follow = known.is_some_and(|known| {
             applier.options().on_mismatch == OnMismatch::Error && applier.rejects().may_have(&known.name)
         });

@@ -115,7 +115,8 @@ impl Scheduler {
     pub fn on_error(&mut self, error: &Error, failures: u32, has_request: bool) -> Reaction {
         match error {
             Error::Unreadable { .. } => Reaction::AwaitCommit(self.seen),
-            // The request has interrupted the batch, which is retried right after it.
+            // A caller's request has interrupted the batch. The worker retries the batch right
+            // after it.
             _ if error.is_interrupt() && has_request => {
                 self.poll_at_once();
                 Reaction::RetryNow

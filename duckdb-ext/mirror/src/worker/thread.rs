@@ -280,7 +280,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Reports that nothing is pending up to `head`, and persists the watermark of an idle mirror.
+    /// Reports that nothing is pending up to `head`. In an idle mirror, also writes the applied
+    /// version (the watermark) to the state row.
     fn idle(&mut self, head: Version) -> ActionResult {
         let mirror = self.mirror;
         self.scheduler.record_seen(head);

@@ -47,7 +47,7 @@ pub struct InlinedTable {
     pub id: i64,
     /// The catalog table that stores the inlined rows.
     pub data_table: String,
-    /// The largest insert that DuckLake was observed to inline.
+    /// The row count of the largest insert that DuckLake has inlined (stored in its catalog).
     pub max_rows: usize,
     pub rows: i64,
     pub next_row: i64,

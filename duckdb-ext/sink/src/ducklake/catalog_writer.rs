@@ -50,7 +50,7 @@ const OBSERVATION_TTL: Duration = Duration::from_secs(30);
 const IDLE_GAP: Duration = Duration::from_millis(50);
 const MAX_BURST: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Direct writes are suspended for this long after another writer was detected.
+/// The writer suspends direct writes for this long after it detects another client's commit.
 const BACKOFF: Duration = Duration::from_secs(10 * 60);
 
 /// Performs direct writes. Its cached state can safely be discarded at any time.
@@ -62,7 +62,8 @@ pub struct CatalogWriter {
     expected: Option<Vec<(String, usize)>>,
     /// The previous batch, if it was insert-only and went through DuckLake.
     observed: Option<ObservedInsert>,
-    /// The largest inlined insert of each mirror table observed after `since`.
+    /// For each mirror table, the most rows of one insert that DuckLake has inlined (stored in its
+    /// catalog, not in a Parquet file) after the time `since`. Larger inserts go through DuckLake.
     max_rows: BTreeMap<String, usize>,
     since: Option<Instant>,
     state: Option<CatalogState>,
@@ -104,7 +105,7 @@ pub fn insertions<'b>(batch: &Batch<'b>) -> Option<Insertions<'b>> {
     // Tables that the mirror lacks are internal to SQLite or not selected.
     let known = batch.rows.iter().filter_map(|(name, changes)| Some((batch.tables.position(name)?, changes)));
     let known: Insertions<'b> = known.collect();
-    // Only DuckDB can evaluate a mapping.
+    // Only DuckDB can evaluate the SQL expressions of a mapped table.
     if known.iter().any(|(index, _)| batch.tables[*index].projection.is_some()) {
         return None;
     }

@@ -26,7 +26,7 @@ pub fn move_file(lake: &mut LakeConnection, table: &str, file: &DataFile, direct
         literal(&target.schema),
         literal(name)
     ))?;
-    // Another client has compacted it meanwhile.
+    // If the lake no longer lists the file, another client has compacted it meanwhile.
     let Some(old) = old.as_deref().map(literal) else { return Ok(()) };
     // The timestamp keeps the new path distinct from earlier ones, which will be deleted. The
     // directory alone does not ensure that, because it may be the same one spelled differently.

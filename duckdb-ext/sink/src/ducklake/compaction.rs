@@ -91,7 +91,8 @@ pub fn dirty_around(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
     dirty.into_iter().map(|base| Compaction::Around(base.path.clone(), deltas(base))).collect()
 }
 
-/// Plans the rewrites for a table with a layout, one per dirty file.
+/// Plans the rewrites for a table with its own partitions or sort order: one for each file with too
+/// many deleted rows.
 pub fn dirty_files(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
     files.iter().filter(|file| is_dirty(file, ratio)).map(|file| Compaction::of(&[file])).collect()
 }

@@ -25,8 +25,8 @@ impl LakeConnection {
         outcome.and_then(|value| ended.map(|()| value))
     }
 
-    /// Removes statistics that an insert would corrupt. Call it before any transaction in which
-    /// DuckLake may insert rows.
+    /// Removes the column statistics that an insert would corrupt. Call it before any transaction
+    /// in which DuckLake may insert rows.
     pub fn prepare_inserts(&mut self) -> Result<()> {
         if self.faults.loses_bounds && self.unknown_bounds.remove(&self.connection)? {
             self.direct.invalidate();

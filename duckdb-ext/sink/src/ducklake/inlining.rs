@@ -54,7 +54,7 @@ pub fn changes_need_files(faults: Faults, table: &MirrorTable, changes: &NetTabl
             doubles.iter().any(|index| row.get(*index).is_some_and(is_rounded))
                 || row.iter().any(|value| has_placeholder(faults, value))
         }
-        // `rows_need_files` checks patched rows after they are completed.
+        // `rows_need_files` checks partial rows later, once their missing columns are filled in.
         Net::Patch(_) | Net::Delete => false,
     };
     changes.bytes() > INLINED_BYTES || changes.changes.iter().any(|(_, net)| is_unsafe(net))

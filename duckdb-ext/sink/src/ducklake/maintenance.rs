@@ -34,7 +34,7 @@ const KEEP_ALL_FOR: Duration = Duration::from_secs(60 * 60);
 const GRACE: Duration = Duration::from_secs(10 * 60);
 /// The share of deleted rows at which a file is rewritten.
 const DELETED_SHARE: f64 = 0.25;
-/// This many files without deletions trigger a merge. This many with deletions trigger a full
+/// This many files without deletions trigger a merge. This many files with deletions trigger a full
 /// rewrite of a small table.
 const MANY_FILES: u64 = 8;
 /// The most tables to flush in one transaction.

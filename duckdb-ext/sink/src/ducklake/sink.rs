@@ -221,7 +221,8 @@ impl RowWriter for DuckLakeSink {
         self.shared.is_worth_copying(&self.lake.connection, &table.name)
     }
 
-    /// The choice also applies to the rejects, which may contain the same large values.
+    /// The choice between inlining and files also applies to the rejects table, which may contain
+    /// the same large values.
     fn choose_storage(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<()> {
         self.inlining.set(&self.lake.connection.session, !changes_need_files(self.lake.faults, table, changes))
     }

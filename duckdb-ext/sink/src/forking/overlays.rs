@@ -19,9 +19,9 @@ use maniac_model::error::Result;
 use maniac_model::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};
 
-/// An overlay of any size may have this many differing rows.
+/// The number of differing rows that never triggers a full copy, however small the table is.
 const TOLERATED: u64 = 100_000;
-/// In a large overlay, one row in this many may differ.
+/// A full copy replaces a large overlay once more than one row in this many differs.
 const ROWS_PER_DIFFERING: u64 = 10;
 
 /// The fork under each overlay, by mirror table name.

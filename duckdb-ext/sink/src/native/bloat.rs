@@ -13,7 +13,7 @@ use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::sql;
 
-/// A table of any size may have this many dead rows.
+/// The number of dead rows that never triggers a rebuild, however small the table is.
 const TOLERATED_DEAD_ROWS: u64 = 500_000;
 
 /// Row counts by mirror table name.

@@ -20,7 +20,8 @@ use maniac_model::sql::{Sql, ident, sql};
 
 /// Tables with up to this many rows are indexed during their load, which takes milliseconds.
 const EAGER_KEY_ROWS: u64 = 100_000;
-/// The limit in low-lag mode. Indexing later would delay a batch by 0.5 s per million rows.
+/// Replaces `EAGER_KEY_ROWS` in low-lag mode. Indexing later would delay a batch by 0.5 s per
+/// million rows.
 const LOW_LAG_EAGER_KEY_ROWS: u64 = 5_000_000;
 /// One change through the index (14 us) costs as much as scanning this many keys (0.006 us each).
 const READ_PER_CHANGE: u64 = 2_300;

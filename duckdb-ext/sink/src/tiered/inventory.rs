@@ -102,7 +102,7 @@ impl LakeInventory {
 }
 
 impl LakeTable {
-    /// Returns true if some rows need not be hot.
+    /// Returns true if some rows may leave the hot tier.
     pub fn has_old(&self) -> bool {
         self.old.as_ref().is_some_and(|old| !old.is_empty())
     }

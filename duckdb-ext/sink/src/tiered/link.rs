@@ -35,7 +35,7 @@ struct Exchange {
     inventory: Option<Arc<LakeInventory>>,
     /// Superseded inventories that another thread may still use.
     earlier: Vec<Weak<LakeInventory>>,
-    /// The snapshots that views read.
+    /// The lake snapshots that the hot tier's views read.
     pinned: BTreeSet<i64>,
     /// The last version, row count and apply time of each batch that the lake lacks.
     unflushed: VecDeque<(Version, u64, Instant)>,

@@ -18,8 +18,8 @@ use maniac_model::sql::{Joined, Sql, ident, sql};
 
 const ROWS_AT_ONCE: usize = 2048;
 
-/// Returns true if every key is stored without conversion, so that a mark hides exactly one row.
-/// For example, 1 and '1' would collide in a VARCHAR column.
+/// Returns true if converting the SQLite keys to the mirror's column types keeps them distinct, so
+/// that a mark hides exactly one row. For example, 1 and '1' would collide in a VARCHAR column.
 pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> Result<bool> {
     if !table.keys_may_clash() {
         return Ok(true);
@@ -39,7 +39,8 @@ pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> 
     Ok(are_plain)
 }
 
-/// Returns true if every changed key is stored without conversion.
+/// Returns true if no changed key can collide with another key when it is converted from its SQLite
+/// value to the mirror's column type. See `has_plain_keys`.
 pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
     let keys = changes.changes.iter().map(|(key, _)| key).chain(&changes.transient);
     let mut parts = keys.flat_map(|key| key.iter().zip(table.key_columns()));
@@ -58,7 +59,7 @@ pub fn write(
     changes: &NetTable,
     at: Version,
 ) -> Result<Outcome> {
-    // A patch remains only if its full row was not found in the source.
+    // A patch (a partial row) remains only if the applier did not find its full row in the source.
     if changes.has_patches() {
         return Ok(Outcome::Diverged);
     }

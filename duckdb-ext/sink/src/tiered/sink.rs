@@ -40,7 +40,8 @@ pub struct TieredSink {
     due: VecDeque<String>,
     /// The merged tables whose hot tables may have many dead rows.
     bloated: HashSet<String>,
-    /// The tables whose keys cannot be marked. They stay hot until they are reloaded.
+    /// The tables whose keys may collide in the mirror's column types (see `marks`). They stay hot
+    /// until they are reloaded.
     unmarkable: HashSet<String>,
     /// The read counters, by merged table number.
     reads: HashMap<i64, Handle>,
@@ -104,7 +105,8 @@ impl TieredSink {
         Ok(Some(merged.hot()))
     }
 
-    /// Starts a merged table. Returns `None` if its keys at version `at` cannot be marked.
+    /// Starts a merged table. Returns `None` if its keys at version `at` may collide in the
+    /// mirror's column types (see `marks`).
     fn begin_merged(&mut self, table: &MirrorTable, source: &dyn Source, at: Version) -> Result<Option<MergedTable>> {
         if self.unmarkable.contains(&table.name) || !marks::has_plain_keys(source, table, at)? {
             self.unmarkable.insert(table.name.clone());
@@ -236,7 +238,8 @@ impl TieredSink {
     }
 }
 
-/// Returns deletions for the transient keys, omitting those that do not fit the key's types.
+/// Returns deletions for the keys that the batch inserted and deleted again, omitting those that do
+/// not fit the key's types.
 fn transient(table: &MirrorTable, changes: &NetTable) -> NetTable {
     let fits = |key: &&Row| key.iter().zip(table.key_columns()).all(|(part, of)| fit(part, of.column_type).is_some());
     let changes = changes.transient.iter().filter(fits).map(|key| (key.clone(), Net::Delete));
@@ -335,7 +338,8 @@ impl RowWriter for TieredSink {
     }
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
-        // The lake may be at a version inside this batch, at which transient rows exist.
+        // The lake may be at a version inside this batch, and so hold rows that the batch inserts
+        // and deletes again.
         let transient = transient(table, changes);
         [&transient, changes].into_iter().for_each(|changes| self.record_changes(table, changes));
         let Some(merged) = self.merged.get(&table.name) else { return self.native.write(table, changes) };

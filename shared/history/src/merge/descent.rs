@@ -142,7 +142,7 @@ fn through_merge(
     let ancestor = before.common_ancestor(source.0).ok()?;
     let (ancestor, own) = ((&ancestor, &schema_of(&ancestor).ok()?), (&before, &schema_of(&before).ok()?));
     let (own, theirs) = (pairs(ancestor, own, &[], merges).ok()?, pairs(ancestor, source, &[], merges).ok()?);
-    // The tables that both sides had from their ancestor.
+    // The tables that both sides inherited from their common ancestor.
     let both = theirs.iter().filter_map(|(theirs, _)| {
         let old = theirs.old.as_ref()?;
         let (own, _) = own.iter().find(|(own, _)| own.old.as_ref().is_some_and(|its| Arc::ptr_eq(its, old)))?;
@@ -180,8 +180,9 @@ fn namesakes<T>(
     new.iter().zip(&known).map(|(one, known)| known.or_else(|| by_name(one))).collect()
 }
 
-/// Returns the ancestor's column of each column: by the caller's renames, else by the log, else by
-/// the data, else by name. Returns `None` if the table is not the ancestor's.
+/// Returns the ancestor's column for each column. The evidence, in order of precedence, is the
+/// caller's renames, the log, the data and the name. Returns `None` if the table does not descend
+/// from the ancestor's.
 fn origins(
     base: &Snapshot,
     side: &Snapshot,

@@ -35,7 +35,7 @@ pub type Part = (usize, bool);
 /// Maps the ancestor's rowids to the current ones.
 type Moved = HashMap<i64, i64>;
 
-/// The moves of both sides, and the changes without them.
+/// The rowid changes (moves) of both sides, and each side's changes without those moves.
 pub struct Moves {
     pub base_to_ours: Vec<u8>,
     pub base_to_theirs: Vec<u8>,

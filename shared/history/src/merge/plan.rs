@@ -56,7 +56,8 @@ pub struct MergePlan {
     pub conflicts: Vec<RowConflict>,
     /// The conflicts in which both sides inserted the same key.
     pub collisions: Vec<KeyCollision>,
-    /// Tables whose merged definition is not the preferred side's, and may refuse that side's rows.
+    /// Tables whose merged definition is not the preferred side's, so that its constraints may
+    /// reject that side's rows.
     pub redefined_by_loser: Vec<String>,
     /// Changeset of shadow tables whose hidden rowids must be kept. It is keyed by those rowids.
     pub by_hidden_rowid: Vec<u8>,

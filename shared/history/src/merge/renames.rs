@@ -18,7 +18,7 @@ use crate::HistoryError;
 /// The offset of the counter that every schema change increments (SQLite file format, 1.3.9).
 const SCHEMA_COOKIE: usize = 40;
 
-/// The number of rows by which columns with different data are compared.
+/// The number of rows that are sampled to compare two columns whose data differs.
 const SAMPLE_ROWS: usize = 10_000;
 
 /// A rename that the caller of a merge asserts.
@@ -166,9 +166,9 @@ struct Digest {
     /// The sum of the hashes of key and value.
     sum: u64,
     first: Option<u64>,
-    /// The first of those hashes whose value is not NULL.
+    /// A sample of the key-and-value hashes: the first ones whose value is not NULL.
     sample: HashSet<u64>,
-    /// The values differ, so that they cannot come from a default.
+    /// True if the column's values are not all equal, so that they cannot come from a default.
     varies: bool,
 }
 

@@ -108,7 +108,7 @@ impl<'m> Rows<'m> {
         rows
     }
 
-    /// Returns the part that a side's table header refers to, and its layout.
+    /// Returns the set of rows (`Part`) that a side's table header refers to, and its layout.
     fn part(&self, by_name: &HashMap<String, usize>, header: &TableHeader<'_>) -> Option<(Part, &Shape)> {
         let target = Target::of(header);
         let part = (*by_name.get(&target.table.to_ascii_lowercase())?, target.null_key);

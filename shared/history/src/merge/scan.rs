@@ -6,7 +6,7 @@ use maniac_store::Snapshot;
 
 use crate::HistoryError;
 
-/// Calls back with the rowid of each row, and its values without those of generated columns.
+/// Passes the callback the rowid and the values of each row, omitting generated columns.
 pub fn each_row(
     snapshot: &Snapshot,
     table: &Table,

@@ -229,7 +229,7 @@ pub fn redefined_by_loser(lineages: &[Lineage], decisions: &[Decision], prefer: 
     lineages.iter().zip(decisions).filter_map(redefined).collect()
 }
 
-/// Decides for a table that only their side changed.
+/// Decides the outcome for a table that only their side changed.
 fn taken_over(lineage: &Lineage) -> Decision {
     match (&lineage.ours, &lineage.theirs) {
         (Some(ours), Some(theirs)) if same_rows(lineage) => {
@@ -261,7 +261,7 @@ fn same_rows(lineage: &Lineage) -> bool {
     lineage.base.is_some() && same(&lineage.ours) && same(&lineage.theirs)
 }
 
-/// Decides for a table that both sides changed. The error describes the conflict.
+/// Decides the outcome for a table that both sides changed. The error describes the conflict.
 fn both(lineage: &Lineage, encoding: Encoding) -> Result<Decision, String> {
     let (ours, theirs) = match (&lineage.ours, &lineage.theirs) {
         (None, None) => return Ok(Decision::ours(lineage)),

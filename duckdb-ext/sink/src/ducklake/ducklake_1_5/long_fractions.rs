@@ -28,8 +28,8 @@ pub fn is_rounded(value: &BorrowedValue<'_>) -> bool {
     matches!(value, BorrowedValue::Real(number) if number.abs() < MIN_EXACT && !has_short_text(*number))
 }
 
-/// Returns predicates on the columns `c0`, `c1`, ... that match rows with such values. All rows
-/// match if a column is a FLOAT or has nested floating-point values.
+/// Returns predicates on the columns `c0`, `c1`, ... that match rows with values that inlining
+/// would round. All rows match if a column is a FLOAT or has nested floating-point values.
 pub fn rounded_conditions(faults: Faults, table: &MirrorTable) -> Vec<Sql> {
     let columns = table.output_columns().into_iter().enumerate().filter(|_| faults.rounds_fractions);
     let doubles: Vec<(usize, _)> = columns

@@ -17,7 +17,8 @@ pub fn has_placeholder(faults: Faults, value: &BorrowedValue<'_>) -> bool {
     faults.replaces_placeholders && bytes.contains(&b'{') && bytes.split(|byte| *byte == b'{').skip(1).any(is_name)
 }
 
-/// Returns predicates on the columns `c0`, `c1`, ... that match rows with such a value.
+/// Returns predicates on the columns `c0`, `c1`, ... that match rows that may contain a
+/// placeholder.
 pub fn placeholder_conditions(faults: Faults, table: &MirrorTable) -> Vec<Sql> {
     let columns = table.output_columns().into_iter().enumerate().filter(|_| faults.replaces_placeholders);
     let texts = columns.filter(|(_, (_, kind))| ["VARCHAR", "BLOB", "JSON"].iter().any(|text| kind.contains(text)));

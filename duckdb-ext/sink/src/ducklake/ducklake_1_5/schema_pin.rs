@@ -18,7 +18,8 @@ use maniac_model::sql::{Sql, sql};
 pub struct SchemaPin(Option<Pin>);
 
 impl SchemaPin {
-    /// Also pins the currently cached schema. Does nothing if no spare connection is available.
+    /// Pins the currently cached schema, in addition to those pinned earlier. Does nothing if no
+    /// spare connection is available.
     pub fn hold(&mut self, lake: &LakeConnection) {
         if !lake.faults.frees_schemas {
             return;

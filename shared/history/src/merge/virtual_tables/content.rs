@@ -22,13 +22,14 @@ pub enum Content {
 pub struct VirtualTable {
     pub table: Arc<Table>,
     pub content: Content,
-    /// The tables that the module keeps for it.
+    /// The shadow tables in which the module stores the virtual table's data.
     pub storage: Vec<Arc<Table>>,
     /// True if the module is known. Otherwise `storage` is guessed from the prefix of table names.
     pub known: bool,
 }
 
-/// Modules that store nothing, so that a table with a matching name prefix is not theirs.
+/// Virtual table modules that have no shadow tables. A table named `<virtual table>_...` is then an
+/// ordinary table, despite its prefix.
 const WITHOUT_STORAGE: [&str; 4] = ["fts5vocab", "fts4aux", "fts3tokenize", "csv"];
 
 /// Returns the virtual tables of a schema by their lower-case names.
@@ -137,8 +138,9 @@ pub fn shadow<'t>(table: &Table, storage: &'t [Arc<Table>], suffix: &str) -> Opt
 }
 
 impl VirtualTable {
-    /// Returns the storage tables with a rowid that is not their key, and so is in no changeset. A
-    /// module may rely on it: sqlite-vec opens its blobs by it. SQLite's own modules do not.
+    /// Returns the shadow tables with a rowid that is not their key, and so is in no changeset. A
+    /// module may rely on that rowid: sqlite-vec opens its blobs by it. SQLite's own modules do
+    /// not.
     pub fn storage_with_hidden_rowids(&self) -> impl Iterator<Item = &Arc<Table>> {
         let is_fts =
             matches!(&self.table.kind, TableKind::Virtual { module } if module.to_ascii_lowercase().starts_with("fts"));

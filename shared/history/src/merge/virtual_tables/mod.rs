@@ -51,7 +51,7 @@ pub struct Merge<'m> {
     pub plan: &'m mut MergePlan,
 }
 
-/// A virtual table on the three sides.
+/// A virtual table as it is in the ancestor, on our side and on their side.
 struct Versions<'t> {
     base: Option<&'t VirtualTable>,
     ours: Option<&'t VirtualTable>,
@@ -63,7 +63,7 @@ impl<'t> Versions<'t> {
         [self.base, self.ours, self.theirs].into_iter().flatten()
     }
 
-    /// Returns true if `changed` has one of the table's storage tables.
+    /// Returns true if `changed` contains one of the virtual table's shadow tables.
     fn touched(&self, changed: &HashSet<String>) -> bool {
         let mut storage = self.each().flat_map(|table| &table.storage);
         storage.any(|table| changed.contains(&table.name.to_ascii_lowercase()))
@@ -151,7 +151,7 @@ impl Merge<'_> {
             }
             Content::External { .. } | Content::Opaque => {
                 has_settings = false;
-                // An unknown module's storage is merged as ordinary tables.
+                // The shadow tables of an unknown module are merged as ordinary tables.
                 if theirs.known {
                     for table in &theirs.storage {
                         self.plan.push("table", &table.name, format!("DELETE FROM {}", quote_identifier(&table.name)));
@@ -315,8 +315,8 @@ impl Merge<'_> {
         self.then(ours, IndexStep::Reread);
     }
 
-    /// Replaces the changes of storage tables with hidden rowids by changes that carry those
-    /// rowids. Without `ours`, the storage is empty.
+    /// Replaces the changes of shadow tables with hidden rowids by changes that carry those rowids.
+    /// Without `ours`, the shadow tables start empty.
     fn keep_hidden_rowids(
         &mut self,
         ours: Option<&VirtualTable>,

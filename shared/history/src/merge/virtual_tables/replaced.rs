@@ -7,9 +7,9 @@ use maniac_changeset::{Change, ChangesetError, Item, Reader, TableHeader, Target
 /// The treatment of a shadow table's changes.
 pub enum ShadowRule {
     Dropped,
-    /// They become changes of the named virtual table.
+    /// The changes become changes of the named virtual table.
     Documents(String),
-    /// They are FTS5 settings, and are kept except for the format version.
+    /// The changes are to FTS5 settings. The merge keeps them, except for the format version.
     Settings,
 }
 
