@@ -74,8 +74,8 @@ fn measure(in_lake: bool, by_text: bool) -> Outcome<String> {
     for (round, ((name, _), of_mirror)) in MIRRORS.iter().zip(&mut figures).enumerate().rev() {
         let mut changes = Vec::new();
         for change in 0..ROUNDS {
-            let place = 1 + round as u64 * ROUNDS + change;
-            main.execute_batch(&format!("UPDATE orders SET amount = 0 WHERE id % {step} = {place}"))?;
+            let remainder = 1 + round as u64 * ROUNDS + change;
+            main.execute_batch(&format!("UPDATE orders SET amount = 0 WHERE id % {step} = {remainder}"))?;
             changes.push(milliseconds(&mut duckdb, "CALL maniac_wait('shop')")?);
         }
         of_mirror.push(median(&changes));

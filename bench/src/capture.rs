@@ -23,22 +23,22 @@ pub fn run() -> Outcome<String> {
     let directory = scratch()?;
     let mut bench = Bench::new(directory.path(), 1_000_000 / scale())?;
     let mut table = Table::new(&["", "unit", "median", "99th percentile"]);
-    let mut tell = |name: &str, unit: &str, values: &[f64]| {
+    let mut report = |name: &str, unit: &str, values: &[f64]| {
         table.row(&[name, unit, &number_of(median(values)), &number_of(percentile(values, 99.0))]);
     };
     let rows = number(bench.rows as f64);
     bench.dev.execute_batch("UPDATE t SET a = 'changed' WHERE id = 5000")?;
     let one = bench.repeat(|bench| bench.difference(1))?;
-    tell(&format!("difference of one row, two branches of {rows} rows"), "ms", &one);
+    report(&format!("difference of one row, two branches of {rows} rows"), "ms", &one);
     let merges = bench.repeat(Bench::merge)?;
-    tell("merge of one row", "ms", &merges);
+    report("merge of one row", "ms", &merges);
     bench.dev.execute_batch("UPDATE t SET b = -b WHERE id % (SELECT max(id) / 1000 FROM t) = 1")?;
     let thousand = bench.repeat(|bench| bench.difference(1000))?;
-    tell("difference of about 1,000 rows in as many pages", "ms", &thousand);
+    report("difference of about 1,000 rows in as many pages", "ms", &thousand);
     let applied = bench.apply()?;
-    tell("changeset of 10,000 updates applied", "rows/s", &applied);
+    report("changeset of 10,000 updates applied", "rows/s", &applied);
     let derived = bench.derive()?;
-    tell("changes of a transaction too large to carry them, derived and read", "rows/s", &derived);
+    report("changes of a transaction too large to carry them, derived and read", "rows/s", &derived);
     Ok(format!(
         "## Differences, merges and changesets\n\nMedians of up to {ROUNDS} rounds on one store.\n\n{}\n",
         table.finish()
@@ -88,9 +88,9 @@ impl Bench {
     fn merge(&mut self) -> Outcome<f64> {
         self.dev.execute_batch("UPDATE t SET b = b + 1 WHERE id = 7")?;
         let start = Instant::now();
-        let told: String = self.main.query_row("SELECT maniac_merge('dev')", [], |row| row.get(0))?;
+        let summary: String = self.main.query_row("SELECT maniac_merge('dev')", [], |row| row.get(0))?;
         let taken = ms(start);
-        assert!(told.contains("\"conflicts\":0"), "{told}");
+        assert!(summary.contains("\"conflicts\":0"), "{summary}");
         Ok(taken)
     }
 

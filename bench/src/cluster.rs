@@ -77,16 +77,16 @@ pub fn run() -> Outcome<String> {
         "three nodes",
         "etcd",
     ]);
-    for (title, writers, places) in SETUPS {
+    for (title, writers, branch_count) in SETUPS {
         let mut rounds: [Vec<Figures>; 3] = Default::default();
         for round in 0..ROUNDS {
             eprintln!("{title}, round {} of {ROUNDS}", round + 1);
             for side in 0..3 {
                 let side = (side + round) % 3;
                 rounds[side].push(match side {
-                    0 => measure(writers, |n| writer(&alone.directory, n % places))?,
-                    1 => measure(writers, |n| writer(&cluster.directory, n % places))?,
-                    _ => measure(writers, |n| etcd.writer(n % places))?,
+                    0 => measure(writers, |n| writer(&alone.directory, n % branch_count))?,
+                    1 => measure(writers, |n| writer(&cluster.directory, n % branch_count))?,
+                    _ => measure(writers, |n| etcd.writer(n % branch_count))?,
                 });
             }
         }
@@ -358,18 +358,18 @@ fn failover() -> Outcome<Vec<f64>> {
 
 /// Kills the process that runs a node again and again; the first node leads. Gives the milliseconds
 /// until another process there has committed.
-fn takeovers(place: usize) -> Outcome<Vec<f64>> {
+fn takeovers(index: usize) -> Outcome<Vec<f64>> {
     let directory = scratch()?;
     let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
-    let mut guest = Node::new(&Tools::find(), directory.path(), place + 1);
+    let mut guest = Node::new(&Tools::find(), directory.path(), index + 1);
     let mut times = Vec::new();
     for kill in 0..KILLS.div_ceil(scale() as usize) {
         guest.insert(2 * kill);
-        nodes[place].session.kill()?;
+        nodes[index].session.kill()?;
         let killed = Instant::now();
         guest.insert(2 * kill + 1);
         times.push(killed.elapsed().as_secs_f64() * 1000.0);
-        std::mem::swap(&mut nodes[place].session, &mut guest.session);
+        std::mem::swap(&mut nodes[index].session, &mut guest.session);
     }
     Ok(times)
 }

@@ -87,7 +87,7 @@ impl Reader<'_> {
     }
 
     /// Whether rows are still to come that the reader has not seen; not if the writer failed.
-    fn goes_on(&self, seen: usize) -> bool {
+    fn should_continue(&self, seen: usize) -> bool {
         let ended = self.writer.is_finished();
         seen < if ended { self.committed().len() } else { self.count }
     }
@@ -142,7 +142,7 @@ fn measure(mirror: &Mirror, count: usize, read: fn(Reader<'_>) -> Outcome<Measur
 
 fn ask(mut reader: Reader<'_>) -> Outcome<Measured> {
     let mut measured = Measured::default();
-    while reader.goes_on(measured.delays.len()) {
+    while reader.should_continue(measured.delays.len()) {
         let asked = Instant::now();
         let newest = reader.newest()?;
         let answered = Instant::now();
@@ -160,13 +160,13 @@ fn ask(mut reader: Reader<'_>) -> Outcome<Measured> {
 fn wait_and_ask(mut reader: Reader<'_>) -> Outcome<Measured> {
     let mut measured = Measured::default();
     let mut seen = 0;
-    while reader.goes_on(seen) {
+    while reader.should_continue(seen) {
         let newest = reader.committed().iter().copied().enumerate().next_back();
-        let Some((place, at)) = newest.filter(|(place, _)| *place >= seen) else {
+        let Some((index, at)) = newest.filter(|(index, _)| *index >= seen) else {
             std::thread::sleep(Duration::from_micros(100));
             continue;
         };
-        let row = place + 1;
+        let row = index + 1;
         let version = reader.first_version + row - 1;
         reader.duckdb.run(&format!("CALL maniac_wait('shop', version := {version})"))?;
         measured.applied.push(at.elapsed().as_secs_f64());

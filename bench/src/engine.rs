@@ -27,7 +27,7 @@ impl Engine {
         self.open_with(directory, name, "")
     }
 
-    /// The same with more parameters of a store's URI, each with `&` in front.
+    /// The same, with more URI parameters for a store. Each parameter begins with `&`.
     pub fn open_with(self, directory: &Path, name: &str, parameters: &str) -> Outcome<Connection> {
         let connection = match self {
             Self::Stock => {
@@ -61,9 +61,9 @@ fn load_extension(tools: &Tools) -> Outcome<()> {
 
 /// A directory on the disk that the build uses: the usual one for temporary files may be in memory.
 pub fn scratch() -> Outcome<tempfile::TempDir> {
-    let place = maniac_sql_tests::tools::workspace_root().join("target/bench");
-    std::fs::create_dir_all(&place)?;
-    Ok(tempfile::Builder::new().prefix("data-").tempdir_in(place)?)
+    let parent = maniac_sql_tests::tools::workspace_root().join("target/bench");
+    std::fs::create_dir_all(&parent)?;
+    Ok(tempfile::Builder::new().prefix("data-").tempdir_in(parent)?)
 }
 
 #[cfg(test)]

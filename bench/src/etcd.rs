@@ -26,7 +26,7 @@ struct Put {
     value: Vec<u8>,
 }
 
-/// Nobody looks at what is answered.
+/// The benchmark ignores the response.
 #[derive(Clone, PartialEq, Message)]
 struct Done {}
 

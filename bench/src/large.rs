@@ -32,7 +32,7 @@ const TARGETS: [Target; 2] =
 
 pub fn run(rows: Option<u64>) -> Outcome<String> {
     let rows = rows.unwrap_or(ROWS / scale()).max(SHARE * 2);
-    let heads = ["target", "memory_limit", "transaction", "s", "first copy, s", "ratio", "peak MB", "own MB"];
+    let heads = ["target", "memory_limit", "transaction", "s", "initial load, s", "ratio", "peak MB", "own MB"];
     let mut table = Table::new(&heads);
     for target in &TARGETS {
         for limit in LIMITS {
@@ -41,7 +41,7 @@ pub fn run(rows: Option<u64>) -> Outcome<String> {
     }
     Ok(format!(
         "## Large transactions\n\nA table of a number and a text; {} rows. Each step is committed while the mirror is \
-         paused; then resumed, until `maniac_wait` returns. Beside it the first copy of the same result by another \
+         paused; then resumed, until `maniac_wait` returns. Beside it the initial load of the same result by another \
          process: the median of {COPIES}. The backlog is {TRANSACTIONS} transactions that update a {SHARE}th of the rows \
          each. Peak MB: the most that the mirror's process had resident during the step (`VmHWM`), in which the mapped \
          log counts. Own MB: without what is mapped (`RssAnon`, looked at every 2 ms); DuckDB's share of it is limited by \

@@ -98,9 +98,9 @@ fn long_life(compression: &str) -> Outcome<String> {
     let gc = start.elapsed().as_secs_f64();
     let swept = size(&store)?;
     let start = Instant::now();
-    let damage: i64 = connection.query_row("SELECT count(*) FROM maniac_fsck", [], |row| row.get(0))?;
-    if damage > 0 {
-        return Err(format!("{damage} damaged places").into());
+    let issues: i64 = connection.query_row("SELECT count(*) FROM maniac_fsck", [], |row| row.get(0))?;
+    if issues > 0 {
+        return Err(format!("{issues} corrupt locations").into());
     }
     let checked = start.elapsed().as_secs_f64();
     // A killed process leaves at most this much log after a timely checkpoint.
@@ -118,7 +118,7 @@ fn long_life(compression: &str) -> Outcome<String> {
     table.row(&["opening it, to the first answer", &format!("{:.1} ms", opened * 1e3)]);
     table.row(&["its index in memory", &format!("{:.2} MB", index / 1e6)]);
     let both = format!("{:.1} ms, {:.2} MB", opened_with_tail * 1e3, index_with_tail / 1e6);
-    table.row(&[&format!("both, with {} commits behind the checkpoint", number(TAIL as f64)), &both]);
+    table.row(&[&format!("both, with {} commits after the checkpoint", number(TAIL as f64)), &both]);
     table.row(&["`maniac_fsck`", &format!("{checked:.2} s")]);
     let moments = sizes.iter().map(|(commits, _)| number(*commits as f64)).chain(["closed".to_string()]);
     let mut course = Table::of(once("MB in the directory, after commits".to_string()).chain(moments));

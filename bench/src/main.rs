@@ -22,10 +22,10 @@
 //! maniac-bench schema   changes of the schema beside 10, 100 and 1,000 tables
 //! maniac-bench branches  a branch's mirror over that of `main`, against a copy
 //! maniac-bench updates  random updates of tables of 1, 10 and 50 million rows
-//! maniac-bench views    views that maintain themselves, against computing them anew
+//! maniac-bench views    incremental materialized views, against recomputing them
 //! maniac-bench pages    pages at rest, compressed and encrypted, against stock SQLite
 //! maniac-bench sizes    what TPC-H and its branches take on disk
-//! maniac-bench large [rows]  transactions of 3 million rows, or so many, against first copies of their results
+//! maniac-bench large [rows]  transactions of `rows` (3 million) rows, against initial loads
 //! ```
 //!
 //! `MANIAC_BENCH_SCALE=10` runs a tenth of the work, to see that it runs.

@@ -117,9 +117,9 @@ fn attach(directory: &std::path::Path, parameters: &str, threads: u32) -> Outcom
         let ducklake = tools.ducklake.display();
         duckdb.run(&format!("LOAD '{ducklake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"))?;
     }
-    let place = if parameters == LAKE { "lake.shop" } else { "shop" };
+    let schema = if parameters == LAKE { "lake.shop" } else { "shop" };
     duckdb.run(&format!("SET threads = {threads}; CALL maniac_attach('shop.maniac'{parameters})"))?;
-    Ok((duckdb, QUESTION.replace("FROM orders", &format!("FROM {place}.orders"))))
+    Ok((duckdb, QUESTION.replace("FROM orders", &format!("FROM {schema}.orders"))))
 }
 
 fn ask(duckdb: &mut Session, question: &str, time: Duration, measured: &mut Measured) -> Outcome<()> {
@@ -128,7 +128,7 @@ fn ask(duckdb: &mut Session, question: &str, time: Duration, measured: &mut Meas
     measured.lags = vec![Vec::new(); time.as_secs() as usize];
     while let Some(lags) = measured.lags.get_mut(start.elapsed().as_secs() as usize) {
         let Some(Value::Integer(lag)) = duckdb.run(&question)?.concat().pop() else {
-            return Err("no lag is told".into());
+            return Err("no lag is reported".into());
         };
         lags.push(lag.parse()?);
     }

@@ -27,7 +27,7 @@ pub fn run() -> Outcome<String> {
     let (server, bucket) = lakes::s3()?;
     let options = options(server);
     let mut latency = [const { Vec::new() }; 4];
-    let mut behind = Vec::new();
+    let mut lags = Vec::new();
     for round in 0..rounds() {
         let mut ways = [(0, Engine::Stock), (1, Engine::Stock), (2, Engine::Maniac), (3, Engine::Maniac)];
         if round % 2 == 1 {
@@ -43,7 +43,7 @@ pub fn run() -> Outcome<String> {
                 3 => connect(&connection, &format!("s3://{bucket}/steady-{}-{round}", std::process::id()), &options)?,
                 _ => (),
             }
-            latency[way].push(write(&connection, (way == 3).then_some(&mut behind))?);
+            latency[way].push(write(&connection, (way == 3).then_some(&mut lags))?);
             drop(litestream);
         }
     }
@@ -68,8 +68,8 @@ pub fn run() -> Outcome<String> {
         rounds(),
         if std::env::var_os("MANIAC_S3S_FS").is_some() { "s3s-fs" } else { "moto" },
         commits.finish(),
-        number(percentile(&behind, 50.0)),
-        number(percentile(&behind, 99.0)),
+        number(percentile(&lags, 50.0)),
+        number(percentile(&lags, 99.0)),
         restore(server, bucket, &options)?
     ))
 }
@@ -87,9 +87,9 @@ fn connect(connection: &Connection, url: &str, options: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// Commits at a steady rate, and gives the microseconds that each took. `behind` gets how far the
-/// bucket is, in milliseconds.
-fn write(connection: &Connection, mut behind: Option<&mut Vec<f64>>) -> Outcome<Vec<f64>> {
+/// Commits at a steady rate, and gives the microseconds that each took. `lags` receives the
+/// bucket's lag, in milliseconds.
+fn write(connection: &Connection, mut lags: Option<&mut Vec<f64>>) -> Outcome<Vec<f64>> {
     let mut insert = connection.prepare("INSERT INTO t(x) VALUES (?1)")?;
     let text = "x".repeat(200);
     let (start, count) = (Instant::now(), seconds() * COMMITS_PER_SECOND);
@@ -102,8 +102,8 @@ fn write(connection: &Connection, mut behind: Option<&mut Vec<f64>>) -> Outcome<
         let began = Instant::now();
         insert.execute([&text])?;
         took.push(began.elapsed().as_secs_f64() * 1e6);
-        if let Some(behind) = behind.as_mut().filter(|_| n % 100 == 99) {
-            behind.push(connection.query_row("SELECT lag_ms FROM maniac_remote", [], |row| row.get(0))?);
+        if let Some(lags) = lags.as_mut().filter(|_| n % 100 == 99) {
+            lags.push(connection.query_row("SELECT lag_ms FROM maniac_remote", [], |row| row.get(0))?);
         }
     }
     Ok(took)
@@ -200,11 +200,7 @@ fn restore(server: &str, bucket: &str, options: &str) -> Outcome<String> {
     }
     add("the same again, by a new process (median of 7)", percentile(&cached, 50.0), plain);
     add("a scan of the restored store, in turns with that", percentile(&local, 50.0), plain);
-    Ok(format!(
-        "A store of {} MB, made anew from the bucket and read there.\n\n{}",
-        number(bytes / 1e6),
-        table.finish()
-    ))
+    Ok(format!("A store of {} MB, restored from the bucket and read there.\n\n{}", number(bytes / 1e6), table.finish()))
 }
 
 fn options(server: &str) -> String {

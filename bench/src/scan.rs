@@ -110,7 +110,7 @@ fn points(duckdb: &mut Session, rows: u64) -> Outcome<String> {
 const COPIES: [&str; 4] = [
     "`CREATE TABLE AS` from `sqlite_scanner`",
     "`CREATE TABLE AS` from `maniac_scan`",
-    "first copy of a mirror, whole",
+    "initial load of a mirror, whole",
     "`CREATE TABLE AS` from a DuckDB table",
 ];
 

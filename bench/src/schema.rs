@@ -16,12 +16,12 @@ const COUNTS: [u64; 3] = [10, 100, 1000];
 const ROUNDS: u64 = 15;
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
-struct Place {
+struct Target {
     name: &'static str,
     lake: bool,
 }
 
-const PLACES: [Place; 2] = [Place { name: "native", lake: false }, Place { name: "DuckLake", lake: true }];
+const TARGETS: [Target; 2] = [Target { name: "native", lake: false }, Target { name: "DuckLake", lake: true }];
 
 /// Seconds.
 struct Times {
@@ -36,7 +36,7 @@ pub fn run() -> Outcome<String> {
     let mut mirrors = Table::new(&[
         "tables",
         "target",
-        "first copy, s",
+        "initial load, s",
         "alone, s",
         "one ALTER (p50), ms",
         "alone, ms",
@@ -57,14 +57,14 @@ pub fn run() -> Outcome<String> {
     for count in counts {
         eprintln!("schema: {count} tables, the store");
         stores.row(&of_store(count)?.each_ref().map(String::as_str));
-        for place in &PLACES {
-            eprintln!("schema: {count} tables, {}", place.name);
-            let (mirror, alone) = (mirrored(place, count)?, alone(place, count)?);
+        for target in &TARGETS {
+            eprintln!("schema: {count} tables, {}", target.name);
+            let (mirror, alone) = (mirrored(target, count)?, alone(target, count)?);
             let ms = |seconds: f64| format!("{:.1}", seconds * 1000.0);
             let seconds = |seconds: f64| format!("{seconds:.2}");
             let row = [
                 count.to_string(),
-                place.name.to_string(),
+                target.name.to_string(),
                 seconds(mirror.copy),
                 seconds(alone.copy),
                 ms(mirror.alter),
@@ -76,10 +76,10 @@ pub fn run() -> Outcome<String> {
         }
     }
     Ok(format!(
-        "## Changes of the schema\n\nTables of five columns and ten rows. First copy: `maniac_attach`. ALTER: one column added to one \
+        "## Changes of the schema\n\nTables of five columns and ten rows. Initial load: `maniac_attach`. ALTER: one column added to one \
          table, from the commit until `maniac_wait` returns in a streaming mirror, median of {ROUNDS}. As many CREATE and INSERT: a new \
          table with a row in each of as many transactions, from the first of them until a mirror in its default mode shows the last. \
-         Alone: DuckDB or DuckLake with the same statements and without the extension, those of the first copy in one \
+         Alone: DuckDB or DuckLake with the same statements and without the extension, those of the initial load in one \
          transaction.\n\n{}\nWhat they cost in SQLite, medians of {ROUNDS}: commits until they return; `maniac_log` for the newest \
          version, and `maniac_diff` of it and the one before, which added a column.\n\n{}\n",
         mirrors.finish(),
@@ -118,12 +118,12 @@ fn writer(engine: Engine, directory: &Path, name: &str) -> Outcome<Connection> {
     Ok(writer)
 }
 
-fn duckdb(kind: Kind, place: &Place, directory: &Path) -> Outcome<Session> {
+fn duckdb(kind: Kind, target: &Target, directory: &Path) -> Outcome<Session> {
     let tools = Tools::find();
     let mut duckdb = Session::new(kind, &tools, directory);
     duckdb.open("olap.db")?;
     duckdb.set_timeout(TIMEOUT);
-    if place.lake {
+    if target.lake {
         let ducklake = tools.ducklake.display();
         duckdb.run(&format!("LOAD '{ducklake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"))?;
     }
@@ -140,14 +140,14 @@ fn medians(mut once: impl FnMut(u64) -> Outcome<f64>) -> Outcome<f64> {
     Ok(median(&(0..ROUNDS).map(&mut once).collect::<Outcome<Vec<f64>>>()?))
 }
 
-fn mirrored(place: &Place, count: u64) -> Outcome<Times> {
+fn mirrored(target: &Target, count: u64) -> Outcome<Times> {
     let directory = scratch()?;
     let shop = writer(Engine::Maniac, directory.path(), "shop")?;
     shop.execute_batch(&fill("", count, "INTEGER PRIMARY KEY"))?;
     let grown = writer(Engine::Maniac, directory.path(), "grown")?;
     grown.execute_batch(&create("", "first", "INTEGER PRIMARY KEY"))?;
-    let mut duckdb = duckdb(Kind::Duckdb, place, directory.path())?;
-    let lake = if place.lake { ", lake := 'lake'" } else { "" };
+    let mut duckdb = duckdb(Kind::Duckdb, target, directory.path())?;
+    let lake = if target.lake { ", lake := 'lake'" } else { "" };
     let attach = format!("CALL maniac_attach('shop.maniac', mode := 'streaming'{lake})");
     let copy = seconds(|| Ok(duckdb.run(&attach)?))?;
     let alter = medians(|n| {
@@ -163,10 +163,10 @@ fn mirrored(place: &Place, count: u64) -> Outcome<Times> {
     Ok(Times { copy, alter, grow })
 }
 
-fn alone(place: &Place, count: u64) -> Outcome<Times> {
+fn alone(target: &Target, count: u64) -> Outcome<Times> {
     let directory = scratch()?;
-    let mut duckdb = duckdb(Kind::PlainDuckdb, place, directory.path())?;
-    let (catalog, key) = if place.lake { ("lake.", "BIGINT") } else { ("", "BIGINT PRIMARY KEY") };
+    let mut duckdb = duckdb(Kind::PlainDuckdb, target, directory.path())?;
+    let (catalog, key) = if target.lake { ("lake.", "BIGINT") } else { ("", "BIGINT PRIMARY KEY") };
     duckdb.run(&format!("CREATE SCHEMA {catalog}shop; CREATE SCHEMA {catalog}grown"))?;
     let shop = format!("{catalog}shop.");
     let fill = fill(&shop, count, key);

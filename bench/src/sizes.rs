@@ -35,25 +35,26 @@ pub fn run() -> Outcome<String> {
         return Err("zstd can't compress the plain file".into());
     }
     let mut table = Table::new(&["TPC-H", "MB", "against the plain file"]);
-    let mut tell = |name: &str, bytes: f64| table.row(&[name, &number(bytes / 1e6), &format!("{:.3}", bytes / whole)]);
-    tell("plain file", whole);
-    tell("`zstd -3` of it", packed.stdout.len() as f64);
+    let mut report =
+        |name: &str, bytes: f64| table.row(&[name, &number(bytes / 1e6), &format!("{:.3}", bytes / whole)]);
+    report("plain file", whole);
+    report("`zstd -3` of it", packed.stdout.len() as f64);
     drop(packed);
     let mut branches = Table::new(&["", "one copy, MB", "with the branches, MB", "ratio"]);
     for method in ["none", "lz4", "zstd"] {
         eprintln!("sizes: {method}");
         let store = Engine::Maniac.open_with(directory.path(), method, &format!("&compression={method}"))?;
         store.query_row("SELECT maniac_retain(0), maniac_import(?1)", [plain.to_string_lossy()], |_| Ok(()))?;
-        let place = directory.path().join(format!("{method}.maniac"));
-        let one = at_rest(&store, &place)?;
-        tell(&format!("store, {method}: all files"), one);
+        let store_dir = directory.path().join(format!("{method}.maniac"));
+        let one = at_rest(&store, &store_dir)?;
+        report(&format!("store, {method}: all files"), one);
         for branch in 0..BRANCHES {
-            change(&store, &place, branch)?;
+            change(&store, &store_dir, branch)?;
         }
-        let all = at_rest(&store, &place)?;
+        let all = at_rest(&store, &store_dir)?;
         branches.row(&[method, &number(one / 1e6), &number(all / 1e6), &format!("{:.3}", all / one)]);
         drop(store);
-        std::fs::remove_dir_all(&place)?;
+        std::fs::remove_dir_all(&store_dir)?;
     }
     Ok(format!(
         "## Sizes\n\nTPC-H at scale factor {factor}, in stores that keep no past.\n\n{}\n{BRANCHES} branches, each with one row \
@@ -64,14 +65,14 @@ pub fn run() -> Outcome<String> {
 }
 
 /// Bytes of all files, with everything in packs.
-fn at_rest(store: &Connection, place: &Path) -> Outcome<f64> {
+fn at_rest(store: &Connection, store_dir: &Path) -> Outcome<f64> {
     checkpoint(store)?;
     // The log goes with the next one.
     store.execute_batch("SELECT maniac_tag('rest'); SELECT maniac_untag('rest')")?;
     checkpoint(store)?;
     let mut bytes = 0;
     for folder in ["", "log", "chunks", "catalog"] {
-        for file in std::fs::read_dir(place.join(folder))? {
+        for file in std::fs::read_dir(store_dir.join(folder))? {
             let metadata = file?.metadata()?;
             bytes += if metadata.is_file() { metadata.len() } else { 0 };
         }
@@ -91,9 +92,9 @@ pub fn checkpoint(store: &Connection) -> Outcome<()> {
 }
 
 /// A branch of its own, and a row in each of 1 % of the pages.
-fn change(store: &Connection, place: &Path, branch: usize) -> Outcome<()> {
+fn change(store: &Connection, store_dir: &Path, branch: usize) -> Outcome<()> {
     store.query_row("SELECT maniac_branch_create(?1)", [format!("b{branch}")], |_| Ok(()))?;
-    let uri = format!("file:{}?vfs=maniac&branch=b{branch}", place.display());
+    let uri = format!("file:{}?vfs=maniac&branch=b{branch}", store_dir.display());
     let mut connection = Connection::open(uri)?;
     let pages: i64 = connection.query_row("PRAGMA page_count", [], |row| row.get(0))?;
     let rows: i64 = connection.query_row("SELECT max(rowid) FROM lineitem", [], |row| row.get(0))?;

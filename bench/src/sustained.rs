@@ -96,7 +96,7 @@ struct Written {
     last: Instant,
 }
 
-/// Commits until told to stop or until the time is over.
+/// Commits until the caller stops it or until the time is over.
 fn write(writer: &Connection, rows_each: u64, time: Duration, stop: &AtomicBool) -> Result<Written, rusqlite::Error> {
     let mut insert = writer.prepare("INSERT INTO ticks(payload) VALUES ('a payload of some forty bytes, not more')")?;
     let (mut begin, mut commit) = (writer.prepare("BEGIN")?, writer.prepare("COMMIT")?);

@@ -117,7 +117,7 @@ fn measure(rows: u64, flushes: u64, case: &Case, folder: usize) -> Outcome<[f64;
         duckdb.run("SELECT sum(flushed_bytes), sum(compacted_bytes), sum(files) FROM maniac_tiers('shop')")?.concat();
     let sums = sums.iter().map(|sum| sum.to_string().parse()).collect::<Result<Vec<f64>, _>>()?;
     duckdb.exit()?;
-    let [flushed, compacted, files] = sums[..] else { return Err("maniac_tiers tells nothing".into()) };
+    let [flushed, compacted, files] = sums[..] else { return Err("maniac_tiers returns nothing".into()) };
     let (written, read) = (count(["PUT", "POST"]), count(["GET", "HEAD"]));
     Ok([took.as_secs_f64(), flushed / 1e6, compacted / 1e6, (flushed + compacted) / flushed, files, written, read])
 }

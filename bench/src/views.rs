@@ -37,7 +37,7 @@ pub fn run() -> Outcome<String> {
         "tables alone (p50; p99)",
         "with the view (p50; p99)",
         "the view adds (p50)",
-        "the view computed anew",
+        "the view recomputed",
         "ratio",
     ]);
     let mut summed = Table::new(&[
@@ -46,31 +46,31 @@ pub fn run() -> Outcome<String> {
         "table alone",
         "with five views",
         "the views add",
-        "computed anew",
+        "recomputed",
         "ratio",
     ]);
     let ms = |seconds: f64| format!("{} ms", number(seconds * 1e3));
     for target in TARGETS.map(Some).into_iter().chain([None]) {
         let name = target.map_or("pg_ivm", |(name, ..)| name);
         eprintln!("views: a join, {name}");
-        let Joined { alone, viewed, anew } =
+        let Joined { alone, viewed, recomputed } =
             target.map_or_else(join_in_peer, |(_, schema, options)| join(schema, options))?;
         let added = median(&viewed) - median(&alone);
         let both = |delays: &[f64]| format!("{}; {}", ms(median(delays)), ms(percentile(delays, 99.0)));
-        joined.row(&[name, &both(&alone), &both(&viewed), &ms(added), &ms(anew), &ratio(anew, added)]);
+        joined.row(&[name, &both(&alone), &both(&viewed), &ms(added), &ms(recomputed), &ratio(recomputed, added)]);
         eprintln!("views: five sums, {name}");
         let batches = target.map_or_else(sums_in_peer, |(_, schema, options)| sums(schema, options))?;
-        for Summed { rows, alone, viewed, anew } in batches {
+        for Summed { rows, alone, viewed, recomputed } in batches {
             let added = viewed - alone;
-            let cells = [alone, viewed, added, anew].map(ms);
+            let cells = [alone, viewed, added, recomputed].map(ms);
             let rows = number(rows as f64);
-            summed.row(&[name, &rows, &cells[0], &cells[1], &cells[2], &cells[3], &ratio(anew, added)]);
+            summed.row(&[name, &rows, &cells[0], &cells[1], &cells[2], &cells[3], &ratio(recomputed, added)]);
         }
     }
     let (orders, items, sales) = (orders(), orders() * ITEMS_PER_ORDER, sales());
     let [orders, items, sales] = [orders, items, sales].map(|rows| number(rows as f64));
     Ok(format!(
-        "## Views that maintain themselves\n\nA view of {orders} orders joined with {items} items, and summed by order. One writer, \
+        "## Incremental materialized views\n\nA view of {orders} orders joined with {items} items, and summed by order. One writer, \
          {PER_SECOND} single-row commits per second; the time from a commit until `maniac_wait` for it returns, in a streaming mirror.\n\n\
          {}\nFive views of counts and sums over a table of {sales} rows, by {}. Random rows updated in one transaction; the median time \
          from its commit until `maniac_wait` returns.\n\n{}\npg_ivm runs in PGlite (PostgreSQL as WebAssembly, without fsync) and keeps \
@@ -83,8 +83,8 @@ pub fn run() -> Outcome<String> {
 }
 
 /// How many times as long as the view's maintenance it takes to compute the view again.
-fn ratio(anew: f64, added: f64) -> String {
-    if added <= 0.0 { "-".to_string() } else { format!("{}x", number(anew / added)) }
+fn ratio(recomputed: f64, added: f64) -> String {
+    if added <= 0.0 { "-".to_string() } else { format!("{}x", number(recomputed / added)) }
 }
 
 fn orders() -> u64 {
@@ -149,7 +149,7 @@ fn mirror(directory: &std::path::Path, fill: &str, options: &str) -> Outcome<(Co
 }
 
 /// Seconds that queries take whose results are kept.
-fn computed_anew(duckdb: &mut Session, schema: &str, queries: &[String]) -> Outcome<f64> {
+fn time_recomputation(duckdb: &mut Session, schema: &str, queries: &[String]) -> Outcome<f64> {
     let mut times = Vec::new();
     let database = if schema.starts_with("lake.") { "lake" } else { "olap" };
     for _ in 0..3 {
@@ -168,7 +168,7 @@ struct Joined {
     /// Seconds from each commit until the mirror showed it, without and with the view.
     alone: Vec<f64>,
     viewed: Vec<f64>,
-    anew: f64,
+    recomputed: f64,
 }
 
 fn join(schema: &str, options: &str) -> Outcome<Joined> {
@@ -176,12 +176,12 @@ fn join(schema: &str, options: &str) -> Outcome<Joined> {
     let (writer, mut duckdb) = mirror(directory.path(), &fill_orders(), options)?;
     writer.execute_batch("PRAGMA synchronous = FULL")?;
     let (writer, alone) = delays(writer, &mut duckdb)?;
-    let anew = computed_anew(&mut duckdb, schema, &[FACTS.to_string()])?;
+    let recomputed = time_recomputation(&mut duckdb, schema, &[FACTS.to_string()])?;
     duckdb.run(&format!("CALL maniac_view('shop', 'facts', '{FACTS}')"))?;
     let (_, viewed) = delays(writer, &mut duckdb)?;
     check(&mut duckdb)?;
     duckdb.exit()?;
-    Ok(Joined { alone, viewed, anew })
+    Ok(Joined { alone, viewed, recomputed })
 }
 
 /// Commits single rows on schedule, in a thread, and waits for the newest again and again.
@@ -205,13 +205,13 @@ fn delays(writer: Connection, duckdb: &mut Session) -> Outcome<(Connection, Vec<
     while !thread.is_finished() {
         let newest =
             committed.lock().expect("the writer doesn't panic with it").iter().copied().enumerate().next_back();
-        let Some((place, at)) = newest.filter(|(place, _)| *place >= seen) else {
+        let Some((index, at)) = newest.filter(|(index, _)| *index >= seen) else {
             std::thread::sleep(Duration::from_micros(100));
             continue;
         };
-        duckdb.run(&format!("CALL maniac_wait('shop', version := {})", first + place as i64))?;
+        duckdb.run(&format!("CALL maniac_wait('shop', version := {})", first + index as i64))?;
         delays.push(at.elapsed().as_secs_f64());
-        seen = place + 1;
+        seen = index + 1;
     }
     Ok((thread.join().map_err(|_| "the writer panicked")??, delays))
 }
@@ -221,7 +221,7 @@ struct Summed {
     /// Seconds from a commit until the mirror showed it, without and with the views.
     alone: f64,
     viewed: f64,
-    anew: f64,
+    recomputed: f64,
 }
 
 fn sums(schema: &str, options: &str) -> Outcome<Vec<Summed>> {
@@ -249,19 +249,19 @@ fn sums(schema: &str, options: &str) -> Outcome<Vec<Summed>> {
     };
     let alone = measure(&mut duckdb)?;
     let queries = GROUPS.map(sums_by);
-    let anew = computed_anew(&mut duckdb, schema, &queries)?;
-    for (place, query) in queries.iter().enumerate() {
-        duckdb.run(&format!("CALL maniac_view('shop', 'sums_{place}', '{query}')"))?;
+    let recomputed = time_recomputation(&mut duckdb, schema, &queries)?;
+    for (index, query) in queries.iter().enumerate() {
+        duckdb.run(&format!("CALL maniac_view('shop', 'sums_{index}', '{query}')"))?;
     }
     let viewed = measure(&mut duckdb)?;
     check(&mut duckdb)?;
     duckdb.exit()?;
-    Ok(summed(alone, viewed, anew))
+    Ok(summed(alone, viewed, recomputed))
 }
 
-fn summed(alone: Vec<f64>, viewed: Vec<f64>, anew: f64) -> Vec<Summed> {
+fn summed(alone: Vec<f64>, viewed: Vec<f64>, recomputed: f64) -> Vec<Summed> {
     let batches = BATCHES.iter().zip(alone.into_iter().zip(viewed));
-    batches.map(|((rows, _), (alone, viewed))| Summed { rows: rows / scale(), alone, viewed, anew }).collect()
+    batches.map(|((rows, _), (alone, viewed))| Summed { rows: rows / scale(), alone, viewed, recomputed }).collect()
 }
 
 fn join_in_peer() -> Outcome<Joined> {
@@ -272,10 +272,10 @@ fn join_in_peer() -> Outcome<Joined> {
         (1..=(COMMITS / scale()).max(50)).map(|n| peer.seconds(&change(&mut dice, n))).collect()
     };
     let alone = measure(&mut peer)?;
-    let anew = peer.view("facts", &FACTS.replace("LEFT ", "").replace("ALL", "o.id, o.customer_id"))?;
+    let recomputed = peer.view("facts", &FACTS.replace("LEFT ", "").replace("ALL", "o.id, o.customer_id"))?;
     let viewed = measure(&mut peer)?;
     peer.check("facts", "SELECT sum(quantity * price) FROM order_items")?;
-    Ok(Joined { alone, viewed, anew })
+    Ok(Joined { alone, viewed, recomputed })
 }
 
 fn sums_in_peer() -> Outcome<Vec<Summed>> {
@@ -290,13 +290,13 @@ fn sums_in_peer() -> Outcome<Vec<Summed>> {
         let mut times = |rows, rounds| (0..rounds).map(|_| batch(rows)).collect::<Outcome<Vec<f64>>>();
         BATCHES.iter().map(|(rows, rounds)| Ok(median(&times(*rows, *rounds)?))).collect()
     };
-    let (alone, mut anew) = (measure(&mut peer)?, 0.0);
-    for (place, by) in GROUPS.iter().enumerate() {
-        anew += peer.view(&format!("sums_{place}"), &sums_by(by))?;
+    let (alone, mut recomputed) = (measure(&mut peer)?, 0.0);
+    for (index, by) in GROUPS.iter().enumerate() {
+        recomputed += peer.view(&format!("sums_{index}"), &sums_by(by))?;
     }
     let viewed = measure(&mut peer)?;
-    (0..GROUPS.len()).try_for_each(|place| peer.check(&format!("sums_{place}"), "SELECT sum(amount) FROM sales"))?;
-    Ok(summed(alone, viewed, anew))
+    (0..GROUPS.len()).try_for_each(|index| peer.check(&format!("sums_{index}"), "SELECT sum(amount) FROM sales"))?;
+    Ok(summed(alone, viewed, recomputed))
 }
 
 /// Fails unless the views show what their queries do.

@@ -16,7 +16,7 @@ use crate::engine::Engine;
 pub struct Answers(Vec<(String, Vec<String>)>);
 
 impl Answers {
-    /// Those of a database that nobody writes to. Two connections answer every other query each.
+    /// Those of a database without writers. Two connections answer every other query each.
     pub fn of(engine: Engine, directory: &Path) -> Outcome<Answers> {
         let answer = |half: usize| -> Outcome<Vec<_>> {
             let connection = engine.open(directory, "shop")?;

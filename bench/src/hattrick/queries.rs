@@ -82,8 +82,8 @@ pub fn queries() -> Vec<String> {
     QUERIES.iter().map(query).collect()
 }
 
-/// The query with the last transaction of each writer that it saw in front, in one statement and so
-/// of one moment.
+/// The query, preceded by the last transaction that it saw of each writer. Both are in one
+/// statement, so they read one snapshot.
 pub fn with_freshness(query: &str) -> String {
     let seen: Vec<String> =
         (0..WRITERS).map(|client| format!("max(CASE client WHEN {client} THEN txn END) AS seen{client}")).collect();

@@ -35,7 +35,7 @@ pub struct Trial {
     orders: AtomicU64,
     /// Of a store, before the first transaction.
     version: Option<u64>,
-    /// The last answer to each query that was given while somebody wrote.
+    /// The last answer to each query that was given while a writer was running.
     under_load: BTreeMap<usize, Answer>,
     /// Last, since the others have files in it.
     directory: TempDir,
