@@ -1,7 +1,7 @@
 """`make demo`: flights of a year in SQLite, analysed in DuckDB while they change.
 
 Drives the stock `sqlite3` and `duckdb` command lines; everything it does could be typed. What it makes lies in .demo/
-and is made anew each time.
+and is recreated each time.
 """
 
 import contextlib
@@ -114,7 +114,7 @@ def seconds_until(shell, committed, question, answer):
 
 
 def commit(writer, sql):
-    """Runs it, and tells when it had returned."""
+    """Runs it, and returns the time at which it finished."""
     writer.run(sql)
     return time.perf_counter()
 
@@ -137,7 +137,7 @@ def import_flights(writer):
 
 def attach(analyst, rows):
     analyst.run("ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake_files');")
-    with step(f"CALL maniac_attach('{STORE}', lake := 'lake'): first copy of {rows:,} rows"):
+    with step(f"CALL maniac_attach('{STORE}', lake := 'lake'): initial load of {rows:,} rows"):
         analyst.run(f"CALL maniac_attach('{STORE}', lake := 'lake'); CALL maniac_wait('flights');")
     copied = number(analyst, "SELECT count(*) FROM lake.flights.flights;")
     if copied != rows:

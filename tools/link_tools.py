@@ -1,4 +1,4 @@
-"""Gives what the Python wheels carry a fixed place: DIR/duckdb, DIR/NAME.duckdb_extension for each of
+"""Gives what the Python wheels carry a fixed path: DIR/duckdb, DIR/NAME.duckdb_extension for each of
 DuckDB's own extensions, DIR/flights.csv.zip.
 
 The wheels' own paths contain the Python version, and the `duckdb` command of duckdb-cli is a launcher that starts the
