@@ -269,7 +269,7 @@ fn wal_flags_are_cleared_and_the_cache_is_invalidated() {
     assert_eq!((look(), look()), (9 ^ 0x8000_0000, 9), "told once that its cache doesn't hold");
 }
 
-/// Fails as told.
+/// Fails as the test specifies.
 struct Fails(fn() -> ConnectionError);
 
 impl Committer for Fails {
@@ -524,7 +524,7 @@ fn a_lock_that_was_passed_on_is_reacquired() {
     assert_eq!(host.head("main"), base.next().next());
 }
 
-/// Commits, and keeps what it was told.
+/// Commits, and records its arguments.
 #[derive(Default)]
 struct Remembers(Mutex<Vec<(usize, Durability)>>);
 
@@ -628,7 +628,7 @@ fn a_truncation_invalidates_the_page_cache() {
     world.run(always, vec![run]);
 }
 
-/// A process that died between writing an entry and making it visible is in nobody's way.
+/// A process that died between writing an entry and making it visible blocks no other process.
 #[test]
 fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
     let mut left_behind = 0;
@@ -657,7 +657,7 @@ fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
     assert!(left_behind > 0, "some die at that moment");
 }
 
-/// Commits, and does not return before it is told to.
+/// Commits, and does not return before the test releases it.
 struct Lingers(Mutex<mpsc::Receiver<()>>);
 
 impl Committer for Lingers {
@@ -686,7 +686,7 @@ fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut next = host.open("main");
-            // A commit that nobody waits for at that moment keeps its lock.
+            // A commit that no other writer waits for at that moment keeps its lock.
             let has_overtaken = next.begin(Duration::from_secs(10), &|| false).is_ok();
             if has_overtaken {
                 change(&mut next, 2);

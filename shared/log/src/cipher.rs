@@ -4,7 +4,8 @@
 //! Each page and each non-empty part is encrypted separately, and followed by its tag. Its nonce is
 //! the entry's random nonce combined with its offset in the entry.
 //!
-//! Checksums cover the ciphertext, so a torn tail can be told from corruption without a key.
+//! Checksums cover the ciphertext, so a torn tail can be distinguished from corruption without a
+//! key.
 
 use maniac_base::{PageNo, Version};
 use maniac_crypto::{Cipher, DecryptError, NONCE, Nonce, TAG};

@@ -108,7 +108,7 @@ pub enum StoreError {
          maniac_fsck lists them; restore a backup, or continue without that data"
     )]
     Unrecoverable { path: PathBuf, issues: usize, first: String },
-    /// Nobody in this process can bring the rest here.
+    /// This process has no way to download the remaining pages.
     #[error(
         "{path} has some of its pages in a bucket, which this program can't read: open it in SQLite, and run SELECT \
          maniac_fetch()"

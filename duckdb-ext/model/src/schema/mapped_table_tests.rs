@@ -72,7 +72,7 @@ fn only_needed_columns_have_types_of_their_own() {
     map_table(&mapping, &mut table, &["created".to_string()].into(), &Names::default()).unwrap();
     let types: Vec<String> = table.types().iter().map(ToString::to_string).collect();
     assert_eq!(types, ["BIGINT", "VARCHAR", "VARCHAR", "TIMESTAMP"]);
-    // A column that nobody asked for makes no difference.
+    // A column that was not requested makes no difference.
     let before = table.clone();
     table.columns.remove(2);
     map_table(&mapping, &mut table, &["created".to_string()].into(), &Names::default()).unwrap();

@@ -1,6 +1,6 @@
 //! Dates and times in the forms that SQLite's functions write and read (lang_datefunc.html, "Time
 //! Values"): `YYYY-MM-DD`, `HH:MM`, `HH:MM:SS`, `HH:MM:SS.SSS`, a date and a time joined by a blank
-//! or a `T`, and behind a time `Z` or an offset `[+-]HH:MM`, which is taken off to give UTC.
+//! or a `T`, and after a time `Z` or an offset `[+-]HH:MM`, which is taken off to give UTC.
 //!
 //! Fractions are truncated to the microsecond, as in DuckDB's own casts. Numbers are read as by the
 //! modifier `auto`, to the millisecond.
