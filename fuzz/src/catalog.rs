@@ -16,7 +16,7 @@ use crate::log::{commit, create, encrypted_key};
 static VALID: LazyLock<[Files; 2]> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let key = directory.path().join("key");
-    fs::write(&key, [7; 32]).expect("room for a key");
+    fs::write(&key, [7; 32]).expect("disk space for a key");
     [KeyChoice::None, KeyChoice::File(key)].each_ref().map(valid)
 });
 
@@ -38,9 +38,9 @@ fn valid(key: &KeyChoice) -> Files {
         .settings()
         .set_retention(Retention::Versions(0))
         .and_then(|()| store.garbage_collector().collect())
-        .expect("room for a checkpoint");
+        .expect("disk space for a checkpoint");
     commit(&store, &[dev], 3);
-    store.checkpointer().run().expect("room for a checkpoint");
+    store.checkpointer().run().expect("disk space for a checkpoint");
     commit(&store, &[BranchId::MAIN], 4);
     drop(store);
     let mut files = Vec::new();
@@ -58,7 +58,7 @@ fn valid(key: &KeyChoice) -> Files {
 }
 
 /// Opens a store with an edited manifest, or an encrypted one with an edited pack or manifest,
-/// reads all of it, looks for damage, and has it put right.
+/// reads all of it, checks it for corruption, and repairs it.
 pub fn catalog(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else { return };
     let is_encrypted = how & 0x40 != 0;
@@ -84,8 +84,8 @@ pub fn catalog(data: &[u8]) {
     let directory = tempfile::tempdir().expect("a scratch directory");
     for (name, bytes) in &files {
         let path = directory.path().join(name);
-        fs::create_dir_all(path.parent().expect("a directory")).expect("room for a directory");
-        fs::write(path, bytes).expect("room for a store");
+        fs::create_dir_all(path.parent().expect("a directory")).expect("disk space for a directory");
+        fs::write(path, bytes).expect("disk space for a store");
     }
     let key = is_encrypted.then(encrypted_key);
     let Ok(store) = Store::open_on_with(Arc::new(Os), directory.path(), OpenOptions::default(), key.as_ref()) else {

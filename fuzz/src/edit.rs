@@ -1,7 +1,7 @@
 //! From arbitrary bytes to changes of something valid.
 //!
 //! ```text
-//! edit = kind (1) | place (4) | length (1) | that many bytes
+//! edit = kind (1) | offset (4) | length (1) | that many bytes
 //! ```
 
 /// Takes numbers off the front of an input; an input that ends gives zeroes.
@@ -19,36 +19,36 @@ impl Input<'_> {
         u32::from_le_bytes(bytes) as usize % limit.max(1)
     }
 
-    /// Changes `bytes` until the input ends. Gives the places that were touched.
+    /// Changes `bytes` until the input ends. Returns the offsets that were edited.
     pub fn apply(mut self, bytes: &mut Vec<u8>) -> Vec<usize> {
         let mut touched = Vec::new();
         while !self.0.is_empty() {
             let kind = self.byte() % 8;
-            let (place, length) = (self.below(bytes.len()), usize::from(self.byte()) % 32 + 1);
+            let (offset, length) = (self.below(bytes.len()), usize::from(self.byte()) % 32 + 1);
             match kind {
-                0 => bytes.truncate(place),
+                0 => bytes.truncate(offset),
                 1 => bytes.extend(std::iter::repeat_n(0, length)),
                 2 => {
                     // Bytes from elsewhere: what is valid there is not valid here.
                     let from = self.below(bytes.len());
                     let copy: Vec<u8> = bytes.iter().skip(from).take(length * 8).copied().collect();
-                    overwrite(bytes, place, &copy);
+                    overwrite(bytes, offset, &copy);
                 }
-                3 => overwrite(bytes, place, &[0xff; 32][..length]),
-                4 => overwrite(bytes, place, &[0; 32][..length]),
+                3 => overwrite(bytes, offset, &[0xff; 32][..length]),
+                4 => overwrite(bytes, offset, &[0; 32][..length]),
                 _ => {
                     let new: Vec<u8> = (0..length.min(8)).map(|_| self.byte()).collect();
-                    overwrite(bytes, place, &new);
+                    overwrite(bytes, offset, &new);
                 }
             }
-            touched.push(place);
+            touched.push(offset);
         }
         touched
     }
 }
 
-fn overwrite(bytes: &mut [u8], place: usize, new: &[u8]) {
-    for (old, new) in bytes.iter_mut().skip(place).zip(new) {
+fn overwrite(bytes: &mut [u8], offset: usize, new: &[u8]) {
+    for (old, new) in bytes.iter_mut().skip(offset).zip(new) {
         *old = *new;
     }
 }

@@ -28,7 +28,7 @@ static VALID: LazyLock<(Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
 static ENCRYPTED: LazyLock<(Vec<u8>, Vec<u8>, Vec<u8>)> = LazyLock::new(|| {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let key = directory.path().join("key");
-    fs::write(&key, [7; 32]).expect("room for a key");
+    fs::write(&key, [7; 32]).expect("disk space for a key");
     small_store(&KeyChoice::File(key))
 });
 
@@ -71,7 +71,7 @@ pub(crate) fn commit(store: &Arc<Store>, branches: &[BranchId], fill: u8) {
         .map(|branch| {
             let base = store.snapshot(*branch, store.head()).expect("the head");
             let mut lock = store.write_lock(*branch).expect("a writable store");
-            lock.acquire().expect("nobody else writes");
+            lock.acquire().expect("there is no other writer");
             let mut transaction = Transaction::new(base);
             for no in 1..=3 {
                 let mut page = [no as u8; 512];
@@ -107,13 +107,15 @@ pub fn log(data: &[u8]) {
         _ => drop(Input(rest).apply(&mut segment)),
     }
     if how & 0x10 != 0 {
-        mend(&mut segment);
+        repair_checksums(&mut segment);
     }
     let directory = tempfile::tempdir().expect("a scratch directory");
     let path = directory.path();
-    fs::create_dir(path.join("log")).and_then(|()| fs::write(path.join(SEGMENT), &segment)).expect("room for a log");
+    fs::create_dir(path.join("log"))
+        .and_then(|()| fs::write(path.join(SEGMENT), &segment))
+        .expect("disk space for a log");
     if how & 0x20 != 0 {
-        fs::write(path.join("HEAD"), &head).expect("room for a head");
+        fs::write(path.join("HEAD"), &head).expect("disk space for a head");
     }
     if let Ok(store) = Store::open(path, OpenOptions::default()) {
         let _ = read(&store);
@@ -128,7 +130,7 @@ pub fn encrypted(data: &[u8]) {
     if how & 1 == 0 {
         let _ = Input(rest).apply(&mut segment);
         if how & 0x10 != 0 {
-            mend(&mut segment);
+            repair_checksums(&mut segment);
         }
     } else {
         let _ = Input(rest).apply(&mut key);
@@ -139,10 +141,12 @@ pub fn encrypted(data: &[u8]) {
     }
     let directory = tempfile::tempdir().expect("a scratch directory");
     let path = directory.path();
-    fs::create_dir(path.join("log")).and_then(|()| fs::write(path.join(SEGMENT), &segment)).expect("room for a log");
-    fs::write(path.join("KEY"), &key).expect("room for a key");
+    fs::create_dir(path.join("log"))
+        .and_then(|()| fs::write(path.join(SEGMENT), &segment))
+        .expect("disk space for a log");
+    fs::write(path.join("KEY"), &key).expect("disk space for a key");
     if how & 0x20 != 0 {
-        fs::write(path.join("HEAD"), &head).expect("room for a head");
+        fs::write(path.join("HEAD"), &head).expect("disk space for a head");
     }
     if let Ok(store) = Store::open_on_with(Arc::new(Os), path, OpenOptions::default(), Some(&encrypted_key())) {
         let _ = read(&store);
@@ -150,7 +154,7 @@ pub fn encrypted(data: &[u8]) {
 }
 
 /// Makes checksums right where the lengths still let them be found.
-fn mend(segment: &mut [u8]) {
+fn repair_checksums(segment: &mut [u8]) {
     let number =
         |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes")) as usize;
     if segment.len() < SEGMENT_HEADER {

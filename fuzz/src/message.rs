@@ -51,7 +51,7 @@ fn entry(note: &[u8]) -> Vec<u8> {
     draft.copy(0).expect("nothing of it can fail").bytes().to_vec()
 }
 
-/// A leader's request that has the entry: vote, the entry in front, entries, and what is committed.
+/// A leader's request that has the entry: vote, the previous entry, entries, and what is committed.
 fn append(entry: &[u8]) -> Vec<u8> {
     let point = |version| [1 << 3, 1, 2 << 3, version];
     let vote = [1 << 3, 1, 2 << 3, 1, 3 << 3, 1];

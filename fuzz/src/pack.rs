@@ -27,15 +27,15 @@ fn valid(method: Method) -> Valid {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let samples: Vec<u8> = (1..=PAGES).flat_map(|no| page(PageNo(no)).into_owned()).collect();
     let dictionary = Dictionary::train(&samples, PAGE, PAGES).expect("pages that are alike");
-    Writer::write_dictionary(&open(directory.path(), []), 1, &dictionary).expect("room for a pack");
+    Writer::write_dictionary(&open(directory.path(), []), 1, &dictionary).expect("disk space for a pack");
     let mut root = Root::EMPTY;
     for (number, every, other) in [(2, 1, 0), (3, 40, 1)] {
         let packs = open(directory.path(), 1..number);
-        let mut writer = Writer::begin(&packs, number, Compression::new(method), 1).expect("room for a pack");
+        let mut writer = Writer::begin(&packs, number, Compression::new(method), 1).expect("disk space for a pack");
         let numbers: Vec<PageNo> = (1..=PAGES).filter(|no| no % 3 != 0).step_by(every).map(PageNo).collect();
         let mut read = |no: PageNo| Ok::<_, ChunkError>(page(PageNo(no.0 + other)));
         root = writer.update(&root, PAGES, &numbers, &mut read).expect("a database");
-        writer.finish().expect("room for a pack");
+        writer.finish().expect("disk space for a pack");
     }
     ([1, 2, 3].map(|number| fs::read(pack_path(directory.path(), number)).expect("the pack")), root)
 }
@@ -60,11 +60,11 @@ pub fn pack(data: &[u8]) {
         _ => drop(Input(rest).apply(bytes)),
     }
     if how & 0x10 != 0 {
-        mend(bytes);
+        repair_checksums(bytes);
     }
     let directory = tempfile::tempdir().expect("a scratch directory");
     for (number, bytes) in (1..).zip(&all) {
-        fs::write(pack_path(directory.path(), number), bytes).expect("room for a pack");
+        fs::write(pack_path(directory.path(), number), bytes).expect("disk space for a pack");
     }
     let packs = open(directory.path(), 1..4);
     for no in 1..=PAGES {
@@ -74,12 +74,12 @@ pub fn pack(data: &[u8]) {
     }
     let _ = root.walk(&packs, &mut |_| true);
     let _ = root.differing(&Root { levels: 1 + how % 4, ..root }, &packs);
-    let mut writer = Writer::begin(&packs, 4, Compression::default(), 0).expect("room for a pack");
+    let mut writer = Writer::begin(&packs, 4, Compression::default(), 0).expect("disk space for a pack");
     let _ = writer.copy_out_of(&root, &|pack| pack == 2);
 }
 
 /// Makes checksums right where something can be found by its magic.
-fn mend(bytes: &mut [u8]) {
+fn repair_checksums(bytes: &mut [u8]) {
     if bytes.len() < HEADER + FOOTER {
         return;
     }

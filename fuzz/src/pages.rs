@@ -38,7 +38,7 @@ pub fn database(data: &[u8]) {
     let touched = Input(data).apply(&mut bytes);
     let (valid, edited) = (Pages(VALID.to_vec()), Pages(bytes));
     read(&edited);
-    let mut dirty: Vec<PageNo> = touched.iter().map(|place| PageNo((place / PAGE) as u32 + 1)).collect();
+    let mut dirty: Vec<PageNo> = touched.iter().map(|offset| PageNo((offset / PAGE) as u32 + 1)).collect();
     // What a length or a copy has changed besides.
     dirty.extend((1..=edited.page_count()).map(PageNo).filter(|no| edited.page(*no).ok() != valid.page(*no).ok()));
     dirty.retain(|no| no.0 <= edited.page_count());

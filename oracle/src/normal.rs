@@ -17,7 +17,7 @@ pub fn entries(changeset: &[u8]) -> Vec<Entry> {
                 let mut writer = Writer::new();
                 writer.change(&change);
                 let mut bytes = writer.take();
-                // The session extension marks what triggers did; pages can't tell.
+                // The session extension marks what triggers did; pages don't record that.
                 bytes[1] = 0;
                 entries.push((header.name.to_string(), change.key(&header), header.key.to_vec(), bytes));
             }

@@ -92,11 +92,11 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
     match form {
         0 => {}
         1 | 2 => {
-            let place = rng.below(count + 1);
+            let index = rng.below(count + 1);
             let definition = rng.pick(&["INTEGER PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT"]);
-            definitions.insert(place, format!("id {definition}"));
+            definitions.insert(index, format!("id {definition}"));
             columns
-                .insert(place, ColumnSpec { name: "id".into(), domain: Domain::Integer, generated: false, key: true });
+                .insert(index, ColumnSpec { name: "id".into(), domain: Domain::Integer, generated: false, key: true });
         }
         _ => {
             let parts = 1 + usize::from(form == 4 || form == 6) + usize::from(rng.chance(10));
@@ -104,11 +104,11 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
             let mut names = Vec::new();
             for part in 0..parts {
                 let name = format!("k{part}");
-                let place = rng.below(definitions.len() + 1);
+                let index = rng.below(definitions.len() + 1);
                 let suffix = if not_null && !without_rowid { " NOT NULL" } else { "" };
-                definitions.insert(place, format!("{name} {}{suffix}", key_type(rng)));
+                definitions.insert(index, format!("{name} {}{suffix}", key_type(rng)));
                 let domain = if not_null { Domain::Key } else { Domain::KeyOrNull };
-                columns.insert(place, ColumnSpec { name: name.clone(), domain, generated: false, key: true });
+                columns.insert(index, ColumnSpec { name: name.clone(), domain, generated: false, key: true });
                 names.push(format!("{name}{}", if rng.chance(20) { " DESC" } else { "" }));
             }
             if rng.chance(50) {
@@ -120,10 +120,10 @@ pub fn table(rng: &mut Rng, name: String) -> TableSpec {
     if rng.chance(25) {
         let source = columns[rng.below(columns.len())].name.clone();
         let kind = if rng.chance(50) { "STORED" } else { "VIRTUAL" };
-        let place = rng.below(definitions.len() + 1);
+        let index = rng.below(definitions.len() + 1);
         let expression = format!("GENERATED ALWAYS AS (typeof({}) || length({0})) {kind}", quote(&source));
-        definitions.insert(place, format!("g TEXT {expression}"));
-        columns.insert(place, ColumnSpec { name: "g".into(), domain: Domain::Any, generated: true, key: false });
+        definitions.insert(index, format!("g TEXT {expression}"));
+        columns.insert(index, ColumnSpec { name: "g".into(), domain: Domain::Any, generated: true, key: false });
     }
     let options = match (without_rowid, strict) {
         (false, false) => "",

@@ -150,10 +150,11 @@ struct Handler {
     kinds: Vec<c_int>,
     /// The changes that had a data conflict. SQLite reports one again when it retries a change
     /// after a constraint violation.
-    told: Vec<Vec<Vec<u8>>>,
+    reported: Vec<Vec<Vec<u8>>>,
 }
 
-/// What tells an update or a delete from the others of its changeset: its table and its old values.
+/// Distinguishes an update or a delete from the others of its changeset: its table and its old
+/// values.
 ///
 /// # Safety
 /// `change` is the iterator that a conflict handler was given, at such a change.
@@ -170,9 +171,9 @@ unsafe fn identity(change: *mut c_void) -> Vec<Vec<u8>> {
             }
             let (kind, copy) = (ffi::sqlite3_value_type(value) as u8, ffi::sqlite3_value_dup(value));
             let (bytes, length) = (ffi::sqlite3_value_blob(copy).cast::<u8>(), ffi::sqlite3_value_bytes(copy));
-            let told = [kind].into_iter().chain((0..length as usize).map(|at| *bytes.add(at))).collect();
+            let reported = [kind].into_iter().chain((0..length as usize).map(|at| *bytes.add(at))).collect();
             ffi::sqlite3_value_free(copy);
-            told
+            reported
         });
         values.chain([std::ffi::CStr::from_ptr(table).to_bytes().to_vec()]).collect()
     }
@@ -183,9 +184,9 @@ unsafe extern "C" fn handle_conflict(context: *mut c_void, kind: c_int, change: 
     let handler = unsafe { &mut *context.cast::<Handler>() };
     // SAFETY: only updates and deletes have conflicts of data.
     let identity = (kind == DATA).then(|| unsafe { identity(change) });
-    if !identity.as_ref().is_some_and(|identity| handler.told.contains(identity)) {
+    if !identity.as_ref().is_some_and(|identity| handler.reported.contains(identity)) {
         handler.kinds.push(kind);
-        handler.told.extend(identity);
+        handler.reported.extend(identity);
     }
     match handler.policy {
         Policy::Replace if matches!(kind, DATA | EXISTS) => CHANGESET_REPLACE,
@@ -203,7 +204,7 @@ pub fn apply(db: &Connection, changeset: &[u8]) -> Vec<c_int> {
 
 /// The same with a policy; gives SQLite's code, too.
 pub fn apply_with(db: &Connection, changeset: &[u8], policy: Policy) -> (c_int, Vec<c_int>) {
-    let mut handler = Handler { policy, kinds: Vec::new(), told: Vec::new() };
+    let mut handler = Handler { policy, kinds: Vec::new(), reported: Vec::new() };
     // SAFETY: the connection is open, and the input and the handler outlive the call.
     let code = unsafe {
         sqlite3changeset_apply(

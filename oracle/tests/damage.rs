@@ -15,15 +15,15 @@ use maniac_sqlite_format::{Database, Rows, Schema, Selection};
 const MAX_READS: u64 = 100_000;
 
 /// Pages with some bytes changed.
-struct Damaged {
+struct Corrupted {
     pages: Vec<Vec<u8>>,
     reads: AtomicU64,
 }
 
-impl Damaged {
-    fn of(source: &dyn PageSource) -> Damaged {
+impl Corrupted {
+    fn of(source: &dyn PageSource) -> Corrupted {
         let pages = (1..=source.page_count()).map(|no| source.page(PageNo(no)).unwrap().into_owned());
-        Damaged { pages: pages.collect(), reads: AtomicU64::new(0) }
+        Corrupted { pages: pages.collect(), reads: AtomicU64::new(0) }
     }
 
     fn hurt(&mut self, rng: &mut Rng) {
@@ -49,7 +49,7 @@ impl Damaged {
     }
 }
 
-impl PageSource for Damaged {
+impl PageSource for Corrupted {
     fn page_size(&self) -> usize {
         self.pages[0].len()
     }
@@ -84,22 +84,23 @@ fn sound(source: &dyn PageSource, trees: Trees, left_out: &[UnreadableTable]) ->
 }
 
 /// Whatever is corrupted, the sound tables of both sides can be compared.
-fn tell_what_is_sound(damaged: &dyn PageSource, whole: &dyn PageSource, pages: &[PageNo]) {
-    let Some(before) = sound(damaged, Trees::All, &[]) else { return };
+fn diff_sound_tables(corrupted: &dyn PageSource, whole: &dyn PageSource, pages: &[PageNo]) {
+    let Some(before) = sound(corrupted, Trees::All, &[]) else { return };
     let mut faults = before.unreadable().to_vec();
     for table in &before.schema().tables {
-        faults.extend(before.check_table(damaged, table).expect("pages in memory"));
+        faults.extend(before.check_table(corrupted, table).expect("pages in memory"));
     }
-    let (Some(before), Some(after)) = (sound(damaged, Trees::Tables, &faults), sound(whole, Trees::Tables, &[])) else {
+    let (Some(before), Some(after)) = (sound(corrupted, Trees::Tables, &faults), sound(whole, Trees::Tables, &[]))
+    else {
         return;
     };
     assert!(after.unreadable().is_empty());
-    if let Err(error) = before.changes_to(damaged, (whole, &after), pages) {
+    if let Err(error) = before.changes_to(corrupted, (whole, &after), pages) {
         // That is no table's.
         assert!(error.to_string().contains("pointer map"), "{error}, faults {faults:?}");
     }
     for table in &after.schema().tables {
-        after.rows_since(whole, (damaged, &before), table).expect("what is left is sound");
+        after.rows_since(whole, (corrupted, &before), table).expect("what is left is sound");
     }
 }
 
@@ -124,31 +125,31 @@ fn corruption_causes_no_panic_or_hang() {
         );
         let dirty = case.dirty.clone();
         let all: Vec<PageNo> = (1..=case.pages.page_count()).map(PageNo).collect();
-        let told = [Trees::All, Trees::Tables].map(|trees| {
+        let reported = [Trees::All, Trees::Tables].map(|trees| {
             let [before_sound, after] = [&before, &case.pages].map(|pages| sound(pages, trees, &[]).unwrap());
             before_sound.changes_to(&before, (&case.pages, &after), &dirty).unwrap()
         });
         let captured = tracker.capture(&before, &case.pages, &dirty).unwrap();
-        assert!(told.iter().all(|told| *told == (captured.schema.clone(), captured.changeset.clone())));
+        assert!(reported.iter().all(|reported| *reported == (captured.schema.clone(), captured.changeset.clone())));
         let (mut errors, mut results, mut most) = (0, 0, 0);
         for seed in first..first + cases {
             let mut rng = Rng::new(seed);
-            let mut damaged = Damaged::of(&case.pages);
-            damaged.hurt(&mut rng);
-            read_everything(&damaged);
+            let mut corrupted = Corrupted::of(&case.pages);
+            corrupted.hurt(&mut rng);
+            read_everything(&corrupted);
             let dirty = if rng.chance(50) { &dirty } else { &all };
-            match tracker.capture(&before, &damaged, dirty) {
+            match tracker.capture(&before, &corrupted, dirty) {
                 Ok(_) => results += 1,
                 Err(_) => errors += 1,
             }
-            let _ = diff(&damaged, &case.pages, &mut |_| Ok(()));
+            let _ = diff(&corrupted, &case.pages, &mut |_| Ok(()));
             if seed % 8 == 0 {
-                tell_what_is_sound(&damaged, &case.pages, &all);
+                diff_sound_tables(&corrupted, &case.pages, &all);
             }
-            if let Ok(tracker) = Tracker::new(&damaged) {
-                let _ = tracker.capture(&damaged, &case.pages, &all);
+            if let Ok(tracker) = Tracker::new(&corrupted) {
+                let _ = tracker.capture(&corrupted, &case.pages, &all);
             }
-            most = most.max(damaged.reads.into_inner());
+            most = most.max(corrupted.reads.into_inner());
         }
         println!("{errors} errors, {results} results, at most {most} reads");
         assert!(errors > cases / 40 && results > cases / 40);

@@ -1,4 +1,5 @@
-//! About how much of each table a transaction changed, told from a sample, against what changed.
+//! Estimates from a sample how much of each table a transaction changed, and compares that with the
+//! actual changes.
 
 use std::collections::BTreeMap;
 

@@ -214,7 +214,7 @@ fn subtrees_are_the_whole_table() {
     }
 }
 
-/// A row is found by its rowid, at every place of a tree, and one that isn't there is not.
+/// A row is found by its rowid, at every position of a tree, and one that isn't there is not.
 #[test]
 fn rows_are_found_by_rowid() {
     let case = Case::new(
@@ -225,7 +225,7 @@ fn rows_are_found_by_rowid() {
     let db = Database::open(&case.pages).unwrap().unwrap();
     let table = case.tracker.schema().table("t").unwrap();
     for rowid in -9010..60010 {
-        let found = db.seek(table.root, rowid).unwrap().map(|(page, place)| page.cell(place).unwrap().rowid);
+        let found = db.seek(table.root, rowid).unwrap().map(|(page, index)| page.cell(index).unwrap().rowid);
         let there = (-9000..=60000).contains(&rowid) && rowid % 3 == 0;
         assert_eq!(found, there.then_some(rowid));
     }

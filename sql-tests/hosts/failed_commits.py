@@ -37,11 +37,11 @@ def shown(uri):
     return connection.execute("SELECT substr(x, 1, 5), count(*) FROM t GROUP BY 1").fetchall()
 
 
-def fails(connection, sql, most_bytes, uris):
+def fails(connection, sql, max_bytes, uris):
     before = [shown(uri) for uri in uris]
     connection.executescript(f"BEGIN; {sql}")
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (most_bytes, limits[1]))
+    resource.setrlimit(resource.RLIMIT_FSIZE, (max_bytes, limits[1]))
     try:
         connection.execute("COMMIT")
     except sqlite3.OperationalError:

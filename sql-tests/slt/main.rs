@@ -47,9 +47,9 @@ fn main() -> ExitCode {
     let (stride, seed) = (number("MANIAC_STRIDE", 9) as usize, number("MANIAC_SEED", 0) as usize);
     for (turn, (config, only)) in CONFIGS.iter().enumerate() {
         let wanted = |file: &&PathBuf| only.is_empty() || only.iter().any(|name| file.starts_with(folder.join(name)));
-        let is_due = |(place, file): &(usize, &PathBuf)| {
+        let is_due = |(index, file): &(usize, &PathBuf)| {
             let is_of_catalogs = OF_CATALOGS.iter().any(|name| file.file_stem() == Some(name.as_ref()));
-            config.lake == Lake::File || is_of_catalogs || (place + turn + seed).is_multiple_of(stride)
+            config.lake == Lake::File || is_of_catalogs || (index + turn + seed).is_multiple_of(stride)
         };
         let due = files.iter().filter(wanted).enumerate().filter(is_due);
         trials.extend(due.map(|(_, file)| trial(config, folder, file, &tools)));

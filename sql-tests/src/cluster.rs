@@ -133,7 +133,7 @@ pub fn cluster_of(count: usize, directory: &Path, sql: &str, more: &str) -> Vec<
     nodes
 }
 
-/// The place of the node that leads, once one does.
+/// Returns the index of the leader, once there is one.
 pub fn leader(nodes: &mut [Node]) -> usize {
     let mut pause = pauses("a leader");
     loop {

@@ -1,5 +1,5 @@
-//! The places where a DuckLake can have its catalog and its data, and the servers that two of them
-//! need.
+//! The locations where a DuckLake can have its catalog and its data, and the servers that two of
+//! them need.
 //!
 //! A server is started by the first test that asks for it. It watches its standard input and ends
 //! when that closes, which it does with this process, however that ends.
@@ -30,7 +30,7 @@ pub enum Lake {
 
 static POSTGRES: OnceLock<Result<Server, String>> = OnceLock::new();
 static S3: OnceLock<Result<Server, String>> = OnceLock::new();
-/// Tells the lakes of one server apart.
+/// Distinguishes the lakes of one server.
 static LAKES: AtomicU32 = AtomicU32::new(0);
 
 /// How long a server may take to start, and to answer.
@@ -128,11 +128,11 @@ fn as_postgres() -> &'static str {
     if rustix::process::geteuid().is_root() { "setpriv --reuid=postgres --regid=postgres --clear-groups" } else { "" }
 }
 
-/// Debian's place for the server's programs, of the newest version there is.
+/// Debian's directory for the server's programs, of the newest version there is.
 fn postgres_programs() -> io::Result<PathBuf> {
-    let place = Path::new("/usr/lib/postgresql");
-    let mut versions: Vec<PathBuf> = std::fs::read_dir(place)
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", place.display())))?
+    let install_dir = Path::new("/usr/lib/postgresql");
+    let mut versions: Vec<PathBuf> = std::fs::read_dir(install_dir)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", install_dir.display())))?
         .map(|item| item.map(|item| item.path().join("bin")))
         .collect::<io::Result<_>>()?;
     versions.retain(|programs| programs.join("postgres").exists());
@@ -199,7 +199,7 @@ fn start_s3s_fs(program: &str, port: u16) -> io::Result<Server> {
 fn make_bucket(address: &str) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    // The server doesn't check who asks, but tells by this header that S3 is meant.
+    // The server doesn't check who asks, but recognizes by this header that S3 is meant.
     let authorization =
         "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0";
     write!(

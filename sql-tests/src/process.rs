@@ -95,8 +95,7 @@ impl Process {
         Ok(Output { stdout: text(&stdout), stderr: text(&std::mem::take(&mut self.err)) })
     }
 
-    /// SIGKILL, and waits until the process is gone. Returns what it had written and nobody had
-    /// read.
+    /// SIGKILL, and waits until the process is gone. Returns its unread output.
     pub fn kill(&mut self) -> Output {
         // An error means that it has ended already, which is what is wanted.
         let _ = self.child.kill();
@@ -159,7 +158,7 @@ impl Process {
         match stdin.write(input) {
             Ok(written) => Ok(&input[written..]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(input),
-            // The reader has gone: the read side of the loop tells how it ended.
+            // The reader has gone: the read side of the loop reports how it ended.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(&[]),
             Err(error) => Err(self.io(error)),
         }

@@ -28,8 +28,8 @@ def write(sql):
     subprocess.run([os.environ['SQLITE']], input=script, text=True, check=True)
 ";
 
-/// A mirror in a lake, which rests until it is told to do something, another connection, and
-/// commits to its store.
+/// A mirror in a lake, which is idle until it gets a command, another connection, and commits to
+/// its store.
 pub const LAKE: &str = "
 con = connect('olap.db')
 con.execute(f\"LOAD '{os.environ['DUCKLAKE']}'\")

@@ -112,8 +112,8 @@ impl Script {
             };
             let outcome = runner.run(record);
             if let Some(fatal) = lock(&self.sessions).fatal.take() {
-                let place = outcome.err().map(|error| format!("\nat {}", error.location())).unwrap_or_default();
-                return Err(format!("{fatal}{place}"));
+                let location = outcome.err().map(|error| format!("\nat {}", error.location())).unwrap_or_default();
+                return Err(format!("{fatal}{location}"));
             }
             let output = outcome.map_err(|error| error.display(false).to_string())?;
             if let RecordOutput::Let { values, .. } = output {
@@ -156,11 +156,11 @@ impl Script {
         let mut done = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
-            let (name, behind) = after.split_once('}').ok_or_else(|| format!("no closing brace in {text:?}"))?;
+            let (name, remainder) = after.split_once('}').ok_or_else(|| format!("no closing brace in {text:?}"))?;
             let value = self.variables.get(name).ok_or_else(|| format!("no variable ${{{name}}} in {text:?}"))?;
             done += before;
             done += value;
-            rest = behind;
+            rest = remainder;
         }
         done += rest;
         // A plain file's URI keeps its `file:` and its name.

@@ -70,7 +70,7 @@ pub struct Session {
     process: Option<Process>,
     /// Statements sent so far; makes every marker a new one.
     sent: u64,
-    /// A statement was sent whose answer nobody has read.
+    /// A statement was sent whose answer has not been read yet.
     pending: bool,
     timeout: Duration,
 }

@@ -21,12 +21,13 @@ pub struct Tools {
 impl Tools {
     pub fn find() -> Self {
         let root = workspace_root();
-        let place = |variable: &str, default: PathBuf| std::env::var_os(variable).map(PathBuf::from).unwrap_or(default);
+        let locate =
+            |variable: &str, default: PathBuf| std::env::var_os(variable).map(PathBuf::from).unwrap_or(default);
         Self {
-            sqlite3: place("MANIAC_SQLITE3", PathBuf::from("sqlite3")),
-            duckdb: place("MANIAC_DUCKDB", root.join(".venv/tools/duckdb")),
-            ducklake: place("MANIAC_DUCKLAKE", root.join(".venv/tools/ducklake.duckdb_extension")),
-            dist: place("MANIAC_DIST", root.join("dist")),
+            sqlite3: locate("MANIAC_SQLITE3", PathBuf::from("sqlite3")),
+            duckdb: locate("MANIAC_DUCKDB", root.join(".venv/tools/duckdb")),
+            ducklake: locate("MANIAC_DUCKLAKE", root.join(".venv/tools/ducklake.duckdb_extension")),
+            dist: locate("MANIAC_DIST", root.join("dist")),
         }
     }
 

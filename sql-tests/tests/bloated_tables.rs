@@ -1,4 +1,4 @@
-//! A native table whose rows change again and again, a few of them at a time, takes no more room
+//! A native table whose rows change again and again, a few of them at a time, takes no more space
 //! than twice its rows, and some.
 
 use maniac_sql_tests::{Kind, Session, Tools, Value};
@@ -44,7 +44,7 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         assert_eq!(number(&mut duckdb, "SELECT sum(n::INT)::BIGINT FROM shop.keyed"), round * ROWS);
         places.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
     }
-    // Rows are where they were written, behind those that are gone.
+    // Rows are where they were written, after those that are gone.
     let last = places.pop().unwrap();
     let expected: Vec<i64> = (2..2 + places.len() as i64).map(|times| times * ROWS).collect();
     assert_eq!((places, last), (expected, ROWS));
@@ -57,7 +57,7 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
     writer.run(&format!("UPDATE keyed SET n = 7 WHERE id = 9; DELETE FROM own WHERE id > 5000; {}", texts(0))).unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
     let [short, long] = made(&mut duckdb);
-    assert!(short == first[0] && long != first[1], "only long texts keep their room");
+    assert!(short == first[0] && long != first[1], "only long texts keep their space");
     assert_eq!(number(&mut duckdb, "SELECT n::INT FROM shop.keyed WHERE id = 9"), 7);
     assert_eq!(number(&mut duckdb, "SELECT count(*) FROM shop.own"), 5);
     duckdb.exit().unwrap();

@@ -1,8 +1,8 @@
 //! Random histories of two branches, the mirror of one standing over that of the other: both
 //! continue, with changes of the schema, pauses, detaches and kills. Whatever version a mirror
 //! shows, its tables are those of SQLite in its branch at that version, and `maniac_query_at` shows
-//! those of any other. What `maniac_branch_diff` tells of the two is what a comparison of all rows
-//! finds. Every third case is in a lake.
+//! those of any other. What `maniac_branch_diff` reports for the two is what a comparison of all
+//! rows finds. Every third case is in a lake.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
 //! each is.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::content::{self, Source, Terms};
-use maniac_sql_tests::histories::values::Misfits;
+use maniac_sql_tests::histories::values::Mismatches;
 use maniac_sql_tests::histories::{Historian, Log, literal, quote};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
@@ -53,7 +53,11 @@ impl Case {
         let mut case = Case {
             historian: Historian {
                 dice: Dice::seeded(dice.below(u64::MAX)),
-                misfits: if all_fit { Misfits::NONE } else { Misfits { percent: 3, numbers: dice.chance(50) } },
+                mismatches: if all_fit {
+                    Mismatches::NONE
+                } else {
+                    Mismatches { percent: 3, numbers: dice.chance(50) }
+                },
                 clashing: !all_fit && seed.is_multiple_of(2),
                 tables: 6,
                 large: u64::from(dice.chance(20)) as _,
@@ -96,42 +100,42 @@ impl Case {
 
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
-            let place = self.dice.below(2) as usize;
-            self.write(place);
+            let index = self.dice.below(2) as usize;
+            self.write(index);
             match self.dice.below(16) {
-                0..=2 => self.attach(place),
-                3 if self.attached[place] => {
-                    self.duck(&format!("CALL maniac_detach('{}')", BRANCHES[place].1));
-                    self.attached[place] = false;
+                0..=2 => self.attach(index),
+                3 if self.attached[index] => {
+                    self.duck(&format!("CALL maniac_detach('{}')", BRANCHES[index].1));
+                    self.attached[index] = false;
                 }
-                4 | 5 if self.attached[place] => {
-                    let verb = if self.paused[place] { "resume" } else { "pause" };
-                    self.duck(&format!("CALL maniac_{verb}('{}')", BRANCHES[place].1));
-                    self.paused[place] ^= true;
+                4 | 5 if self.attached[index] => {
+                    let verb = if self.paused[index] { "resume" } else { "pause" };
+                    self.duck(&format!("CALL maniac_{verb}('{}')", BRANCHES[index].1));
+                    self.paused[index] ^= true;
                 }
                 6 => self.kill(),
                 7..=12 => {
                     let meanwhile = self.dice.chance(50);
-                    self.check(place, meanwhile);
+                    self.check(index, meanwhile);
                 }
-                13 if self.attached[place] && self.lake.is_some() => {
-                    self.duck(&format!("CALL maniac_maintain('{}')", BRANCHES[place].1));
+                13 if self.attached[index] && self.lake.is_some() => {
+                    self.duck(&format!("CALL maniac_maintain('{}')", BRANCHES[index].1));
                 }
                 _ => {}
             }
         }
-        while let Some(place) = self.attached.iter().position(|attached| !attached) {
-            self.attach(place);
+        while let Some(index) = self.attached.iter().position(|attached| !attached) {
+            self.attach(index);
         }
-        for (place, (_, schema)) in BRANCHES.into_iter().enumerate() {
-            if std::mem::take(&mut self.paused[place]) {
+        for (index, (_, schema)) in BRANCHES.into_iter().enumerate() {
+            if std::mem::take(&mut self.paused[index]) {
                 self.duck(&format!("CALL maniac_resume('{schema}')"));
             }
             self.duck(&format!("CALL maniac_wait('{schema}')"));
         }
-        for place in 0..BRANCHES.len() {
-            self.check(place, false);
-            self.check_the_past(place);
+        for index in 0..BRANCHES.len() {
+            self.check(index, false);
+            self.check_the_past(index);
         }
         self.check_the_difference();
         let states = self.duck("SELECT DISTINCT state FROM maniac_status()");
@@ -141,24 +145,24 @@ impl Case {
         self.writers.iter_mut().for_each(|writer| writer.exit().unwrap());
     }
 
-    fn write(&mut self, place: usize) {
-        self.log.add(format!("-- on {}:", BRANCHES[place].0));
+    fn write(&mut self, index: usize) {
+        self.log.add(format!("-- on {}:", BRANCHES[index].0));
         let ddl = *self.dice.pick(&[0, 0, 0, 5, 30]);
         for _ in 0..1 + self.dice.below(4) {
-            self.historian.transact(&mut self.writers[place], &mut self.log, ddl);
+            self.historian.transact(&mut self.writers[index], &mut self.log, ddl);
         }
     }
 
-    fn attach(&mut self, place: usize) {
+    fn attach(&mut self, index: usize) {
         // The branch's mirror begins over main's, if that is there.
-        if place == 1 && !self.attached[0] && !self.made[1] {
+        if index == 1 && !self.attached[0] && !self.made[1] {
             self.attach(0);
         }
-        if self.attached[place] {
+        if self.attached[index] {
             return;
         }
-        let (branch, schema) = BRANCHES[place];
-        let over = if place == 1 && self.attached[0] { ", base_mirror := 'shop'" } else { "" };
+        let (branch, schema) = BRANCHES[index];
+        let over = if index == 1 && self.attached[0] { ", base_mirror := 'shop'" } else { "" };
         let mode = self.dice.pick(&["", ", mode := 'streaming'", ", batch_size := 3, batch_interval := '20 ms'"]);
         let lake = if self.lake.is_some() { ", lake := 'lake'" } else { "" };
         let sql =
@@ -168,10 +172,10 @@ impl Case {
             self.duckdb.send(&sql).unwrap();
             std::thread::sleep(Duration::from_millis(self.dice.below(60)));
             self.kill();
-            return self.attach(place);
+            return self.attach(index);
         }
         self.duck(&sql);
-        (self.attached[place], self.paused[place], self.made[place]) = (true, false, true);
+        (self.attached[index], self.paused[index], self.made[index]) = (true, false, true);
     }
 
     fn kill(&mut self) {
@@ -194,17 +198,17 @@ impl Case {
         self.duckdb.run(sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    fn source(&mut self, place: usize, version: i64) -> Source {
-        self.reader.open(&format!("{STORE}&branch={}&at={version}", BRANCHES[place].0)).unwrap();
+    fn source(&mut self, index: usize, version: i64) -> Source {
+        self.reader.open(&format!("{STORE}&branch={}&at={version}", BRANCHES[index].0)).unwrap();
         content::source(&mut self.reader).unwrap()
     }
 
     /// What a mirror shows, in one transaction, with the version that it says it is.
-    fn check(&mut self, place: usize, meanwhile: bool) {
-        if !self.made[place] {
+    fn check(&mut self, index: usize, meanwhile: bool) {
+        if !self.made[index] {
             return;
         }
-        let schema = BRANCHES[place].1;
+        let schema = BRANCHES[index].1;
         self.duckdb.run("BEGIN").unwrap();
         let version = match self.lake {
             None => format!("SELECT version FROM {schema}._maniac_state"),
@@ -212,7 +216,7 @@ impl Case {
         };
         let version = integer(&self.duckdb.run(&version).unwrap()[0][0]);
         if meanwhile {
-            (0..2).for_each(|place| self.write(place));
+            (0..2).for_each(|index| self.write(index));
         }
         let shown = match content::shown(&mut self.duckdb, schema, "") {
             // DuckLake 1.5.5 has just seen the first inline deletion of a table (design note 035).
@@ -220,7 +224,7 @@ impl Case {
             Err(error) if error.to_string().contains("ducklake_inlined_") && self.retries < MAX_RETRIES => {
                 self.retries += 1;
                 self.duck("ROLLBACK");
-                return self.check(place, false);
+                return self.check(index, false);
             }
             shown => shown.unwrap_or_else(|error| panic!("{schema}: {error}")),
         };
@@ -229,7 +233,7 @@ impl Case {
         self.standing += overlays.map_or(0, |rows| integer(&rows[0][0]) as usize);
         self.duckdb.run("COMMIT").unwrap();
         self.log.add(format!("-- {schema} shows version {version}"));
-        let source = self.source(place, version);
+        let source = self.source(index, version);
         match content::differences(&source, &shown, self.terms) {
             Ok(compared) => self.compared += compared,
             Err(message) => panic!("{schema} at version {version}: {message}"),
@@ -252,8 +256,9 @@ impl Case {
         ));
         for row in both {
             let [Value::Text(old), Value::Text(new)] = row.as_slice() else { panic!("two names: {row:?}") };
-            let told = |kinds: &str| format!("(SELECT * EXCLUDE (change_type) FROM d WHERE change_type IN ({kinds}))");
-            let (gone, come) = (told("'delete', 'update_preimage'"), told("'insert', 'update_postimage'"));
+            let reported =
+                |kinds: &str| format!("(SELECT * EXCLUDE (change_type) FROM d WHERE change_type IN ({kinds}))");
+            let (gone, come) = (reported("'delete', 'update_preimage'"), reported("'insert', 'update_postimage'"));
             let (a, b) = (format!("(FROM {from}.{})", quote(old)), format!("(FROM {to}.{})", quote(new)));
             let unlike = |a: &str, b: &str| format!("({a} EXCEPT ALL {b})");
             let (found, known) = (unlike(&a, &b), unlike(&gone, &come));
@@ -274,13 +279,13 @@ impl Case {
         }
     }
 
-    fn check_the_past(&mut self, place: usize) {
-        let (branch, schema) = BRANCHES[place];
-        let head = integer(&self.writers[place].run("SELECT maniac_head()").unwrap()[0][0]) as u64;
+    fn check_the_past(&mut self, index: usize) {
+        let (branch, schema) = BRANCHES[index];
+        let head = integer(&self.writers[index].run("SELECT maniac_head()").unwrap()[0][0]) as u64;
         for _ in 0..3 {
             let version = self.dice.below(head) as i64 + 1;
             self.log.add(format!("-- {schema} at version {version}"));
-            let source = self.source(place, version);
+            let source = self.source(index, version);
             let shown = content::past(&mut self.duckdb, schema, version, &source);
             let shown = shown.unwrap_or_else(|error| panic!("{branch} at version {version}: {error}"));
             match content::differences(&source, &shown, self.terms) {

@@ -21,7 +21,7 @@ fn number(session: &mut Session, sql: &str) -> Option<i64> {
 
 const SHOWN: &str = "SELECT count(*) * 1000000 + sum(length(x)) + sum(unicode(hex(x))) FROM t";
 
-struct Place {
+struct Fixture {
     tools: Tools,
     directory: tempfile::TempDir,
     proxy: Proxy,
@@ -29,14 +29,14 @@ struct Place {
     options: String,
 }
 
-impl Place {
-    fn new() -> Place {
+impl Fixture {
+    fn new() -> Fixture {
         let proxy = Proxy::before(lakes::s3().unwrap().0, 1).unwrap();
         let options = format!(
             r#"{{"endpoint": "http://{}", "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test", "upload_interval": "10ms"}}"#,
             proxy.address
         );
-        Place { tools: Tools::find(), directory: tempfile::tempdir().unwrap(), proxy, options }
+        Fixture { tools: Tools::find(), directory: tempfile::tempdir().unwrap(), proxy, options }
     }
 
     fn session(&self, store: &str) -> Session {
@@ -81,7 +81,7 @@ impl Place {
 
 #[test]
 fn uploads_continue_after_a_kill() {
-    let (place, bucket) = (Place::new(), lakes::s3().unwrap().1);
+    let (fixture, bucket) = (Fixture::new(), lakes::s3().unwrap().1);
     let steps = [
         "INSERT INTO t(x) VALUES ('small')",
         "SELECT maniac_wait_remote()",
@@ -93,9 +93,9 @@ fn uploads_continue_after_a_kill() {
     ];
     for piece in strided(41, 0) {
         let url = format!("s3://{bucket}/kills/{}-{piece}", std::process::id());
-        let connect = format!("SELECT maniac_remote('{url}', '{}')", place.options);
-        let mut writer = place.store("shop.maniac");
-        place.proxy.kill_at(piece, writer.process_id().unwrap());
+        let connect = format!("SELECT maniac_remote('{url}', '{}')", fixture.options);
+        let mut writer = fixture.store("shop.maniac");
+        fixture.proxy.kill_at(piece, writer.process_id().unwrap());
         let (mut safe, mut killed) = (0, number(&mut writer, &connect).is_none());
         for step in steps {
             if killed {
@@ -108,23 +108,23 @@ fn uploads_continue_after_a_kill() {
                     assert!(!killed, "piece {piece}: {step} failed by itself");
                     killed = true;
                     // Uploaded versions can be restored even before the upload is resumed.
-                    let there = format!("SELECT maniac_restore('{url}', 'there.maniac', NULL, '{}')", place.options);
+                    let there = format!("SELECT maniac_restore('{url}', 'there.maniac', NULL, '{}')", fixture.options);
                     if safe > 0 {
-                        let restored = number(&mut place.session(":memory:"), &there).unwrap();
+                        let restored = number(&mut fixture.session(":memory:"), &there).unwrap();
                         assert!(restored >= safe, "piece {piece}: {safe} was safe, and {restored} is there");
-                        place.remove("there.maniac");
+                        fixture.remove("there.maniac");
                     }
                 }
             }
         }
-        let spared = place.proxy.spare();
+        let spared = fixture.proxy.spare();
         assert_eq!(killed, !spared, "piece {piece}");
         number(&mut writer, &connect).unwrap();
         number(&mut writer, "SELECT maniac_wait_remote()").unwrap();
         let shown = number(&mut writer, SHOWN).unwrap();
-        place.restore(&url, "restored.maniac", None, shown);
+        fixture.restore(&url, "restored.maniac", None, shown);
         drop(writer);
-        place.remove("shop.maniac");
+        fixture.remove("shop.maniac");
         if spared {
             println!("bucket_kills: an upload has {piece} pieces at most");
             return;
@@ -134,11 +134,11 @@ fn uploads_continue_after_a_kill() {
 
 #[test]
 fn restores_continue_after_a_kill() {
-    let (place, bucket) = (Place::new(), lakes::s3().unwrap().1);
+    let (fixture, bucket) = (Fixture::new(), lakes::s3().unwrap().1);
     let url = format!("s3://{bucket}/kills/{}-restored", std::process::id());
-    let mut writer = place.store("shop.maniac");
-    writer.run(&format!("SELECT maniac_remote('{url}', '{}'); SELECT maniac_wait_remote()", place.options)).unwrap();
+    let mut writer = fixture.store("shop.maniac");
+    writer.run(&format!("SELECT maniac_remote('{url}', '{}'); SELECT maniac_wait_remote()", fixture.options)).unwrap();
     let shown = number(&mut writer, SHOWN).unwrap();
-    let last = strided(41, 0).find(|piece| !place.restore(&url, "restored.maniac", Some(*piece), shown));
+    let last = strided(41, 0).find(|piece| !fixture.restore(&url, "restored.maniac", Some(*piece), shown));
     println!("bucket_kills: a restore has {} pieces at most", last.unwrap());
 }

@@ -39,7 +39,7 @@ impl Cluster {
         unite(&mut nodes, STEADY);
         nodes.iter_mut().for_each(|node| drop(node.text(&machine.connect())));
         nodes[0].text(settings);
-        // Each node puts these pages to rest in its own way.
+        // Each node checkpoints these pages in its own way.
         for n in 0..3 {
             let rows = COLD / 3 / 2000;
             nodes[0].text(&format!("INSERT INTO cold(x) SELECT randomblob(2000) FROM generate_series(1, {rows})"));

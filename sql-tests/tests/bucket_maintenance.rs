@@ -212,23 +212,23 @@ fn secrets_are_never_exposed() {
     );
     let (url, mut writer) = (&bucket.url, bucket.open("shop.maniac", ""));
     let connect = format!("SELECT maniac_remote('{url}', '{options}')");
-    let mut told =
+    let mut reported =
         writer.text(&format!("CREATE TABLE t(x); SELECT maniac_retain(0), maniac_gc(); {connect}; {COMMIT}"));
-    told += &writer.text(&format!("SELECT maniac_restore('{url}', 'lazy.maniac', NULL, '{options}')"));
+    reported += &writer.text(&format!("SELECT maniac_restore('{url}', 'lazy.maniac', NULL, '{options}')"));
     bucket.proxy.forbid(Some("/"));
     writer.text("INSERT INTO t VALUES (2)");
     writer.comes_to("SELECT failures > 0 FROM maniac_remote");
-    told += &writer.text("SELECT * FROM maniac_remote");
-    told += &writer.refuses(&connect, "failed");
+    reported += &writer.text("SELECT * FROM maniac_remote");
+    reported += &writer.refuses(&connect, "failed");
     let by_password = format!(r#"{{"endpoint": "http://me:{SECRET}@{}"}}"#, bucket.proxy.address);
-    told += &writer.refuses(&format!("SELECT maniac_remote('{url}', '{by_password}')"), "failed");
+    reported += &writer.refuses(&format!("SELECT maniac_remote('{url}', '{by_password}')"), "failed");
     for url in [format!("s3://id:{SECRET}@bucket/x"), format!("az://container/x?sig={SECRET}")] {
-        told += &writer.refuses(
+        reported += &writer.refuses(
             &format!("SELECT maniac_remote('{url}')"),
             "must not contain a user, a password or a query string",
         );
     }
-    assert!(!told.contains(SECRET), "{told}");
+    assert!(!reported.contains(SECRET), "{reported}");
     let grep = Command::new("grep").args(["-rl", SECRET]).arg(bucket.home()).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&grep.stdout), "");
 }

@@ -142,8 +142,9 @@ fn verify_repairs_missing_and_corrupt_objects() {
     let corrupt =
         |files| format!("for f in {files}; do echo corrupt | dd of=$f bs=1 seek=20 conv=notrunc status=none; done");
     let objects = ["log/*/*", "chunks/*", "catalog/*", "index/*", "root"];
-    let damages = objects.iter().flat_map(|files| [format!("rm {files}"), corrupt(files)]).chain(["rm -r *".into()]);
-    for damage in damages {
+    let corruptions =
+        objects.iter().flat_map(|files| [format!("rm {files}"), corrupt(files)]).chain(["rm -r *".into()]);
+    for corruption in corruptions {
         // After the second gc, the store no longer has the files that it has uploaded.
         for later in ["SELECT 1", "UPDATE t SET x = 1; SELECT maniac_wait_remote(); SELECT maniac_gc()"] {
             let directory = tempfile::tempdir().unwrap();
@@ -154,16 +155,16 @@ fn verify_repairs_missing_and_corrupt_objects() {
             let repaired = "SELECT json_array_length(maniac_remote_verify(), '$.repaired') > 0";
             assert_eq!(writer.text(repaired), "0");
             let mut shell = Command::new("sh");
-            assert!(shell.args(["-ec", &damage]).current_dir(directory.join("bucket")).status().unwrap().success());
-            if damage.starts_with("rm") {
+            assert!(shell.args(["-ec", &corruption]).current_dir(directory.join("bucket")).status().unwrap().success());
+            if corruption.starts_with("rm") {
                 writer.refuses("SELECT maniac_gc_remote('dry run')", "/bucket");
                 writer.refuses("SELECT maniac_wait_remote()", "/bucket");
                 assert_eq!(writer.text("SELECT count(last_error) FROM maniac_remote"), "1");
             }
-            assert_eq!(writer.text(&format!("{repaired}; {repaired}")), "1|0", "{damage}; {later}");
+            assert_eq!(writer.text(&format!("{repaired}; {repaired}")), "1|0", "{corruption}; {later}");
             writer.text(&format!("{rows}; SELECT maniac_wait_remote()"));
             assert_eq!(writer.text("SELECT last_error FROM maniac_remote"), "NULL");
-            assert_eq!(restore(directory).text(&format!("{COUNT}; PRAGMA integrity_check")), "300|ok", "{damage}");
+            assert_eq!(restore(directory).text(&format!("{COUNT}; PRAGMA integrity_check")), "300|ok", "{corruption}");
         }
     }
 }

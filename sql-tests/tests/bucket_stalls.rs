@@ -63,7 +63,7 @@ fn pages_that_were_read_take_no_request() {
     assert!(requests[0] > 0 && requests[1] == 0, "{requests:?}");
 }
 
-/// apsw has a SQLite that tells of interrupts.
+/// apsw has a SQLite that reports interrupts.
 const INTERRUPTED: &str = r#"
 import apsw, sys, threading, time
 loader = apsw.Connection(":memory:")
@@ -90,8 +90,8 @@ fn a_read_of_a_page_is_interrupted() {
     let host = host.current_dir(bucket.home()).env("HOME", bucket.home()).stdin(Stdio::piped()).stdout(Stdio::piped());
     let host = host.spawn().unwrap();
     await_requests(&bucket, ".pack", 1);
-    let told = String::from_utf8(host.wait_with_output().unwrap().stdout).unwrap();
-    assert_eq!(told, "interrupted\n");
+    let printed = String::from_utf8(host.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(printed, "interrupted\n");
 }
 
 #[test]

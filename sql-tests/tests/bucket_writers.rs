@@ -64,7 +64,7 @@ fn a_restored_store_continues_with_another_key() {
     second.text(&format!("{}; INSERT INTO t VALUES ('new'); {connect}; {WAIT}", rekey("cd")));
     other.text(&format!("{}; INSERT INTO t VALUES ('other'); INSERT INTO t VALUES ('more')", rekey("ef")));
     other.refuses(&connect, "has diverged");
-    // A reader is told, and continues when it has the key.
+    // A reader gets an error, and continues when it has the key.
     while reader.run(ROWS).is_ok() {}
     assert!(reader.last_error().contains("gave key"), "{}", reader.last_error());
     set_key("cd");

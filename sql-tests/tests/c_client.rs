@@ -52,8 +52,8 @@ fn the_example_follows_a_store() {
         "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 'a'), (2, 2.5); UPDATE t SET v = NULL WHERE id = 1;",
     );
     let arguments = ["shop.maniac", "main", "cursor", "0"];
-    let told = output(&mut follow(directory, &arguments));
-    let rows: Vec<&str> = told.lines().filter(|line| line.starts_with(' ')).collect();
+    let printed = output(&mut follow(directory, &arguments));
+    let rows: Vec<&str> = printed.lines().filter(|line| line.starts_with(' ')).collect();
     assert_eq!(
         rows,
         [
@@ -62,13 +62,13 @@ fn the_example_follows_a_store() {
             "  update t {\"id\":1} {\"v\":\"a\"} -> {\"v\":null}",
         ]
     );
-    assert_eq!(told.lines().filter(|line| line.starts_with("version ")).count(), 3, "{told}");
+    assert_eq!(printed.lines().filter(|line| line.starts_with("version ")).count(), 3, "{printed}");
 
-    // What is acknowledged is not told again.
+    // What is acknowledged is not reported again.
     assert_eq!(output(&mut follow(directory, &arguments)), "");
     sqlite(&tools, directory, "DELETE FROM t WHERE id = 2;");
-    let told = output(&mut follow(directory, &arguments));
-    assert!(told.ends_with("  delete t {\"id\":2} {\"id\":2,\"v\":2.5} -> nothing\n"), "{told}");
+    let printed = output(&mut follow(directory, &arguments));
+    assert!(printed.ends_with("  delete t {\"id\":2} {\"id\":2,\"v\":2.5} -> nothing\n"), "{printed}");
 
     // Of a schema of nonsense it says so, and continues with the difference.
     sqlite(
@@ -76,14 +76,14 @@ fn the_example_follows_a_store() {
         directory,
         "PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = replace(sql, ')', ', ('); INSERT INTO t VALUES (3, 'c');",
     );
-    let told = output(&mut follow(directory, &arguments));
-    let lines: Vec<&str> = told.lines().filter(|line| line.starts_with(' ')).collect();
+    let printed = output(&mut follow(directory, &arguments));
+    let lines: Vec<&str> = printed.lines().filter(|line| line.starts_with(' ')).collect();
     let unreadable =
         ["  unreadable: table t: a name is missing", "  unreadable t {\"reason\":\"table t: a name is missing\"}"];
     assert_eq!(lines, [unreadable, unreadable].concat());
     sqlite(&tools, directory, "PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = replace(sql, ', (', ')');");
-    let told = output(&mut follow(directory, &arguments));
-    assert!(told.ends_with("  insert t {\"id\":3} nothing -> {\"id\":3,\"v\":\"c\"}\n"), "{told}");
+    let printed = output(&mut follow(directory, &arguments));
+    assert!(printed.ends_with("  insert t {\"id\":3} nothing -> {\"id\":3,\"v\":\"c\"}\n"), "{printed}");
 }
 
 #[test]
@@ -96,13 +96,13 @@ fn the_example_is_woken_by_a_commit_and_says_what_is_wrong() {
 
     let mut waiting = follow(directory, &["shop.maniac", "main", "cursor", "2000"]);
     let mut waiting = waiting.stdout(Stdio::piped()).spawn().unwrap();
-    let mut told = BufReader::new(waiting.stdout.take().unwrap());
+    let mut printed = BufReader::new(waiting.stdout.take().unwrap());
     let mut line = String::new();
-    told.read_line(&mut line).unwrap();
+    printed.read_line(&mut line).unwrap();
     assert!(line.starts_with("version "), "{line}");
     sqlite(&tools, directory, "INSERT INTO t VALUES (5);");
     let mut rest = String::new();
-    told.read_to_string(&mut rest).unwrap();
+    printed.read_to_string(&mut rest).unwrap();
     assert!(rest.ends_with("  insert t {\"id\":5} nothing -> {\"id\":5}\n"), "{rest}");
     assert!(waiting.wait().unwrap().success());
 
@@ -135,19 +135,19 @@ fn the_example_follows_an_encrypted_store() {
 
     let mut waiting = follow(directory, &["safe.maniac", "main", "cursor", "3000"]);
     let mut waiting = waiting.env("MANIAC_KEYFILE", "old").stdout(Stdio::piped()).spawn().unwrap();
-    let mut told = BufReader::new(waiting.stdout.take().unwrap());
+    let mut printed = BufReader::new(waiting.stdout.take().unwrap());
     let mut line = String::new();
-    told.read_line(&mut line).unwrap();
+    printed.read_line(&mut line).unwrap();
     assert!(line.starts_with("version "), "{line}");
     let rekey = format!("SELECT maniac_rekey('{}'); INSERT INTO t VALUES (2);", "cd".repeat(32));
     sqlite_in(old, &tools, directory, &rekey);
     let mut rest = String::new();
-    told.read_to_string(&mut rest).unwrap();
+    printed.read_to_string(&mut rest).unwrap();
     assert!(rest.ends_with("  insert t {\"id\":2} nothing -> {\"id\":2}\n"), "{rest}");
     assert!(waiting.wait().unwrap().success());
 
     sqlite_in("safe.maniac?vfs=maniac&keyfile=new", &tools, directory, "INSERT INTO t VALUES (3);");
     let arguments = ["safe.maniac", "main", "cursor", "0"];
-    let told = output(follow(directory, &arguments).env("MANIAC_KEY", "cd".repeat(32)));
-    assert!(told.ends_with("  insert t {\"id\":3} nothing -> {\"id\":3}\n"), "{told}");
+    let printed = output(follow(directory, &arguments).env("MANIAC_KEY", "cd".repeat(32)));
+    assert!(printed.ends_with("  insert t {\"id\":3} nothing -> {\"id\":3}\n"), "{printed}");
 }

@@ -163,7 +163,7 @@ fn invalid_replica_requests_are_reported() {
     assert_eq!(number(&mut reader, "SELECT count(*) FROM shop.t").unwrap(), 1);
     let error = reader.run(&format!("FROM maniac_fsck('{location}')")).unwrap_err().to_string();
     assert!(error.contains("run it on a node's machine"), "{error}");
-    // Nobody writes to a copy.
+    // A read replica rejects writes.
     let copy = std::fs::read_dir(directory.join("copies")).unwrap().next().unwrap().unwrap().path();
     let mut sqlite = Session::new(Kind::Sqlite, &tools, directory);
     sqlite.open(&format!("file:{}?vfs=maniac", copy.display())).unwrap();

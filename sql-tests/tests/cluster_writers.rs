@@ -127,7 +127,7 @@ fn the_outcome_of_a_commit_can_be_queried() {
     nodes[0].refuses("SELECT maniac_committed('7')", "is not a commit id");
 }
 
-/// The log that has a commit may be gone before its writer has been told.
+/// The log that has a commit may be gone before its writer has been notified.
 #[test]
 fn commits_are_acknowledged_during_garbage_collection() {
     let directory = tempfile::tempdir().unwrap();

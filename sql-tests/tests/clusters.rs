@@ -31,7 +31,7 @@ fn three_processes_agree_whichever_process_is_killed() {
         nodes[(leader + 1 + key % 2) % 3].insert(key);
         keys.insert(key);
     }
-    // It comes back as it was told to start the first time.
+    // It comes back with the options of its first start.
     nodes[leader].start(None);
     nodes[leader].insert(61);
     keys.insert(61);
@@ -88,8 +88,7 @@ fn reads_are_as_fresh_as_a_connection_asks() {
     nodes[1].session.run("PRAGMA maniac_read = linearizable").unwrap();
     guest.session.run("PRAGMA maniac_read = 'linearizable'").unwrap();
     nodes[2].session.run("PRAGMA maniac_read = 1").unwrap();
-    // On a machine that stalls, a read may say that it can't tell in time. It may never give an old
-    // answer.
+    // On a machine that stalls, a read may report a timeout. It may never give an old answer.
     let mut pause = pauses("an answer");
     let mut answer = |node: &mut Node| loop {
         match count(node) {

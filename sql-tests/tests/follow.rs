@@ -125,7 +125,7 @@ fn page_with(store: &Arc<Store>, branch: BranchId, text: &str) -> u64 {
 }
 
 /// A leaf is corrupted, and repaired later, with commits of other leaves in between. Wherever a
-/// consumer began, it is told the same from there on, and has the same rows in the end.
+/// consumer began, it receives the same changes from there on, and has the same rows in the end.
 #[test]
 fn a_corrupted_leaf_is_skipped_from_everywhere() {
     let directory = tempfile::tempdir().unwrap();
@@ -161,10 +161,10 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
     run(&mut writer, "UPDATE t SET b = 'end' WHERE a = 200; DELETE FROM t WHERE a = 1");
     look(&mut lines);
 
-    let told = |what: &str| lines.iter().filter(|line| line.contains(what)).count();
-    assert_eq!(told("UNREADABLE|t|"), 2, "{:?}", &lines[400..]);
-    assert_eq!(told("{\"b\":\"needle 200 before\"}|{\"b\":\"needle 200 BEHIND\"}"), 1, "{:?}", &lines[400..]);
-    assert_eq!(told("meanwhile"), 1);
+    let reported = |what: &str| lines.iter().filter(|line| line.contains(what)).count();
+    assert_eq!(reported("UNREADABLE|t|"), 2, "{:?}", &lines[400..]);
+    assert_eq!(reported("{\"b\":\"needle 200 before\"}|{\"b\":\"needle 200 BEHIND\"}"), 1, "{:?}", &lines[400..]);
+    assert_eq!(reported("meanwhile"), 1);
     for (position, delivered) in positions {
         let found = all(&mut Stream::new(&store, branch).follow(position).unwrap());
         assert_eq!(found, lines[delivered..], "after version {position}");
@@ -224,9 +224,9 @@ fn coalesced_transactions_have_their_net_changes() {
     assert_eq!((entry.version, entry.since, &entry.left_out[..]), (head, start, &["other".to_string()][..]));
     assert!(stream.schema_change(&entry).unwrap().unwrap().after.table("other").is_some());
     let rows = stream.rows(entry.version, entry.changeset, None).unwrap().map(|row| row.unwrap());
-    let told: Vec<_> = rows.map(|row| (row.op.name(), row.key, row.new)).collect();
+    let reported: Vec<_> = rows.map(|row| (row.op.name(), row.key, row.new)).collect();
     let update = ("UPDATE", "{\"a\":1}".to_string(), Some("{\"b\":\"eins\"}".to_string()));
-    assert_eq!(told, [("DELETE", "{\"a\":2}".to_string(), None), update]);
+    assert_eq!(reported, [("DELETE", "{\"a\":2}".to_string(), None), update]);
     let refused = stream.backlog(start).unwrap().unwrap().coalesce(&mut |_, _, _| ControlFlow::Break(()));
     assert!(refused.unwrap().is_none());
     writer.exit().unwrap();
@@ -244,7 +244,7 @@ fn a_failed_read_is_retried() {
     let segment = segments.map(|file| file.unwrap().path()).max().unwrap();
     let whole = fs::read(&segment).unwrap();
     let needle = whole.windows(6).rposition(|bytes| bytes == b"needle").expect("it is in the log");
-    let damage = |byte: u8| {
+    let corrupt = |byte: u8| {
         use std::os::unix::fs::FileExt;
         fs::OpenOptions::new().write(true).open(&segment).unwrap().write_all_at(&[byte], needle as u64).unwrap();
     };
@@ -252,13 +252,13 @@ fn a_failed_read_is_retried() {
     let mut follower = stream.follow(Version(0)).unwrap();
     follower.poll().unwrap().expect("the table");
     let position = follower.last_version();
-    damage(b'N');
+    corrupt(b'N');
     for _ in 0..2 {
         let error = follower.poll().err().expect("a checksum that is wrong").to_string();
         assert!(error.contains("corrupt"), "{error}");
         assert_eq!(follower.last_version(), position);
     }
-    damage(b'n');
+    corrupt(b'n');
     let lines = all(&mut follower);
     assert_eq!(lines.len(), 2, "{lines:?}");
     assert!(lines[0].contains("needle in the log"), "{lines:?}");

@@ -1,4 +1,4 @@
-//! Ctrl-C ends the functions that wait, also in a SQLite that has no call to tell of it. It leaves
+//! Ctrl-C ends the functions that wait, also in a SQLite that has no call to report it. It leaves
 //! no merge half done.
 
 use std::io::{BufRead, BufReader};
@@ -37,7 +37,7 @@ fn interrupt(home: &Path, store: &str, sql: &str) {
         }
     }
     shell.kill().and_then(|()| shell.wait()).unwrap();
-    panic!("{sql} goes on");
+    panic!("{sql} is still running");
 }
 
 #[test]

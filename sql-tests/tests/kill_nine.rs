@@ -69,7 +69,8 @@ fn acknowledged_commits_survive_and_none_is_partial() {
         let mut reader = Session::new(Kind::Sqlite, &tools, directory.path());
         reader.open(STORE).unwrap();
         check(&mut reader, round, acknowledged, begun);
-        // The one in progress when the kill came may be there, wholly, or not: nobody was told.
+        // The one in progress when the kill came may be there, wholly, or not: it was never
+        // acknowledged.
         let newest = number(&mut reader, "SELECT ifnull(max(batch), 0) FROM batches");
         survived += u64::from(newest == begun);
         begun = newest;
@@ -93,8 +94,8 @@ fn run_until_killed(writer: &mut Session, dice: &mut Dice, begun: &mut i64) -> i
         *begun += 1;
         // Mostly small ones, now and then one that spills out of the cache.
         let size = if dice.below(8) == 0 { 200 + dice.below(3000) } else { 1 + dice.below(20) };
-        let upkeep = if dice.chance(20) { "SELECT maniac_retain(0), maniac_gc();" } else { "" };
-        match writer.run(&format!("{upkeep}{}", transaction(*begun, size))) {
+        let maintenance = if dice.chance(20) { "SELECT maniac_retain(0), maniac_gc();" } else { "" };
+        match writer.run(&format!("{maintenance}{}", transaction(*begun, size))) {
             Ok(_) => acknowledged = *begun,
             Err(Failure::Lost(_)) => break,
             Err(error) => {

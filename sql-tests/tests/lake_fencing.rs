@@ -1,7 +1,7 @@
 //! Two processes with the same mirror in one lake, whose catalog is a SQLite file that both have
-//! open. While one lives, the other is refused. Taken for a process of another machine it is
-//! overtaken again and again, in the middle of a stream of commits: it is told so, and whatever was
-//! in progress is applied once, by one of the two.
+//! open. While one lives, the other is refused. Taken for a process of another machine it is fenced
+//! again and again, in the middle of a stream of commits: it gets an error that says so, and
+//! whatever was in progress is applied once, by one of the two.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,11 +68,11 @@ fn one_of_two_processes_applies_and_the_other_is_fenced() {
         for round in 0..TAKEOVERS {
             let (holder, taker) = (round % 2, (round + 1) % 2);
             std::thread::sleep(Duration::from_millis(500));
-            // A token of another machine: nobody can tell whether its process lives.
+            // A token of another machine: this machine cannot check whether its process lives.
             insist(&mut hosts[taker], "UPDATE lake.shop._maniac_state SET owner = '1/1/1/elsewhere'");
             insist(&mut hosts[taker], ATTACH);
             let mut pause = pauses("the holder's error");
-            let told = loop {
+            let reported = loop {
                 // Errors that are retried are conflicts with the taker.
                 let asked = "SELECT last_error FROM maniac_status() WHERE state = 'Error' AND retry_at IS NULL";
                 match hosts[holder].run(asked).unwrap().pop() {
@@ -80,7 +80,7 @@ fn one_of_two_processes_applies_and_the_other_is_fenced() {
                     None => pause(),
                 }
             };
-            assert!(told.contains("no longer applied by this process"), "{told}");
+            assert!(reported.contains("no longer applied by this process"), "{reported}");
             hosts[holder].run("CALL maniac_detach('shop')").unwrap();
         }
         drop(ended);

@@ -45,7 +45,7 @@ def others_write(cursor):
             cursor.execute('INSERT INTO lake.own VALUES (1)')
             others[0] += 1
         except duckdb.Error as error:
-            # Of two commits at once the later one may be told so.
+            # Of two commits at once the later one may get a conflict.
             if 'maximum retry count' not in str(error):
                 failed.append(str(error))
         time.sleep(0.03)
@@ -88,7 +88,7 @@ con.execute(\"CALL maniac_resume('shop')\")
 wait_for_repair()
 print(damaged(), rows(con) == before, con.execute(\"SELECT id, v FROM lake.shop.t WHERE id <= 4 ORDER BY ALL\").fetchall())
 print(con.execute('SELECT state, repaired_tables, errors FROM maniac_status()').fetchall())
-# The mirror goes on as ever, and a flush that did no harm costs no copy.
+# The mirror continues as usual, and a flush that did no harm costs no copy.
 commit(\"UPDATE t SET v = 'last' WHERE id = 3\")
 # With this setting, as the documents advise, a flush is refused rather than started over.
 con.execute('SET ducklake_max_retry_count = 0')

@@ -140,7 +140,7 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
             duckdb.run(&attach(1)).unwrap();
         }
     }
-    // Paused, it expires only what it is told to.
+    // Paused, it expires only what a call asks for.
     let still = "CALL maniac_wait('shop'); CALL maniac_pause('shop'); CALL maniac_maintain('shop', step := 'expire')";
     duckdb.run(still).unwrap();
     assert!(check_the_past(&mut duckdb) < all);

@@ -70,7 +70,7 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
                 number(&mut opened, "SELECT coalesce(max(n), 0) FROM t"),
             );
             assert!(count >= before, "{way}: {count} rows, and {before} were committed before");
-            assert_eq!(count, last, "{way}: none is missing in front of the last");
+            assert_eq!(count, last, "{way}: none is missing before the last");
             assert_eq!(text(&mut opened, "PRAGMA integrity_check"), "ok", "{way}");
             opened.run("INSERT INTO t(x) VALUES ('goes on')").unwrap();
         }

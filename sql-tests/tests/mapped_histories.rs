@@ -277,7 +277,7 @@ impl Case {
         panic!("{} can't be read", MIRRORS[mirror].1)
     }
 
-    /// Compares at the version that the mirror tells, which it returns, or at `least` if that is
+    /// Compares at the version that the mirror reports, which it returns, or at `least` if that is
     /// later.
     fn compare(&mut self, mirror: usize, least: i64) -> Result<i64, Failure> {
         let (name, schema) = MIRRORS[mirror];
@@ -285,9 +285,9 @@ impl Case {
             0 => format!("SELECT version FROM {schema}._maniac_state"),
             _ => content::version_in_lake(name),
         };
-        let told = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
-        self.log.add(format!("-- {schema} shows version {told}"));
-        let version = told.max(least);
+        let reported = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
+        self.log.add(format!("-- {schema} shows version {reported}"));
+        let version = reported.max(least);
         for table in TABLES {
             let (mapping, since) = self.mappings.get(&(table, mirror)).cloned().unwrap_or_default();
             // One that doesn't fit shows what was there before.
@@ -322,7 +322,7 @@ impl Case {
             }
         }
         self.duckdb.run("COMMIT")?;
-        Ok(told)
+        Ok(reported)
     }
 }
 

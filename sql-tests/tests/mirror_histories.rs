@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::content::{self, Source, Terms};
-use maniac_sql_tests::histories::values::Misfits;
+use maniac_sql_tests::histories::values::Mismatches;
 use maniac_sql_tests::histories::{Historian, Log};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
@@ -91,9 +91,9 @@ impl Case {
         let large = if dice.chance(25) { 1 + dice.below(3) } else { 0 };
         let historian = Historian {
             dice: Dice::seeded(dice.below(u64::MAX)),
-            misfits: match all_fit {
-                true => Misfits::NONE,
-                false => Misfits { percent: *dice.pick(&[1, 5, 20]), numbers: dice.chance(50) },
+            mismatches: match all_fit {
+                true => Mismatches::NONE,
+                false => Mismatches { percent: *dice.pick(&[1, 5, 20]), numbers: dice.chance(50) },
             },
             clashing: !all_fit && dice.chance(25),
             tables: *dice.pick(&[6, 6, 6, 40]),
@@ -198,18 +198,18 @@ impl Case {
     }
 
     fn attach_some(&mut self) {
-        for place in 0..MIRRORS.len() {
-            if !self.mirrors[place].attached && self.dice.chance(70) {
-                self.attach(place);
+        for index in 0..MIRRORS.len() {
+            if !self.mirrors[index].attached && self.dice.chance(70) {
+                self.attach(index);
             }
         }
     }
 
-    fn attach_statement(&mut self, place: usize) -> String {
-        let (name, _) = MIRRORS[place];
+    fn attach_statement(&mut self, index: usize) -> String {
+        let (name, _) = MIRRORS[index];
         let dice = &mut self.dice;
         let mut sql =
-            format!("CALL maniac_attach('shop.maniac', schema := '{name}', on_mismatch := '{}'", self.policies[place]);
+            format!("CALL maniac_attach('shop.maniac', schema := '{name}', on_mismatch := '{}'", self.policies[index]);
         sql += &format!(
             ", batch_size := {}, batch_interval := '{} ms'",
             1 + dice.below(50),
@@ -218,10 +218,10 @@ impl Case {
         if dice.chance(40) {
             sql += ", mode := 'streaming'";
         }
-        if place >= LAKED {
+        if index >= LAKED {
             sql += &format!(", lake := 'lake', maintenance_interval := '{} seconds'", dice.pick(&[0, 0, 1]));
         }
-        if place == TIERED {
+        if index == TIERED {
             let (hot, rows, dirty) =
                 (dice.pick(&[0, 0, 0, 2, 3600]), dice.pick(&[5, 50, 20_000]), dice.pick(&[0, 5, 50]));
             sql += &format!(", hot_for := '{hot} seconds', flush_rows := {rows}, dirty_percent := {dirty}");
@@ -235,7 +235,7 @@ impl Case {
         sql + ")"
     }
 
-    fn attach(&mut self, place: usize) {
+    fn attach(&mut self, index: usize) {
         if !self.lake_loaded {
             self.duck(&format!(
                 "SET threads = {}; LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')",
@@ -244,7 +244,7 @@ impl Case {
             ));
             self.lake_loaded = true;
         }
-        let sql = self.attach_statement(place);
+        let sql = self.attach_statement(index);
         if self.dice.chance(10) {
             // Killed somewhere on its way.
             self.log.add(format!("{sql} -- killed"));
@@ -253,24 +253,24 @@ impl Case {
             return self.kill();
         }
         self.duck(&sql);
-        self.mirrors[place] = Mirror { attached: true, paused: false, ..self.mirrors[place] };
+        self.mirrors[index] = Mirror { attached: true, paused: false, ..self.mirrors[index] };
     }
 
     fn pause_or_resume(&mut self) {
-        for (place, (name, _)) in MIRRORS.into_iter().enumerate() {
-            if self.mirrors[place].attached && self.dice.chance(60) {
-                let verb = if self.mirrors[place].paused { "resume" } else { "pause" };
+        for (index, (name, _)) in MIRRORS.into_iter().enumerate() {
+            if self.mirrors[index].attached && self.dice.chance(60) {
+                let verb = if self.mirrors[index].paused { "resume" } else { "pause" };
                 self.duck(&format!("CALL maniac_{verb}('{name}')"));
-                self.mirrors[place].paused ^= true;
+                self.mirrors[index].paused ^= true;
             }
         }
     }
 
     fn detach(&mut self) {
-        let place = self.dice.below(3) as usize;
-        if self.mirrors[place].attached {
-            self.duck(&format!("CALL maniac_detach('{}')", MIRRORS[place].0));
-            self.mirrors[place].attached = false;
+        let index = self.dice.below(3) as usize;
+        if self.mirrors[index].attached {
+            self.duck(&format!("CALL maniac_detach('{}')", MIRRORS[index].0));
+            self.mirrors[index].attached = false;
         }
     }
 
@@ -285,9 +285,9 @@ impl Case {
     }
 
     fn maintain(&mut self) {
-        for place in [LAKED, TIERED] {
-            if self.mirrors[place].attached {
-                self.call_or_be_killed(&format!("CALL maniac_maintain('{}')", MIRRORS[place].0));
+        for index in [LAKED, TIERED] {
+            if self.mirrors[index].attached {
+                self.call_or_be_killed(&format!("CALL maniac_maintain('{}')", MIRRORS[index].0));
             }
         }
     }
@@ -317,7 +317,7 @@ impl Case {
         false
     }
 
-    /// What others see of the tiered mirror, and the version that it tells them.
+    /// What others see of the tiered mirror, and the version that it reports to them.
     fn check_the_lake_alone(&mut self) -> i64 {
         self.duckdb.run("BEGIN").unwrap();
         let version = integer(&self.duckdb.run("SELECT version FROM lake.tiered._maniac_state").unwrap()[0][0]);
@@ -336,8 +336,8 @@ impl Case {
 
     /// Waits for a mirror, as long as it comes nearer: a busy machine may take minutes for a
     /// backlog.
-    fn wait(&mut self, place: usize, arguments: &str) {
-        let (name, _) = MIRRORS[place];
+    fn wait(&mut self, index: usize, arguments: &str) {
+        let (name, _) = MIRRORS[index];
         let sql = format!("CALL maniac_wait('{name}'{arguments})");
         self.log.add(format!("-- duckdb: {sql}"));
         let mut before = None;
@@ -366,13 +366,13 @@ impl Case {
     }
 
     /// What a mirror shows, in one transaction, and which version it says that it is.
-    fn check(&mut self, place: usize, while_reading: impl FnOnce(&mut Case)) -> i64 {
-        let (name, schema) = MIRRORS[place];
+    fn check(&mut self, index: usize, while_reading: impl FnOnce(&mut Case)) -> i64 {
+        let (name, schema) = MIRRORS[index];
         let mut while_reading = Some(while_reading);
         let mut attempts = 0;
         let (state, shown) = loop {
             self.duckdb.run("BEGIN").unwrap();
-            let state = match place {
+            let state = match index {
                 LAKED => "SELECT id FROM lake.current_snapshot()".to_string(),
                 _ => format!("SELECT version FROM {schema}._maniac_state"),
             };
@@ -388,16 +388,16 @@ impl Case {
                 Err(error) => panic!("{schema}: {error}"),
             }
         };
-        let version = if place == LAKED { self.version_of_snapshot(name, state) } else { state };
+        let version = if index == LAKED { self.version_of_snapshot(name, state) } else { state };
         self.log.add(format!("-- {schema} shows version {version}"));
         assert!(
-            version >= self.mirrors[place].shown,
+            version >= self.mirrors[index].shown,
             "{schema} showed {} before and now {version}",
-            self.mirrors[place].shown
+            self.mirrors[index].shown
         );
-        self.mirrors[place].shown = version;
-        self.compare(place, version, &shown);
-        if place == TIERED && self.mirrors[TIERED].attached {
+        self.mirrors[index].shown = version;
+        self.compare(index, version, &shown);
+        if index == TIERED && self.mirrors[TIERED].attached {
             let merged = "SELECT count(*) FROM duckdb_views() WHERE schema_name = 'tiered' AND sql LIKE '%ANTI JOIN%'";
             self.merged += integer(&self.duckdb.run(merged).unwrap()[0][0]);
             self.check_the_lake_alone();
@@ -405,11 +405,11 @@ impl Case {
         version
     }
 
-    fn compare(&mut self, place: usize, version: i64, shown: &content::Shown) {
+    fn compare(&mut self, index: usize, version: i64, shown: &content::Shown) {
         let source = self.source(version);
-        match content::differences(&source, shown, self.terms[place]) {
+        match content::differences(&source, shown, self.terms[index]) {
             Ok(compared) => self.compared += compared,
-            Err(message) => panic!("{} at version {version}: {message}", MIRRORS[place].1),
+            Err(message) => panic!("{} at version {version}: {message}", MIRRORS[index].1),
         }
     }
 
@@ -426,10 +426,10 @@ impl Case {
 
     /// Wherever the mirrors are.
     fn check_in_stream(&mut self) {
-        let place = self.dice.below(3) as usize;
-        if self.mirrors[place].attached {
+        let index = self.dice.below(3) as usize;
+        if self.mirrors[index].attached {
             let meanwhile = self.dice.chance(50);
-            self.check(place, |case| {
+            self.check(index, |case| {
                 if meanwhile {
                     case.write();
                 }
@@ -439,38 +439,38 @@ impl Case {
 
     /// After some version is there.
     fn check_waited(&mut self) {
-        let place = self.dice.below(3) as usize;
-        let Mirror { attached: true, paused: false, .. } = self.mirrors[place] else { return };
+        let index = self.dice.below(3) as usize;
+        let Mirror { attached: true, paused: false, .. } = self.mirrors[index] else { return };
         let head = self.head();
         let version = head - self.dice.below(20.min(head as u64)) as i64;
         self.write();
-        self.wait(place, &format!(", version := {version}"));
+        self.wait(index, &format!(", version := {version}"));
         // Versions of other branches come to no mirror of this one.
         let of_main = self
             .writer
             .run(&format!("SELECT max(version) FROM maniac_log('main') WHERE version <= {version}"))
             .unwrap();
-        let shown = self.check(place, |_| {});
+        let shown = self.check(index, |_| {});
         assert!(
             shown >= integer(&of_main[0][0]),
             "{} was waited for until {version} and shows {shown}",
-            MIRRORS[place].1
+            MIRRORS[index].1
         );
     }
 
     /// When everything is there.
     fn check_at_rest(&mut self) {
-        while let Some(place) = self.mirrors.iter().position(|mirror| !mirror.attached) {
-            self.attach(place);
+        while let Some(index) = self.mirrors.iter().position(|mirror| !mirror.attached) {
+            self.attach(index);
         }
-        for (place, (name, _)) in MIRRORS.into_iter().enumerate() {
-            if std::mem::take(&mut self.mirrors[place].paused) {
+        for (index, (name, _)) in MIRRORS.into_iter().enumerate() {
+            if std::mem::take(&mut self.mirrors[index].paused) {
                 self.duck(&format!("CALL maniac_resume('{name}')"));
             }
-            self.wait(place, "");
+            self.wait(index, "");
         }
         let head = self.head();
-        for (place, (name, schema)) in MIRRORS.into_iter().enumerate() {
+        for (index, (name, schema)) in MIRRORS.into_iter().enumerate() {
             let mut attempts = 0;
             let shown = loop {
                 match content::shown(&mut self.duckdb, schema, "") {
@@ -479,7 +479,7 @@ impl Case {
                     Err(error) => panic!("{schema}: {error}"),
                 }
             };
-            self.compare(place, head, &shown);
+            self.compare(index, head, &shown);
             let strays = content::strays(&mut self.duckdb, schema, &shown).unwrap();
             assert!(strays.is_empty(), "{schema} has or lacks the tables {strays:?}");
             let status = self.duckdb.run(&format!(
@@ -491,8 +491,8 @@ impl Case {
             };
             assert!(state == "Streaming" && integer(errors) == 0, "{schema}: {state}, {errors} errors: {last}");
             assert!(integer(repaired) == 0 || self.historian.clashing, "{schema}: {repaired} tables were repaired");
-            assert!(integer(widened) == 0 || !self.terms[place].all_fit, "{schema}: {widened} columns were widened");
-            assert!(integer(rejected) == 0 || self.terms[place].rejects, "{schema}: {rejected} values were put aside");
+            assert!(integer(widened) == 0 || !self.terms[index].all_fit, "{schema}: {widened} columns were widened");
+            assert!(integer(rejected) == 0 || self.terms[index].rejects, "{schema}: {rejected} values were put aside");
         }
     }
 

@@ -2,9 +2,9 @@
 //! mirror's column has by then, it shows the numbers that SQLite shows, natively and in a lake, and
 //! it has become text only where there is no other way.
 //!
-//! What SQLite shows is its own text for the value. Which type an initial load takes is told by a
-//! model that knows the rules of `docs/types.md` and those texts. `MANIAC_SEED` sets the first
-//! case, `MANIAC_CASES` how many there are.
+//! What SQLite shows is its own text for the value. A model that knows the rules of `docs/types.md`
+//! and those texts predicts which type an initial load takes. `MANIAC_SEED` sets the first case,
+//! `MANIAC_CASES` how many there are.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ fn a_mirror_shows_the_numbers_that_sqlite_shows() {
     assert!(compared > 0);
 }
 
-/// A number as it is shown: its digits without zeroes at either end, and the power of ten behind
+/// A number as it is shown: its digits without zeroes at either end, and the power of ten after
 /// them.
 #[derive(Clone, Debug, PartialEq)]
 struct Shown {
@@ -148,17 +148,17 @@ impl Case {
         for _ in 0..self.dice.below(ROWS) {
             self.change();
         }
-        for place in 0..2 {
-            self.attach(place);
-            self.check_first_types(place);
+        for index in 0..2 {
+            self.attach(index);
+            self.check_first_types(index);
         }
         for _ in 0..ROUNDS {
             for _ in 0..=self.dice.below(6) {
                 self.change();
             }
-            for (place, (name, ..)) in MIRRORS.into_iter().enumerate() {
+            for (index, (name, ..)) in MIRRORS.into_iter().enumerate() {
                 self.duckdb.run(&format!("CALL maniac_wait('{name}')")).unwrap();
-                self.check(place);
+                self.check(index);
             }
         }
         self.duckdb.run("CALL maniac_maintain('laked', step := 'flush')").unwrap();
@@ -173,8 +173,8 @@ impl Case {
         self.compared
     }
 
-    fn attach(&mut self, place: usize) {
-        let (policy, arguments) = (self.policies[place], MIRRORS[place].2);
+    fn attach(&mut self, index: usize) {
+        let (policy, arguments) = (self.policies[index], MIRRORS[index].2);
         let sql = format!("CALL maniac_attach('shop.maniac', on_mismatch := '{policy}'{arguments})");
         self.duckdb.run(&sql).unwrap();
     }
@@ -236,8 +236,8 @@ impl Case {
     }
 
     /// Compares the column types of an initial load with the model's, and all values.
-    fn check_first_types(&mut self, place: usize) {
-        self.check(place);
+    fn check_first_types(&mut self, index: usize) {
+        self.check(index);
         for n in 0..self.columns.len() {
             let held: Vec<Held> = self.held(n).into_values().collect();
             let blobs = self.writer.run(&format!("SELECT count(*) FROM t WHERE typeof(c{n}) = 'blob'")).unwrap();
@@ -246,23 +246,23 @@ impl Case {
             }
             let column = &self.columns[n];
             let strangers = blobs[0][0].to_string() != "0" || held.iter().any(|held| held.class == "text");
-            let rounds = self.policies[place] == "round";
-            let expected = narrowest(&column.declared, &held, strangers, rounds, place == 1);
-            assert_eq!(column.types[place], expected, "c{n} {} with {held:?}", column.declared);
+            let rounds = self.policies[index] == "round";
+            let expected = narrowest(&column.declared, &held, strangers, rounds, index == 1);
+            assert_eq!(column.types[index], expected, "c{n} {} with {held:?}", column.declared);
         }
     }
 
-    fn check(&mut self, place: usize) {
-        let (_, schema, _) = MIRRORS[place];
+    fn check(&mut self, index: usize) {
+        let (_, schema, _) = MIRRORS[index];
         let described = self.duckdb.run(&format!("SELECT column_type FROM (DESCRIBE {schema}.t)")).unwrap();
         for n in 0..self.columns.len() {
             let now = plain(&described[n + 1][0]);
             let held = self.held(n);
             let column = &mut self.columns[n];
-            let before = std::mem::replace(&mut column.types[place], now.clone());
+            let before = std::mem::replace(&mut column.types[index], now.clone());
             let what = format!("{schema} c{n} {}, {before} before and {now} now", column.declared);
             assert!(rank(&column.declared, &now) >= rank(&column.declared, &before), "{what}: went back");
-            let rounds = self.policies[place] == "round" && column.declared.starts_with("DECIMAL(");
+            let rounds = self.policies[index] == "round" && column.declared.starts_with("DECIMAL(");
             let rows = self.duckdb.run(&format!("SELECT id, CAST(c{n} AS VARCHAR) FROM {schema}.t")).unwrap();
             let shown: BTreeMap<String, String> = rows.iter().map(|row| (row[0].to_string(), plain(&row[1]))).collect();
             for (id, held) in &held {

@@ -53,7 +53,7 @@ const STEPS: &[(&str, &str)] = &[
         "BEGIN; ALTER TABLE bare RENAME TO swap; ALTER TABLE empty_one RENAME TO bare; ALTER TABLE swap RENAME TO empty_one; COMMIT",
     ),
     (
-        "a table made anew under its name",
+        "a table recreated under its name",
         "BEGIN; DROP TABLE Grown; CREATE TABLE Grown(k TEXT PRIMARY KEY, y BLOB); INSERT INTO Grown VALUES ('k', x'01'); COMMIT",
     ),
     ("a dropped table", "DROP TABLE empty_one"),
@@ -104,7 +104,7 @@ const STEPS: &[(&str, &str)] = &[
         "UPDATE rowless SET v = CAST(substr(v, 1, 1000) || x'00ff' || substr(v, 1003) AS BLOB) WHERE k = 'large'",
     ),
     (
-        "a new key by writing the table anew",
+        "a new key by rewriting the table",
         "BEGIN; CREATE TABLE t(a TEXT, number INTEGER PRIMARY KEY); INSERT INTO t SELECT a, min(number) FROM by_two GROUP BY a; DROP TABLE by_two; ALTER TABLE t RENAME TO by_two; COMMIT",
     ),
     (
@@ -125,8 +125,8 @@ enum Between {
     Killed,
 }
 
-fn between(place: usize) -> Between {
-    match place % 5 {
+fn between(index: usize) -> Between {
+    match index % 5 {
         2 => Between::Detached,
         4 => Between::Killed,
         _ => Between::Nothing,
@@ -156,9 +156,9 @@ fn mirrors_equal_the_source_after_every_step() {
             compare::all(writer, duckdb, schema).unwrap_or_else(|error| panic!("{name}: {schema}: {error}"));
         }
     };
-    compare_both(&mut writer, &mut duckdb, "the first copy");
-    for (place, (name, step)) in STEPS.iter().enumerate() {
-        match between(place) {
+    compare_both(&mut writer, &mut duckdb, "the initial load");
+    for (index, (name, step)) in STEPS.iter().enumerate() {
+        match between(index) {
             Between::Nothing => {}
             Between::Detached => {
                 duckdb.run("CALL maniac_detach('shop'); CALL maniac_detach('shop_lake');").unwrap();
@@ -166,7 +166,7 @@ fn mirrors_equal_the_source_after_every_step() {
             Between::Killed => duckdb.kill().unwrap(),
         }
         writer.run(step).unwrap_or_else(|error| panic!("{name}: {error}"));
-        match between(place) {
+        match between(index) {
             Between::Nothing => {}
             Between::Detached => drop(duckdb.run(attach).unwrap_or_else(|error| panic!("{name}: {error}"))),
             Between::Killed => {

@@ -19,8 +19,8 @@ fn text(session: &mut Session, sql: &str) -> String {
 }
 
 /// A session whose clock shows the day when `fixtures/format-1` was written. By today's clock its
-/// past is overdue, and a checkpoint in the background takes it away at some moment behind the
-/// first commit.
+/// past is overdue, and a checkpoint in the background takes it away at some moment after the first
+/// commit.
 fn back_then(tools: &Tools, directory: &Path) -> Session {
     const WRITTEN: u64 = 1_795_822_604;
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
@@ -94,11 +94,11 @@ fn a_store_of_format_1_opens_and_continues() {
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let place = to.join(file.file_name());
+        let destination = to.join(file.file_name());
         if file.path().is_dir() {
-            copy(&file.path(), &place);
+            copy(&file.path(), &destination);
         } else {
-            fs::copy(file.path(), place).unwrap();
+            fs::copy(file.path(), destination).unwrap();
         }
     }
 }
@@ -145,16 +145,16 @@ fn an_older_encrypted_store_opens_and_gets_another_key() {
 /// A checkpoint, and the log after it in the root.
 #[test]
 fn a_bucket_of_format_1_is_restored_and_continues() {
-    restore_and_go_on("fixtures/bucket");
+    restore_and_continue("fixtures/bucket");
 }
 
 /// The same store, with a piece of the log after the checkpoint.
 #[test]
 fn a_bucket_of_format_2_is_restored_and_continues() {
-    restore_and_go_on("fixtures/bucket-2");
+    restore_and_continue("fixtures/bucket-2");
 }
 
-fn restore_and_go_on(fixture: &str) {
+fn restore_and_continue(fixture: &str) {
     let (tools, directory) = (Tools::find(), tempfile::tempdir().unwrap());
     let directory = directory.path();
     copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join(fixture), &directory.join("bucket"));

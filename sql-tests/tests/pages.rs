@@ -46,10 +46,10 @@ fn blocks(markdown: &str) -> Vec<Block> {
 }
 
 /// Runs a block as a person pastes it, and returns what was printed.
-fn paste(process: &mut Process, place: &str, block: &Block) -> Output {
+fn paste(process: &mut Process, location: &str, block: &Block) -> Output {
     let marker = format!("@@line {}@@", block.line);
     let input = format!("{}.print \"{marker}\"\n", block.text);
-    process.exchange(&input, &format!("{marker}\n"), TIMEOUT).unwrap_or_else(|error| panic!("{place}: {error}"))
+    process.exchange(&input, &format!("{marker}\n"), TIMEOUT).unwrap_or_else(|error| panic!("{location}: {error}"))
 }
 
 /// The line that a script's errors name is not there when a person pastes the statement.
@@ -65,7 +65,7 @@ fn link(directory: &Path, name: &str, target: &Path) {
     std::os::unix::fs::symlink(target, directory.join(name)).unwrap();
 }
 
-/// Puts free ports of this machine in the place of those that a page's nodes listen on.
+/// Replaces the ports that a page's nodes listen on with free ports of this machine.
 fn on_free_ports(page: &str, free: &[Port]) -> String {
     (5001..).zip(free).fold(page.to_owned(), |page, (port, free)| {
         page.replace(&format!("127.0.0.1:{port}"), &free.address.to_string())
@@ -90,17 +90,17 @@ fn run(page: &str) -> usize {
 
     let mut compared = 0;
     for (at, block) in blocks.iter().enumerate() {
-        let place = format!("{page}:{}", block.line);
+        let location = format!("{page}:{}", block.line);
         let Some(name) = block.label.strip_prefix("sql ") else { continue };
         let session = sessions.entry(name).or_insert_with(|| match name.split(' ').next() {
             Some("sqlite") => start(&tools.sqlite3, &["-batch", "-init", "/dev/null"]),
             Some("duckdb") => start(&tools.duckdb, &["-batch", "-unsigned", "-init", "/dev/null"]),
-            _ => panic!("{place}: no program is called {name}"),
+            _ => panic!("{location}: no program is called {name}"),
         });
-        let printed = paste(session, &place, block);
+        let printed = paste(session, &location, block);
         let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
         let error = shown("text error").map_or("", |error| &error.text);
-        assert_eq!(without_lines(&printed.stderr), error, "{place}: errors (left), and what is shown of them");
+        assert_eq!(without_lines(&printed.stderr), error, "{location}: errors (left), and what is shown of them");
         if let Some(shown) = shown("text") {
             // Only the end: a CALL before the query prints a table of its own.
             let end = printed.stdout.trim_end().lines().rev().take(shown.text.lines().count()).collect::<Vec<_>>();

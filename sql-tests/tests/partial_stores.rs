@@ -59,7 +59,7 @@ fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
 }
 
 /// Does to files what a machine that stops may do to them.
-fn damage(chunks: &Path, dice: &mut Dice) {
+fn corrupt(chunks: &Path, dice: &mut Dice) {
     let files = files(chunks, if dice.chance(50) { ".part" } else { ".blocks" });
     let Some(path) = files.first() else { return };
     let file = fs::File::options().write(true).open(path).unwrap();
@@ -107,7 +107,7 @@ fn partial_stores_match_complete_ones() {
                 }
                 1 => {
                     part.exit().unwrap();
-                    damage(&chunks, &mut dice);
+                    corrupt(&chunks, &mut dice);
                     continue;
                 }
                 2 => format!("UPDATE t SET x = hex({y}) WHERE n BETWEEN {n} AND {}", n + dice.below(50)),

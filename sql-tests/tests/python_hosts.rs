@@ -1,5 +1,5 @@
 //! DuckDB inside Python, in every version that matters: live mirrors never keep a process or a file
-//! from closing, and a host that is too old is told so instead of crashing.
+//! from closing, and a host that is too old gets an error instead of crashing.
 //!
 //! `make setup` puts the versions under `.venv/hosts/`.
 
@@ -232,7 +232,7 @@ print(duckdb.__version__, con.execute('SELECT count(*), count(v) FROM shop.t').f
     }
 }
 
-/// Each version tells in its own words what an expression is made of.
+/// Each version describes in its own words what an expression is made of.
 #[test]
 fn every_duckdb_maps_tables() {
     let host = Host::new();
@@ -256,7 +256,7 @@ for refused in ['now()', 'random()', 'current_user', 'v::mood', 'count(*) OVER (
 }
 
 #[test]
-fn a_host_that_is_too_old_is_told_so() {
+fn a_host_that_is_too_old_gets_an_error() {
     let host = Host::new();
     let script = "
 try:
@@ -282,7 +282,7 @@ con.execute(\"ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')\")
 con.execute('SET enable_progress_bar = false; CREATE TABLE lake.own (i INTEGER)')
 con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake')\")
 over = threading.Event()
-# Of two that commit at once, one may be told so.
+# Of two that commit at once, one may get a conflict.
 def attempt(cursor, sql):
     try:
         cursor.execute(sql)

@@ -1,5 +1,5 @@
-//! What a store tells about itself is the same in SQLite and in DuckDB: columns, their order and
-//! types, and every value.
+//! A store's metadata is the same in SQLite and in DuckDB: columns, their order and types, and
+//! every value.
 
 use std::path::Path;
 
@@ -107,10 +107,10 @@ fn both_hosts_return_the_same_rows() {
         // The columns that only DuckDB has come last.
         let own = if *relation == "maniac_tables" { all.len() - 4 } else { all.len() };
         assert_eq!(shared.len(), own, "{relation}: {shared:?} {all:?}");
-        let told = rows(&mut sqlite, &format!("SELECT * FROM {call}"));
+        let reported = rows(&mut sqlite, &format!("SELECT * FROM {call}"));
         // An intact store without a bucket has no rows in these relations.
-        assert_eq!(told.is_empty(), ["maniac_fsck", "maniac_remote"].contains(relation), "{call}");
-        assert_eq!(told, rows(&mut duckdb, &format!("SELECT {} FROM {from}", columns.join(", "))), "{call}");
+        assert_eq!(reported.is_empty(), ["maniac_fsck", "maniac_remote"].contains(relation), "{call}");
+        assert_eq!(reported, rows(&mut duckdb, &format!("SELECT {} FROM {from}", columns.join(", "))), "{call}");
     }
     let all = format!("{:?}", rows(&mut sqlite, "SELECT * FROM maniac_changes"));
     for seen in ["UNREADABLE", "x'00FF10'", "-9223372036854775808", "Infinity", "_rowid_", "docs_content", "1e300"] {

@@ -1,5 +1,5 @@
-//! A test runner that passes everything is worse than none: each kind of failure must be told, with
-//! its reason.
+//! A test runner that passes everything is worse than none: each kind of failure must be reported,
+//! with its reason.
 
 use maniac_sql_tests::script::{Config, run_text};
 use maniac_sql_tests::session::TIMEOUT;
@@ -72,5 +72,5 @@ fn a_process_that_hangs_is_killed_and_named() {
     assert_eq!(session.process_id(), None, "the hung process is gone");
 
     session.set_timeout(TIMEOUT);
-    assert_eq!(session.run("SELECT 1").unwrap().len(), 1, "the session starts anew");
+    assert_eq!(session.run("SELECT 1").unwrap().len(), 1, "the session restarts");
 }

@@ -68,8 +68,8 @@ fn columns(n: u64, count: u64) -> String {
     (0..count).map(|column| format!("c{column} INTEGER DEFAULT {n}")).collect::<Vec<_>>().join(", ")
 }
 
-/// A point, and another one of the same content of which the log has so much to tell that all
-/// tables are compared.
+/// A point, and another one of the same content with so many changes in the log that all tables are
+/// compared.
 struct Point {
     name: String,
     twin: String,

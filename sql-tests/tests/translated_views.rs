@@ -1,4 +1,4 @@
-//! A view of SQLite gives SQLite's answer in every supported DuckDB, or is not offered.
+//! A view of SQLite gives SQLite's answer in every supported DuckDB, or is not available.
 
 use maniac_sql_tests::python::{Host, VERSIONS, prints};
 

@@ -1,6 +1,6 @@
 """A host of SQLite that is driven over pipes: `host.py sqlite3|apsw EXTENSION`.
 
-Each line of input is SQL, or `.open URI`, or `.fork`, which goes on in a child of this process while the parent waits
+Each line of input is SQL, or `.open URI`, or `.fork`, which continues in a child of this process while the parent waits
 for it. Each is answered by `rows N` and N lines of values with tabs between them, or by `error CODE MESSAGE` with the
 extended result code.
 """

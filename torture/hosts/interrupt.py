@@ -15,7 +15,7 @@ waiting = threading.Event()
 
 def interrupt():
     waiting.wait()
-    # Until the statement runs an interrupt is forgotten; so it is told again.
+    # SQLite ignores an interrupt until the statement runs, so send it repeatedly.
     while not done.is_set():
         connection.interrupt()
         time.sleep(0.05)

@@ -7,7 +7,7 @@ use rusqlite::{Connection, Error};
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     Rows(Vec<Vec<Value>>),
-    /// Extended code and message, without what tells the engines apart.
+    /// Extended code and message, without what distinguishes the engines.
     Error(i32, String),
 }
 

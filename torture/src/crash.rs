@@ -11,7 +11,7 @@ use std::time::Duration;
 use maniac_sql_tests::dice::Dice;
 
 use crate::host::worker;
-use crate::ledger::{BRANCHES, check, damage};
+use crate::ledger::{BRANCHES, check, corruption};
 
 /// Each writer's own branch, and a branch that it shares with another writer.
 const WRITERS: [(&str, &str); 3] = [("main", "dev"), ("dev", "left"), ("left", "right")];
@@ -55,7 +55,7 @@ impl Round<'_> {
         std::thread::sleep(Duration::from_micros(longest / 10 + dice.below(longest)));
         let ended: Vec<_> = others.iter_mut().filter_map(|other| other.try_wait().expect("a child")).collect();
         if let Some(status) = ended.first() {
-            // Nobody outlives the test.
+            // No child process outlives the test.
             let all = running.iter_mut().map(|(child, _)| child).chain(&mut others);
             all.for_each(|child| child.kill().unwrap_or_default());
             panic!("round {}: a reader, or who tends the store, has ended: {status}", self.number);
@@ -110,7 +110,7 @@ fn kill(child: &mut Child) {
 /// of batches.
 pub fn check_all(store: &Path, acknowledged: &Acknowledged, what: &str) -> usize {
     let found: Vec<_> = BRANCHES.iter().map(|branch| check(store, branch, what)).collect();
-    assert_eq!(damage(store), "", "{what}");
+    assert_eq!(corruption(store), "", "{what}");
     for (branch, id) in acknowledged {
         let at = BRANCHES.iter().position(|name| name == branch).expect("a known branch");
         assert!(found[at].all.contains(id), "{what}: batch {id} was acknowledged on {branch}, and is not there");

@@ -79,7 +79,7 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes until somebody kills the process.
+    /// Writes until the test kills the process.
     pub fn run(&self) -> Result<(), String> {
         self.write().map_err(|error| error.to_string())
     }
@@ -146,7 +146,7 @@ fn batch(schema: &str, id: i64, size: u64, bytes: u64, twin: bool, dice: &mut Di
     )
 }
 
-/// Puts pages to rest, removes what nothing needs, and looks for damage, again and again.
+/// Checkpoints, collects garbage, and checks for corruption, again and again.
 pub fn tend(store: &Path, seed: u64) -> Result<(), String> {
     let mut dice = Dice::seeded(seed);
     let mut tend = || -> rusqlite::Result<String> {
@@ -158,19 +158,19 @@ pub fn tend(store: &Path, seed: u64) -> Result<(), String> {
                 1 | 2 => "SELECT maniac_gc() || NULL",
                 _ => "SELECT maniac_checkpoint() || NULL",
             };
-            if let Some(damage) = connection.query_row(sql, (), |row| row.get::<_, Option<String>>(0))? {
-                return Ok(damage);
+            if let Some(corruption) = connection.query_row(sql, (), |row| row.get::<_, Option<String>>(0))? {
+                return Ok(corruption);
             }
         }
     };
     match tend() {
-        Ok(damage) => Err(format!("damage: {damage}")),
+        Ok(corruption) => Err(format!("corruption: {corruption}")),
         Err(error) => Err(format!("the store could not be tended: {error}")),
     }
 }
 
 /// What is wrong with a store's files, in one text; empty if nothing is.
-pub fn damage(store: &Path) -> String {
+pub fn corruption(store: &Path) -> String {
     let connection = open(store, "main").expect("the store opens");
     let sql = "SELECT coalesce(group_concat(file || ': ' || problem), '') FROM maniac_fsck";
     connection.query_row(sql, (), |row| row.get(0)).expect("a look through the store")

@@ -32,7 +32,7 @@ pub struct TruncationCount {
     pub lost: usize,
 }
 
-/// Stops the machine. Nobody may have the store open. `HEAD` is memory between processes: it is
+/// Stops the machine. No process may have the store open. `HEAD` is memory between processes: it is
 /// taken away, or, as after a crash that kept it, belongs to another boot.
 pub fn stop(store: &Path, notes: &Path, dice: &mut Dice) -> TruncationCount {
     let notes = parse(&fs::read(notes).unwrap_or_default());
@@ -151,7 +151,7 @@ fn forget_boot(head: &Path, dice: &mut Dice) {
 fn parse(bytes: &[u8]) -> Vec<Note> {
     let mut notes = Vec::new();
     let Some(count) = bytes.first_chunk() else { return notes };
-    // A writer that was killed may have left half a note behind those that count.
+    // A writer that was killed may have left half a note after those that count.
     let mut at = count.len();
     let bytes = &bytes[..(u64::from_le_bytes(*count) as usize).max(at)];
     while let Some((note, length)) = parse_one(&bytes[at..]) {

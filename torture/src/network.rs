@@ -12,8 +12,8 @@ pub struct Network {
 
 fn ip(arguments: &str) -> Result<(), String> {
     let ran = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| error.to_string())?;
-    let complaint = || format!("ip {arguments}: {}", String::from_utf8_lossy(&ran.stderr).trim());
-    if ran.status.success() { Ok(()) } else { Err(complaint()) }
+    let error_message = || format!("ip {arguments}: {}", String::from_utf8_lossy(&ran.stderr).trim());
+    if ran.status.success() { Ok(()) } else { Err(error_message()) }
 }
 
 /// Returns the MAC address of a machine.

@@ -1,6 +1,6 @@
 //! What is captured doesn't depend on the SQLite that wrote it: the same statements in the command
-//! line, in Python's module, in apsw with its own newer SQLite and in a program in Rust leave the
-//! same changes behind.
+//! line, in Python's module, in apsw with its own newer SQLite and in a program in Rust record the
+//! same changes.
 
 use std::process::Command;
 
@@ -52,7 +52,7 @@ const HISTORY: &[&str] = &[
     "UPDATE items SET price = price + 1 WHERE id <= 50",
 ];
 
-/// What each function tells of the history. Times are the hosts' own.
+/// What each function reports about the history. Times are the hosts' own.
 const ASKED: &[&str] = &[
     "SELECT maniac_head()",
     "SELECT version, table_name, op, key, old, new, shadow_of FROM maniac_changes",
@@ -64,7 +64,7 @@ const ASKED: &[&str] = &[
 
 #[test]
 fn every_host_leaves_the_same_changes_behind() {
-    let mut told: Option<Vec<Vec<Vec<String>>>> = None;
+    let mut reported: Option<Vec<Vec<Vec<String>>>> = None;
     for kind in HostKind::ALL {
         let directory = scratch();
         let mut host = Host::start(kind, directory.path());
@@ -77,12 +77,17 @@ fn every_host_leaves_the_same_changes_behind() {
             .map(|sql| host.run(sql).unwrap_or_else(|error| panic!("{kind:?}: {sql}: {error:?}")))
             .collect();
         assert!(answers.iter().all(|rows| !rows.is_empty()), "{kind:?}");
-        match &told {
-            None => told = Some(answers),
-            Some(told) => {
-                for ((sql, told), answer) in ASKED.iter().zip(told).zip(&answers) {
-                    let first = told.iter().zip(answer).find(|(told, answer)| told != answer);
-                    assert!(told == answer, "{kind:?}: {sql}: {} and {} rows, {first:?}", told.len(), answer.len());
+        match &reported {
+            None => reported = Some(answers),
+            Some(reported) => {
+                for ((sql, reported), answer) in ASKED.iter().zip(reported).zip(&answers) {
+                    let first = reported.iter().zip(answer).find(|(reported, answer)| reported != answer);
+                    assert!(
+                        reported == answer,
+                        "{kind:?}: {sql}: {} and {} rows, {first:?}",
+                        reported.len(),
+                        answer.len()
+                    );
                 }
             }
         }

@@ -49,7 +49,7 @@ fn a_commit_is_one_write_and_one_fsync_on_each_node() {
     for calls in [DATA, SYNCS] {
         disks.iter().for_each(|disk| disk.count(calls));
         (0..COMMITS).for_each(|_| drop(nodes[0].text("INSERT INTO t(x) VALUES (1)")));
-        // The log takes its room ahead, now and then.
+        // The log preallocates space, now and then.
         let seen: Vec<u64> = disks.iter().map(Faults::seen).collect();
         assert!(seen.iter().all(|seen| (COMMITS..COMMITS * 5 / 4).contains(seen)), "calls of kind {calls}: {seen:?}");
     }
@@ -80,7 +80,7 @@ fn a_batch_goes_to_another_machine_before_the_last_is_answered() {
     const BYTES: u64 = 10_000;
     let directory = scratch();
     let Some((mut nodes, network)) = far_apart(3, directory.path()) else { return };
-    // Word of what is committed, or a heartbeat, may take the place of a batch with entries.
+    // Word of what is committed, or a heartbeat, may replace a batch with entries.
     let attempt = |round: u64| {
         nodes[2].comes_to(&format!("SELECT count(*) = {} FROM t", 3 * round));
         nodes[2].signal("STOP");

@@ -55,7 +55,7 @@ fn a_transaction_larger_than_memory() {
     let mut host = connect();
     host.run("CREATE TABLE t(id INTEGER PRIMARY KEY, x)").unwrap();
     host.run(&rows(OLD_ROWS, "old")).unwrap();
-    // Nothing fails: how many calls there are, on a branch that nobody needs.
+    // Nothing fails: how many calls there are, on a scratch branch.
     host.value("SELECT maniac_branch_create('counted')");
     host.open(&format!("{STORE}&branch=counted")).unwrap();
     host.run("PRAGMA cache_size = 100").unwrap();

@@ -18,7 +18,7 @@ fn hosts(directory: &std::path::Path, kinds: &[HostKind]) -> Vec<Host> {
     kinds.iter().map(start).collect()
 }
 
-/// Whether an error has this code, or, where a host tells none, its message.
+/// Whether an error has this code, or, where a host reports none, its message.
 fn is(error: &maniac_torture::host::Refusal, code: i32) -> bool {
     error.code == code || (error.code == 0 && error.message.contains("database is locked"))
 }
@@ -105,7 +105,7 @@ fn a_busy_timeout_makes_a_writer_wait_for_its_turn() {
 }
 
 #[test]
-fn a_child_of_a_fork_gets_an_error_and_harms_nobody() {
+fn a_child_of_a_fork_gets_an_error_and_harms_no_other_process() {
     let directory = scratch();
     for kind in [HostKind::Python, HostKind::Apsw] {
         let mut hosts = hosts(directory.path(), &[kind, HostKind::Rust]);

@@ -70,7 +70,7 @@ fn the_checker_detects_violations() {
     assert_eq!([is_fine(0, 0), is_fine(0, 1), is_fine(1, 1), is_fine(1, 0)], [true, true, true, false]);
 }
 
-/// What clients have done, and are told.
+/// The clients' operations and their results.
 struct History {
     start: Instant,
     done: Mutex<Vec<Operation<Store>>>,
@@ -102,7 +102,7 @@ fn read_one_by_one(session: &mut Session) -> Result<Registers, Failure> {
     Ok(registers(&read.collect::<Result<Vec<_>, _>>()?.concat()))
 }
 
-/// Whether the client was told that a write does not count. It is not asked again.
+/// Whether the client got an error that says that a write did not commit. It is not asked again.
 fn is_refused(session: &mut Session, error: &Failure) -> bool {
     let Failure::Refused(error) = error else { return false };
     let reason = session.run("SELECT maniac_last_error()");
@@ -272,7 +272,7 @@ fn every_history_is_linearizable() {
             signal("CONT", &processes);
             network.heal().unwrap();
             disks[one - 1].disarm();
-            // Whoever was killed comes back.
+            // Every killed process restarts.
             for node in &mut nodes {
                 let mut pause = pauses("a node");
                 while node.session.run("SELECT 1").is_err() || node.try_start(None, settings).is_err() {
@@ -298,13 +298,13 @@ fn every_history_is_linearizable() {
     let refused = history.refused.into_inner().unwrap();
     refused.iter().for_each(|value| assert_eq!(counts(*value), 0, "write {value} was refused, and counts"));
     let (mut done, open) = (history.done.into_inner().unwrap(), history.open.into_inner().unwrap());
-    let told = done.len();
+    let acknowledged = done.len();
     done.extend(open.iter().filter(|open| counts(open.op.write.expect("a write").1) == 1).cloned());
     println!(
-        "{told} transactions, {} refused; of {} without an answer {} count",
+        "{acknowledged} transactions, {} refused; of {} without an answer {} count",
         refused.len(),
         open.len(),
-        done.len() - told
+        done.len() - acknowledged
     );
     assert_eq!(check_operations_timeout(&done, TIMEOUT), CheckResult::Ok);
 }

@@ -17,7 +17,7 @@ struct Used {
 impl Used {
     fn now() -> Used {
         let status = std::fs::read_to_string("/proc/self/status").expect("the process has a status");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it tells the memory");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the status has RssAnon");
         let kilobytes: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
         let entries = |dir: &str| std::fs::read_dir(dir).expect("the process has a directory").count();
         Used { memory: kilobytes << 10, files: entries("/proc/self/fd"), threads: entries("/proc/self/task") }

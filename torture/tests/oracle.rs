@@ -16,7 +16,7 @@ fn a_store_answers_as_a_plain_file_does() {
     let (mut done, mut errors) = (0, 0);
     for seed in first..first + cases {
         match run_case(seed, steps) {
-            Ok(tally) => (done, errors) = (done + tally.steps, errors + tally.errors),
+            Ok(stats) => (done, errors) = (done + stats.steps, errors + stats.errors),
             Err(difference) => panic!("{difference}"),
         }
     }

@@ -32,7 +32,7 @@ fn wrappers(store: &Path) -> Vec<(&'static str, Vec<String>)> {
     possible
 }
 
-/// A store in a place that other users can reach, with three rows, whose writer is still there.
+/// A store in a directory that other users can reach, with three rows, whose writer is still there.
 fn store(directory: &Path) -> Host {
     allow(directory, 0o755);
     let mut writer = Host::start(HostKind::Rust, directory);

@@ -129,25 +129,25 @@ pub fn past(duckdb: &mut Session, mirror: &str, version: i64, source: &Source) -
     let mut tables = BTreeMap::new();
     for (name, table) in source {
         let query = literal(&format!("FROM {}", quote(name)));
-        let place = format!("maniac_query_at({}, {query}, at := {version})", literal(mirror));
-        let described = duckdb.run(&format!("SELECT column_name FROM (DESCRIBE FROM {place})"))?;
+        let relation = format!("maniac_query_at({}, {query}, at := {version})", literal(mirror));
+        let described = duckdb.run(&format!("SELECT column_name FROM (DESCRIBE FROM {relation})"))?;
         let columns = table.columns.iter().zip(&described);
         let columns = columns.map(|((source, ..), row)| [source.clone(), plain(&row[0]), String::new()]).collect();
         let mut shown = ShownTable { name: name.clone(), columns, rows: Vec::new() };
-        shown.read(duckdb, &place)?;
+        shown.read(duckdb, &relation)?;
         tables.insert(name.clone(), shown);
     }
     Ok(Shown { tables, rejects: Vec::new() })
 }
 
 impl ShownTable {
-    fn read(&mut self, duckdb: &mut Session, place: &str) -> Result<(), Failure> {
+    fn read(&mut self, duckdb: &mut Session, relation: &str) -> Result<(), Failure> {
         let described =
-            duckdb.run(&format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {place})"))?;
+            duckdb.run(&format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {relation})"))?;
         let names: Vec<String> = described.iter().map(|row| plain(&row[0])).collect();
         let expected: Vec<&String> = self.columns.iter().map(|column| &column[1]).collect();
         if names.iter().ne(expected.iter().copied()) {
-            return Err(Failure::Usage(format!("{place} has columns {names:?}, and its mirror says {expected:?}")));
+            return Err(Failure::Usage(format!("{relation} has columns {names:?}, and its mirror says {expected:?}")));
         }
         let mut selected = Vec::new();
         for (column, row) in self.columns.iter_mut().zip(&described) {
@@ -158,7 +158,7 @@ impl ShownTable {
                 _ => format!("CAST({name} AS VARCHAR)"),
             });
         }
-        for row in duckdb.run(&format!("SELECT {} FROM {place}", selected.join(", ")))? {
+        for row in duckdb.run(&format!("SELECT {} FROM {relation}", selected.join(", ")))? {
             let values = row.iter().zip(&self.columns).map(|(value, [_, _, mirror])| match (value, mirror.as_str()) {
                 (Value::Null, _) => "NULL".to_string(),
                 (value, "VARCHAR" | "BLOB" | "JSON") => {
@@ -278,7 +278,7 @@ fn compare_rows(mut expected: Vec<Vec<String>>, mut shown: Vec<Vec<String>>) -> 
 const TAKEN: &[&str] = &[ROWID, "rowid", "row_id", "end_snapshot", "xmin"];
 
 /// A mirror has the source's names; those that it takes for itself have a number after them, or no
-/// underscore in front.
+/// leading underscore.
 fn is_name_of(mirror: &str, source: &str) -> bool {
     let lower = source.to_ascii_lowercase();
     let is_taken = TAKEN.contains(&lower.as_str()) || lower.starts_with("_maniac_");
@@ -292,8 +292,8 @@ fn is_name_of(mirror: &str, source: &str) -> bool {
             && lower.strip_prefix('_').is_some_and(|rest| rest.eq_ignore_ascii_case(mirror))
 }
 
-/// Text and blobs for a message: one line, and never like NULL. Long ones are told by their ends
-/// and length.
+/// Text and blobs for a message: one line, and never like NULL. Long ones are identified by their
+/// ends and length.
 fn visible(bytes: &[u8]) -> String {
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => format!("'{}'", text.escape_debug()),

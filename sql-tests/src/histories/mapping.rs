@@ -257,8 +257,8 @@ impl Mapping {
     }
 
     /// A query for what differs between the mapped table and the same query over the source's rows:
-    /// how many rows are in one alone, and in the other, and how many more failures were told than
-    /// there are. Each is 0 in a mirror that is right.
+    /// how many rows are in one alone, and in the other, and how many more failures were reported
+    /// than there are. Each is 0 in a mirror that is right.
     pub fn differences(&self, table: &str, columns: &[Column], rows: &str, schema: &str) -> Option<String> {
         let (names, expected) = self.query(columns, rows)?;
         let there = format!("{schema}.{}", quote(self.shown_as(table)));

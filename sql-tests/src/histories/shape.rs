@@ -1,4 +1,4 @@
-//! The tables that a database has, as SQLite tells.
+//! The tables that a database has, as SQLite reports them.
 
 use super::literal;
 use crate::session::{Failure, Session};
@@ -60,7 +60,7 @@ pub fn shapes(session: &mut Session) -> Result<Vec<Shape>, Failure> {
             let (without_rowid, strict) = (number(without_rowid) == 1, number(strict) == 1);
             shapes.push(Shape { name: table.clone(), without_rowid, strict, columns: Vec::new() });
         }
-        let key = usize::try_from(number(key)).ok().filter(|place| *place > 0);
+        let key = usize::try_from(number(key)).ok().filter(|position| *position > 0);
         let (generated, is_virtual) = (number(hidden) >= 2, number(hidden) == 2);
         if let Some(shape) = shapes.last_mut() {
             shape.columns.push(Column { name: name.clone(), declared: declared.clone(), key, generated, is_virtual });

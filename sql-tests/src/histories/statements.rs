@@ -2,7 +2,7 @@
 
 use super::definitions::{create_table, default, is_read_by_version};
 use super::shape::{Column, Shape, definition, shapes};
-use super::values::{Misfits, clashing_key, fitting, key, mirror_type};
+use super::values::{Mismatches, clashing_key, fitting, key, mirror_type};
 use super::{names, quote};
 use crate::dice::Dice;
 use crate::session::{Failure, Session};
@@ -45,7 +45,7 @@ const REFUSALS: &[&str] = &[
 /// Writes random histories.
 pub struct Historian {
     pub dice: Dice,
-    pub misfits: Misfits,
+    pub mismatches: Mismatches,
     /// Keys that SQLite distinguishes and a mirror may not.
     pub clashing: bool,
     /// More tables are not made.
@@ -117,7 +117,7 @@ impl Historian {
     pub fn create_table(&mut self, session: &mut Session, log: &mut Log) {
         let shapes = self.shapes(session);
         let name = self.fresh_name(&shapes);
-        let sql = create_table(&mut self.dice, &name, self.misfits);
+        let sql = create_table(&mut self.dice, &name, self.mismatches);
         self.run(session, log, &sql);
     }
 
@@ -156,8 +156,8 @@ impl Historian {
             }
             3..=5 => {
                 let name = quote(&self.fresh_column(&shape));
-                let declared = if shape.strict { "TEXT" } else { self.misfits.declared(&mut self.dice) };
-                let mut default = default(&mut self.dice, mirror_type(declared), self.misfits);
+                let declared = if shape.strict { "TEXT" } else { self.mismatches.declared(&mut self.dice) };
+                let mut default = default(&mut self.dice, mirror_type(declared), self.mismatches);
                 if is_read_by_version(declared, &default) {
                     default.clear();
                 }
@@ -175,8 +175,8 @@ impl Historian {
             }
             9 | 10 => all(self, &[format!("ALTER TABLE {table} DROP COLUMN {}", quote(&column.name))]),
             11 => {
-                let anew = create_table(&mut self.dice, &shape.name, self.misfits);
-                all(self, &[format!("DROP TABLE {table}"), anew]);
+                let recreate = create_table(&mut self.dice, &shape.name, self.mismatches);
+                all(self, &[format!("DROP TABLE {table}"), recreate]);
             }
             12 => {
                 // As SQLite's documentation of ALTER TABLE says to make any other change.
@@ -185,7 +185,7 @@ impl Historian {
                 let mut statements = match sql.split_once('(') {
                     // A table that is made from a query has other types, which its values may not
                     // fit.
-                    Some((_, columns)) if self.misfits.percent == 0 || self.dice.chance(50) => {
+                    Some((_, columns)) if self.mismatches.percent == 0 || self.dice.chance(50) => {
                         let settable = shape.columns.iter().filter(|column| !column.generated);
                         let names = settable.map(|column| quote(&column.name)).collect::<Vec<_>>().join(", ");
                         let copy = format!("INSERT INTO {to}({names}) SELECT {names} FROM {table}");
@@ -327,8 +327,8 @@ impl Historian {
         let from = if fitting.is_empty() { settable } else { fitting };
         let certain = self.dice.below(from.len() as u64) as usize;
         let mut sets = Vec::new();
-        for (place, column) in from.iter().enumerate() {
-            if place == certain || self.dice.chance(25) {
+        for (position, column) in from.iter().enumerate() {
+            if position == certain || self.dice.chance(25) {
                 sets.push(format!("{} = {}", quote(&column.name), self.value(shape, column)));
             }
         }
@@ -344,7 +344,7 @@ impl Historian {
             Some(_) if self.clashing && dice.chance(40) => clashing_key(dice),
             Some(_) => key(dice, mirror),
             None if dice.chance(12) => "NULL".to_string(),
-            None if dice.chance(self.misfits.percent) => self.misfits.odd(dice),
+            None if dice.chance(self.mismatches.percent) => self.mismatches.odd(dice),
             None => fitting(dice, mirror),
         }
     }

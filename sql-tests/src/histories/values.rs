@@ -174,15 +174,15 @@ pub fn fitting(dice: &mut Dice, mirror: &str) -> String {
 
 /// Values that hardly fit their columns.
 #[derive(Debug, Clone, Copy)]
-pub struct Misfits {
-    /// Of a hundred values, so many.
+pub struct Mismatches {
+    /// The percentage of such values.
     pub percent: u64,
     /// They are numbers, and most columns are of numbers too.
     pub numbers: bool,
 }
 
-impl Misfits {
-    pub const NONE: Misfits = Misfits { percent: 0, numbers: false };
+impl Mismatches {
+    pub const NONE: Mismatches = Mismatches { percent: 0, numbers: false };
 
     /// A literal of some value, which most columns can't hold.
     pub fn odd(self, dice: &mut Dice) -> String {

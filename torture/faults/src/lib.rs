@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use control::Call;
 use notes::Note;
 
-/// The file behind a descriptor, if it lies under the directory that is watched.
+/// The file that a descriptor refers to, if it lies under the directory that is watched.
 fn watched(fd: c_int) -> Option<PathBuf> {
     let store = control::store()?;
     let path = std::fs::read_link(format!("/proc/self/fd/{fd}")).ok()?;

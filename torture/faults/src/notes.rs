@@ -2,7 +2,7 @@
 //! bytes that were not synced are there or not, as it pleases the disk.
 //!
 //! The file starts with the number of bytes that count (8, little-endian, itself included): what a
-//! process that was killed in the middle of a note left behind them is overwritten by the next one.
+//! process that was killed in the middle of a note left after them is overwritten by the next one.
 //! A note is a line of text, ended by a line break after its bytes. Numbers are decimal.
 //!
 //! ```text
@@ -39,8 +39,8 @@ fn file() -> Option<&'static File> {
     FILE.get_or_init(open).as_ref()
 }
 
-/// While it lives nobody else changes a file: other threads wait for the mutex, other processes for
-/// the file's lock.
+/// While it lives only its holder changes a file: other threads wait for the mutex, other processes
+/// for the file's lock.
 pub struct Guard(#[allow(dead_code)] MutexGuard<'static, ()>, Option<c_int>);
 
 pub fn lock() -> Guard {
@@ -48,8 +48,8 @@ pub fn lock() -> Guard {
     let threads = THREADS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let fd = file().map(File::as_raw_fd);
     if let Some(fd) = fd {
-        // SAFETY: an open descriptor. An interrupted wait would show as notes in disorder, and
-        // nobody sends signals here.
+        // SAFETY: an open descriptor. An interrupted wait would show as notes in disorder, and no
+        // process sends signals here.
         unsafe { libc::flock(fd, libc::LOCK_EX) };
     }
     Guard(threads, fd)
@@ -72,7 +72,7 @@ pub fn length_of(fd: c_int) -> u64 {
     }
 }
 
-/// Up to `count` bytes of the file from `offset`; none when nobody takes notes.
+/// Up to `count` bytes of the file from `offset`; none when no notes are being taken.
 pub fn bytes_of(fd: c_int, offset: u64, count: usize) -> Vec<u8> {
     if file().is_none() {
         return Vec::new();

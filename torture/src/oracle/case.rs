@@ -32,19 +32,19 @@ impl Pair {
 
 /// What a case did, for those who wonder whether it did anything.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct CaseStats {
     pub steps: u64,
     pub errors: u64,
 }
 
 /// Runs so many steps. The message of a difference holds the last steps.
-pub fn run_case(seed: u64, steps: u64) -> Result<Tally, String> {
+pub fn run_case(seed: u64, steps: u64) -> Result<CaseStats, String> {
     let mut dice = Dice::seeded(seed);
     let settings = Settings::random(&mut dice);
     let directory = scratch();
     let mut pairs = open(&settings, directory.path());
     let mut history: Vec<(usize, Step)> = Vec::new();
-    let mut tally = Tally::default();
+    let mut stats = CaseStats::default();
     let failed = |history: &[(usize, Step)], what: String| {
         let mut text = format!("seed {seed}, {settings:?}, step {}: {what}\nlast steps:\n", history.len());
         let from = history.len().saturating_sub(25);
@@ -70,8 +70,8 @@ pub fn run_case(seed: u64, steps: u64) -> Result<Tally, String> {
         };
         history.push((at, step.clone()));
         let (stock, maniac) = pairs[at].both(|connection| step.run(connection, &settings, directory.path()));
-        tally.steps += 1;
-        tally.errors += u64::from(stock.iter().any(Answer::is_error));
+        stats.steps += 1;
+        stats.errors += u64::from(stock.iter().any(Answer::is_error));
         same(&stock, &maniac).map_err(|what| failed(&history, what))?;
         let (stock, maniac) = pairs[at].both(|connection| counters(connection));
         same(&[stock], &[maniac]).map_err(|what| failed(&history, format!("counters: {what}")))?;
@@ -95,7 +95,7 @@ pub fn run_case(seed: u64, steps: u64) -> Result<Tally, String> {
     if maniac != ok {
         return Err(failed(&history, format!("integrity_check: {maniac:?}")));
     }
-    Ok(tally)
+    Ok(stats)
 }
 
 fn open(settings: &Settings, directory: &Path) -> Vec<Pair> {
@@ -110,8 +110,8 @@ fn open(settings: &Settings, directory: &Path) -> Vec<Pair> {
                 format!("ATTACH '{}' AS other; {}", engine.uri(directory, "other"), settings.creating("other"));
             connection.execute_batch(&attach).expect("the attached database");
         }
-        // Snapshots of a WAL file behave as a store's; a rollback journal lets nobody write while
-        // somebody reads.
+        // Snapshots of a WAL file behave as a store's; a rollback journal blocks writers while a
+        // reader is active.
         if settings.connections > 1 {
             let databases: &[&str] = if settings.attached { &["main", "other"] } else { &["main"] };
             for database in databases {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use maniac_sql_tests::dice::Dice;
 use rusqlite::Connection;
 
-use super::case::{Tally, same};
+use super::case::{CaseStats, same};
 use super::compare::content;
 use super::settings::Settings;
 use super::statements::Statements;
@@ -27,7 +27,7 @@ struct Line {
     maniac: Connection,
     /// Copies of the plain file, by the version of the branch that it was then.
     past: BTreeMap<i64, PathBuf>,
-    /// What each of its own versions changed, as the store told it at once.
+    /// What each of its own versions changed, as the store reported it at once.
     changes: BTreeMap<i64, Answer>,
 }
 
@@ -46,11 +46,11 @@ struct Case<'a> {
     retained: Option<i64>,
     /// All that is newer is there.
     kept_from: i64,
-    tally: Tally,
+    stats: CaseStats,
 }
 
 /// Runs so many steps.
-pub fn run_past(seed: u64, steps: u64) -> Result<Tally, String> {
+pub fn run_past(seed: u64, steps: u64) -> Result<CaseStats, String> {
     let mut dice = Dice::seeded(seed);
     let settings = Settings { connections: 1, attached: false, ..Settings::random(&mut dice) };
     let directory = scratch();
@@ -67,7 +67,7 @@ pub fn run_past(seed: u64, steps: u64) -> Result<Tally, String> {
         tags,
         retained: None,
         kept_from: 0,
-        tally: Tally::default(),
+        stats: CaseStats::default(),
     };
     let failed = |n: u64, what: String| format!("seed {seed}, step {n}: {what}");
     let first = case.line("main", None);
@@ -79,12 +79,12 @@ pub fn run_past(seed: u64, steps: u64) -> Result<Tally, String> {
     for n in 1..=steps {
         case.step().map_err(|what| failed(n, what))?;
         case.forget();
-        case.tally.steps += 1;
+        case.stats.steps += 1;
     }
     for (line, version) in case.all() {
         case.look(line, version).map_err(|what| failed(steps, format!("at the end: {what}")))?;
     }
-    Ok(case.tally)
+    Ok(case.stats)
 }
 
 fn number(connection: &Connection, sql: &str) -> i64 {
@@ -178,7 +178,7 @@ impl Case<'_> {
     fn statement(&mut self, n: usize, sql: &str) -> Result<(), String> {
         let line = &mut self.lines[n];
         let (stock, maniac) = (run(&line.stock, sql), run(&line.maniac, sql));
-        self.tally.errors += u64::from(stock.is_error());
+        self.stats.errors += u64::from(stock.is_error());
         same(&[stock], &[maniac]).map_err(|what| format!("{sql} on {}: {what}", line.name))?;
         if line.stock.is_autocommit() {
             let version = number(&line.maniac, "SELECT maniac_head()");

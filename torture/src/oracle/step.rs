@@ -170,7 +170,7 @@ fn copy(from: &Connection, to: &mut Connection, pages: i32, between: impl FnOnce
     let mut between = Some(between);
     let result = (|| {
         let backup = Backup::new(from, to)?;
-        // Somebody who writes all the time could make a copy start over for ever.
+        // A writer that never pauses could make a copy start over for ever.
         for _ in 0..10_000 {
             match backup.step(pages)? {
                 StepResult::Done => return Ok("done"),
