@@ -50,7 +50,7 @@ fn logging_is_off_by_default() {
 #[test]
 fn checkpoints_and_table_loads_are_logged_without_keys_or_values() {
     let log = log_of_workload(Some("trace")).unwrap();
-    for words in [["maniac_store", "checkpoint finished", "version="], ["maniac_mirror", "load", "orders"]] {
+    for words in [["maniac_store", "checkpoint finished", "version="], ["load", "orders", "mirror=\"nulled\""]] {
         let is_match = |line: &str| line.contains(" INFO ") && words.iter().all(|word| line.contains(word));
         assert!(log.lines().any(is_match), "no line has {words:?}:\n{log}");
     }

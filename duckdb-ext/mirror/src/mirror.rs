@@ -339,7 +339,7 @@ impl Mirror {
             if self.changed.wait_until(&mut inner, deadline).timed_out() && inner.report.complete < version {
                 let report = &inner.report;
                 let reason = report.last_error.as_ref().map_or(String::new(), |error| format!("; last error: {error}"));
-                return Err(Error::input(format!(
+                return Err(Error::with_kind(maniac_base::Kind::Busy, format!(
                     "mirror {} shows version {} and not yet {version} after {} ms (state {}){reason}. Give it longer \
                      with timeout := ...",
                     self.name,

@@ -303,7 +303,7 @@ mod tests {
         let mut report = Report::new();
         for failures in 1..=TOLERATED_FAILURES {
             report.begin_attempt();
-            report.record_failure(&Error::input("somebody else was first"), Some(Retry { failures, at_ms: 0 }));
+            report.record_failure(&Error::input("another client committed first"), Some(Retry { failures, at_ms: 0 }));
             assert_eq!(report.may_have_recovered(0), failures < TOLERATED_FAILURES);
         }
     }

@@ -110,6 +110,11 @@ impl Error {
         Error::Input(message.into())
     }
 
+    /// Returns the error for a table, view or file that an argument names and that does not exist.
+    pub fn not_found(message: impl ToString) -> Error {
+        Error::with_kind(Kind::NotFound, message)
+    }
+
     /// Returns true if retrying is useless until the user intervenes.
     pub fn is_final(&self) -> bool {
         use Error::{Expired, Fenced, Gone, NewerFormat};

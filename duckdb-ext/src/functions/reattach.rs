@@ -98,7 +98,7 @@ fn differences(settings: BatchOptions, current: &MirrorSummary, args: &Args, req
         let describe = |settings: BatchOptions| match settings.batch_timeout.map(|timeout| timeout.as_millis()) {
             None => "'micro_batch'".to_string(),
             Some(0) => "'streaming'".to_string(),
-            Some(timeout) => format!("'micro_batch', batch_interval := '{timeout} ms'"),
+            Some(timeout) => format!("'micro_batch' with batch_interval := '{timeout} ms'"),
         };
         differs("mode :=", describe(settings), describe(request.options.batching));
     }

@@ -23,8 +23,11 @@ pub static SNAPSHOT: Function<Instance> = Function {
 fn snapshot(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let at = args.text_at(1, "the version to look for")?;
-    // A number is not resolved, because the lake may have versions that the store has pruned.
+    // A past number is not resolved, because the lake may have versions that the store has pruned.
     let version = at.parse().or_else(|_| mirror.source.resolve(&at).map(|version| version.0 as i64))?;
+    if version > mirror.source.head()?.0 as i64 {
+        mirror.source.resolve(&at)?;
+    }
     let (snapshot, applied) = snapshot_of(instance, &mirror, version)?;
     Ok(Box::new(std::iter::once(Ok(vec![Field::Integer(snapshot), Field::Integer(applied)]))))
 }

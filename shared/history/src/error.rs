@@ -30,6 +30,9 @@ pub enum HistoryError {
         "\"{asked}\" is not a branch, tag, version or ISO-8601 time; maniac_branches and maniac_tags list the valid names"
     )]
     BadPoint { asked: String },
+    /// Neither of two compared snapshots has this table.
+    #[error("neither version {from} nor version {to} has a table \"{name}\"; maniac_tables lists the tables")]
+    NoSuchTable { name: String, from: Version, to: Version },
     /// A rename that was passed to a merge matches no change.
     #[error(
         "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \
@@ -53,8 +56,8 @@ impl HistoryError {
             HistoryError::Changeset { .. } => Kind::Corrupt,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
+            HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,
             HistoryError::Backwards { .. }
-            | HistoryError::BadPoint { .. }
             | HistoryError::BadRename { .. }
             | HistoryError::AmbiguousRename { .. } => Kind::Input,
         }

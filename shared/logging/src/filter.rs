@@ -4,7 +4,7 @@ use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The prefix of the names of all of Maniac's crates.
-const OWN_TARGETS: &str = "maniac";
+pub const OWN_TARGETS: &str = "maniac";
 
 /// Selects among Maniac's own events. Events of other crates are never enabled, because they can
 /// contain request headers, signed URLs and message payloads.

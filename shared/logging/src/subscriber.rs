@@ -1,22 +1,31 @@
 //! Writes each event as one line, with one system call.
 //!
-//! `tracing_subscriber::fmt` is not used because it needs thread-local storage and locks. Maniac
+//! `tracing_subscriber::fmt` is not used because it relies on thread-local values and locks. Maniac
 //! logs from exit hooks, when thread-local values are already destroyed, and in forked children,
 //! where a lock may be held by a thread that no longer exists.
 
+use std::cell::RefCell;
 use std::fmt::{Debug, Write as _};
 use std::fs::File;
 use std::io::Write;
 
 use jiff::Timestamp;
-use tracing::field::Field;
+use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::filter::Filter;
+use crate::filter::{Filter, OWN_TARGETS};
 
-/// A subscriber without mutable state. It ignores spans.
+thread_local! {
+    /// The formatted fields of this thread's open spans, from the outermost to the innermost.
+    static SPANS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A subscriber without shared mutable state.
+///
+/// A span adds its fields to the events of the thread that created it, until it is dropped. It must
+/// therefore be a local variable, and must not be cloned.
 pub struct LineSubscriber {
     filter: Filter,
     output: File,
@@ -30,7 +39,8 @@ impl LineSubscriber {
 
 impl Subscriber for LineSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        !metadata.is_span() && self.filter.enables(metadata.target(), *metadata.level())
+        metadata.is_span() && metadata.target().starts_with(OWN_TARGETS)
+            || self.filter.enables(metadata.target(), *metadata.level())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -42,8 +52,15 @@ impl Subscriber for LineSubscriber {
         let _ = (&self.output).write_all(format_line(event).as_bytes());
     }
 
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
+    fn new_span(&self, span: &Attributes<'_>) -> Id {
+        let fields = format_fields(|visitor| span.record(visitor));
+        // The list is unavailable only while the thread exits.
+        let _ = SPANS.try_with(|spans| spans.borrow_mut().push(fields));
         Id::from_u64(1)
+    }
+
+    fn try_close(&self, _: Id) -> bool {
+        SPANS.try_with(|spans| spans.borrow_mut().pop()).is_ok()
     }
 
     fn record(&self, _: &Id, _: &Record<'_>) {}
@@ -52,15 +69,21 @@ impl Subscriber for LineSubscriber {
     fn exit(&self, _: &Id) {}
 }
 
-fn format_line(event: &Event<'_>) -> String {
+fn format_fields(record: impl FnOnce(&mut dyn Visit)) -> String {
     let mut fields = String::new();
-    event.record(&mut |field: &Field, value: &dyn Debug| {
+    record(&mut |field: &Field, value: &dyn Debug| {
         // If a value fails to format itself, the line keeps the part that was written.
         let _ = match field.name() {
             "message" => write!(fields, " {value:?}"),
             name => write!(fields, " {name}={value:?}"),
         };
     });
+    fields
+}
+
+fn format_line(event: &Event<'_>) -> String {
+    let mut fields = format_fields(|visitor| event.record(visitor));
+    fields += &SPANS.try_with(|spans| spans.borrow().concat()).unwrap_or_default();
     let (level, target) = (event.metadata().level(), event.metadata().target());
     let mut line = format!("{:.3} {level:5} [{}] {target}:", Timestamp::now(), std::process::id());
     // Table names and paths can contain line breaks, which must not forge a line of the log.
@@ -80,6 +103,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let subscriber = LineSubscriber::new(Filter::parse("info").unwrap().unwrap(), file.reopen().unwrap());
         tracing::subscriber::with_default(subscriber, || {
+            drop(tracing::error_span!("closed", mirror = "other").entered());
+            let _span = tracing::error_span!("mirror", mirror = %"shop").entered();
             tracing::info!(target: "maniac_test", rows = 7, table = %"a\nb", "table loaded");
             tracing::debug!("too detailed");
             tracing::error!(target: "h2", "another crate");
@@ -87,6 +112,6 @@ mod tests {
         let text = std::fs::read_to_string(file.path()).unwrap();
         let (time, rest) = text.split_once(' ').unwrap();
         assert!(time.parse::<Timestamp>().is_ok(), "{time}");
-        assert_eq!(rest, format!("INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb\n", std::process::id()));
+        assert_eq!(rest, format!("INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb mirror=shop\n", std::process::id()));
     }
 }

@@ -66,7 +66,8 @@ pub enum StoreError {
     BadTagName { name: String, reason: &'static str },
     /// The tagged version is not in the lineage of the branch.
     #[error(
-        "tag \"{name}\" belongs to branch \"{of}\", and branch \"{branch}\" does not have that version: open \"{of}\""
+        "tag \"{name}\" belongs to branch \"{of}\", and branch \"{branch}\" does not have that version: open \"{of}\", \
+         or name it as the branch"
     )]
     TagOfAnother { name: String, of: String, branch: String },
     /// The text is not a valid retention.

@@ -1,5 +1,6 @@
 //! `maniac_diff`: one row per row that differs between two points in history.
 
+use maniac_history::HistoryError;
 use maniac_history::relations::{self, Point, Relation, Rows};
 use rusqlite::types::Value;
 use rusqlite::vtab::IndexConstraintOp::{self, SQLITE_INDEX_CONSTRAINT_EQ};
@@ -27,11 +28,15 @@ impl TableFunction for Diff {
             Some(to) => to,
             None => Point::Version(database.version()?.0 as i64),
         };
-        let only = match (text_argument(&arguments[2], "only_table")?, &arguments[Self::ARGUMENTS.len()]) {
-            (None, Some(Value::Text(table))) => Some(table.clone()),
-            (only, _) => only,
+        let (only, is_filter) = match (text_argument(&arguments[2], "only_table")?, &arguments[Self::ARGUMENTS.len()]) {
+            (None, Some(Value::Text(table))) => (Some(table.clone()), true),
+            (only, _) => (only, false),
         };
         let (store, branch) = (database.store(), database.branch());
-        Ok(relations::diff(&from.snapshot(store, branch)?, &to.snapshot(store, branch)?, only)?)
+        match relations::diff(&from.snapshot(store, branch)?, &to.snapshot(store, branch)?, only) {
+            // A WHERE clause may compare `table_name` with any text.
+            Err(HistoryError::NoSuchTable { .. }) if is_filter => Ok(Box::new(std::iter::empty())),
+            rows => Ok(rows?),
+        }
     }
 }

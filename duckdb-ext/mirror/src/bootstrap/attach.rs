@@ -43,7 +43,7 @@ pub fn attach(
     progress: Progress,
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
     let (source, target) = (mirror.source.clone(), mirror.target.clone());
-    let _span = tracing::error_span!("mirror", name = mirror.name, database = target.catalog).entered();
+    let _span = tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
     let (schema_exists, state) = session.with_writers_paused(|session| state::find(session, &target))?;
     let predecessor = (state.is_none() && options.over.is_none())
         .then(|| session.with_writers_paused(|session| Predecessor::find(session, &target, &source.identity())));

@@ -30,7 +30,7 @@ impl BoundQuery for AllBranchesQuery {
         let has = |tables: &[String], name: &str| tables.iter().any(|table| table.eq_ignore_ascii_case(name));
         let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
         if !is_table && !self.asked.contains(char::is_whitespace) {
-            return Err(Error::input(format!("no mirror has a table {}: give a table's name, or a query", self.asked)));
+            return Err(Error::not_found(format!("no mirror has a table {}: give a table's name, or a query", self.asked)));
         }
         let sql = if is_table { sql!("FROM {}", ident(&self.asked)) } else { Sql::unchecked(&self.asked) };
         let mut references = references(&session, &sql)?;

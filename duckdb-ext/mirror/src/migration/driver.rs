@@ -50,8 +50,8 @@ impl Migration {
     /// evolution has kept. After the swap, the old table is kept for the duration `keep`.
     ///
     /// # Errors
-    /// Returns `Input` if the table is unknown or evolving, `Mapping` or `HeldBack` if the mapping
-    /// is unusable, or the error of the transaction.
+    /// Fails if the table is unknown or evolving, with `Mapping` or `HeldBack` if the mapping is
+    /// unusable, or with the error of the transaction.
     pub fn evolve(&mut self, applier: &mut Applier, table: &str, mapping: Mapping, keep: Duration) -> Result<()> {
         let new = Evolution { mapping, ..begin_evolution(applier, table, keep)? };
         applier.check_alias(table, &new.mapping)?;
@@ -67,8 +67,8 @@ impl Migration {
     /// new query, like any other view.
     ///
     /// # Errors
-    /// Returns `Input` if the view is unknown or evolving or the query is not supported, or the
-    /// error of the transaction.
+    /// Fails if the view is unknown or evolving, the query is not supported, or the transaction
+    /// fails.
     pub fn evolve_view(
         &mut self,
         applier: &mut Applier,
@@ -78,7 +78,7 @@ impl Migration {
     ) -> Result<()> {
         let (name, new) = (asked.name, Evolution { is_view: true, ..begin_evolution(applier, asked.name, keep)? });
         if !applier.materialized_views().iter().any(|view| view.name.eq_ignore_ascii_case(name)) {
-            return Err(Error::input(format!("the mirror has no view {name}: make it with maniac_view")));
+            return Err(Error::not_found(format!("the mirror has no view {name}: make it with maniac_view")));
         }
         applier.context().state.views.set_functions(functions);
         let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
@@ -342,7 +342,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
     let source =
         cx.selected_tables(cx.state.version)?.into_iter().find(|source| source.name.eq_ignore_ascii_case(table));
     let source = source
-        .ok_or_else(|| Error::input(format!("the mirror has no table {table} at version {}", cx.state.version)))?;
+        .ok_or_else(|| Error::not_found(format!("the mirror has no table {table} at version {}", cx.state.version)))?;
     let mut mappings = Mappings::default();
     mappings.set(table, mapping.clone());
     if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {

@@ -50,7 +50,7 @@ impl BoundQuery for PastQuery {
                     let (names, at, mirror) = (tables.names(), self.at, &mirror.name);
                     let others = "; write the schema of a table that is not the mirror's";
                     let others = if reference.schema.is_empty() { others } else { "" };
-                    return Err(Error::input(format!(
+                    return Err(Error::not_found(format!(
                         "mirror {mirror} has no table {name} at version {at} (tables: {names}){others}"
                     )));
                 };

@@ -29,7 +29,7 @@ impl Document {
         if !Document::is_path(given) {
             return Ok(Document { name: "config".to_string(), text: given.to_string() });
         }
-        let text = std::fs::read_to_string(given).map_err(|error| Error::input(format!("{given}: {error}")))?;
+        let text = std::fs::read_to_string(given).map_err(|error| Error::not_found(format!("{given}: {error}")))?;
         Ok(Document { name: given.to_string(), text })
     }
 

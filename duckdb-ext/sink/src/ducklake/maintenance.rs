@@ -161,14 +161,13 @@ impl Run<'_> {
         }
         if let Err(error) = &outcome {
             tracing::warn!(
-                mirror = self.lake.connection.target.schema,
                 %step,
                 kind = ?error.kind(),
                 "maintenance step failed"
             );
         }
         let mirror_name = || self.lake.connection.target.display_name();
-        outcome.map_err(|error| Error::input(format!("maintenance of {}, step {step}: {error}", mirror_name())))
+        outcome.map_err(|error| Error::with_kind(error.kind(), format!("maintenance of {}, step {step}: {error}", mirror_name())))
     }
 
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {

@@ -269,7 +269,6 @@ impl Transactional for DuckLakeSink {
         if !commit || ended.is_err() {
             if let Err(error) = self.inlining.set(&self.lake.connection.session, true) {
                 tracing::warn!(
-                    mirror = self.target().schema,
                     kind = ?error.kind(),
                     "could not restore inlining after a rollback"
                 );
@@ -334,17 +333,17 @@ impl Transactional for DuckLakeSink {
     fn committed_schema_change(&mut self, version: Version) {
         let since = self.lake.applied.last().map_or(0, |last| last - 1);
         if let Err(error) = repair_misplaced_tables(&mut self.lake, since) {
-            tracing::warn!(mirror = self.target().schema, kind = ?error.kind(), "could not check for misplaced tables");
+            tracing::warn!(kind = ?error.kind(), "could not check for misplaced tables");
         }
         if let Err(error) = refresh_schema(&mut self.lake, version) {
-            tracing::warn!(mirror = self.target().schema, kind = ?error.kind(), "could not refresh the schema version");
+            tracing::warn!(kind = ?error.kind(), "could not refresh the schema version");
         }
     }
 
     fn recover(&mut self, error: &Error, version: Version) -> Result<bool> {
         let stale = was_stale(&self.lake, error);
         if stale {
-            tracing::warn!(mirror = self.target().schema, "cached lake schema is stale; refreshing it");
+            tracing::warn!("cached lake schema is stale; refreshing it");
             refresh_schema(&mut self.lake, version)?;
         }
         Ok(stale)
@@ -382,7 +381,7 @@ impl Sink for DuckLakeSink {
             // Parquet version 2 delta-encodes integers, which then take a quarter to a half of the
             // space. A failure only results in larger files.
             if let Err(error) = set_default_option(&self.lake.connection, "parquet_version", "2") {
-                tracing::warn!(mirror = self.target().schema, kind = ?error.kind(), "could not set parquet_version");
+                tracing::warn!(kind = ?error.kind(), "could not set parquet_version");
             }
             if self.is_tiered() {
                 set_tier_options(&self.lake.connection)?;

@@ -46,6 +46,11 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
     let from = of.from.map_or(Ok(Version(0)), |point| point.version(store, branch))?;
     let to = of.to.map_or_else(|| Ok(store.head()), |point| point.version(store, branch))?;
     store.refs().resolve(branch, VersionRef::Version(to))?;
+    if from > to {
+        // A start after the head is reported as a future version.
+        store.refs().resolve(branch, VersionRef::Version(from))?;
+        return Err(HistoryError::Backwards { from, to });
+    }
     let (after, up_to) = of.within;
     let follower = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));

@@ -6,6 +6,7 @@ use maniac_base::{BranchId, Version};
 use maniac_store::{Snapshot, Store, VersionRef};
 
 use super::{Field, Relation, Rows, Type};
+use crate::schemas::sound_schema_of;
 use crate::{HistoryError, TableRow, difference_rows};
 
 /// The declaration of `maniac_diff`.
@@ -74,14 +75,27 @@ impl Point {
 /// Returns the rows that differ between two snapshots, for all tables or `only` for one.
 ///
 /// # Errors
-/// Fails if a snapshot is unreadable.
+/// `NoSuchTable` if neither snapshot has the table. Also fails if a snapshot is unreadable.
 pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows, HistoryError> {
     let version = to.version();
-    let rows = difference_rows(from, to, only)?;
+    let mut rows = difference_rows(from, to, only.clone())?.peekable();
+    if let Some(name) = only
+        && rows.peek().is_none()
+        && !has_table(to, &name)?
+        && !has_table(from, &name)?
+    {
+        return Err(HistoryError::NoSuchTable { name, from: from.version(), to: version });
+    }
     Ok(Box::new(rows.map(move |row| {
         let TableRow { table, op, key, old, new, shadow_of } =
             row.map_err(|source| HistoryError::Changeset { version, source })?;
         let (old, new, shadow_of) = (old.into(), new.into(), shadow_of.into());
         Ok(vec![Field::Text(table), Field::text(op.name()), Field::Text(key), old, new, shadow_of])
     })))
+}
+
+fn has_table(snapshot: &Snapshot, name: &str) -> Result<bool, HistoryError> {
+    // A diff reports the schema, the header and the counters under names with SQLite's own prefix.
+    let is_internal = name.to_ascii_lowercase().starts_with("sqlite_");
+    Ok(is_internal || sound_schema_of(snapshot)?.rows.iter().any(|row| row.name.eq_ignore_ascii_case(name)))
 }

@@ -342,7 +342,7 @@ impl Cluster {
         while !self.has_stable_leader() {
             self.run(Duration::from_millis(100));
             (0..self.hosts.len()).for_each(|n| self.revive(n));
-            assert!(runtime::now() < end, "nobody leads, or a change of the voters stays half done");
+            assert!(runtime::now() < end, "no node leads, or a membership change stays incomplete");
         }
         let before = self.ledger.lock().unwrap().committed();
         let visible = loop {

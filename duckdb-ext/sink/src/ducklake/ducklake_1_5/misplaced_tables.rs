@@ -58,7 +58,7 @@ fn try_repair(lake: &LakeConnection, since: i64) -> Result<bool> {
     let misplaced: Vec<i64> =
         misplaced.into_iter().flatten().flatten().filter_map(|id| id.parse::<i64>().ok()).collect();
     if !misplaced.is_empty() {
-        tracing::warn!(mirror = target.schema, count = misplaced.len(), "repairing misplaced tables");
+        tracing::warn!(count = misplaced.len(), "repairing misplaced tables");
         session.run(&sql!(
             "UPDATE {catalog}.ducklake_table SET schema_id = {own} WHERE end_snapshot IS NULL AND table_id IN ({})",
             misplaced.iter().joined(", ")
