@@ -84,6 +84,7 @@ SUITES = {
     "apply": tests("oracle", "apply::", CASES=200),
     "merge_matrix": tests("oracle", "merge_matrix::", STRIDE=37),
     "schema_merges": sql("schema_merges::", CASES=60),
+    "merge_graphs": sql("merge_graphs::", CASES=30),
     "virtual_merges": sql("virtual_merges::", CASES=40),
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),

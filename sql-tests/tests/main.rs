@@ -45,6 +45,7 @@ mod logging;
 mod many_readers;
 mod mapped_histories;
 mod materialized_views;
+mod merge_graphs;
 mod mirror_histories;
 mod mirror_kills;
 mod mirror_numbers;

@@ -599,7 +599,7 @@ fn a_commit_notes_what_it_merges() {
     change(&mut main, 2);
     main.commit(None).unwrap();
     let snapshot = |database: &mut Database| host.store.snapshot(database.branch(), host.store.head()).unwrap();
-    let ancestor = snapshot(&mut main).common_ancestor(&snapshot(&mut dev)).unwrap();
+    let ancestor = snapshot(&mut main).merge_bases(&snapshot(&mut dev)).unwrap().newest;
     assert_eq!((ancestor.branch(), ancestor.version()), merged);
 }
 

@@ -57,9 +57,9 @@ impl HistoryError {
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,
-            HistoryError::Backwards { .. }
-            | HistoryError::BadRename { .. }
-            | HistoryError::AmbiguousRename { .. } => Kind::Input,
+            HistoryError::Backwards { .. } | HistoryError::BadRename { .. } | HistoryError::AmbiguousRename { .. } => {
+                Kind::Input
+            }
         }
     }
 }

@@ -85,7 +85,7 @@ pub use replication::target::ReplicationTarget;
 pub use replication::upload_state::{Remote, RemoteSetting, UploadProgress, UploadState};
 pub use retention::{Retention, Tag};
 pub use settings::Settings;
-pub use snapshot::Snapshot;
+pub use snapshot::{MergeBases, Snapshot};
 pub use status::Status;
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
 pub use time_search::TimeSearch;

@@ -160,7 +160,9 @@ fn assert_merges(store: &Arc<Store>, lines: &[Line]) {
         lines.iter().map(|line| store.snapshot(line.id, line.versions.last().unwrap().0).unwrap()).collect();
     for (n, one) in heads.iter().enumerate() {
         for other in &heads[..n] {
-            let ancestor = one.common_ancestor(other).unwrap();
+            let bases = one.merge_bases(other).unwrap();
+            assert_eq!(bases.pruned, []);
+            let ancestor = bases.newest;
             fills(&ancestor).unwrap();
             ancestor.differing_pages(one).unwrap();
         }

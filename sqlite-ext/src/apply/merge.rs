@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use maniac_base::Version;
 use maniac_changeset::Group;
 use maniac_history::{MergePlan, Prefer, Rename, RowConflict, SchemaConflict, Statement, merge_plan};
-use maniac_store::{Snapshot, VersionRef};
+use maniac_store::{MergeBases, Snapshot, VersionRef};
 use rusqlite::Connection;
 
 use super::changeset::{Applied, changed_tables};
@@ -41,12 +41,12 @@ pub fn merge(db: &Connection, source: &str, policy: Policy, renames: &[Rename]) 
     let guard = SettingsGuard::new(db)?;
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let mut atomic = Atomic::begin(db, true)?;
-    let (base, ours, theirs) = snapshots(db, source)?;
-    let sides = Sides { base: &base, ours: &ours, theirs: &theirs, renames };
+    let (bases, ours, theirs) = snapshots(db, source)?;
+    let sides = Sides { bases: &bases, ours: &ours, theirs: &theirs, renames };
     let mut merged = Merged {
         applied: Applied::default(),
         viable_policies: Vec::new(),
-        ancestor: base.version(),
+        ancestor: bases.newest.version(),
         source: theirs.version(),
     };
     let trial = Savepoint::begin(db)?;
@@ -66,9 +66,9 @@ pub fn merge(db: &Connection, source: &str, policy: Policy, renames: &[Rename]) 
     Ok(merged)
 }
 
-/// The ancestor and the two branches.
+/// The merge bases and the two branches.
 struct Sides<'s> {
-    base: &'s Snapshot,
+    bases: &'s MergeBases,
     ours: &'s Snapshot,
     theirs: &'s Snapshot,
     renames: &'s [Rename],
@@ -85,7 +85,7 @@ fn attempt(
 ) -> VfsResult<bool> {
     let mut theirs_first = HashSet::new();
     loop {
-        let plan = merge_plan(sides.base, sides.ours, sides.theirs, preference(policy), sides.renames, &theirs_first)?;
+        let plan = merge_plan(sides.bases, sides.ours, sides.theirs, preference(policy), sides.renames, &theirs_first)?;
         applied.conflicts = conflicts(&plan, policy);
         applied.conflicts.extend(virtual_tables::refused(db, &plan));
         let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
@@ -193,8 +193,8 @@ fn force_commit(db: &Connection) -> VfsResult<()> {
     db.execute_batch(&format!("PRAGMA main.user_version = {version}")).map_err(VfsError::sql)
 }
 
-/// Returns the common ancestor, this connection's snapshot, and the source branch's head.
-fn snapshots(db: &Connection, source: &str) -> VfsResult<(Snapshot, Snapshot, Snapshot)> {
+/// Returns the merge bases, this connection's snapshot, and the source branch's head.
+fn snapshots(db: &Connection, source: &str) -> VfsResult<(MergeBases, Snapshot, Snapshot)> {
     // SAFETY: the connection is the one that is calling the function.
     #[allow(unsafe_code)]
     unsafe {
@@ -205,7 +205,7 @@ fn snapshots(db: &Connection, source: &str) -> VfsResult<(Snapshot, Snapshot, Sn
             let branch = store.refs().branch(source)?;
             let head = store.refs().resolve(branch.id, VersionRef::Version(branch.head))?;
             let theirs = store.snapshot(branch.id, head)?;
-            Ok((ours.common_ancestor(&theirs)?, ours, theirs))
+            Ok((ours.merge_bases(&theirs)?, ours, theirs))
         })
     }
 }

@@ -139,7 +139,7 @@ fn through_merge(
 ) -> Option<Traced> {
     *merges = merges.checked_sub(1)?;
     let before = snapshot_at(side, Version(version.0 - 1))?;
-    let ancestor = before.common_ancestor(source.0).ok()?;
+    let ancestor = before.merge_bases(source.0).ok()?.newest;
     let (ancestor, own) = ((&ancestor, &schema_of(&ancestor).ok()?), (&before, &schema_of(&before).ok()?));
     let (own, theirs) = (pairs(ancestor, own, &[], merges).ok()?, pairs(ancestor, source, &[], merges).ok()?);
     // The tables that both sides inherited from their common ancestor.

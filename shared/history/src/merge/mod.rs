@@ -7,17 +7,21 @@
 //! ```
 //!
 //! - `plan` defines the result: statements, changesets and conflicts.
+//! - `bases` checks that all merge bases give the same result.
 //! - `descent` matches each side's tables with the ancestor's, and `lineages` joins both sides.
 //! - `tables` decides the outcome for each table, and `columns` merges two definitions.
+//! - `migrations` finds backfills and renames that have missed the other side's rows.
 //! - `schema` merges indexes, views and triggers, and generates the statements.
 //! - `moves` finds keyless rows whose rowids differ from the ancestor's.
 //! - `rows` converts T to the merged layouts of `shape`. A row that O and T change differently is
 //!   a conflict.
 
+mod bases;
 mod columns;
 mod descent;
 mod key;
 mod lineages;
+mod migrations;
 mod moves;
 mod plan;
 mod renames;
@@ -34,10 +38,11 @@ use std::collections::HashSet;
 
 use maniac_diff::whole_tables;
 use maniac_sqlite_format::{Database, Encoding, Table};
-use maniac_store::Snapshot;
+use maniac_store::{MergeBases, Snapshot};
 
 use self::descent::descent;
 use self::lineages::Schemas;
+use self::migrations::{Ancestor, Side};
 pub use self::plan::{
     Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, RowConflict, SchemaConflict, SchemaObject, Statement,
 };
@@ -47,7 +52,7 @@ pub use self::virtual_tables::{ShadowChanges, Translated, content_query, transla
 use self::written_columns::WrittenColumns;
 use crate::{HistoryError, difference, schema_of};
 
-/// Plans how to apply to `ours` the changes that `theirs` has made since their ancestor `base`.
+/// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
 ///
 /// A rebuilt table is normally filled with our rows first. The tables in `theirs_first` start from
 /// their rows instead, because our rows may violate the new constraints until their changes are
@@ -57,6 +62,24 @@ use crate::{HistoryError, difference, schema_of};
 /// `BadRename` or `AmbiguousRename` if `renames` is wrong or incomplete; other errors if a snapshot
 /// is unreadable. Conflicts are not errors: the plan lists them.
 pub fn merge_plan(
+    bases: &MergeBases,
+    ours: &Snapshot,
+    theirs: &Snapshot,
+    prefer: Prefer,
+    renames: &[Rename],
+    theirs_first: &HashSet<String>,
+) -> Result<MergePlan, HistoryError> {
+    bases::plan(bases, prefer, |base| match plan_from(base, ours, theirs, prefer, renames, theirs_first) {
+        // Another base may already include the rename.
+        Err(HistoryError::BadRename { .. }) if base.version() != bases.newest.version() => {
+            plan_from(base, ours, theirs, prefer, &[], theirs_first)
+        }
+        plan => plan,
+    })
+}
+
+/// Plans a merge from one ancestor.
+fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
@@ -97,6 +120,15 @@ pub fn merge_plan(
     let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
     let mut decisions =
         tables::decide(&lineages, &edited, prefer, theirs_first, encoding(ours)?, &mut plan.schema_conflicts);
+    for (lineage, _) in lineages.iter().zip(&decisions).filter(|(_, decision)| !decision.resolved) {
+        let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else { continue };
+        let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };
+        let there = Side { snapshot: theirs, schema: &schemas.theirs, table: there, written: &edited.columns_there };
+        if !lineage.is_shadow() && !lineage.is_virtual() {
+            let reason = Ancestor { snapshot: base, table }.incomplete_migration(here, there)?;
+            plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, prefer)));
+        }
+    }
     plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, prefer);
     if !edited.there.is_empty() {
         plan.our_unique_indexes = schema::unique_only_in_ours(&schemas);

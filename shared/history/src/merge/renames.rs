@@ -139,11 +139,13 @@ pub fn prove(
 
 /// Returns true if a single statement has changed the schema, which cannot both drop and add.
 fn is_one_statement(before: &Snapshot, after: &Snapshot) -> bool {
-    let cookie = |snapshot: &Snapshot| {
-        let page = snapshot.page(PageNo(1)).ok()?;
-        Some(u32::from_be_bytes(*page.get(SCHEMA_COOKIE..)?.first_chunk()?))
-    };
-    cookie(before).zip(cookie(after)).is_some_and(|(before, after)| after == before.wrapping_add(1))
+    schema_cookie(before).zip(schema_cookie(after)).is_some_and(|(before, after)| after == before.wrapping_add(1))
+}
+
+/// Returns the counter that every schema change increments, unless the database is empty.
+pub fn schema_cookie(snapshot: &Snapshot) -> Option<u32> {
+    let page = snapshot.page(PageNo(1)).ok()?;
+    Some(u32::from_be_bytes(*page.get(SCHEMA_COOKIE..)?.first_chunk()?))
 }
 
 /// Returns true if the table was not rebuilt, and the column has kept its position and definition.

@@ -158,9 +158,6 @@ pub fn decide(
                 both(lineage, encoding).and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision))
             }
         };
-        if decided.is_ok() {
-            conflicts.extend(incomplete_backfill(lineage, edited).map(|reason| conflict(lineage, reason, prefer)));
-        }
         decisions.push(decided.unwrap_or_else(|reason| {
             // A shadow table needs no report if the conflict of its virtual table covers it.
             if !lineage.owner().is_some_and(|owner| owners.contains(&owner)) || same_rows(lineage) {
@@ -180,20 +177,6 @@ pub fn decide(
     }
     shadows(lineages, &mut decisions);
     decisions
-}
-
-/// Describes a backfill of the other branch that has not seen the rows written on this one. A merge
-/// cannot repeat it, because the log has no statements. Either policy accepts the rows as they are.
-fn incomplete_backfill(lineage: &Lineage, edited: &Edited) -> Option<String> {
-    let (ours, theirs) = lineage.ours.as_ref().zip(lineage.theirs.as_ref())?;
-    let column = edited
-        .columns_there
-        .backfilled(lineage.base.as_ref()?, theirs, ours)
-        .filter(|_| edited.columns_here.has_rows_of(ours))?;
-    Some(format!(
-        "column \"{column}\" backfilled on the other branch, without the rows written on this one \
-         (merge with a policy, then repeat the backfill)"
-    ))
 }
 
 /// Fails if one side wrote to a column that the other side dropped.
@@ -322,7 +305,7 @@ fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
     one.iter().map(|base| base.and_then(|base| other.iter().position(|known| *known == Some(base)))).collect()
 }
 
-fn conflict(lineage: &Lineage, reason: String, prefer: Prefer) -> SchemaConflict {
+pub fn conflict(lineage: &Lineage, reason: String, prefer: Prefer) -> SchemaConflict {
     let sql = |present: &Option<SideTable>| present.as_ref().map(|present| present.table.sql.clone());
     SchemaConflict {
         kind: "table".into(),

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use maniac_changeset::{ChangesetError, Item, Op, Reader, Target, push_value};
-use maniac_sqlite_format::{Schema, Table};
+use maniac_sqlite_format::Schema;
 
 use super::lineages::SideTable;
 
@@ -52,20 +52,9 @@ impl WrittenColumns {
         self.0.get(&writer.table.name).is_some_and(|writes| !writes.is_empty())
     }
 
-    /// Returns a column that `writer` has backfilled, that is, updated in several existing rows.
-    /// The column must be new on that side only, have a new affinity, or have moved towards the
-    /// end, as happens when it is replaced under its old name.
-    pub fn backfilled<'p>(&self, base: &Table, writer: &'p SideTable, other: &SideTable) -> Option<&'p str> {
-        let (writes, origins) = (self.0.get(&writer.table.name)?, writer.columns.as_ref()?);
-        let mut filled = writer.table.columns.iter().enumerate().filter(|(index, _)| writes.get(index) > Some(&1));
-        let found = filled.find(|(index, column)| match origins[*index] {
-            None => other.table.columns.iter().all(|known| !known.name.eq_ignore_ascii_case(&column.name)),
-            Some(origin) => {
-                base.columns[origin].affinity != column.affinity
-                    || origins[..*index].iter().any(|earlier| *earlier > Some(origin))
-            }
-        });
-        found.map(|(_, column)| column.name.as_str())
+    /// Returns the number of existing rows in which `writer` has changed a column.
+    pub fn updates(&self, writer: &SideTable, column: usize) -> u64 {
+        self.0.get(&writer.table.name).and_then(|writes| writes.get(&column)).copied().unwrap_or(0)
     }
 
     /// Returns the quoted names of the columns that `writer` has written and `other` has dropped.

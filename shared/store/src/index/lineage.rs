@@ -42,40 +42,14 @@ impl Index {
         lineage
     }
 
-    fn fork_point(a: &Lineage, b: &Lineage) -> (BranchId, Version) {
-        let fork_point = a.iter().find_map(|&(branch, at)| Some((branch, at.min(limit(b, branch)?))));
-        fork_point.unwrap_or((BranchId::MAIN, Version(0)))
-    }
-
-    /// Returns the fork point, or the newest version that one lineage has since merged from the
-    /// other.
-    fn direct(&self, a: &Lineage, b: &Lineage) -> (BranchId, Version) {
-        let fork_point = Index::fork_point(a, b);
-        let merged = |into| self.merges(into, fork_point.1).map(|(_, branch, version)| (branch, version));
-        let direct = [(a, b), (b, a)].into_iter().flat_map(|(into, from)| merged(into).filter(|at| has(from, *at)));
-        std::iter::once(fork_point).chain(direct).max_by_key(|(_, version)| *version).unwrap_or(fork_point)
-    }
-
-    /// Returns the merge base: the `direct` ancestor, or a newer version of a third branch that
-    /// includes it and that both lineages have merged.
-    pub fn common(&self, a: &Lineage, b: &Lineage) -> (BranchId, Version) {
-        let (fork_point, direct) = (Index::fork_point(a, b), self.direct(a, b));
-        let merged = |into| self.merges(into, fork_point.1).map(|(_, branch, version)| (branch, version));
-        let third = merged(a).flat_map(|(branch, one)| {
-            let others = merged(b).filter(move |(other, _)| *other == branch);
-            others.map(move |(_, other)| (branch, one.min(other)))
-        });
-        let is_better = |&(branch, at): &(BranchId, Version)| {
-            let is_kept = || self.branch(branch).is_some() && self.earlier_dependency(branch, at).is_none();
-            at > direct.1 && is_kept() && has(&self.lineage(branch, at), direct)
-        };
-        third.filter(is_better).max_by_key(|(_, version)| *version).unwrap_or(direct)
-    }
-
-    /// Returns the first commit of a lineage that merged `branch` at version `at` or later.
-    pub fn merge_of(&self, lineage: &Lineage, (branch, at): (BranchId, Version)) -> Option<Version> {
-        let merges = self.merges(lineage, at).filter(|(_, from, of)| *from == branch && *of >= at);
-        merges.map(|(version, ..)| version).min().filter(|_| !has(lineage, (branch, at)))
+    /// Returns the first commit of a lineage whose merge brought `ancestor` into it.
+    pub fn merge_of(&self, lineage: &Lineage, ancestor: (BranchId, Version)) -> Option<Version> {
+        if has(lineage, ancestor) {
+            return None;
+        }
+        let mut merges: Vec<_> = self.merges(lineage, ancestor.1).collect();
+        merges.sort_unstable();
+        merges.into_iter().find(|(_, from, of)| self.includes((*from, *of), ancestor)).map(|(version, ..)| version)
     }
 
     /// Returns the merge commits after a version, each with the branch and version that it merged.
@@ -147,22 +121,6 @@ impl Index {
     /// Returns the newest indexed commit of a lineage or its prefix.
     pub fn newest_commit(&self, lineage: &[(BranchId, Version)]) -> Option<Version> {
         lineage.iter().find_map(|(branch, limit)| self.branches[branch.0 as usize].commit_at(*limit))
-    }
-
-    /// Returns the versions that future merges may need as a base: fork points and merged versions.
-    pub fn ancestors(&self) -> Vec<(BranchId, Version)> {
-        let lines: Vec<Lineage> = self.branches().map(|(id, state)| self.lineage(id, state.head())).collect();
-        let mut ancestors: Vec<(BranchId, Version)> = lines.iter().flat_map(|line| line[1..].iter().copied()).collect();
-        if self.branches.iter().any(|branch| !branch.merges.is_empty()) {
-            for (n, one) in lines.iter().enumerate() {
-                // Keep the direct ancestor too, because the third branch may be dropped later.
-                ancestors
-                    .extend(lines[..n].iter().flat_map(|other| [self.direct(one, other), self.common(one, other)]));
-            }
-        }
-        // A checkpoint contains the heads anyway.
-        ancestors.retain(|(branch, at)| self.branch(*branch).is_none_or(|state| *at < state.head()));
-        ancestors
     }
 
     /// Returns the versions before the index that forks, tags and merges reference and the

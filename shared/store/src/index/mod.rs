@@ -3,12 +3,14 @@
 //! - `frames` locates pages in the log.
 //! - `branches` holds the state of each branch.
 //! - `lineage` follows a branch to its ancestors.
+//! - `merge_base` finds the common ancestors of two branches.
 //!
 //! An entry costs 32 bytes, and each page in it 24.
 
 mod branches;
 mod frames;
 mod lineage;
+mod merge_base;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

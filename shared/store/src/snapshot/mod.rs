@@ -50,6 +50,16 @@ impl Deref for Snapshot {
     }
 }
 
+/// The common ancestors of two snapshots that no other common ancestor includes.
+pub struct MergeBases {
+    /// The newest stored base, or the fork point if all bases are pruned.
+    pub newest: Snapshot,
+    /// The other stored bases. They exist if both sides have merged the same independent branches.
+    pub others: Vec<Snapshot>,
+    /// The versions of the bases that are no longer stored.
+    pub pruned: Vec<Version>,
+}
+
 const HEADER_BYTES: usize = 100;
 
 /// The source of the pages for which the epoch's index has no frame.
@@ -330,15 +340,28 @@ impl Snapshot {
         }
     }
 
-    /// Returns the merge base: the newest snapshot whose changes both include, by fork or by merge.
+    /// Returns the merge bases: the newest snapshots whose changes both include, by fork or by
+    /// merge.
     ///
     /// # Errors
-    /// `HistoryPruned` if that version is no longer stored.
-    pub fn common_ancestor(&self, other: &Snapshot) -> Result<Snapshot, StoreError> {
+    /// `HistoryPruned` if neither a base nor the fork point is stored.
+    pub fn merge_bases(&self, other: &Snapshot) -> Result<MergeBases, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
-            let (branch, version) = epoch.index.read().common(&self.lineage, &other.lineage);
-            Snapshot::from_epoch(&self.store, &epoch, branch, version)
+            let points = epoch.index.read().merge_bases((self.branch, self.version), (other.branch, other.version));
+            let (mut others, mut pruned) = (Vec::new(), Vec::new());
+            for (branch, version) in points {
+                let is_discarded = epoch.index.read().is_discarded((branch, version));
+                match (!is_discarded).then(|| Snapshot::from_epoch(&self.store, &epoch, branch, version)) {
+                    None | Some(Err(StoreError::HistoryPruned { .. })) => pruned.push(version),
+                    Some(base) => others.push(base?),
+                }
+            }
+            let newest = match others.is_empty() {
+                true => Snapshot::from_epoch(&self.store, &epoch, self.branch, self.fork_point(other))?,
+                false => others.remove(0),
+            };
+            Ok(MergeBases { newest, others, pruned })
         })
     }
 

@@ -1,0 +1,117 @@
+//! Finds the migrations of one branch that have not seen the rows written on the other.
+//!
+//! The log has no statements, so a merge cannot repeat a migration. It reports a conflict instead,
+//! and either policy accepts the rows as they are.
+
+use maniac_sqlite_format::{Schema, Table};
+use maniac_store::Snapshot;
+
+use super::lineages::SideTable;
+use super::renames::schema_cookie;
+use super::scan::count_rows;
+use super::written_columns::WrittenColumns;
+use crate::HistoryError;
+
+/// One branch's side of a table.
+#[derive(Clone, Copy)]
+pub struct Side<'m> {
+    pub snapshot: &'m Snapshot,
+    pub schema: &'m Schema,
+    pub table: &'m SideTable,
+    pub written: &'m WrittenColumns,
+}
+
+/// A table in the ancestor.
+pub struct Ancestor<'m> {
+    pub snapshot: &'m Snapshot,
+    pub table: &'m Table,
+}
+
+impl Ancestor<'_> {
+    /// Describes a migration of either side that has missed rows of the other.
+    pub fn incomplete_migration(&self, ours: Side<'_>, theirs: Side<'_>) -> Result<Option<String>, HistoryError> {
+        for (migrated, other, here, there) in
+            [(theirs, ours, "the other branch", "this one"), (ours, theirs, "this branch", "the other")]
+        {
+            if !other.written.has_rows_of(other.table) {
+                continue;
+            }
+            let missed = format!("on {here}, without the rows written on {there}");
+            if let Some(name) = self.renamed_to(migrated).filter(|name| self.renamed_to(other) != Some(name)) {
+                return Ok(Some(format!(
+                    "renamed to \"{name}\" and its name reused {missed} (merge with a policy, then move these rows)"
+                )));
+            }
+            let repeated = self.backfilled(other)?;
+            let is_own = |column: &&str| !repeated.iter().any(|known| known.eq_ignore_ascii_case(column));
+            let is_also_added = |column: &&str| self.is_added(migrated, column) && self.is_added(other, column);
+            let mut backfilled = self.backfilled(migrated)?.into_iter().filter(is_own);
+            if let Some(column) = backfilled.find(|column| !is_also_added(column)) {
+                return Ok(Some(format!(
+                    "column \"{column}\" backfilled {missed} (merge with a policy, then repeat the backfill)"
+                )));
+            }
+            if let Some((one, two)) = self.exchanged(migrated).filter(|pair| self.exchanged(other) != Some(*pair))
+                && count_rows(self.snapshot, self.table, 1)? == 0
+            {
+                return Ok(Some(format!(
+                    "columns \"{one}\" and \"{two}\" exchanged their positions or their names {missed} (a policy \
+                     matches them by name; give renames in the third argument of maniac_merge)"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the new name of the table, if it was renamed and another table has taken its name.
+    /// A rename keeps the table's row in `sqlite_schema` and its root page.
+    fn renamed_to<'s>(&self, side: Side<'s>) -> Option<&'s str> {
+        let identity = |table: &Table| (table.schema_rowid, table.root);
+        let renamed = side.schema.tables.iter().find(|table| identity(table) == identity(self.table))?;
+        let shared = self.table.columns.iter().zip(&renamed.columns).filter(|(old, new)| old.name == new.name);
+        (renamed.name != side.table.table.name && 2 * shared.count() > self.table.columns.len())
+            .then_some(renamed.name.as_str())
+    }
+
+    /// Returns the columns that a side has backfilled. Such a column was updated in several rows,
+    /// and it is new, has another affinity, or has moved towards the end. A column that was
+    /// replaced under its old name may show none of this, so a column also counts if the side has
+    /// changed the schema and updated it in most rows.
+    fn backfilled<'s>(&self, side: Side<'s>) -> Result<Vec<&'s str>, HistoryError> {
+        let Some(origins) = &side.table.columns else { return Ok(Vec::new()) };
+        let has_migrated = schema_cookie(self.snapshot) != schema_cookie(side.snapshot);
+        let mut names = Vec::new();
+        for (index, column) in side.table.table.columns.iter().enumerate() {
+            let updates = side.written.updates(side.table, index);
+            let is_replaced = origins[index].is_none_or(|origin| {
+                self.table.columns[origin].affinity != column.affinity
+                    || origins[..index].iter().any(|earlier| *earlier > Some(origin))
+            });
+            if updates > 1
+                && (is_replaced || has_migrated && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates)
+            {
+                names.push(column.name.as_str());
+            }
+        }
+        Ok(names)
+    }
+
+    fn is_added(&self, side: Side<'_>, name: &str) -> bool {
+        let mut columns = side.table.table.columns.iter().zip(side.table.columns.iter().flatten());
+        columns.any(|(column, origin)| origin.is_none() && column.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns two columns of one type that have exchanged their positions and kept their names.
+    /// Without rows, that is indistinguishable from an exchange of their names.
+    fn exchanged(&self, side: Side<'_>) -> Option<(&str, &str)> {
+        let origins = side.table.columns.as_ref()?;
+        let moved = origins.iter().enumerate().filter(|(index, origin)| origin.is_some_and(|origin| origin != *index));
+        let [(one, _), (two, _)] = moved.collect::<Vec<_>>()[..] else { return None };
+        let (first, second) = self.table.columns.get(one).zip(self.table.columns.get(two))?;
+        (origins[one] == Some(two)
+            && origins[two] == Some(one)
+            && side.table.table.columns[one].name == second.name
+            && first.declared_type.eq_ignore_ascii_case(&second.declared_type))
+        .then_some((&first.name, &second.name))
+    }
+}

@@ -1,0 +1,122 @@
+//! Finds the merge bases of two branches: their common ancestors that no other one includes.
+//!
+//! The search follows forks and merges from both sides, newest version first, and marks each branch
+//! with the sides that have reached it. A version that both have reached is a base. Its ancestors
+//! are marked as superseded, and the search ends when a side has no other versions left.
+
+use std::collections::{BTreeSet, BinaryHeap};
+
+use maniac_base::{BranchId, Version};
+use rustc_hash::FxHashMap;
+
+use super::Index;
+
+/// A branch at a version.
+pub type Point = (BranchId, Version);
+
+const ONE: u8 = 1;
+const OTHER: u8 = 2;
+/// The mark of the ancestors of a base. It is the highest, so that it is processed first.
+const SUPERSEDED: u8 = 4;
+
+/// A step of the search on a branch. At one version, later variants are processed first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    /// Passes the branch's marks to the source of its merge with this index.
+    Merge(usize),
+    /// Adds these marks to the branch.
+    Mark(u8),
+    /// Passes the branch's marks to its parent.
+    Fork,
+}
+
+impl Index {
+    /// Returns the merge bases, newest first. There is at least one. There are several if both
+    /// sides have merged the same independent branches.
+    pub fn merge_bases(&self, one: Point, other: Point) -> Vec<Point> {
+        let mark = |point, marks| {
+            let (branch, version) = self.owner(point);
+            (version, Step::Mark(marks), branch)
+        };
+        let mut steps = BinaryHeap::from([mark(one, ONE), mark(other, OTHER)]);
+        let (mut marks, mut bases) = (FxHashMap::<BranchId, u8>::default(), Vec::new());
+        loop {
+            let pending = steps.iter().map(|(_, step, branch)| match step {
+                Step::Mark(marks) => *marks,
+                _ => marks[branch],
+            });
+            let sides = pending.filter(|marks| marks & SUPERSEDED == 0).fold(0, |all, marks| all | marks);
+            let Some((version, step, branch)) = steps.pop().filter(|_| sides == ONE | OTHER) else { break };
+            let state = &self.branches[branch.0 as usize];
+            let merge_before = |end: usize| end.checked_sub(1).map(|n| (state.merges[n].0, Step::Merge(n), branch));
+            match step {
+                Step::Mark(new) => {
+                    let known = marks.entry(branch).or_insert_with(|| {
+                        steps.push((state.fork, Step::Fork, branch));
+                        steps.extend(merge_before(state.merges.partition_point(|(at, ..)| *at <= version)));
+                        0
+                    });
+                    *known |= new;
+                    if *known == ONE | OTHER {
+                        *known |= SUPERSEDED;
+                        bases.push((branch, version));
+                    }
+                }
+                Step::Merge(n) => {
+                    let (_, source, at) = state.merges[n];
+                    steps.push(mark((source, at), marks[&branch]));
+                    steps.extend(merge_before(n));
+                }
+                Step::Fork => steps.extend(state.parent.map(|parent| mark((parent, state.fork), marks[&branch]))),
+            }
+        }
+        if bases.is_empty() { vec![(BranchId::MAIN, Version(0))] } else { bases }
+    }
+
+    /// Returns true if `point` includes the changes of `ancestor`, by forks or by merges.
+    pub fn includes(&self, point: Point, ancestor: Point) -> bool {
+        self.merge_bases(point, ancestor) == [self.owner(ancestor)]
+    }
+
+    /// Returns the same version on the branch that committed it.
+    pub(super) fn owner(&self, (mut branch, version): Point) -> Point {
+        while let state = &self.branches[branch.0 as usize]
+            && let Some(parent) = state.parent.filter(|_| version <= state.fork)
+        {
+            branch = parent;
+        }
+        (branch, version)
+    }
+
+    /// Returns true if a version belongs to a dropped branch whose pages the checkpoint has
+    /// discarded.
+    pub fn is_discarded(&self, (branch, version): Point) -> bool {
+        let state = &self.branches[branch.0 as usize];
+        state.dropped && state.root() == Some(maniac_chunk::Root::EMPTY) && self.pin(branch, version).is_none()
+    }
+
+    /// Returns the versions that future merges may need as a base: the fork points, and the merge
+    /// bases of all pairs of branches.
+    pub fn ancestors(&self) -> Vec<Point> {
+        let forks = self.branches().filter_map(|(_, state)| Some((state.parent?, state.fork)));
+        let mut ancestors: Vec<Point> = forks.collect();
+        let sources: BTreeSet<BranchId> =
+            self.branches.iter().flat_map(|state| &state.merges).map(|(_, source, _)| *source).collect();
+        // A branch that took part in no merge has the same bases as its fork point.
+        let tips = self.branches().map(|(id, state)| match state.merges.is_empty() && !sources.contains(&id) {
+            true => self.owner((id, if state.parent.is_some() { state.fork } else { state.head() })),
+            false => (id, state.head()),
+        });
+        let tips = Vec::from_iter(BTreeSet::from_iter(tips.filter(|_| !sources.is_empty())));
+        let mut bases = BTreeSet::new();
+        for (n, one) in tips.iter().enumerate() {
+            bases.extend(tips[..n].iter().flat_map(|other| self.merge_bases(*one, *other)));
+        }
+        ancestors.extend(bases.into_iter().filter(|base| !self.is_discarded(*base)));
+        // A fork point that precedes the parent's own commits is also one of the grandparent.
+        ancestors.extend(ancestors.clone().into_iter().map(|point| self.owner(point)));
+        // A checkpoint contains the heads anyway.
+        ancestors.retain(|(branch, at)| self.branch(*branch).is_none_or(|state| *at < state.head()));
+        ancestors
+    }
+}
