@@ -16,6 +16,9 @@ pub struct Lineage {
     /// The non-key columns that each table had when it was last mirrored. A dropped table stays
     /// for as long as it has a mapping.
     tables: BTreeMap<String, Vec<String>>,
+    /// The declared types of these columns.
+    #[serde(default)]
+    types: BTreeMap<String, Vec<String>>,
     /// The current name of each mapped table, by its former names.
     renamed: BTreeMap<String, String>,
     /// Tables that appeared when a table with concealed columns disappeared, with the name of that
@@ -33,6 +36,7 @@ impl Lineage {
     pub fn accept(&mut self, table: &SourceTable) {
         self.suspects.remove(&lower(&table.name));
         self.tables.insert(lower(&table.name), columns_of(table));
+        self.types.insert(lower(&table.name), types_of(table));
     }
 
     /// Returns the current name of a mapped table that was renamed.
@@ -67,6 +71,7 @@ impl Lineage {
             changes.iter().filter(|change| change.after.is_none()).filter_map(|change| change.before.as_deref());
         let dropped: Vec<String> = dropped.filter(|name| !is_created(name)).map(lower).collect();
         self.tables.retain(|name, _| !dropped.contains(name) || mappings.get(name).is_some());
+        self.types.retain(|name, _| self.tables.contains_key(name));
         self.rename(mappings, changes);
 
         let mut moves = Vec::new();
@@ -111,9 +116,9 @@ impl Lineage {
             .iter()
             .filter_map(|change| Some((lower(change.before.as_ref()?), lower(&change.after.as_ref()?.name))));
         // All names are released first, because tables may exchange them.
-        let moved: Vec<_> =
-            pairs.filter(|(from, to)| from != to).map(|(from, to)| (self.tables.remove(&from), from, to)).collect();
-        for (columns, from, to) in moved {
+        let release = |(from, to): (String, String)| (self.tables.remove(&from), self.types.remove(&from), from, to);
+        let moved: Vec<_> = pairs.filter(|(from, to)| from != to).map(release).collect();
+        for (columns, types, from, to) in moved {
             if let Some(lost) = self.suspects.remove(&from) {
                 self.suspects.insert(to.clone(), lost);
             }
@@ -126,6 +131,7 @@ impl Lineage {
                 self.renamed.insert(from, to.clone());
             }
             if let Some(columns) = columns {
+                self.types.entry(to.clone()).or_insert(types.unwrap_or_default());
                 self.tables.entry(to).or_insert(columns);
             }
         }
@@ -169,6 +175,30 @@ impl Lineage {
         {
             return Some(reason(column, hidden, &table.name));
         }
+        let position = |column: &String| columns.iter().position(|other| other == column);
+        for (index, hidden) in known.iter().enumerate().filter(|(_, column)| !shows(own, column)) {
+            let Some(now) = position(hidden) else {
+                if table.key.iter().any(|key| lower(&table.columns[*key].name) == *hidden) {
+                    return Some(format!(
+                        "its column {hidden}, which a mapping conceals, has become part of the key, and a mirror \
+                         always shows the key. Repeat its whole mapping with '{hidden}' shown, or exclude the table"
+                    ));
+                }
+                continue;
+            };
+            // A column that has moved towards the end may be a new one under the old name.
+            let has_moved = known[index + 1..].iter().filter_map(position).any(|other| other < now);
+            // An exchange of two names leaves the type at each position as it was.
+            let exchanged = columns.get(index).filter(|column| {
+                self.types.get(&name).is_none_or(|types| types.get(index) == types_of(table).get(index))
+                    && known.get(now) == Some(column)
+                    && shows(own, column)
+                    && !is_listed(column)
+            });
+            if let Some(column) = exchanged.or(columns.iter().find(|column| has_moved && is_new(column))) {
+                return Some(reason(column, hidden, &table.name));
+            }
+        }
         // Renaming a column that was mirrored reveals nothing.
         if known.len() > 1 && known.len() == columns.len() && shared(known, &columns) + 1 == known.len() {
             return None;
@@ -211,6 +241,11 @@ fn lower(name: &str) -> String {
 fn columns_of(table: &SourceTable) -> Vec<String> {
     let columns = table.columns.iter().enumerate().filter(|(index, _)| !table.key.contains(index));
     columns.map(|(_, column)| lower(&column.name)).collect()
+}
+
+fn types_of(table: &SourceTable) -> Vec<String> {
+    let columns = table.columns.iter().enumerate().filter(|(index, _)| !table.key.contains(index));
+    columns.map(|(_, column)| lower(&column.declared)).collect()
 }
 
 fn shows(mapping: Option<&Mapping>, column: &str) -> bool {

@@ -140,6 +140,10 @@ fn columns(mapping: &Mapping, table: &MirrorTable, inputs: &[String]) -> Result<
     for (index, input) in inputs.iter().enumerate() {
         let renamed = mapping.rename.get(input);
         let named_by = renamed.map(|_| format!("rename.{input}"));
+        if table.in_key(index) && mapping.exclude.iter().any(|name| name.eq_ignore_ascii_case(input)) {
+            let message = format!("{input} is part of the key, which a mirror always shows: exclude the table instead");
+            return Err(MappingError::new("exclude_columns", message));
+        }
         if table.in_key(index) || chosen.has(input) {
             let name = renamed.unwrap_or(input).to_string();
             columns.push(Column { name, named_by, index: Some(index), expression: ident(input) });

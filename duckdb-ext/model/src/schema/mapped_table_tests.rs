@@ -50,6 +50,7 @@ fn mapping_errors_name_their_key() {
     let refused = [
         (Mapping { columns: names(&["statsu"]), ..Mapping::default() }, "columns"),
         (Mapping { exclude: names(&["*x", "nota"]), ..Mapping::default() }, "exclude_columns"),
+        (Mapping { exclude: names(&["ID"]), ..Mapping::default() }, "exclude_columns"),
         (Mapping { rename: pairs(&[("nota", "n")]), ..Mapping::default() }, "rename.nota"),
         (Mapping { rename: pairs(&[("id", "status")]), ..Mapping::default() }, "rename.id"),
         (Mapping { rename: pairs(&[("id", "")]), ..Mapping::default() }, "rename.id"),
