@@ -141,7 +141,11 @@ fn scalar(name: &Sql, values: &[Value], arguments: &[Expr<'_>]) -> Outcome<Optio
             (Class::Real, sql!("round({}, {digits})", x.real()?))
         }
         ("length", [_]) | ("instr", [_, _]) => (Class::Integer, of_texts()?),
-        ("replace", [_, _, _]) | ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
+        // With an empty pattern, SQLite returns the text even if the replacement is NULL.
+        ("replace", [x, pattern, _]) => {
+            (Class::Text, sql!("(CASE WHEN {} = '' THEN {} ELSE {} END)", pattern.text()?, x.text()?, of_texts()?))
+        }
+        ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
         ("trim" | "ltrim" | "rtrim", [x]) => (Class::Text, sql!("{name}({}, ' ')", x.text()?)),
         ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?)),
         ("upper", [x]) => (Class::Text, sql!("translate({}, {LOWER}, {UPPER})", x.text()?)),
