@@ -59,7 +59,9 @@ pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
             let known: Vec<String> = applier.materialized_views().into_iter().map(|view| view.name).collect();
             let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
             let schema = applier.connection().target.display_name();
-            return Err(Error::not_found(format!("{schema} has no view {name} made by maniac_view (there are: {known})")));
+            return Err(Error::not_found(format!(
+                "{schema} has no view {name} made by maniac_view (there are: {known})"
+            )));
         }
     }
     Ok(())

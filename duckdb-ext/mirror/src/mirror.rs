@@ -55,8 +55,6 @@ pub struct Mirror {
     pub name: String,
     /// The source's location as the user gave it.
     pub location: String,
-    /// The name of the mirrored branch.
-    pub branch: String,
     /// The database and schema that hold the tables.
     pub target: Target,
     settings: Mutex<BatchOptions>,
@@ -105,11 +103,10 @@ impl Mirror {
         lake_lock: Option<Arc<Mutex<()>>>,
         tier_role: Option<TierRole>,
     ) -> Mirror {
-        let Identity { location, branch, .. } = source.identity();
+        let Identity { location, .. } = source.identity();
         Mirror {
             name,
             location,
-            branch,
             target,
             settings: Mutex::new(settings),
             source,
@@ -339,14 +336,17 @@ impl Mirror {
             if self.changed.wait_until(&mut inner, deadline).timed_out() && inner.report.complete < version {
                 let report = &inner.report;
                 let reason = report.last_error.as_ref().map_or(String::new(), |error| format!("; last error: {error}"));
-                return Err(Error::with_kind(maniac_base::Kind::Busy, format!(
-                    "mirror {} shows version {} and not yet {version} after {} ms (state {}){reason}. Give it longer \
+                return Err(Error::with_kind(
+                    maniac_base::Kind::Busy,
+                    format!(
+                        "mirror {} shows version {} and not yet {version} after {} ms (state {}){reason}. Give it longer \
                      with timeout := ...",
-                    self.name,
-                    report.complete,
-                    timeout.as_millis(),
-                    report.state
-                )));
+                        self.name,
+                        report.complete,
+                        timeout.as_millis(),
+                        report.state
+                    ),
+                ));
             }
         }
     }

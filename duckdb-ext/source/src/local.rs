@@ -246,6 +246,19 @@ impl Source for LocalSource {
         then.filter(|then| self.time_of(*then).is_some_and(|time| time < time_ms))
     }
 
+    fn is_unverifiable(&self, version: Version, time_ms: i64) -> bool {
+        self.time_of(version) != Some(time_ms)
+            && match self.store().refs().resolve(self.branch, VersionRef::Time(time_ms)) {
+                Ok(then) => then < version && self.time_of(then).is_none(),
+                Err(error) => matches!(error, StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }),
+            }
+    }
+
+    fn branch_name(&self) -> String {
+        let current = self.store().refs().branch_by_id(self.branch);
+        current.map_or_else(|_| self.identity.branch.clone(), |branch| branch.name)
+    }
+
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {
         self.stream().pending(after, limit).map_err(|error| self.of_history(error))
     }

@@ -59,7 +59,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
 fn fill_mirror_section(config: &mut Config, mirror: &Mirror) {
     let section = &mut config.mirror;
-    section.branch = current(section.branch.take(), mirror.branch.clone());
+    section.branch = current(section.branch.take(), mirror.source.branch_name());
     section.schema = current(section.schema.take(), mirror.name.clone());
     section.lake = mirror.in_lake().and_then(|lake| current(section.lake.take(), lake.target.catalog.clone()));
     let database = (!mirror.target.lake).then(|| mirror.target.catalog.clone());

@@ -92,7 +92,7 @@ fn row(mirror: &Mirror) -> Vec<Field> {
     vec![
         Field::text(mirror.name.clone()),
         Field::text(mirror.location.clone()),
-        Field::text(mirror.branch.clone()),
+        Field::text(mirror.source.branch_name()),
         Field::text(mirror.target.display_name()),
         Field::text(state.to_string()),
         committed.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),

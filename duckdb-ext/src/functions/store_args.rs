@@ -26,7 +26,7 @@ impl StoreArgs {
             && !Store::is_at(Path::new(&location))
         {
             location = mirror.location.clone();
-            branch = branch.or_else(|| Some(mirror.branch.clone()));
+            branch = branch.or_else(|| Some(mirror.source.branch_name()));
             keyfile = keyfile.or_else(|| mirror.arguments.get()?.text("keyfile"));
         }
         // This also applies to a mirror's store, which may have columns that the mirror excludes.

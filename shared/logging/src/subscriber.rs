@@ -112,6 +112,9 @@ mod tests {
         let text = std::fs::read_to_string(file.path()).unwrap();
         let (time, rest) = text.split_once(' ').unwrap();
         assert!(time.parse::<Timestamp>().is_ok(), "{time}");
-        assert_eq!(rest, format!("INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb mirror=shop\n", std::process::id()));
+        assert_eq!(
+            rest,
+            format!("INFO  [{}] maniac_test: table loaded rows=7 table=a\\nb mirror=shop\n", std::process::id())
+        );
     }
 }

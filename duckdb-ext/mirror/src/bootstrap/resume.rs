@@ -35,6 +35,11 @@ pub fn resume(
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     let common = check_source(&mut applier.context(), state, resync)?;
+    let is_unverifiable = {
+        let Connection { session, target, branch, source, .. } = applier.connection();
+        let time = applied_time(session, target, branch, state)?;
+        time.is_some_and(|time| source.is_unverifiable(applier.version(), time))
+    };
     let options = applier.options_mut();
     options.maintenance = maintenance.of(state.maintenance);
     if options.selection.is_all() {
@@ -67,6 +72,8 @@ pub fn resume(
     match applier.context().selected_tables(version) {
         // The mirror was detached for longer than the store's retention.
         Err(Error::HistoryPruned(_)) => return reload::start_over(applier, None, progress),
+        // A tag or a checkpoint has kept the version, but it may be that of a restored store.
+        Ok(_) if is_unverifiable => return reload::start_over(applier, None, progress),
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
     if has_new_selection {
@@ -202,7 +209,10 @@ fn divergence(connection: &Connection, state: &State, version: Version) -> Resul
     let (was, now) = ((&state.branch, &state.location), (&identity.branch, &identity.location));
     let which = match (was == now, state.store == identity.store) {
         (true, true) => {
-            format!("a branch {} of {} that has been dropped, not the one of that name that is there now", now.0, now.1)
+            format!(
+                "a branch {} of {} that has been dropped or renamed, not the one of that name that is there now",
+                now.0, now.1
+            )
         }
         (true, false) => format!("a store that was at {} before, not the one that is there now", now.1),
         (false, _) => format!("branch {} of {}, not branch {} of {}", was.0, was.1, now.0, now.1),

@@ -30,7 +30,10 @@ impl BoundQuery for AllBranchesQuery {
         let has = |tables: &[String], name: &str| tables.iter().any(|table| table.eq_ignore_ascii_case(name));
         let is_table = known.iter().any(|(_, tables)| has(tables, &self.asked));
         if !is_table && !self.asked.contains(char::is_whitespace) {
-            return Err(Error::not_found(format!("no mirror has a table {}: give a table's name, or a query", self.asked)));
+            return Err(Error::not_found(format!(
+                "no mirror has a table {}: give a table's name, or a query",
+                self.asked
+            )));
         }
         let sql = if is_table { sql!("FROM {}", ident(&self.asked)) } else { Sql::unchecked(&self.asked) };
         let mut references = references(&session, &sql)?;
@@ -41,16 +44,15 @@ impl BoundQuery for AllBranchesQuery {
         if references.is_empty() {
             return Err(Error::input("the query reads no table that a mirror has: name one without a schema"));
         }
-        let mut branches: BTreeMap<&str, Sql> = BTreeMap::new();
+        let mut branches: BTreeMap<String, Sql> = BTreeMap::new();
         for (mirror, tables) in &known {
             // A branch may have several mirrors.
-            if !branches.contains_key(mirror.branch.as_str())
-                && references.iter().all(|reference| has(tables, &reference.table))
-            {
+            let branch = mirror.source.branch_name();
+            if !branches.contains_key(&branch) && references.iter().all(|reference| has(tables, &reference.table)) {
                 let sources = references.iter().map(|named| (named.clone(), mirror.target.table(&named.table)));
                 let query = replace(sql.trim_end().trim_end_matches(';'), sources.collect())?;
                 // The query may end with a comment.
-                branches.insert(&mirror.branch, sql!("({query}\n)"));
+                branches.insert(branch, sql!("({query}\n)"));
             }
         }
         let mut names = Names::default();

@@ -98,7 +98,12 @@ impl BranchDifference {
         found.ok_or_else(|| {
             let mut names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
             names.sort_unstable();
-            Error::not_found(format!("mirror {} has no table {} (tables: {})", mirror.name, self.table, names.join(", ")))
+            Error::not_found(format!(
+                "mirror {} has no table {} (tables: {})",
+                mirror.name,
+                self.table,
+                names.join(", ")
+            ))
         })
     }
 }

@@ -59,7 +59,8 @@ pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline)
     let thread = std::thread::Builder::new()
         .name(format!("maniac {}", mirror.name))
         .spawn(move || {
-            let _span = tracing::error_span!("mirror", mirror = shared.name, database = shared.target.catalog).entered();
+            let _span =
+                tracing::error_span!("mirror", mirror = shared.name, database = shared.target.catalog).entered();
             tracing::info!(version = at.0, "mirror started");
             let reader = BatchReader::default();
             let worker = Worker { sessions, mirror: &shared, pipeline, scheduler, reader, wal };

@@ -334,6 +334,13 @@ pub trait Source: Send + Sync {
     /// the branch's last version before that time.
     fn diverged_at(&self, version: Version, time_ms: i64) -> Option<Version>;
 
+    /// Returns true if the store has pruned the history that could confirm the commit with this
+    /// version and time. A restored store may then have another commit under that version.
+    fn is_unverifiable(&self, version: Version, time_ms: i64) -> bool;
+
+    /// Returns the current name of the branch, or its last known name if it was dropped.
+    fn branch_name(&self) -> String;
+
     /// Counts the commits after `after` up to `limit`, and returns the first one's time in ms.
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)>;
 }

@@ -167,7 +167,9 @@ impl Run<'_> {
             );
         }
         let mirror_name = || self.lake.connection.target.display_name();
-        outcome.map_err(|error| Error::with_kind(error.kind(), format!("maintenance of {}, step {step}: {error}", mirror_name())))
+        outcome.map_err(|error| {
+            Error::with_kind(error.kind(), format!("maintenance of {}, step {step}: {error}", mirror_name()))
+        })
     }
 
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {
