@@ -45,7 +45,6 @@ fn run_case(tools: &Tools, dice: &mut Dice, key: &str, outcomes: &mut Outcomes) 
             session.run("SELECT maniac_gc()").unwrap();
         }
         let there = (here + 1 + dice.below(3) as usize) % BRANCHES.len();
-        let head = session.run("SELECT maniac_head()").unwrap();
         if let Err(error) = session.run(&format!("SELECT maniac_merge('{}')", BRANCHES[there])) {
             let error = error.to_string();
             // Rows without a key can also conflict where both branches have renumbered them.
@@ -54,19 +53,14 @@ fn run_case(tools: &Tools, dice: &mut Dice, key: &str, outcomes: &mut Outcomes) 
             continue;
         }
         outcomes.merged += 1;
-        let mut merged = models[here].clone();
         for (id, write) in models[there].clone() {
-            merged.entry(id).and_modify(|own| *own = write.max(*own)).or_insert(write);
+            models[here].entry(id).and_modify(|own| *own = write.max(*own)).or_insert(write);
         }
         let rows = session.run("SELECT id || '=' || v FROM t ORDER BY id").unwrap();
         let found: Vec<String> = rows.iter().map(|row| row[0].to_string()).collect();
-        let live = merged.iter().filter(|(_, (_, exists))| *exists);
+        let live = models[here].iter().filter(|(_, (_, exists))| *exists);
         let expected: Vec<String> = live.map(|(id, (step, _))| format!("{id}={step}")).collect();
         assert_eq!(found, expected, "step {step}: {} merges {}", BRANCHES[here], BRANCHES[there]);
-        // A source whose changes cancel out is not recorded as merged, so its deletions stay its own.
-        if session.run("SELECT maniac_head()").unwrap() != head {
-            models[here] = merged;
-        }
     }
 }
 

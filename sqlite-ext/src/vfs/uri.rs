@@ -92,7 +92,7 @@ impl Request {
             }
             (Some(method), level) => {
                 let compression = Compression::parse(&method, level.as_deref());
-                Some(compression.map_err(|reason| VfsError::input(reason))?)
+                Some(compression.map_err(VfsError::input)?)
             }
         };
         Ok(Request {

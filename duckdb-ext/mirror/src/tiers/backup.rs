@@ -44,7 +44,7 @@ fn write_backup(cx: &mut Context, hot: &Target) -> Result<bool> {
             let keys = tables
                 .position(table)
                 .filter(|_| is_same && since <= current.version)
-                .map(|index| tables[index].key_list().into());
+                .map(|index| tables[index].key_list());
             history::copy_from(cx, hot, &history, keys.map(|keys| (keys, since)))?;
         }
     }
