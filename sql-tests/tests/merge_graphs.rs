@@ -18,11 +18,11 @@ struct Outcomes {
     refused: u64,
 }
 
-fn run_case(tools: &Tools, dice: &mut Dice, key: &str, outcomes: &mut Outcomes) {
+fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes) {
     let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, tools, directory.path());
     session.open("file:s.maniac?vfs=maniac").unwrap();
-    session.run(&format!("CREATE TABLE t(id INTEGER {key}, v); SELECT maniac_retain(0)")).unwrap();
+    session.run(&format!("CREATE {table}; SELECT maniac_retain(0)")).unwrap();
     for name in &BRANCHES[1..] {
         session.run(&format!("SELECT maniac_branch_create('{name}')")).unwrap();
     }
@@ -48,7 +48,10 @@ fn run_case(tools: &Tools, dice: &mut Dice, key: &str, outcomes: &mut Outcomes) 
         if let Err(error) = session.run(&format!("SELECT maniac_merge('{}')", BRANCHES[there])) {
             let error = error.to_string();
             // Rows without a key can also conflict where both branches have renumbered them.
-            assert!(error.contains("the merge bases") || key.is_empty() && error.contains("conflict"), "{error}");
+            assert!(
+                error.contains("the merge bases") || !table.contains("KEY") && error.contains("conflict"),
+                "{error}"
+            );
             outcomes.refused += 1;
             continue;
         }
@@ -64,21 +67,26 @@ fn run_case(tools: &Tools, dice: &mut Dice, key: &str, outcomes: &mut Outcomes) 
     }
 }
 
-fn run(name: &str, key: &str) {
-    let (tools, mut dice, mut outcomes) = (Tools::find(), Dice::new(name, 1), Outcomes::default());
+fn run(table: &str) {
+    let (tools, mut dice, mut outcomes) = (Tools::find(), Dice::new("merge_graphs", 1), Outcomes::default());
     for _ in 0..number("MANIAC_CASES", 8) {
-        run_case(&tools, &mut dice, key, &mut outcomes);
+        run_case(&tools, &mut dice, table, &mut outcomes);
     }
     println!("{outcomes:?}");
-    assert!(outcomes.merged > outcomes.refused, "{outcomes:?}");
+    assert!(2 * outcomes.merged > outcomes.refused, "too few merges were checked: {outcomes:?}");
 }
 
 #[test]
 fn rows_with_a_key_get_their_newest_values() {
-    run("merge_graphs", "PRIMARY KEY");
+    run("TABLE t(id INTEGER PRIMARY KEY, v)");
 }
 
 #[test]
 fn rows_without_a_key_get_their_newest_values() {
-    run("merge_graphs", "");
+    run("TABLE t(id, v)");
+}
+
+#[test]
+fn documents_get_their_newest_values() {
+    run("VIRTUAL TABLE t USING fts5(id, v)");
 }

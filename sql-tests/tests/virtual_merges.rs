@@ -109,7 +109,12 @@ fn row(table: &Table, dice: &mut Dice) -> Vec<String> {
         let a = dice.below(100);
         return vec![format!("{a}.0"), format!("{}.0", a + dice.below(50)), words(dice)];
     }
-    table.columns.iter().map(|_| words(dice)).collect()
+    let mut row: Vec<String> = table.columns.iter().map(|_| words(dice)).collect();
+    if table.appends {
+        // Titles are unique, because equal documents under two ids look like a renumbered one.
+        row[0] = format!("'{} {}'", dice.pick(&WORDS), dice.below(1 << 40));
+    }
+    row
 }
 
 /// One statement on one table, and the same in the model.
@@ -239,6 +244,13 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
     ((!refused).then_some(result), conflicts + u64::from(contradict))
 }
 
+fn has_renumbered(ours: &Model, theirs: &Model) -> bool {
+    (0..TABLES.len()).filter(|n| TABLES[*n].appends).any(|n| {
+        let is_moved = |(id, row)| ours.tables[n].iter().any(|(other, same)| other != id && same == row);
+        theirs.tables[n].iter().any(is_moved)
+    })
+}
+
 fn expected(rows: &Rows) -> String {
     let line = |(id, row): (&i64, &Vec<String>)| format!("{id} {}", row.join(" "));
     rows.iter().map(line).collect::<Vec<_>>().join("|")
@@ -356,6 +368,13 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
         }
         check(&mut ours.session, &ours.model);
         check(&mut open(tools, directory.path(), ours.name), &ours.model);
+        // The model identifies documents by id, so the other branch takes over the new ids.
+        // `merge_graphs` tests documents whose ids continue to differ.
+        if has_renumbered(&ours.model, &theirs.model) {
+            text(&mut theirs.session, &format!("SELECT maniac_merge('{}')", ours.name));
+            (base, theirs.model) = (ours.model.clone(), ours.model.clone());
+            check(&mut theirs.session, &theirs.model);
+        }
     }
 }
 

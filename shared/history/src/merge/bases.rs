@@ -2,7 +2,7 @@
 //!
 //! The true ancestor is then a merge of the bases, which is not stored. Each of its rows comes from
 //! one of them, so a result on which all bases agree is also its result. Any other table is a
-//! conflict. See docs/design/033-merges.md.
+//! conflict. See docs/design/080-merge-bases.md.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +37,7 @@ pub fn plan(
         let reason = format!("the merge base {version} is no longer stored ({remedy})");
         conflicts.push(conflict("database", "main", &reason, prefer));
     }
-    // The other branch may have changes that only another base shows, so the merge is recorded.
-    plan.source_changed |= !bases.others.is_empty() || !bases.pruned.is_empty();
+    plan.source_changed |= !bases.is_up_to_date;
     plan.schema_conflicts.extend(conflicts);
     Ok(plan)
 }

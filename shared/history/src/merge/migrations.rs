@@ -24,6 +24,7 @@ pub struct Side<'m> {
 /// A table in the ancestor.
 pub struct Ancestor<'m> {
     pub snapshot: &'m Snapshot,
+    pub schema: &'m Schema,
     pub table: &'m Table,
 }
 
@@ -33,7 +34,8 @@ impl Ancestor<'_> {
         for (migrated, other, here, there) in
             [(theirs, ours, "the other branch", "this one"), (ours, theirs, "this branch", "the other")]
         {
-            if !other.written.has_rows_of(other.table) {
+            let has_rows = other.written.has_rows_of(other.table);
+            if !has_rows && !other.written.has_deletes_of(other.table) {
                 continue;
             }
             let missed = format!("on {here}, without the rows written on {there}");
@@ -41,6 +43,9 @@ impl Ancestor<'_> {
                 return Ok(Some(format!(
                     "renamed to \"{name}\" and its name reused {missed} (merge with a policy, then move these rows)"
                 )));
+            }
+            if !has_rows {
+                continue;
             }
             let repeated = self.backfilled(other)?;
             let is_own = |column: &&str| !repeated.iter().any(|known| known.eq_ignore_ascii_case(column));
@@ -64,13 +69,21 @@ impl Ancestor<'_> {
     }
 
     /// Returns the new name of the table, if it was renamed and another table has taken its name.
-    /// A rename keeps the table's row in `sqlite_schema` and its root page.
+    /// A rename keeps the table's row in `sqlite_schema` and its root page. A merge performs it as a
+    /// copy, which leaves a new table with the same columns, and deletions in the old one.
     fn renamed_to<'s>(&self, side: Side<'s>) -> Option<&'s str> {
-        let identity = |table: &Table| (table.schema_rowid, table.root);
-        let renamed = side.schema.tables.iter().find(|table| identity(table) == identity(self.table))?;
-        let shared = self.table.columns.iter().zip(&renamed.columns).filter(|(old, new)| old.name == new.name);
-        (renamed.name != side.table.table.name && 2 * shared.count() > self.table.columns.len())
-            .then_some(renamed.name.as_str())
+        let has_deletes = side.written.has_deletes_of(side.table);
+        let is_renamed = |table: &Table| {
+            let columns = self.table.columns.iter().zip(&table.columns);
+            let shared = columns.filter(|(old, new)| old.name == new.name).count();
+            let is_copy = || has_deletes && self.schema.table(&table.name).is_none();
+            match (table.schema_rowid, table.root) == (self.table.schema_rowid, self.table.root) {
+                true => 2 * shared > self.table.columns.len(),
+                false => shared == self.table.columns.len().max(table.columns.len()) && is_copy(),
+            }
+        };
+        let mut others = side.schema.tables.iter().filter(|table| table.name != side.table.table.name);
+        others.find(|table| is_renamed(table)).map(|table| table.name.as_str())
     }
 
     /// Returns the columns that a side has backfilled. Such a column was updated in several rows,

@@ -34,10 +34,10 @@ mod tables;
 mod virtual_tables;
 mod written_columns;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use maniac_diff::whole_tables;
-use maniac_sqlite_format::{Database, Encoding, Table};
+use maniac_sqlite_format::{Database, Encoding, Schema, Table};
 use maniac_store::{MergeBases, Snapshot};
 
 use self::descent::descent;
@@ -125,7 +125,7 @@ fn plan_from(
         let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };
         let there = Side { snapshot: theirs, schema: &schemas.theirs, table: there, written: &edited.columns_there };
         if !lineage.is_shadow() && !lineage.is_virtual() {
-            let reason = Ancestor { snapshot: base, table }.incomplete_migration(here, there)?;
+            let reason = Ancestor { snapshot: base, schema: &schemas.base, table }.incomplete_migration(here, there)?;
             plan.schema_conflicts.extend(reason.map(|reason| tables::conflict(lineage, reason, prefer)));
         }
     }
@@ -164,7 +164,20 @@ fn plan_from(
     let whole = replaced.whole(&whole).map_err(changeset)?;
     let base_to_theirs = replaced.base_to_theirs(&their_changes.changeset).map_err(changeset)?;
     let base_to_ours = replaced.base_to_ours(&our_changes.changeset).map_err(changeset)?;
-    let moves = moves::extract(&lineages, (ours, base_to_ours), (theirs, base_to_theirs))?;
+    let documents = |side: &Snapshot, schema: &Schema| {
+        let content =
+            |n: usize| Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?));
+        let unkeyed = (0..lineages.len()).filter(|n| replaced.is_document(*n) && !replaced.keyed.contains(n));
+        let content: HashMap<_, _> = unkeyed.filter_map(content).map(|(n, table)| (n, table.clone())).collect();
+        moves::Documents { may_have_moved: !content.is_empty() && side.merge_of(base).is_some(), content }
+    };
+    let (here, there) = (documents(ours, &schemas.ours), documents(theirs, &schemas.theirs));
+    let moves = moves::extract(&lineages, (ours, base_to_ours, &here), (theirs, base_to_theirs, &there))?;
+    for (_, lineage) in lineages.iter().enumerate().filter(|(n, _)| replaced.is_document(*n) && moves.has(*n)) {
+        let reason = "a document has another rowid than in the merge base, as after an earlier merge (either \
+                      policy matches documents by their content, and gives new ones unused rowids)";
+        plan.schema_conflicts.push(tables::conflict(lineage, reason.into(), prefer));
+    }
     let sides = rows::Sides {
         schemas: &schemas,
         lineages: &lineages,

@@ -11,11 +11,16 @@
 //! A row that has both moved and changed is recognized if it follows the same moved row as before
 //! and at least half of its columns are unchanged.
 //!
+//! A merge also renumbers full-text documents. An application may choose their rowids, so they count
+//! as moved only on a side that has received the ancestor through a merge,
+//! and the move is a conflict.
+//!
 //! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side
 //! that they are applied to.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 use maniac_base::Value;
 use maniac_changeset::{
@@ -58,6 +63,15 @@ struct Side<'m> {
     snapshot: &'m Snapshot,
     changeset: Vec<u8>,
     present: fn(&Lineage) -> Option<&SideTable>,
+    documents: &'m Documents,
+}
+
+/// The full-text tables of one side whose documents are identified only by their rowids.
+pub struct Documents {
+    /// The shadow table that stores the documents, by the index of the lineage.
+    pub content: HashMap<usize, Arc<Table>>,
+    /// True if the side has received the ancestor through a merge.
+    pub may_have_moved: bool,
 }
 
 /// Maps rowids to records that do not include the rowid.
@@ -79,11 +93,21 @@ struct Edits {
 /// Takes the moves out of both sides' changes.
 pub fn extract(
     lineages: &[Lineage],
-    (ours, base_to_ours): (&Snapshot, Vec<u8>),
-    (theirs, base_to_theirs): (&Snapshot, Vec<u8>),
+    (ours, base_to_ours, our_documents): (&Snapshot, Vec<u8>, &Documents),
+    (theirs, base_to_theirs, their_documents): (&Snapshot, Vec<u8>, &Documents),
 ) -> Result<Moves, HistoryError> {
-    let here = Side { snapshot: ours, changeset: base_to_ours, present: |lineage| lineage.ours.as_ref() };
-    let there = Side { snapshot: theirs, changeset: base_to_theirs, present: |lineage| lineage.theirs.as_ref() };
+    let here = Side {
+        snapshot: ours,
+        changeset: base_to_ours,
+        present: |lineage| lineage.ours.as_ref(),
+        documents: our_documents,
+    };
+    let there = Side {
+        snapshot: theirs,
+        changeset: base_to_theirs,
+        present: |lineage| lineage.theirs.as_ref(),
+        documents: their_documents,
+    };
     let (mut moved_here, mut moved_there, mut free) = (HashMap::new(), HashMap::new(), HashMap::new());
     let (mut our_parts, mut their_parts) = (HashMap::new(), HashMap::new());
     let changed_there = there.changes(lineages)?;
@@ -92,13 +116,16 @@ pub fn extract(
         if !can_move(&our_changes) && !can_move(their_changes) {
             continue;
         }
-        let (mut one, mut other) =
-            (here.separate_moves(lineage, &our_changes)?, there.separate_moves(lineage, their_changes)?);
+        let (mut one, mut other) = (
+            here.separate_moves(lineages, part.0, &our_changes)?,
+            there.separate_moves(lineages, part.0, their_changes)?,
+        );
         if one.moved.is_empty() && other.moved.is_empty() {
             continue;
         }
         let known = our_changes.keys().chain(their_changes.keys()).copied().max();
-        let last = known.max(here.last_rowid(lineage)?).max(there.last_rowid(lineage)?).unwrap_or_default();
+        let last =
+            known.max(here.last_rowid(lineages, part.0)?).max(there.last_rowid(lineages, part.0)?).unwrap_or_default();
         let count = i64::try_from(our_changes.len() + their_changes.len()).unwrap_or(i64::MAX);
         if last.checked_add(count).and_then(|last| last.checked_add(count)).is_none() {
             continue;
@@ -128,6 +155,11 @@ pub fn extract(
 }
 
 impl Moves {
+    /// Returns true if either side has moved rows of a lineage.
+    pub fn has(&self, lineage: usize) -> bool {
+        self.ours.contains_key(&(lineage, false))
+    }
+
     /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
     /// its table names to parts. With `reinserts`, inserted rows get unused rowids.
     pub fn renumbered(
@@ -270,6 +302,11 @@ impl Side<'_> {
         (self.present)(lineage).map(|present| &*present.table)
     }
 
+    /// Returns the table that stores the rows of a lineage.
+    fn storage<'l>(&'l self, lineages: &'l [Lineage], n: usize) -> Option<&'l Table> {
+        self.documents.content.get(&n).map(|content| &**content).or_else(|| self.table(&lineages[n]))
+    }
+
     fn names<'l>(&self, lineage: &'l Lineage) -> Vec<&'l str> {
         let columns = self.table(lineage).into_iter().flat_map(|table| table.changeset_columns());
         columns.map(|(_, column)| column.name.as_str()).collect()
@@ -284,7 +321,8 @@ impl Side<'_> {
         let table = self.table(&lineages[n])?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
         let is_known = (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
-        (by_rowid && is_known && table.kind == TableKind::Ordinary).then_some((n, target.null_key))
+        let is_movable = by_rowid && table.kind == TableKind::Ordinary || self.documents.content.contains_key(&n);
+        (is_movable && is_known).then_some((n, target.null_key))
     }
 
     fn changes(&self, lineages: &[Lineage]) -> Result<HashMap<Part, Changes<'_>>, HistoryError> {
@@ -302,17 +340,17 @@ impl Side<'_> {
         Ok(found)
     }
 
-    fn last_rowid(&self, lineage: &Lineage) -> Result<Option<i64>, HistoryError> {
-        let Some(table) = self.table(lineage) else { return Ok(None) };
+    fn last_rowid(&self, lineages: &[Lineage], n: usize) -> Result<Option<i64>, HistoryError> {
+        let Some(table) = self.storage(lineages, n) else { return Ok(None) };
         let database = Database::open(self.snapshot).map_err(|source| self.unreadable(source))?;
         let last = database.map(|database| database.last_rowid(table.root)).transpose();
         last.map(Option::flatten).map_err(|source| self.unreadable(source))
     }
 
-    fn separate_moves(&self, lineage: &Lineage, changes: &Changes<'_>) -> Result<Edits, HistoryError> {
+    fn separate_moves(&self, lineages: &[Lineage], n: usize, changes: &Changes<'_>) -> Result<Edits, HistoryError> {
         let (mut before, mut after) = (Rows::new(), Rows::new());
-        let columns = self.names(lineage).len();
-        let now = self.rows(lineage, changes).map_err(|source| self.unreadable(source))?;
+        let columns = self.names(&lineages[n]).len();
+        let now = self.rows(self.storage(lineages, n), changes).map_err(|source| self.unreadable(source))?;
         for (&rowid, change) in changes {
             let (mut old, mut new) = (change.old, change.new);
             let row = now.get(&rowid).and_then(|row| Record::parse(row, columns + 1).ok());
@@ -330,7 +368,8 @@ impl Side<'_> {
             before.extend(old.map(|old| (rowid, whole(old))));
             after.extend(new.map(|new| (rowid, whole(new))));
         }
-        let mut moved = moves(&before, &after);
+        let may_have_moved = self.documents.may_have_moved || !self.documents.content.contains_key(&n);
+        let mut moved = if may_have_moved { moves(&before, &after) } else { Moved::new() };
         if !moved.is_empty() {
             add_changed(&mut moved, &before, &after, columns);
         }
@@ -350,9 +389,9 @@ impl Side<'_> {
     }
 
     /// Reads the current records of the updated rows, including their rowids.
-    fn rows(&self, lineage: &Lineage, changes: &Changes<'_>) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
+    fn rows(&self, table: Option<&Table>, changes: &Changes<'_>) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
         let mut rows = HashMap::new();
-        let (Some(table), Some(database)) = (self.table(lineage), Database::open(self.snapshot)?) else {
+        let (Some(table), Some(database)) = (table, Database::open(self.snapshot)?) else {
             return Ok(rows);
         };
         let layout = RowLayout::new(table, database.header().encoding, Selection::Changeset);
@@ -363,7 +402,10 @@ impl Side<'_> {
             let payload = full_payload(&database, &cell)?;
             fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
             let mut record = Vec::new();
-            push_value(&mut record, &Value::Integer(rowid));
+            // The first column of a content table is the rowid.
+            if table.kind == TableKind::Ordinary {
+                push_value(&mut record, &Value::Integer(rowid));
+            }
             layout.row(rowid, &payload, &fields).values().for_each(|value| push_value(&mut record, &value));
             rows.insert(rowid, record);
         }

@@ -78,6 +78,17 @@ impl Index {
         self.merge_bases(point, ancestor) == [self.owner(ancestor)]
     }
 
+    /// Returns true if `point` includes `other`, or `other` only merges two versions that it includes.
+    pub fn is_up_to_date(&self, point: Point, other: Point) -> bool {
+        let (branch, version) = self.owner(other);
+        let merge = self.branches[branch.0 as usize].merges.iter().rfind(|(at, ..)| *at == version);
+        self.includes(point, other)
+            || merge.is_some_and(|&(_, source, at)| {
+                let previous = self.version_at(branch, Version(version.0 - 1));
+                self.includes(point, (source, at)) && self.includes(point, (branch, previous))
+            })
+    }
+
     /// Returns the same version on the branch that committed it.
     pub(super) fn owner(&self, (mut branch, version): Point) -> Point {
         while let state = &self.branches[branch.0 as usize]
@@ -100,9 +111,10 @@ impl Index {
     pub fn ancestors(&self) -> Vec<Point> {
         let forks = self.branches().filter_map(|(_, state)| Some((state.parent?, state.fork)));
         let mut ancestors: Vec<Point> = forks.collect();
+        let merged = self.branches.iter().flat_map(|state| &state.merges);
         let sources: BTreeSet<BranchId> =
-            self.branches.iter().flat_map(|state| &state.merges).map(|(_, source, _)| *source).collect();
-        // A branch that took part in no merge has the same bases as its fork point.
+            merged.flat_map(|(_, source, at)| self.lineage(*source, *at)).map(|(branch, _)| branch).collect();
+        // A branch that no merge has read or written has the same bases as its fork point.
         let tips = self.branches().map(|(id, state)| match state.merges.is_empty() && !sources.contains(&id) {
             true => self.owner((id, if state.parent.is_some() { state.fork } else { state.head() })),
             false => (id, state.head()),

@@ -58,6 +58,9 @@ pub struct MergeBases {
     pub others: Vec<Snapshot>,
     /// The versions of the bases that are no longer stored.
     pub pruned: Vec<Version>,
+    /// True if the other snapshot has no commits of its own that this one lacks. Otherwise a merge
+    /// must be recorded even if those commits cancel out, so that they are not merged again.
+    pub is_up_to_date: bool,
 }
 
 const HEADER_BYTES: usize = 100;
@@ -348,7 +351,9 @@ impl Snapshot {
     pub fn merge_bases(&self, other: &Snapshot) -> Result<MergeBases, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
-            let points = epoch.index.read().merge_bases((self.branch, self.version), (other.branch, other.version));
+            let (here, there) = ((self.branch, self.version), (other.branch, other.version));
+            let points = epoch.index.read().merge_bases(here, there);
+            let is_up_to_date = epoch.index.read().is_up_to_date(here, there);
             let (mut others, mut pruned) = (Vec::new(), Vec::new());
             for (branch, version) in points {
                 let is_discarded = epoch.index.read().is_discarded((branch, version));
@@ -361,7 +366,7 @@ impl Snapshot {
                 true => Snapshot::from_epoch(&self.store, &epoch, self.branch, self.fork_point(other))?,
                 false => others.remove(0),
             };
-            Ok(MergeBases { newest, others, pruned })
+            Ok(MergeBases { newest, others, pruned, is_up_to_date })
         })
     }
 
