@@ -69,8 +69,8 @@ impl Ancestor<'_> {
     }
 
     /// Returns the new name of the table, if it was renamed and another table has taken its name.
-    /// A rename keeps the table's row in `sqlite_schema` and its root page. A merge performs it as a
-    /// copy, which leaves a new table with the same columns, and deletions in the old one.
+    /// A rename keeps the table's row in `sqlite_schema` and its root page. A merge performs it as
+    /// a copy, which leaves a new table with the same columns, and deletions in the old one.
     fn renamed_to<'s>(&self, side: Side<'s>) -> Option<&'s str> {
         let has_deletes = side.written.has_deletes_of(side.table);
         let is_renamed = |table: &Table| {

@@ -11,9 +11,9 @@
 //! A row that has both moved and changed is recognized if it follows the same moved row as before
 //! and at least half of its columns are unchanged.
 //!
-//! A merge also renumbers full-text documents. An application may choose their rowids, so they count
-//! as moved only on a side that has received the ancestor through a merge,
-//! and the move is a conflict.
+//! A merge also renumbers full-text documents. An application may choose their rowids, so they
+//! count as moved only on a side that has received the ancestor through a merge. Such a move is
+//! reported as a conflict.
 //!
 //! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side

@@ -78,7 +78,7 @@ impl Index {
         self.merge_bases(point, ancestor) == [self.owner(ancestor)]
     }
 
-    /// Returns true if `point` includes `other`, or `other` only merges two versions that it includes.
+    /// Returns true if `point` includes `other`, or both versions that `other` has merged.
     pub fn is_up_to_date(&self, point: Point, other: Point) -> bool {
         let (branch, version) = self.owner(other);
         let merge = self.branches[branch.0 as usize].merges.iter().rfind(|(at, ..)| *at == version);
