@@ -53,7 +53,8 @@ pub const CODES: [Codes; 14] = [
     Codes {
         kind: Kind::Busy,
         name: "busy",
-        what_to_do: "another writer has locked the branch: try again later, or wait with `PRAGMA busy_timeout`",
+        what_to_do: "another writer has locked the branch, or a wait has timed out: try again later, or wait \
+                     longer, as with `PRAGMA busy_timeout`",
         sqlite: ("SQLITE_BUSY", 5),
         c: ("MANIAC_RETRY", 9),
     },

@@ -252,7 +252,7 @@ mod tests {
             ("bucket/prefix", "", "it is not a URL"),
             ("ftp://host/x", "", "its scheme is not known"),
             ("https://example.com/x", "", "a web server doesn't"),
-            ("s3://id:secret@bucket/x", "", "credentials and options belong in"),
+            ("s3://id:secret@bucket/x", "", "must not contain a user, a password or a query string"),
             ("s3://bucket/x", "region", "they must be a JSON object"),
             ("s3://bucket/x", r#"{"regoin": "x"}"#, "\"regoin\" is not an option of this storage type"),
             ("file:///tmp/x", r#"{"region": "x"}"#, "\"region\" is not an option of this storage type"),
