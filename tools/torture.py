@@ -63,7 +63,7 @@ COPY_ALL = (
 )
 
 SUITES = {
-    "properties": tests("duckdb|chunk|crypto|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"),
+    "properties": tests("sink|chunk|crypto|sqlite-format|store", "", "PROPTEST_RNG_SEED=$MANIAC_SEED"),
     "store_simulation": tests("store", "simulation::", CASES=300),
     "connection_simulation": tests("connection", "(model|simulation)::", CASES=300),
     "raft_simulation": tests("raft", "simulation::", CASES=40),
