@@ -66,6 +66,9 @@ const MOMENTS: &[Moment] = &[
     ("12:30:00.001", None, Some("12:30:00.001"), None),
 ];
 
+/// A timestamp among the `ODD` values, which a mirror truncates to microseconds.
+const TRUNCATED: Moment = ("2024-02-29 12:30:00.1234567", None, None, Some("2024-02-29 12:30:00.123456"));
+
 /// Numbers that SQLite's modifier `auto` reads as times of the years 1 to 9999: as TIMESTAMP, as
 /// DATE. There are no others here, whatever they stand for.
 const NUMBERED: &[(f64, &str, Option<&str>)] = &[
@@ -292,7 +295,7 @@ impl Cell {
             Cell::Text(bytes) => std::str::from_utf8(bytes).ok(),
             _ => None,
         };
-        let moment = || MOMENTS.iter().find(|moment| Some(moment.0) == text);
+        let moment = || MOMENTS.iter().chain([&TRUNCATED]).find(|moment| Some(moment.0) == text);
         let numbered = |number: f64| NUMBERED.iter().find(|numbered| numbered.0 == number);
         let shown = match (mirror, self) {
             ("VARCHAR", _) => return Some(self.as_text()),
