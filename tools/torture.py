@@ -102,6 +102,8 @@ SUITES = {
     "mirror_kills": sql("mirror_kills::.*in_large", "MANIAC_ROUNDS=2", max_scale=32, ROWS=100_000),
     "mirror_numbers": sql("mirror_numbers::", CASES=1),
     "mapped_histories": sql("mapped_histories::", LONG, CASES=1),
+    "history_batches": sql("history_batches::", CASES=2),
+    "located_keys": sql("located_keys::", max_scale=4, STEPS=15),
     "branches_over": sql("branches_over::", LONG, CASES=1),
     "materialized_views": sql("materialized_views::", LONG, CASES=1),
     "tier_times": sql("tier_times::", LONG, CASES=1),

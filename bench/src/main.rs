@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! maniac-bench sqlite   commits, bulk insert, reads: a store against stock SQLite in WAL mode
+//! maniac-bench shapes   what applications do, from Python: speed and disk space against SQLite
 //! maniac-bench store    many writers, branches, opening, mixed work
 //! maniac-bench life     a million small commits, commits beside checkpoints, opening 1 MB to 10 GB
 //! maniac-bench writers  many processes that write to one branch, against one plain file
@@ -22,6 +23,7 @@
 //! maniac-bench schema   changes of the schema beside 10, 100 and 1,000 tables
 //! maniac-bench branches  a branch's mirror over that of `main`, against a copy
 //! maniac-bench updates  random updates of tables of 1, 10 and 50 million rows
+//! maniac-bench keys     a mirror of a table with integer, text and composite keys, or a history
 //! maniac-bench views    incremental materialized views, against recomputing them
 //! maniac-bench pages    pages at rest, compressed and encrypted, against stock SQLite
 //! maniac-bench sizes    what TPC-H and its branches take on disk
@@ -40,6 +42,7 @@ mod engine;
 mod etcd;
 mod figures;
 mod hattrick;
+mod keys;
 mod lake;
 mod large;
 mod life;
@@ -62,7 +65,10 @@ mod views;
 mod writers;
 
 use std::error::Error;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, Stdio};
+
+use maniac_sql_tests::Tools;
+use maniac_sql_tests::tools::{python, workspace_root};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -80,6 +86,15 @@ fn rows(argument: Option<&String>) -> Outcome<Option<u64>> {
     Ok(rows.transpose()?)
 }
 
+/// Runs `shapes.py`, which returns its own report.
+fn shapes() -> Outcome<String> {
+    let (directory, extension) = (engine::scratch()?, Tools::find().dist.join("maniac"));
+    let mut python = Command::new(python());
+    python.arg(workspace_root().join("bench/shapes.py")).arg(extension).arg(directory.path()).stderr(Stdio::inherit());
+    let output = python.output()?;
+    if output.status.success() { Ok(String::from_utf8(output.stdout)?) } else { Err("shapes.py failed".into()) }
+}
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if let Some((writer, rest)) = arguments.split_first().filter(|(first, _)| *first == "writer") {
@@ -94,6 +109,7 @@ fn main() -> ExitCode {
     let which = arguments.first();
     let outcome = match which.map(String::as_str) {
         Some("sqlite") => sqlite::run(),
+        Some("shapes") => shapes(),
         Some("store") => store::run(),
         Some("life") => life::run(),
         Some("writers") => writers::run(),
@@ -113,13 +129,14 @@ fn main() -> ExitCode {
         Some("analytics") => analytics::run(),
         Some("branches") => branches::run(),
         Some("updates") => updates::run(),
+        Some("keys") => keys::run(),
         Some("views") => views::run(),
         Some("pages") => pages::run(),
         Some("sizes") => sizes::run(),
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|views|schema|pages|sizes|large";
+            let names = "sqlite|shapes|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

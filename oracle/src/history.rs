@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use maniac_base::PageNo;
 use maniac_changeset::{Field, Group, NULL_KEY_PREFIX, Op, Record, TableHeader, Writer, invert};
-use maniac_diff::{Captured, Tracker, diff, match_tables};
+use maniac_diff::{Captured, Tracker, diff, match_tables, resolve_references};
 use maniac_sqlite_format::{Database, Generated, Rows, Schema, Selection};
 use rusqlite::Connection;
 
@@ -113,6 +113,7 @@ impl History {
             self.check_copy(ddl.as_deref(), &captured, &before, &after);
         }
         self.check_whole(&pages, &captured);
+        self.check_references(&pages, &dirty, &captured);
         self.check_joined(&captured, ddl.is_some());
         self.check_span(&pages, &captured);
         self.changes += entries(&captured.changeset).len();
@@ -281,6 +282,16 @@ impl History {
             assert_eq!(apply(&db, &undo), [], "{}", self.context());
             assert!(same_content(&dump::database(&db), before), "undone, the copy differs");
         }
+    }
+
+    /// Resolving the row references gives the same changeset as the capture.
+    fn check_references(&self, pages: &FilePages, dirty: &[PageNo], captured: &Captured) {
+        let (compact, references) = self.tracker.capture_compact(&self.pages, pages, dirty).unwrap();
+        let changeset = match references {
+            Some(references) => resolve_references(&self.pages, pages, &references.into_bytes()).unwrap(),
+            None => compact.changeset,
+        };
+        assert!((&compact.schema, &changeset) == (&captured.schema, &captured.changeset), "{}", self.context());
     }
 
     /// Comparing the two snapshots as a whole gives the same as the capture.

@@ -39,6 +39,8 @@ pub enum Kind {
     Boolean,
     /// `TIMESTAMP`, in microseconds since 1970.
     Timestamp,
+    /// `BLOB`; parameters of scalar functions only.
+    Blob,
     /// A list of texts; parameters only.
     Texts,
     /// Any value, or several in a struct or a list; parameters only.
@@ -468,7 +470,7 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
                 });
                 Field::Texts(texts.collect())
             }
-            Kind::Text | Kind::Duration | Kind::Version => {
+            Kind::Text | Kind::Blob | Kind::Duration | Kind::Version => {
                 let text = ffi::duckdb_get_varchar(value);
                 let copy = match text.is_null() {
                     true => Field::Null,
@@ -492,6 +494,7 @@ pub(super) unsafe fn with_type(kind: Kind, use_type: impl FnOnce(ffi::duckdb_log
         Kind::Double => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE,
         Kind::Boolean => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN,
         Kind::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
+        Kind::Blob => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB,
         Kind::Any | Kind::Duration | Kind::Version => ffi::DUCKDB_TYPE_DUCKDB_TYPE_ANY,
     };
     // SAFETY: the type is created and destroyed here; DuckDB copies it in between.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Owner, Target};
+use super::{Locators, Owner, Target};
 use maniac_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::source::{Identity, Source};
@@ -19,6 +19,8 @@ pub struct Connection {
     pub branch: Identity,
     /// The source of the mirrored data.
     pub source: Arc<dyn Source>,
+    /// The indexes through which this connection finds rows by key.
+    pub locators: Locators,
 }
 
 impl Connection {
@@ -39,6 +41,7 @@ impl Connection {
         if !commit || ended.is_err() {
             // ROLLBACK fails if the transaction has already ended, which is harmless.
             drop(self.session.run("ROLLBACK"));
+            self.locators.clear();
         }
         ended
     }

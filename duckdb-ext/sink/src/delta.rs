@@ -6,6 +6,7 @@
 use std::iter::once;
 
 use super::netting::{Net, NetTable};
+use super::rows_job::register_rows;
 use super::upsert::{self, Outcome, Search};
 use crate::Connection;
 use maniac_model::error::Result;
@@ -61,7 +62,7 @@ pub(crate) fn add_keys(
         return Ok(());
     }
     let rows = keys.iter().map(|key| once(Value::Integer(gone)).chain(key.iter().cloned()).collect()).collect();
-    let (_handle, from) = upsert::register_rows(session, delta_table(table, name, kind, table.key_columns()), rows)?;
+    let (_handle, from) = register_rows(session, delta_table(table, name, kind, table.key_columns()), rows)?;
     let insert = sql!("INSERT INTO {} ({GONE}, {}) FROM {from} {join}", target.table(name), table.key_list());
     if target.lake || !join.as_sql().is_empty() { session.run(&insert) } else { session.run_recurring(&insert) }
         .map(drop)

@@ -37,6 +37,13 @@ impl KeyFilter {
         KeyFilter::of_set(session, KeySet::new(numbers))
     }
 
+    /// Registers integer keys together with all numbers from `tail` on.
+    pub fn with_tail(session: &Session, numbers: Vec<i64>, tail: i64) -> KeyFilter {
+        let set = KeySet { tail: Some(tail), ..KeySet::new(numbers) };
+        let min = set.sorted.first().map_or(tail, |first| tail.min(*first));
+        KeyFilter { set: session.register_reusable(Arc::new(set)), min, max: i64::MAX }
+    }
+
     fn of_set(session: &Session, set: KeySet) -> Option<KeyFilter> {
         let (min, max) = (*set.sorted.first()?, *set.sorted.last()?);
         Some(KeyFilter { set: session.register_reusable(Arc::new(set)), min, max })
@@ -72,6 +79,8 @@ struct KeySet {
     bits: Vec<u64>,
     /// The right shift that turns a hash into a bit index.
     shift: u32,
+    /// The set also has every number from this one on.
+    tail: Option<i64>,
 }
 
 impl KeySet {
@@ -92,7 +101,7 @@ impl KeySet {
             let index = hash(*number) >> shift;
             bits[(index / 64) as usize] |= 1 << (index % 64);
         }
-        KeySet { sorted: numbers, bits, shift }
+        KeySet { sorted: numbers, bits, shift, tail: None }
     }
 }
 
@@ -105,12 +114,16 @@ impl NumberSet for KeySet {
             for index in near.filter_map(|number| numbers.binary_search(number).ok()) {
                 marks[index] = true;
             }
+            if let Some(tail) = self.tail {
+                marks[numbers.partition_point(|number| *number < tail)..].fill(true);
+            }
             return;
         }
         for (number, mark) in numbers.iter().zip(marks) {
             let index = hash(*number) >> self.shift;
             let may_be = self.bits[(index / 64) as usize] >> (index % 64) & 1 == 1;
-            *mark = may_be && self.sorted.binary_search(number).is_ok();
+            *mark =
+                may_be && self.sorted.binary_search(number).is_ok() || self.tail.is_some_and(|tail| *number >= tail);
         }
     }
 }

@@ -14,6 +14,8 @@
 //!   netting                reduces a batch to one change per key
 //!   copy_cost              chooses between applying changes and reloading a table
 //!   upsert                 turns net changes into statements, using key_filter and rows_job
+//!   locator/               finds rows by keys that are not a single integer
+//!   plain_keys             checks that distinct source keys stay distinct in the mirror
 //!   delta                  tables that override rows of another table
 //!   forking/               tables shared between the mirrors of two branches
 //!   maintenance            maintenance settings, requests and reports
@@ -30,11 +32,13 @@ pub mod delta;
 mod ducklake;
 mod forking;
 mod key_filter;
+mod locator;
 mod maintenance;
 mod native;
 pub mod netting;
 mod open;
 mod owner;
+mod plain_keys;
 mod ranges;
 mod rows_job;
 pub mod state;
@@ -49,6 +53,7 @@ pub use connection::Connection;
 pub use ducklake::{CatalogFiles, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
+pub use locator::{Locators, ROW_FILTER};
 pub use maintenance::{MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport};
 pub use open::open;
 pub use owner::{Owner, is_alive, is_remote, new_owner};

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::netting::{Net, NetTable};
 use maniac_host::{Handle, Session};
-use maniac_model::schema::MirrorTable;
-use maniac_model::source::Row;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, fit};
+use maniac_model::source::{Row, Value};
 use maniac_model::sql::{Sql, sql};
 
 /// Source rows that the table function `_maniac_rows` returns.
@@ -33,4 +34,32 @@ impl RowsJob {
         let from = sql!("_maniac_rows({})", handle.number);
         (handle, from)
     }
+}
+
+/// Registers rows as a FROM item that is valid while the handle lives. Fails on a type mismatch.
+pub fn register_rows(session: &Session, table: MirrorTable, rows: Vec<Row>) -> Result<(Handle, Sql)> {
+    let types = table.types();
+    rows.iter().try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
+    Ok(Arc::new(RowsJob { table, rows }).register(session))
+}
+
+/// Converts values to the given column types. Fails on a type mismatch.
+pub fn fitted<'a>(
+    table: &MirrorTable,
+    values: impl Iterator<Item = Option<&'a Value>>,
+    types: &[ColumnType],
+) -> Result<Vec<Fitted<'a>>> {
+    values
+        .zip(types)
+        .map(|(value, column)| match value {
+            None => Ok(Fitted::Cell(Cell::Null)),
+            Some(value) => fit(value, *column).ok_or_else(|| {
+                Error::source(format!(
+                    "table {}: {} is not a valid {column}",
+                    table.source,
+                    maniac_model::schema::show(value)
+                ))
+            }),
+        })
+        .collect()
 }

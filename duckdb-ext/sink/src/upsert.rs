@@ -3,13 +3,14 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use super::Target;
 use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
-use super::{RowsJob, Target};
-use crate::Connection;
-use maniac_host::{Handle, Session, TableWriter, columns};
+use super::rows_job::{fitted, register_rows};
+use crate::{Connection, Locators};
+use maniac_host::{Session, TableWriter, columns};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, fit, typed_literal};
+use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, typed_literal};
 use maniac_model::source::{Row, Value};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
@@ -185,13 +186,16 @@ pub(crate) fn delete(connection: &Connection, table: &MirrorTable, keys: &[&[Val
     delete_by(connection, table, Search::Statistics, keys)
 }
 
-/// Works like `delete`, with the given access method.
+/// Works like `delete`, with the given access method for an integer key.
 pub(crate) fn delete_by(
-    Connection { session, target, .. }: &Connection,
+    Connection { session, target, locators, .. }: &Connection,
     table: &MirrorTable,
     search: Search,
     keys: &[&[Value]],
 ) -> Result<u64> {
+    if !keys.is_empty() && Locators::suit(table) {
+        return locators.delete(session, target, table, keys);
+    }
     let name = target.table(&table.name);
     let delete = |keys| {
         if let Some(deleted) = search.change(session, (target, table), &sql!("DELETE FROM {name} AS t"), keys) {
@@ -269,13 +273,6 @@ pub fn of_keys<T>(
     read(&sql!("{name} AS t SEMI JOIN {} AS k ON {}", temporary(KEYS), same_key(table, "k")))
 }
 
-/// Registers rows as a FROM item that is valid while the handle lives. Fails on a type mismatch.
-pub(crate) fn register_rows(session: &Session, table: MirrorTable, rows: Vec<Row>) -> Result<(Handle, Sql)> {
-    let types = table.types();
-    rows.iter().try_for_each(|row| fitted(&table, row.iter().map(Some), &types).map(drop))?;
-    Ok(Arc::new(RowsJob { table, rows }).register(session))
-}
-
 /// Puts keys into the temporary table `KEYS`.
 fn write_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<()> {
     session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} ({})", ident(KEYS), key_columns(table).iter().joined(", ")))?;
@@ -347,27 +344,6 @@ fn complete(
     ))?;
     let count = session.value(&sql!("SELECT count(*)::VARCHAR FROM {}", temporary(PATCHED)))?;
     Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
-}
-
-/// Converts values to the given column types. Fails on a type mismatch.
-pub(crate) fn fitted<'a>(
-    table: &MirrorTable,
-    values: impl Iterator<Item = Option<&'a Value>>,
-    types: &[ColumnType],
-) -> Result<Vec<Fitted<'a>>> {
-    values
-        .zip(types)
-        .map(|(value, column)| match value {
-            None => Ok(Fitted::Cell(Cell::Null)),
-            Some(value) => fit(value, *column).ok_or_else(|| {
-                Error::source(format!(
-                    "table {}: {} is not a valid {column}",
-                    table.source,
-                    maniac_model::schema::show(value)
-                ))
-            }),
-        })
-        .collect()
 }
 
 /// Returns one IN list per key column, or `None` if the keys are too many or unsuitable. For a

@@ -11,13 +11,13 @@ use super::{
 use crate::instance::Instance;
 use maniac_host::{
     ConstantFunction, Function, Kind, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
-    register_constant, register_filter, register_lookup, register_number, register_query, register_scan,
-    register_texts,
+    register_constant, register_filter, register_lookup, register_number, register_query, register_row_filter,
+    register_scan, register_texts,
 };
 use maniac_model::config::aliases;
 use maniac_model::error::{Error, Result};
-use maniac_sink::KEY_FILTER;
 use maniac_sink::tiered::READ_FILTER;
+use maniac_sink::{KEY_FILTER, ROW_FILTER};
 use maniac_views::AVERAGE;
 
 static HOLD: ScanFunction<Instance> = ScanFunction {
@@ -93,6 +93,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_number(session, &AVERAGE)?;
     register_texts(session)?;
     register_filter(session, &READ_FILTER)?;
+    register_row_filter(session, &ROW_FILTER)?;
     register_filter(session, &KEY_FILTER)
 }
 
@@ -128,6 +129,7 @@ fn type_name(kind: Kind) -> &'static str {
         Kind::Double => "double",
         Kind::Boolean => "boolean",
         Kind::Timestamp => "timestamp",
+        Kind::Blob => "blob",
         Kind::Texts => "list",
         Kind::Any => "struct",
         Kind::Duration => "duration",

@@ -9,6 +9,7 @@ mod ids;
 mod json;
 mod kind;
 mod pages;
+pub mod size;
 mod unreadable;
 mod value;
 mod varint;

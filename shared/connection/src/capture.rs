@@ -1,11 +1,42 @@
 //! Derives a transaction's row changes from its page changes.
 
-use maniac_base::{PageNo, Version};
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, Version};
 use maniac_diff::{DiffError, Tracker, TrackerUpdate};
 use maniac_store::{Payload, Snapshot, Transaction, TruncationCount};
 use parking_lot::Mutex;
 
 use crate::error::ConnectionError;
+
+/// The number of branches whose trackers are kept although no connection uses them.
+const MAX_UNUSED: usize = 4;
+
+/// The captures of one store by branch, with the most recently opened one last.
+#[derive(Default)]
+pub struct Captures(Mutex<Vec<(BranchId, Arc<Capture>)>>);
+
+impl Captures {
+    /// Returns the capture for a new connection to a branch.
+    pub fn of(&self, branch: BranchId) -> Arc<Capture> {
+        let mut captures = self.0.lock();
+        let known = captures.iter().position(|(known, _)| *known == branch).map(|index| captures.remove(index).1);
+        let mut unused = captures.iter().filter(|(_, capture)| Arc::strong_count(capture) == 1).count();
+        captures.retain(|(_, capture)| {
+            let is_evicted = unused > MAX_UNUSED && Arc::strong_count(capture) == 1;
+            unused -= usize::from(is_evicted);
+            !is_evicted
+        });
+        let capture = known.unwrap_or_default();
+        captures.push((branch, capture.clone()));
+        capture
+    }
+
+    /// Returns true if a connection to the store is open.
+    pub fn is_in_use(&self) -> bool {
+        self.0.lock().iter().any(|(_, capture)| Arc::strong_count(capture) > 1)
+    }
+}
 
 /// Caches the page tracker of one branch for all connections of this process. The holder of the
 /// branch's write lock takes the tracker and returns it. A missing tracker is rebuilt.
@@ -41,9 +72,9 @@ impl Capture {
             return Ok(Captured { payload, follow: None });
         }
         let captured = tracker_at(base, cached).and_then(|tracker| {
-            tracker.capture(&transaction.before(), transaction, changed).map(|captured| (tracker, captured))
+            tracker.capture_compact(&transaction.before(), transaction, changed).map(|captured| (tracker, captured))
         });
-        let (tracker, captured) = match captured {
+        let (tracker, (captured, references)) = match captured {
             Ok(captured) => captured,
             // SQLite commits content that it cannot read, such as a malformed schema, so a store
             // does too. Readers of the entry attempt the decoding again.
@@ -54,9 +85,14 @@ impl Capture {
             }
             Err(error) => return Err(ConnectionError::Unreadable(error)),
         };
-        let payload = match captured.changeset.len() > MAX_CHANGES {
-            true => Payload { derived: true, ..Payload::default() },
-            false => Payload { schema: captured.schema, changeset: captured.changeset, ..Payload::default() },
+        let payload = match references {
+            Some(references) if references.row_bytes() <= MAX_CHANGES as u64 => {
+                Payload { changeset: references.into_bytes(), derived: true, ..Payload::default() }
+            }
+            None if captured.changeset.len() <= MAX_CHANGES => {
+                Payload { schema: captured.schema, changeset: captured.changeset, ..Payload::default() }
+            }
+            _ => Payload { derived: true, ..Payload::default() },
         };
         Ok(Captured { payload, follow: Some((tracker, captured.update)) })
     }
@@ -92,7 +128,7 @@ fn tracker_at(base: &Snapshot, cached: Option<CachedTracker>) -> Result<Box<Trac
         if let Ok(from) = base.store().snapshot(base.branch(), version)
             && let Ok(pages) = from.differing_pages(base)
             && pages.len() <= MAX_ADVANCE_PAGES
-            && let Ok(captured) = tracker.capture(&from, base, &pages)
+            && let Ok((captured, _)) = tracker.capture_compact(&from, base, &pages)
         {
             tracker.advance(captured.update);
             return Ok(tracker);

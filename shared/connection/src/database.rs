@@ -16,7 +16,7 @@ use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{Durability, QueueTicket, Store, Transaction};
 
 use crate::bytes;
-use crate::capture::Capture;
+use crate::capture::{Capture, Captures};
 use crate::committer::Committer;
 use crate::error::ConnectionError;
 use crate::page_one;
@@ -60,7 +60,7 @@ impl Database {
     pub fn open(process: &Arc<Process>, committer: Arc<dyn Committer>, store: Arc<Store>, target: Target) -> Database {
         let Target { branch, at, read_only } = target;
         Database {
-            capture: process.capture(&store, branch),
+            capture: store.attachment::<Captures>().of(branch),
             read_only: read_only || at.is_some() || !store.is_writable(),
             view: View::new(store, branch, at),
             process: process.clone(),

@@ -32,6 +32,8 @@ pub enum Purpose {
     Spill = 5,
     /// Messages from a node to a read replica.
     Message = 6,
+    /// The blocks of a compressed log segment.
+    CompressedSegment = 7,
 }
 
 /// Authentication failed: the data was altered, or has another key, nonce or context.

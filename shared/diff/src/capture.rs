@@ -12,6 +12,7 @@ use crate::extent::{Extent, Side, extent};
 use crate::leaves;
 use crate::overflow::{Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
 use crate::page_map::MapDelta;
+use crate::references::RowReferences;
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::schema_match::{TableMatch, match_changes};
 use crate::segments::Cells;
@@ -55,7 +56,27 @@ impl Tracker {
     /// [`DiffError::Old`] or [`DiffError::New`] if a snapshot cannot be read or is corrupt.
     /// [`DiffError::OutOfSync`] if `old` does not have the tracker's page count.
     pub fn capture(&self, old: &dyn PageSource, new: &dyn PageSource, dirty: &[PageNo]) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, None, None)
+        self.capture_for(old, new, dirty, None, None, None)
+    }
+
+    /// Captures like [`Tracker::capture`], but does not read large values. If the schema is
+    /// unchanged and a changed row has overflow pages, it returns references to all changed rows,
+    /// and the changeset is empty.
+    ///
+    /// # Errors
+    /// See [`Tracker::capture`].
+    pub fn capture_compact(
+        &self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+        dirty: &[PageNo],
+    ) -> Result<(Captured, Option<RowReferences>), DiffError> {
+        let mut references = RowReferences::default();
+        let captured = self.capture_for(old, new, dirty, None, None, Some(&mut references))?;
+        Ok(match references.has_overflow() {
+            true => (Captured { changeset: Vec::new(), ..captured }, Some(references)),
+            false => (captured, None),
+        })
     }
 
     /// Captures like [`Tracker::capture`], but omits the rows of tables that `filter` rejects.
@@ -69,7 +90,7 @@ impl Tracker {
         dirty: &[PageNo],
         filter: TableFilter<'_>,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, Some(filter), None)
+        self.capture_for(old, new, dirty, Some(filter), None, None)
     }
 
     /// Captures like [`Tracker::capture`], but takes the new schema from an existing tracker.
@@ -80,7 +101,7 @@ impl Tracker {
         dirty: &[PageNo],
         newer: &Tracker,
     ) -> Result<Captured, DiffError> {
-        self.capture_for(old, new, dirty, None, Some(newer))
+        self.capture_for(old, new, dirty, None, Some(newer), None)
     }
 
     fn capture_for(
@@ -90,6 +111,7 @@ impl Tracker {
         dirty: &[PageNo],
         filter: Option<TableFilter<'_>>,
         newer: Option<&Tracker>,
+        mut references: Option<&mut RowReferences>,
     ) -> Result<Captured, DiffError> {
         if old.page_count() != self.page_count() {
             return Err(DiffError::OutOfSync { expected: self.page_count(), found: old.page_count() });
@@ -97,7 +119,7 @@ impl Tracker {
         let old_db = self.header.map(|header| Database::known(old, header));
         if filter.is_none()
             && let Some(old_db) = &old_db
-            && let Some(captured) = leaves::capture(self, old_db, new, dirty)?
+            && let Some(captured) = leaves::capture(self, old_db, new, dirty, references.as_deref_mut())?
         {
             return Ok(captured);
         }
@@ -108,7 +130,7 @@ impl Tracker {
             let touched = Touched::new(&self.map, dirty);
             let chains = Chains { dirty: touched.dirty().collect(), ..Chains::default() };
             let newer = newer.map(|newer| newer.schema.clone());
-            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, chains }.run(filter);
+            return Capture { tracker: self, old: old_db, new: new_db, newer, touched, chains }.run(filter, references);
         }
         if self.is_partial {
             return Err(DiffError::BeyondPart);
@@ -161,7 +183,11 @@ fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result<bool, Diff
 }
 
 impl Capture<'_, '_> {
-    fn run(mut self, mut filter: Option<TableFilter<'_>>) -> Result<Captured, DiffError> {
+    fn run(
+        mut self,
+        mut filter: Option<TableFilter<'_>>,
+        references: Option<&mut RowReferences>,
+    ) -> Result<Captured, DiffError> {
         let mut unknown = self.unknown_pages();
         self.chains.untouched = unknown.is_empty();
         let (schema, schema_delta, schema_tree) = self.schema_change(&unknown)?;
@@ -188,7 +214,7 @@ impl Capture<'_, '_> {
             OverflowMap::default()
         };
 
-        let mut changeset = Vec::new();
+        let (mut changeset, mut references) = (Vec::new(), references.filter(|_| schema.is_empty()));
         for tree in &trees {
             let Some((table, shape)) = &tree.rows else { continue };
             if let Some(filter) = &mut filter
@@ -197,7 +223,7 @@ impl Capture<'_, '_> {
                 continue;
             }
             let differ = RowDiffer::new(shape, Some(self.old), Some(self.new), &self.chains);
-            differ.run(&tree.diff, &mut changeset)?;
+            differ.with_references(references.as_deref_mut()).run(&tree.diff, &mut changeset)?;
         }
         let mut delta = schema_delta;
         for tree in trees {

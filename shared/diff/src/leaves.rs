@@ -10,6 +10,7 @@ use maniac_sqlite_format::{Database, FormatError, TreePage};
 
 use crate::DiffError;
 use crate::overflow::Chains;
+use crate::references::RowReferences;
 use crate::row_diff::RowDiffer;
 use crate::tracked_schema::TrackedTable;
 use crate::tracker::{Captured, Tracker, TrackerUpdate, Update};
@@ -27,6 +28,7 @@ pub(crate) fn capture(
     old: &Database<'_>,
     new: &dyn PageSource,
     dirty: &[PageNo],
+    mut references: Option<&mut RowReferences>,
 ) -> Result<Option<Captured>, DiffError> {
     // Only the general path maintains the overflow map.
     if old.page_count() != new.page_count() || tracker.overflow.is_some() {
@@ -41,14 +43,14 @@ pub(crate) fn capture(
     let mut changeset = Vec::new();
     if let [page] = *pages {
         match leaf(tracker, old, new, page) {
-            DirtyPage::Leaf(leaf) => compare(&[leaf], old, new, &mut changeset)?,
+            DirtyPage::Leaf(leaf) => compare(&[leaf], (old, new), &mut changeset, references)?,
             DirtyPage::Untracked => {}
             DirtyPage::Unsupported => return Ok(None),
         }
     } else {
         let Some(leaves) = leaves(tracker, old, new, pages)? else { return Ok(None) };
         for leaves in leaves.chunk_by(|a, b| a.table.0.root == b.table.0.root) {
-            compare(leaves, old, new, &mut changeset)?;
+            compare(leaves, (old, new), &mut changeset, references.as_deref_mut())?;
         }
     }
     Ok(Some(Captured { changeset, schema: Vec::new(), update: TrackerUpdate(Update::InPlace) }))
@@ -130,12 +132,12 @@ fn leaves<'t, 's>(
 /// Appends the changes on the leaves of one table.
 fn compare(
     leaves: &[Leaf<'_, '_>],
-    old: &Database<'_>,
-    new: &Database<'_>,
+    (old, new): (&Database<'_>, &Database<'_>),
     changeset: &mut Vec<u8>,
+    references: Option<&mut RowReferences>,
 ) -> Result<(), DiffError> {
     let chains = Chains { untouched: true, ..Chains::default() };
-    let mut differ = RowDiffer::new(&leaves[0].table.1, Some(old), Some(new), &chains);
+    let mut differ = RowDiffer::new(&leaves[0].table.1, Some(old), Some(new), &chains).with_references(references);
     for Leaf { before, after, .. } in leaves {
         differ.compare_leaf(before, after, new.source().changed_bytes(after.no()).end)?;
     }

@@ -16,6 +16,7 @@ use crate::DiffError;
 use crate::encode::RowEncoder;
 use crate::output::Output;
 use crate::overflow::Chains;
+use crate::references::RowReferences;
 use crate::schema_match::TableMatch;
 use crate::segments::Cells;
 use crate::tree_diff::TreeDiff;
@@ -121,6 +122,7 @@ pub(crate) struct RowDiffer<'a, 's> {
     null_rows: Option<Output<'a>>,
     scratch: (Vec<u8>, Vec<u8>),
     fields: (RecordFields, RecordFields),
+    references: Option<&'a mut RowReferences>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,7 +162,14 @@ impl<'a, 's> RowDiffer<'a, 's> {
             null_rows: None,
             scratch: Default::default(),
             fields: Default::default(),
+            references: None,
         }
+    }
+
+    /// Also records the positions of the changed rows. The changeset is abandoned at the first row
+    /// that has overflow pages.
+    pub fn with_references(self, references: Option<&'a mut RowReferences>) -> Self {
+        RowDiffer { references, ..self }
     }
 
     /// Compares the rows of a tree's segments and appends what changed to a changeset.
@@ -216,17 +225,33 @@ impl<'a, 's> RowDiffer<'a, 's> {
     #[inline]
     fn compare(&mut self, before: Option<&Cell<'_>>, after: Option<&Cell<'_>>) -> Result<Step, DiffError> {
         let step = self.step(before, after)?;
-        match (step, before, after) {
-            (Step::Old, Some(cell), _) => self.put(Op::Delete, cell)?,
-            (Step::New, _, Some(cell)) => self.put(Op::Insert, cell)?,
-            (Step::Both, Some(before), Some(after)) => self.both(before, after)?,
-            _ => {}
+        if matches!(step, Step::Old | Step::New | Step::Both) {
+            self.record(before.filter(|_| step.advances_old()), after.filter(|_| step.advances_new()))?;
         }
         Ok(step)
     }
 
+    /// Records a deleted row, an inserted row, or two rows with the same b-tree key.
+    pub fn record(&mut self, old: Option<&Cell<'_>>, new: Option<&Cell<'_>>) -> Result<(), DiffError> {
+        if let Some(references) = &mut self.references {
+            references.add(&self.shape.name, old, new);
+            if references.has_overflow() {
+                return Ok(());
+            }
+        }
+        match (old, new) {
+            (Some(old), Some(new)) => self.both(old, new),
+            (Some(old), None) => self.put(Op::Delete, old),
+            (None, Some(new)) => self.put(Op::Insert, new),
+            (None, None) => Ok(()),
+        }
+    }
+
     /// Appends what changed to a changeset.
     pub fn finish(self, changeset: &mut Vec<u8>) {
+        if let Some(references) = self.references {
+            references.end_table();
+        }
         self.rows.finish(changeset);
         if let Some(null_rows) = self.null_rows {
             null_rows.finish(changeset);

@@ -116,7 +116,11 @@ impl TrackedSchema {
 }
 
 /// Validates a table's root page and computes the table's shape for an unchanged schema.
-fn tracked(table: &Arc<Table>, db: &Database<'_>, selection: Selection) -> Result<TrackedTable, FormatError> {
+pub(crate) fn tracked(
+    table: &Arc<Table>,
+    db: &Database<'_>,
+    selection: Selection,
+) -> Result<TrackedTable, FormatError> {
     check_root(db, table)?;
     let columns = (0..table.columns.len()).map(Some).collect();
     let pair = TableMatch { old: Some(table.clone()), new: Some(table.clone()), columns };

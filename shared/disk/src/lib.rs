@@ -49,6 +49,18 @@ pub struct Stat {
     pub is_directory: bool,
     /// The device and inode, which identify the file regardless of its name.
     pub identity: (u64, u64),
+    /// The time of the last change to the contents or the metadata, in nanoseconds since the Unix
+    /// epoch. The simulation does not record it.
+    pub changed_ns: i128,
+}
+
+/// The capacity of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    /// The size of the file system in bytes.
+    pub total: u64,
+    /// The bytes that an unprivileged process can still allocate.
+    pub free: u64,
 }
 
 /// A file system, with the clocks and threads of its machine.
@@ -66,6 +78,8 @@ pub trait Disk: Send + Sync {
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn File>>;
     /// Returns the metadata of a path, following symbolic links.
     fn stat(&self, path: &Path) -> io::Result<Stat>;
+    /// Returns the capacity of the file system that contains a path.
+    fn space(&self, path: &Path) -> io::Result<Space>;
     /// Returns the canonical path, without symbolic links.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf>;
     /// Returns the names in a directory, in arbitrary order.

@@ -67,6 +67,7 @@ impl Backlog {
             schema: compared.schema,
             changeset: compared.changeset,
             derived: false,
+            references: None,
             left_out: compared.left_out,
             since: before.version(),
             reaches: before.version(),

@@ -10,6 +10,7 @@ use maniac_sqlite_format::Table;
 use maniac_store::Snapshot;
 
 /// The changesets that a comparison of pages has produced.
+#[derive(Default)]
 pub struct Comparison {
     pub schema: Vec<u8>,
     pub changeset: Vec<u8>,

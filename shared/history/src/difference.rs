@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_changeset::{ChangesetError, Item, Reader, Target};
-use maniac_diff::{Readable, Tracker, Trees, changed_rows};
+use maniac_diff::{Readable, Tracker, Trees, changed_rows, resolve_references};
 use maniac_sqlite_format::{Schema, Selection};
 use maniac_store::{EntryKind, Snapshot};
 
@@ -64,7 +64,12 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<Difference> {
     }
     let entry = to.store().entries(branch, Version(version.0 - 1)).ok()?.up_to(version).next()?.ok()?;
     let is_all = entry.kind == EntryKind::Transaction && entry.version == version && entry.base <= from.version();
-    (is_all && !entry.derived).then_some(Difference { schema: entry.schema, changeset: entry.changeset })
+    let changeset = match entry.references {
+        Some(references) if is_all => resolve_references(from, to, &references).ok()?,
+        None if is_all && !entry.derived => entry.changeset,
+        _ => return None,
+    };
+    Some(Difference { schema: entry.schema, changeset })
 }
 
 /// Returns the [`difference`] as rows, for all tables or `only` for one.

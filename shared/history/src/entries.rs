@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
-use maniac_diff::Extent;
+use maniac_diff::{Extent, resolve_references};
 use maniac_sqlite_format::Table;
 use maniac_store::{Entry, EntryKind, Store, StoreError};
 
 use crate::HistoryError;
-use crate::compare::compare;
+use crate::compare::{Comparison, compare};
 use crate::gaps::{GapReader, Gaps};
 
 /// Decides whether to derive a table's rows, given the version, the table at that version, and the
@@ -109,6 +109,7 @@ impl Entries {
             schema: Vec::new(),
             changeset: Vec::new(),
             derived: true,
+            references: None,
             left_out: Vec::new(),
             since: self.after,
             reaches: self.after,
@@ -166,11 +167,17 @@ impl Entries {
             return Ok(entry);
         }
         entry.derived = false;
+        let references = entry.references.take();
         if self.gaps.is_empty() {
             let snapshot = |at| self.store.snapshot(self.branch, at);
             let (before, after) = (snapshot(entry.base)?, snapshot(entry.version)?);
             let mut wanted = |table: &Table, extent| wanted(entry.version, table, extent);
-            match compare(&before, &after, &entry.pages, &mut wanted) {
+            let compared = match references {
+                Some(references) => resolve_references(&before, &after, &references)
+                    .map(|changeset| Comparison { changeset, ..Comparison::default() }),
+                None => compare(&before, &after, &entry.pages, &mut wanted),
+            };
+            match compared {
                 Ok(compared) => {
                     (entry.schema, entry.changeset) = (compared.schema, compared.changeset);
                     entry.left_out = compared.left_out;

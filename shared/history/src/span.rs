@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use maniac_base::{PageNo, PageSource, Version};
 use maniac_changeset::{Item, Reader, Target};
-use maniac_diff::changed_rows;
+use maniac_diff::{changed_rows, referenced_tables};
 use maniac_sqlite_format::Database;
 use maniac_store::Snapshot;
 
@@ -52,11 +52,13 @@ impl Span {
         for entry in entries.transactions() {
             let entry = entry.ok()?;
             *left = left.checked_sub(ENTRY + entry.bytes)?;
-            if entry.base > at || entry.derived {
+            if entry.base > at || entry.derived && entry.references.is_none() {
                 return None;
             }
             at = entry.version;
             self.rowids.extend(changed_rows(&entry.schema));
+            let referenced = referenced_tables(entry.references.as_deref().unwrap_or_default()).ok()?;
+            self.tables.extend(referenced.into_iter().map(str::to_owned));
             for item in Reader::new(&entry.changeset) {
                 if let Item::Table(header) = item.ok()? {
                     self.tables.insert(Target::of(&header).table.to_owned());

@@ -35,6 +35,13 @@ impl Appender {
         }
     }
 
+    /// Runs a closure with the log's handle of `LOCK`, without taking the append lock.
+    pub fn with_lock_file<T>(&self, run: impl FnOnce(&LockFile) -> Result<T, LogError>) -> Result<T, LogError> {
+        self.check_process()?;
+        let writer = self.writer.lock();
+        run(&writer.as_ref().ok_or_else(|| LogError::ReadOnly { path: self.files.path().to_owned() })?.0.locks)
+    }
+
     /// Runs a closure under the append lock.
     pub fn with_lock<T, E: From<LogError>>(&self, run: impl FnOnce(&Tail) -> Result<T, E>) -> Result<T, E> {
         // A forked child would take the lock under its parent's number.

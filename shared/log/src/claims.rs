@@ -50,6 +50,11 @@ impl Claims {
         self.check(file, inode).inspect_err(|_| self.locks.unlock(file.byte(inode)))
     }
 
+    /// Withdraws a claim.
+    pub fn release(&self, file: SharedFile, inode: u64) {
+        self.locks.unlock(file.byte(inode));
+    }
+
     /// Fails if another open log has claimed a different inode.
     pub fn check(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
         let (region, byte) = (file.region(), file.byte(inode));

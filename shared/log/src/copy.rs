@@ -59,8 +59,8 @@ impl EntryCopy {
     pub fn of(entry: &EntryRef<'_>, (path, offset): (&Path, u64)) -> Result<EntryCopy, LogError> {
         let corrupt = |defect: Defect| defect.at(path, offset);
         entry.check_body().map_err(corrupt)?;
-        if !entry.header.encrypted && entry.header.forms {
-            return EntryCopy::known(entry.bytes().into()).map_err(corrupt);
+        if let Some(bytes) = entry.bytes().filter(|_| !entry.header.encrypted && entry.header.forms) {
+            return EntryCopy::known(bytes.into()).map_err(corrupt);
         }
         let frames: Vec<FrameRef> = entry.frames().collect();
         let pages: Vec<(PageNo, Stored)> = frames.iter().map(|frame| (frame.page, frame.stored.decrypted())).collect();

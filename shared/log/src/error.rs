@@ -207,7 +207,8 @@ impl LogError {
         }
     }
 
-    pub(crate) fn is_missing_file(&self) -> bool {
+    /// Returns true if the error reports a file that does not exist.
+    pub fn is_missing_file(&self) -> bool {
         matches!(self, LogError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 

@@ -8,12 +8,13 @@ use maniac_crypto::{DataKeys, Nonce, fresh_nonce};
 use maniac_disk::Disk;
 use parking_lot::Mutex;
 
+use crate::compressed::blocks::BlockCache;
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::key::Keys;
 use crate::new_segment::NewSegment;
 use crate::replica_state::ReplicaState;
-use crate::segment::{self, Segment, log_dir};
+use crate::segment::{self, Segment, log_dir, segment_path};
 
 /// Lists, opens, creates and removes the segments of a log, with its identity and keys.
 pub struct LogFiles {
@@ -26,11 +27,12 @@ pub struct LogFiles {
     writable: bool,
     /// The segments that readers in this process have open.
     open: Mutex<Vec<Weak<Segment>>>,
+    blocks: Arc<BlockCache>,
 }
 
 impl LogFiles {
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf, id: StoreId, keys: Option<Arc<Keys>>, writable: bool) -> LogFiles {
-        LogFiles { disk, path, id, keys, writable, open: Mutex::default() }
+        LogFiles { disk, path, id, keys, writable, open: Mutex::default(), blocks: Arc::default() }
     }
 
     pub fn disk(&self) -> &Arc<dyn Disk> {
@@ -73,7 +75,9 @@ impl LogFiles {
         if let Some(segment) = known.find(|segment| segment.first == first && segment.is_in_place(&*self.disk)) {
             return Ok(segment);
         }
-        let segment = Arc::new(self.open_segment(first, self.writable)?);
+        let file = (self.path(), segment_path(&self.path, first));
+        let segment =
+            Arc::new(Segment::open_file(&*self.disk, file, first, false, self.data_keys(), self.blocks.clone())?);
         if segment.store != self.id {
             return Err(LogError::corrupt(segment.path(), 0, "the segment belongs to another store"));
         }

@@ -107,15 +107,20 @@ impl Head {
             return Ok(None);
         }
         let map = file.words(writable).map_err(LogError::io(&path, "map"))?;
-        let words = map.get();
+        let head = Head::new(disk, map, writable);
+        let is_current =
+            || in_use || is_this_boot(&**disk, &head.words().boot.each_ref().map(|word| word.load(Acquire)));
+        Ok((head.belongs_to(store, stat.identity.1) && is_current()).then_some(head))
+    }
+
+    /// Returns true if the words have this build's format, and name the given store and inode.
+    pub(crate) fn belongs_to(&self, store: StoreId, inode: u64) -> bool {
+        let (words, id) = (self.words(), store.halves());
         let is = |word: &AtomicU64, value: u64| word.load(Acquire) == value;
-        let id = store.halves();
-        let valid = is(&words.magic, MAGIC)
+        is(&words.magic, MAGIC)
             && (is(&words.format, FORMAT) || is(&words.format, REPLICA_FORMAT))
             && (0..2).all(|n| is(&words.store[n], id[n]))
-            && (in_use || is_this_boot(&**disk, &words.boot.each_ref().map(|word| word.load(Acquire))))
-            && is(&words.inode, stat.identity.1);
-        Ok(valid.then(|| Head::new(disk, map, writable)))
+            && is(&words.inode, inode)
     }
 
     /// Replaces `HEAD` by one that ends at `end`. The caller excludes concurrent recovery. A
@@ -169,7 +174,11 @@ impl Head {
 
     /// Prevents other processes from opening the store with another `HEAD` than this one.
     pub(crate) fn claim(&self, claims: &Claims) -> Result<(), LogError> {
-        claims.claim(SharedFile::Head, self.words().inode.load(Acquire))
+        claims.claim(SharedFile::Head, self.inode())
+    }
+
+    pub(crate) fn inode(&self) -> u64 {
+        self.words().inode.load(Acquire)
     }
 
     fn words(&self) -> &HeadWords {

@@ -9,6 +9,7 @@ use maniac_base::{StoreId, Version};
 use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
 
+use crate::compressed::CompressedEntries;
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::read_stale_head;
@@ -83,6 +84,10 @@ impl Reader<'_> {
     fn read(&self, found: &mut dyn FnMut(LogError)) -> Result<Version, LogError> {
         let (segment, mut last, mut offset) = (self.segment, Version(self.segment.first.0 - 1), HEADER);
         let corrupt = |offset, reason: String| LogError::corrupt(segment.path(), offset, reason);
+        if let Some(compressed) = segment.compressed_entries() {
+            self.check_compressed(compressed).unwrap_or_else(&mut *found);
+            return Ok(compressed.footer().last);
+        }
         loop {
             let reason = match segment.check(offset)? {
                 Checked::Valid(header) if header.version == last.next() => {
@@ -131,6 +136,21 @@ impl Reader<'_> {
                 }
             }
         }
+    }
+
+    /// Verifies the blocks of a compressed segment, and the sequence of its versions.
+    fn check_compressed(&self, compressed: &CompressedEntries) -> Result<(), LogError> {
+        let (path, first) = (self.segment.path(), self.segment.first);
+        compressed.blocks().check().map_err(|(offset, defect)| defect.at(path, offset))?;
+        let directory = compressed.directory().map_err(|defect| defect.at(path, HEADER))?;
+        let versions = (0..directory.entries().len()).map(|entry| directory.head(entry).0.version.0);
+        if !versions.eq(first.0..=compressed.footer().last.0) {
+            return Err(LogError::corrupt(path, HEADER, "the versions of the compressed segment are not consecutive"));
+        }
+        if self.is_last && !segment::exists(self.disk, self.path, compressed.footer().last.next()) {
+            return Err(LogError::corrupt(path, HEADER, "the segments after this one are missing"));
+        }
+        Ok(())
     }
 
     /// Verifies the authentication tags of an encrypted entry.

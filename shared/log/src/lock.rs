@@ -23,6 +23,10 @@ pub enum LockName {
     Keys,
     /// Held by the process whose public key is in this slot. See `key`.
     KeySlot(u64),
+    /// Held while a segment is being compressed.
+    Compress,
+    /// Held while segments are purged, and while a compressed segment replaces its original.
+    Purge,
     /// A byte whose meaning a higher layer defines.
     Other(u64),
 }
@@ -35,6 +39,8 @@ impl LockName {
             LockName::Sync => 2,
             LockName::Open => 3,
             LockName::Keys => 5,
+            LockName::Compress => 10,
+            LockName::Purge => 11,
             LockName::KeySlot(n) => (1 << 41) + n,
             LockName::Other(byte) => byte,
         }

@@ -116,6 +116,9 @@ fn find_end(
 ) -> Result<LogEnd, LogError> {
     let last = *segment::list(disk, path)?.last().expect("the log has a segment");
     let segment = Segment::open(disk, path, last, repair, keys)?;
+    if segment.compressed_entries().is_some() {
+        return Err(LogError::corrupt(segment.path(), segment::HEADER, "the segments after this one are missing"));
+    }
     if segment.store != id {
         return Err(LogError::corrupt(segment.path(), 0, "the segment belongs to another store"));
     }

@@ -3,13 +3,17 @@
 //! A re-encrypted segment keeps every entry's offset, and atomically replaces the old file. Cursors
 //! are therefore valid in both files.
 
+use std::sync::Arc;
+
 use maniac_base::Version;
 use maniac_crypto::MasterKey;
 
 use crate::appender::Appender;
+use crate::compress::SegmentCompressor;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::Head;
+use crate::new_segment::new_cipher;
 use crate::segment::{self, HEADER};
 use crate::sync::Syncer;
 
@@ -17,14 +21,14 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// The log's part of a key rotation. See `Log::rekeying`.
 pub struct LogRekeying<'a> {
-    files: &'a LogFiles,
+    files: &'a Arc<LogFiles>,
     head: &'a Head,
     syncer: &'a Syncer,
     appender: &'a Appender,
 }
 
 impl<'a> LogRekeying<'a> {
-    pub(crate) fn new(files: &'a LogFiles, head: &'a Head, syncer: &'a Syncer, appender: &'a Appender) -> Self {
+    pub(crate) fn new(files: &'a Arc<LogFiles>, head: &'a Head, syncer: &'a Syncer, appender: &'a Appender) -> Self {
         LogRekeying { files, head, syncer, appender }
     }
 
@@ -71,7 +75,7 @@ impl<'a> LogRekeying<'a> {
 
     /// Re-encrypts a segment with the newest data key. Returns false if it is the last segment, or
     /// has entries that are not yet visible and durable. The caller must prevent concurrent
-    /// purging.
+    /// purging and compression.
     ///
     /// # Errors
     /// `Corrupt` if an entry is invalid; `Io` if a file operation fails.
@@ -83,6 +87,12 @@ impl<'a> LogRekeying<'a> {
             return Ok(false);
         }
         let old = self.files.open_segment(first, false)?;
+        if let Some(keys) = self.files.data_keys().filter(|_| old.compressed_entries().is_some()) {
+            // The entries keep their nonces, which is safe because the new salt gives a new key.
+            let (key, salt, _) = new_cipher(&**self.files.disk(), old.path(), keys)?;
+            let header = segment::header(old.store, first, old.created_ms, Some((key.number(), salt)));
+            return SegmentCompressor::new(self.files.clone()).reencrypt(&old, header.to_vec(), &key).map(|()| true);
+        }
         let new = self.files.begin_segment()?;
         let (end, mut offset) = (old.file_length()?, HEADER);
         let (mut written, mut buffer) = (HEADER, Vec::with_capacity(2 * BUFFER_BYTES));
@@ -99,7 +109,7 @@ impl<'a> LogRekeying<'a> {
             let entry = old.entry(offset)?;
             let context = new.context_at(first, old.created_ms, offset).expect("the store is encrypted");
             let nonce = self.files.nonce_for(&entry.header)?.expect("the entry is encrypted");
-            entry.reencrypt(context, nonce, &|defect| defect.at(old.path(), offset), &mut sink)?;
+            entry.encode(Some((context, nonce)), &|defect| defect.at(old.path(), offset), &mut sink)?;
             offset += entry.header.length;
         }
         new.write(&buffer, written)?;

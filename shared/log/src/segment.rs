@@ -4,17 +4,21 @@
 //! extending the file does.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use maniac_base::{StoreId, Version, checksum};
-use maniac_crypto::{Cipher, DataKeys, NoKey, Purpose};
+use maniac_crypto::{Cipher, DataKey, DataKeys, NoKey, Purpose};
 use maniac_disk::{Disk, File, Map, Open};
 use parking_lot::Mutex;
 
 use crate::cipher::{EntryCipher, EntryContext};
+use crate::compressed::CompressedEntries;
+use crate::compressed::blocks::BlockCache;
+use crate::compressed::footer::Footer;
 use crate::entry::{self, Checked, Defect, EntryRef, FrameRef, check_frame};
 use crate::error::LogError;
 use crate::head::TruncationCount;
@@ -27,6 +31,8 @@ pub const TARGET_BYTES: u64 = 64 << 20;
 pub const FORMAT: u32 = 2;
 /// Feature: entries are encrypted. The upper 32 bits then hold the number of the data key.
 const ENCRYPTED: u64 = 1;
+/// Feature: the segment is compressed.
+const COMPRESSED: u64 = 2;
 const KEY_SHIFT: u32 = 32;
 /// The bytes `WALS`.
 const MAGIC: [u8; 4] = 0x5741_4C53_u32.to_be_bytes();
@@ -80,7 +86,7 @@ pub fn remove(disk: &dyn Disk, store: &Path, first: Version) -> Result<(), LogEr
     disk.remove(&path).map_err(LogError::io(&path, "remove"))
 }
 
-/// An open segment file, mapped for reading.
+/// An open segment file, mapped for reading. Offsets always refer to the uncompressed segment.
 pub struct Segment {
     /// The version of the first entry, which is also the file's name.
     pub first: Version,
@@ -91,10 +97,10 @@ pub struct Segment {
     pub created_ms: i64,
     path: PathBuf,
     file: Box<dyn File>,
-    map: Box<dyn Map>,
+    contents: Contents,
     /// `None`, like `key`, if the store is not encrypted.
     cipher: Option<Cipher>,
-    key: Option<u32>,
+    key: Option<DataKey>,
     /// Mapped when an entry turns out to reach beyond `map`. Such an entry is the last of its
     /// segment.
     whole: OnceLock<Box<dyn Map>>,
@@ -102,6 +108,11 @@ pub struct Segment {
     length: AtomicU64,
     /// The cached final length of a closed segment, valid while the truncation count is unchanged.
     full: Mutex<Option<(TruncationCount, u64)>>,
+}
+
+enum Contents {
+    Plain(Box<dyn Map>),
+    Compressed(Box<CompressedEntries>),
 }
 
 impl Segment {
@@ -120,7 +131,18 @@ impl Segment {
         writable: bool,
         keys: Option<&dyn DataKeys>,
     ) -> Result<Segment, LogError> {
-        let path = segment_path(store, first);
+        Segment::open_file(disk, (store, segment_path(store, first)), first, writable, keys, Arc::default())
+    }
+
+    /// Works like `open`, for a file of `store` that may not have its final name yet.
+    pub(crate) fn open_file(
+        disk: &dyn Disk,
+        (store, path): (&Path, PathBuf),
+        first: Version,
+        writable: bool,
+        keys: Option<&dyn DataKeys>,
+        cache: Arc<BlockCache>,
+    ) -> Result<Segment, LogError> {
         let how = if writable { Open::Write } else { Open::Read };
         let file = disk.open(&path, how).map_err(LogError::io(&path, "open"))?;
         let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
@@ -145,7 +167,7 @@ impl Segment {
         }
         let features = if format > 1 { u64_at(at::FEATURES) } else { 0 };
         let encrypted = features & ENCRYPTED != 0;
-        let known = if encrypted { ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT } else { 0 };
+        let known = COMPRESSED | if encrypted { ENCRYPTED | u64::from(u32::MAX) << KEY_SHIFT } else { 0 };
         if features & !known != 0 {
             return Err(LogError::NewerFeatures { path: store.to_owned(), features: features & !known });
         }
@@ -165,7 +187,15 @@ impl Segment {
         })?;
         let cipher = key.as_ref().map(|key| key.cipher(Purpose::Segment, &header[at::SALT..][..8]));
         let id = StoreId(u128::from_be_bytes(header[at::STORE..][..16].try_into().expect("sixteen bytes")));
-        let map = file.map(length.max(GROWING_MAP) as usize).map_err(LogError::io(&path, "map"))?;
+        let map = |length: u64| file.map(length as usize).map_err(LogError::io(&path, "map"));
+        let contents = match features & COMPRESSED {
+            0 => Contents::Plain(map(length.max(GROWING_MAP))?),
+            _ if writable => return Err(LogError::corrupt(&path, length, "the segments after this one are missing")),
+            _ => {
+                let entries = CompressedEntries::open(map(length)?, &header, key.as_ref(), cache);
+                Contents::Compressed(Box::new(entries.map_err(|defect| defect.at(&path, length))?))
+            }
+        };
         let created_ms = u64_at(at::CREATED_MS) as i64;
         Ok(Segment {
             first,
@@ -174,8 +204,8 @@ impl Segment {
             created_ms,
             path,
             file,
-            map,
-            key: key.map(|key| key.number()),
+            contents,
+            key,
             cipher,
             whole: OnceLock::new(),
             length: length.into(),
@@ -199,11 +229,33 @@ impl Segment {
 
     /// Returns the number of the data key, if the store is encrypted.
     pub(crate) fn key(&self) -> Option<u32> {
-        self.key
+        self.key.as_ref().map(DataKey::number)
     }
 
-    /// Returns the current length of the file, and caches it.
-    pub(crate) fn file_length(&self) -> Result<u64, LogError> {
+    pub(crate) fn data_key(&self) -> Option<&DataKey> {
+        self.key.as_ref()
+    }
+
+    pub(crate) fn compressed_entries(&self) -> Option<&CompressedEntries> {
+        match &self.contents {
+            Contents::Plain(_) => None,
+            Contents::Compressed(entries) => Some(entries),
+        }
+    }
+
+    /// Returns the footer and all bytes of the file, if the segment is compressed.
+    pub fn compressed_file(&self) -> Option<(&Footer, &[u8])> {
+        self.compressed_entries().map(|entries| (entries.footer(), entries.blocks().file()))
+    }
+
+    /// Returns the current length of the uncompressed file, and caches it.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
+    pub fn file_length(&self) -> Result<u64, LogError> {
+        if let Some(entries) = self.compressed_entries() {
+            return Ok(entries.footer().original_bytes);
+        }
         let length = self.file.stat().map_err(LogError::io(&self.path, "stat"))?.length;
         self.length.store(length, Release);
         Ok(length)
@@ -223,13 +275,14 @@ impl Segment {
     }
 
     /// Returns mapped bytes, which must lie before the end of the log.
-    fn bytes(&self, offset: u64, length: u64) -> Result<&[u8], LogError> {
+    pub(crate) fn bytes(&self, offset: u64, length: u64) -> Result<&[u8], LogError> {
         let end = offset + length;
         if end > self.length.load(Acquire) && end > self.file_length()? {
             return Err(LogError::corrupt(&self.path, offset, "the file ends too early"));
         }
-        let map = if end <= self.map.length() as u64 {
-            &self.map
+        let Contents::Plain(map) = &self.contents else { unreachable!("only an uncompressed segment is sliced") };
+        let map = if end <= map.length() as u64 {
+            map
         } else {
             match self.whole.get() {
                 Some(map) => map,
@@ -246,18 +299,22 @@ impl Segment {
         Ok(map.slice(offset as usize, length as usize))
     }
 
-    /// Reads the header. The mapping is not used, because a format upgrade can rewrite the header.
+    /// Reads the header, as an uncompressed file has it. The mapping is not used, because a format upgrade can rewrite the header.
     ///
     /// # Errors
     /// `Io` if the operating system reports an error.
     pub fn header(&self) -> Result<Vec<u8>, LogError> {
         let mut header = vec![0; HEADER as usize];
-        self.read(0, &mut header).map(|()| header)
+        self.file.read_exact_at(&mut header, 0).map_err(LogError::io(&self.path, "read"))?;
+        Ok(if self.compressed_entries().is_some() { with_compression(header, false) } else { header })
     }
 
     /// Drops the mapped pages from the process's resident memory.
     pub fn release(&self) {
-        self.map.release();
+        match &self.contents {
+            Contents::Plain(map) => map.release(),
+            Contents::Compressed(entries) => entries.blocks().release(),
+        }
         if let Some(whole) = self.whole.get() {
             whole.release();
         }
@@ -270,6 +327,9 @@ impl Segment {
     /// build does not understand the entry.
     pub fn entry(&self, offset: u64) -> Result<EntryRef<'_>, LogError> {
         let corrupt = |defect: Defect| defect.at(&self.path, offset);
+        if let Some(entries) = self.compressed_entries() {
+            return entries.entry(offset).map_err(corrupt);
+        }
         let length = entry::length(self.bytes(offset, entry::HEADER as u64)?).map_err(corrupt)?;
         if offset + length > self.length.load(Acquire) && offset + length > self.file_length()? {
             return Err(corrupt(Defect::Corrupt("the log ends inside an entry")));
@@ -303,8 +363,51 @@ impl Segment {
         }
     }
 
-    pub(crate) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), LogError> {
-        self.file.read_exact_at(buffer, offset).map_err(LogError::io(&self.path, "read"))
+    /// Fills `buffer` with the bytes that the uncompressed file has at `offset`.
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be read or is too short; `Corrupt` if a compressed block is invalid.
+    pub fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), LogError> {
+        if self.compressed_entries().is_none() {
+            return self.file.read_exact_at(buffer, offset).map_err(LogError::io(&self.path, "read"));
+        }
+        self.decompress(offset..offset + buffer.len() as u64, &mut |bytes, at| {
+            buffer[(at - offset) as usize..][..bytes.len()].copy_from_slice(bytes);
+            Ok(())
+        })
+    }
+
+    /// Reproduces a byte range of a compressed segment's original file. `sink` receives consecutive
+    /// pieces with their offsets. For an uncompressed segment, it receives nothing.
+    ///
+    /// # Errors
+    /// `Io` if the range is past the end; `Corrupt` if a block is invalid; or the error of `sink`.
+    pub fn decompress(
+        &self,
+        range: Range<u64>,
+        sink: &mut dyn FnMut(&[u8], u64) -> Result<(), LogError>,
+    ) -> Result<(), LogError> {
+        let Some(compressed) = self.compressed_entries() else { return Ok(()) };
+        if range.end > compressed.footer().original_bytes {
+            return Err(LogError::io(&self.path, "read")(std::io::ErrorKind::UnexpectedEof.into()));
+        }
+        let mut clipped = |bytes: &[u8], at: u64| {
+            let (from, to) = (range.start.max(at), range.end.min(at + bytes.len() as u64));
+            if from < to { sink(&bytes[(from - at) as usize..(to - at) as usize], from) } else { Ok(()) }
+        };
+        clipped(&self.header()?, 0)?;
+        let entries = compressed.directory().map_err(|defect| defect.at(&self.path, HEADER))?.entries();
+        let first = entries.partition_point(|entry| entry.offset <= range.start).saturating_sub(1);
+        for offset in entries[first..].iter().map(|entry| entry.offset).take_while(|offset| *offset < range.end) {
+            let (entry, mut at) = (self.entry(offset)?, offset);
+            let mut write = |bytes: &[u8]| clipped(bytes, at).map(|()| at += bytes.len() as u64);
+            entry.encode(
+                self.context_at(offset).zip(entry.nonce()),
+                &|defect| defect.at(&self.path, offset),
+                &mut write,
+            )?;
+        }
+        Ok(())
     }
 
     /// Returns a frame of the entry at offset `entry`, verified and decrypted.
@@ -314,6 +417,9 @@ impl Segment {
     pub fn stored(&self, entry: u64, frame: &FrameRef) -> Result<Cow<'_, [u8]>, LogError> {
         let offset = entry + frame.offset;
         let failed = |defect: Defect| defect.at(&self.path, offset);
+        if let Some(entries) = self.compressed_entries() {
+            return entries.entry(entry).and_then(|entry| entry.frame(frame)).map_err(failed);
+        }
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
         let stored = check_frame(bytes, frame.stored).map_err(failed)?;
         let Some(cipher) = &self.cipher else { return Ok(Cow::Borrowed(stored)) };
@@ -326,6 +432,9 @@ impl Segment {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn read_image(&self, entry: u64, frame: &FrameRef, page: &mut [u8]) -> Result<(), LogError> {
+        if self.compressed_entries().is_some() {
+            return self.stored(entry, frame).map(|image| page.copy_from_slice(&image));
+        }
         let offset = entry + frame.offset;
         let bytes = self.bytes(offset, entry::frame_bytes(frame.stored))?;
         let failed = |defect: Defect| defect.at(&self.path, offset);
@@ -391,20 +500,63 @@ pub fn open_first<T>(
     }
 }
 
+/// The fields of a segment's header that can be read without a key.
+#[derive(Clone, Copy, Debug)]
+pub struct SegmentInfo {
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// True if the file is a compressed segment.
+    pub is_compressed: bool,
+    /// The number of the data key, if the segment is encrypted.
+    pub key: Option<u32>,
+}
+
+impl SegmentInfo {
+    /// Returns `None` unless `file` starts with a valid header of the current format.
+    fn decode(file: &[u8]) -> Option<SegmentInfo> {
+        let header = file.first_chunk::<{ HEADER as usize }>()?;
+        let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
+        let is_valid = header[..4] == MAGIC
+            && header[at::FORMAT..][..4] == FORMAT.to_le_bytes()
+            && checksum(&header[..at::CHECKSUM]) == number(at::CHECKSUM);
+        let features = number(at::FEATURES);
+        is_valid.then(|| SegmentInfo {
+            created_ms: number(at::CREATED_MS) as i64,
+            is_compressed: features & COMPRESSED != 0,
+            key: (features & ENCRYPTED != 0).then_some((features >> KEY_SHIFT) as u32),
+        })
+    }
+
+    /// Returns `None` if the header is unreadable or of another format. Opening the segment reports
+    /// the reason.
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be opened.
+    pub fn read(disk: &dyn Disk, store: &Path, first: Version) -> Result<Option<SegmentInfo>, LogError> {
+        let path = segment_path(store, first);
+        let file = disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))?;
+        let mut header = [0; HEADER as usize];
+        Ok(file.read_exact_at(&mut header, 0).ok().and_then(|()| SegmentInfo::decode(&header)))
+    }
+}
+
+/// Returns the footer of a segment file, or `None` unless the file is compressed and complete. No
+/// key is needed.
+pub fn footer_of(file: &[u8]) -> Option<Footer> {
+    SegmentInfo::decode(file).filter(|info| info.is_compressed)?;
+    Some(Footer::decode(file, HEADER).ok()?.0)
+}
+
+/// Returns true if two files start with the header of the same segment, whether compressed or not.
+pub fn is_same_segment(one: &[u8], other: &[u8]) -> bool {
+    let header = |file: &[u8]| Some(with_compression(file.get(..HEADER as usize)?.to_vec(), false));
+    header(one).is_some_and(|one| Some(one) == header(other))
+}
+
 /// Returns true if the log's oldest segment has a valid header and is encrypted.
 pub fn is_encrypted(disk: &dyn Disk, store: &Path) -> Result<bool, LogError> {
-    let open = |first| {
-        let path = segment_path(store, first);
-        disk.open(&path, Open::Read).map_err(LogError::io(&path, "open"))
-    };
-    let Some(file) = open_first(disk, store, open)? else { return Ok(false) };
-    let mut header = [0; HEADER as usize];
-    // An unreadable header is reported when the segment is opened.
-    let read = file.read_exact_at(&mut header, 0).is_ok();
-    let format = u32::from_le_bytes(header[at::FORMAT..][..4].try_into().expect("four bytes"));
-    let whole =
-        read && header[..4] == MAGIC && checksum(&header[..at::CHECKSUM]).to_le_bytes() == header[at::CHECKSUM..];
-    Ok(whole && format == FORMAT && u64::from(header[at::FEATURES]) & ENCRYPTED != 0)
+    let info = open_first(disk, store, |first| SegmentInfo::read(disk, store, first))?;
+    Ok(info.flatten().is_some_and(|info| info.key.is_some()))
 }
 
 /// Reads the number of a segment's data key.
@@ -415,6 +567,15 @@ pub fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u32, LogE
     let at = at::FEATURES as u64 + u64::from(KEY_SHIFT / 8);
     file.read_exact_at(&mut number, at).map_err(LogError::io(&path, "read"))?;
     Ok(u32::from_le_bytes(number))
+}
+
+/// Returns a header that differs only in whether it announces a compressed segment.
+pub(crate) fn with_compression(mut header: Vec<u8>, is_compressed: bool) -> Vec<u8> {
+    header[at::FEATURES] =
+        header[at::FEATURES] & !(COMPRESSED as u8) | if is_compressed { COMPRESSED as u8 } else { 0 };
+    let sum = checksum(&header[..at::CHECKSUM]);
+    header[at::CHECKSUM..].copy_from_slice(&sum.to_le_bytes());
+    header
 }
 
 /// Encodes a header. An encrypted segment passes the number of its data key, and its salt.

@@ -15,7 +15,7 @@ use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
 use crate::new_segment::new_cipher;
-use crate::segment::{self, HEADER, log_dir, segment_path};
+use crate::segment::{self, HEADER, Segment, log_dir, segment_path};
 use crate::sync::Syncer;
 use crate::tail::Tail;
 
@@ -50,23 +50,34 @@ impl<'a> LogShipping<'a> {
         let (mut file, mut offset) = (segment::header(self.files.id(), first, created_ms, key).to_vec(), offsets.start);
         while offset < offsets.end {
             let (entry, failed) = (old.entry(offset)?, |defect: Defect| defect.at(old.path(), offset));
-            match encrypted.as_ref().zip(self.files.nonce_for(&entry.header)?) {
-                // An encrypted entry is bound to its position, so it must be re-encrypted.
-                Some(((.., cipher), nonce)) => {
-                    let context = EntryContext { cipher, first, created_ms, offset: file.len() as u64 };
-                    entry.reencrypt(context, nonce, &failed, &mut |bytes| {
-                        file.extend_from_slice(bytes);
-                        Ok(())
-                    })?;
-                }
-                None => {
-                    entry.check_all().map_err(failed)?;
-                    file.extend_from_slice(entry.bytes());
-                }
-            }
+            // An encrypted entry is bound to its position, so it must be re-encrypted.
+            let position = file.len() as u64;
+            let context =
+                encrypted.as_ref().map(|(.., cipher)| EntryContext { cipher, first, created_ms, offset: position });
+            entry.encode(context.zip(self.files.nonce_for(&entry.header)?), &failed, &mut |bytes| {
+                file.extend_from_slice(bytes);
+                Ok(())
+            })?;
             offset += entry.header.length;
         }
         Ok(file)
+    }
+
+    /// Opens a segment. It stays readable and unchanged if its file is replaced or removed.
+    ///
+    /// # Errors
+    /// `Corrupt` if its header is invalid; `Io` if the file cannot be read.
+    pub fn segment(&self, first: Version) -> Result<Segment, LogError> {
+        self.files.open_segment(first, false)
+    }
+
+    /// Opens a downloaded segment that is stored at `path`, outside the log.
+    ///
+    /// # Errors
+    /// Fails like `segment`.
+    pub fn downloaded_segment(&self, first: Version, path: &Path) -> Result<Segment, LogError> {
+        let (files, file) = (self.files, (self.files.path(), path.to_owned()));
+        Segment::open_file(&**files.disk(), file, first, false, files.data_keys(), Default::default())
     }
 
     /// Appends the bytes `offset..to` of the original's segment `first`, verifies them, and makes

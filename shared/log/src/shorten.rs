@@ -1,25 +1,86 @@
 //! Examines and truncates segments of a log that is not open, as for a point-in-time restore.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_disk::{Disk, Open};
+use maniac_crypto::{DataKeys, GivenKey};
+use maniac_disk::{Disk, Open, discard_temporary};
 
 use crate::entry::{self, Checked, Header};
 use crate::error::LogError;
-use crate::segment::{HEADER, segment_path};
+use crate::key::{self, Keys};
+use crate::segment::{HEADER, Segment, SegmentInfo, log_dir, segment_path};
 
-/// Truncates the last segment of a log before the first atomic group with an entry that `keep`
-/// rejects. Returns the newest remaining version. No key is needed.
+/// Opens a segment if it is compressed. Only then does an encrypted store need its key.
+fn open_compressed(
+    disk: &Arc<dyn Disk>,
+    store: &Path,
+    first: Version,
+    key: Option<&GivenKey>,
+) -> Result<Option<Segment>, LogError> {
+    let Some(info) = SegmentInfo::read(&**disk, store, first)?.filter(|info| info.is_compressed) else {
+        return Ok(None);
+    };
+    let key = key.filter(|_| info.key.is_some());
+    key::open(&**disk, store, key)?;
+    let keys = key.map(|key| Keys::begin(disk, store, key, false)).transpose()?;
+    Segment::open(&**disk, store, first, false, keys.as_ref().map(|keys| keys as &dyn DataKeys)).map(Some)
+}
+
+/// Passes the header of each entry of a segment to `visit`.
 ///
 /// # Errors
-/// `Corrupt` if an entry is invalid; `Io` if a file operation fails.
+/// `KeyMissing` or `WrongKey` if the segment is compressed and encrypted, and `key` does not suit
+/// it. `Corrupt` if an entry is invalid; `Io` if a file operation fails.
+pub fn visit_headers(
+    disk: &Arc<dyn Disk>,
+    (store, key): (&Path, Option<&GivenKey>),
+    first: Version,
+    mut visit: impl FnMut(&Header),
+) -> Result<(), LogError> {
+    let Some(segment) = open_compressed(disk, store, first, key)? else {
+        let keep_all = |header: &Header| {
+            visit(header);
+            true
+        };
+        return shorten(disk, (store, key), first, keep_all).map(drop);
+    };
+    let (mut offset, end) = (HEADER, segment.file_length()?);
+    while offset < end {
+        let header = segment.entry(offset)?.header;
+        visit(&header);
+        offset += header.length;
+    }
+    Ok(())
+}
+
+/// Replaces a compressed segment with its original file, without syncing.
+fn decompress(disk: &dyn Disk, store: &Path, segment: &Segment) -> Result<(), LogError> {
+    let dir = log_dir(store);
+    let (path, file) =
+        disk.create_temporary(&dir, "segment-", ".new").map_err(LogError::io(&dir, "create a file in"))?;
+    let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at).map_err(LogError::io(&path, "write"));
+    segment
+        .decompress(0..segment.file_length()?, &mut write)
+        .and_then(|()| disk.rename(&path, segment.path()).map_err(LogError::io(segment.path(), "rename into place")))
+        .inspect_err(|_| discard_temporary(disk, &path))
+}
+
+/// Truncates the last segment of a log before the first atomic group with an entry that `keep`
+/// rejects. Returns the newest remaining version. A compressed segment is decompressed first.
+///
+/// # Errors
+/// Fails like [`visit_headers`].
 pub fn shorten(
-    disk: &dyn Disk,
-    store: &Path,
+    disk: &Arc<dyn Disk>,
+    (store, key): (&Path, Option<&GivenKey>),
     segment: Version,
     mut keep: impl FnMut(&Header) -> bool,
 ) -> Result<Version, LogError> {
+    if let Some(compressed) = open_compressed(disk, store, segment, key)? {
+        decompress(&**disk, store, &compressed)?;
+    }
     let path = segment_path(store, segment);
     let file = disk.open(&path, Open::Write).map_err(LogError::io(&path, "open"))?;
     let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;

@@ -37,6 +37,8 @@ struct SyncState {
     running: bool,
     /// A background flush is scheduled.
     flusher: bool,
+    /// The log is suspended, so `HEAD` must not be accessed.
+    is_suspended: bool,
 }
 
 impl Syncer {
@@ -53,9 +55,17 @@ impl Syncer {
 
     /// Syncs all written entries. A failed fsync stays recorded in `HEAD` for the next writer.
     pub fn flush(&self) {
+        if self.state.lock().is_suspended {
+            return;
+        }
         if let Err(error) = self.durable_to(self.head.written(), self.head.truncations()) {
             tracing::warn!(%error, "cannot flush the log");
         }
+    }
+
+    /// Disables or enables `flush`.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        self.state.lock().is_suspended = is_suspended;
     }
 
     /// Returns the segment that entries are appended to, opened for writing.

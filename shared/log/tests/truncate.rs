@@ -56,7 +56,7 @@ fn entries(log: &Arc<Log>) -> Vec<(u64, u64, u8)> {
         let entry = log_reader.read(last, &mut cursor).unwrap();
         entry.check_all().unwrap();
         let header = entry.header;
-        found.push((header.version.0, header.term.0, entry.bytes()[header.frames_start() as usize]));
+        found.push((header.version.0, header.term.0, entry.bytes().unwrap()[header.frames_start() as usize]));
         (cursor.offset, last) = (cursor.offset + header.length, header.version);
     }
     found

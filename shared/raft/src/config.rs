@@ -107,24 +107,17 @@ impl From<Millis> for String {
 #[serde(try_from = "String", into = "String")]
 struct Bytes(u64);
 
-const SIZE_UNITS: [(&str, u64); 4] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1000), ("B", 1)];
-
 impl TryFrom<String> for Bytes {
     type Error = String;
 
     fn try_from(text: String) -> Result<Bytes, String> {
-        let upper = text.trim().to_ascii_uppercase();
-        let bytes = SIZE_UNITS
-            .iter()
-            .find_map(|(name, unit)| Some(unit.saturating_mul(upper.strip_suffix(name)?.trim().parse().ok()?)));
-        bytes.map(Bytes).ok_or_else(|| format!("a size must be a whole number of B, KB, MB or GB; got '{text}'"))
+        maniac_base::size::parse(&text).map(Bytes)
     }
 }
 
 impl From<Bytes> for String {
     fn from(Bytes(bytes): Bytes) -> String {
-        let (name, unit) = SIZE_UNITS.into_iter().find(|(_, unit)| bytes.is_multiple_of(*unit)).unwrap_or(("B", 1));
-        format!("{} {name}", bytes / unit)
+        maniac_base::size::format(bytes)
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use maniac_base::{BranchId, PageNo, PageSource, Version, checksum};
 use maniac_disk::sim::{Chances, Last, Sim, World, each_seed};
 use maniac_disk::{Disk, Open};
-use maniac_store::{Commit, Durability, Limits, OpenOptions, Payload, Store, Transaction, VersionRef};
+use maniac_store::{Commit, Durability, Limits, OpenOptions, Payload, Store, StoreError, Transaction, VersionRef};
 
 use crate::RemoteError;
 use crate::cache::{fetch_missing, restored_disk};
@@ -20,6 +20,7 @@ use crate::client::state::BucketState;
 use crate::files;
 use crate::restore::staging::restore_from;
 use crate::upload::background::{connect_bucket, finish_on};
+use crate::upload::uploader::Uploader;
 
 const SOURCE: &str = "/source.maniac";
 const TARGET: &str = "/target.maniac";
@@ -115,13 +116,16 @@ impl Machine {
             }
             match store.head().next() {
                 version if version > LAST => return,
-                BRANCHING => {
-                    drop(store.refs().create_branch("old", "main", Some(VersionRef::Version(Version(2)))).unwrap())
-                }
+                // A killed process may have written this entry without making it visible.
+                BRANCHING => match store.refs().create_branch("old", "main", Some(VersionRef::Version(Version(2)))) {
+                    Ok(_) | Err(StoreError::BranchExists { .. }) => assert_eq!(store.refresh().unwrap(), BRANCHING),
+                    Err(error) => panic!("{error}"),
+                },
                 version => commit(&store, version),
             }
             if store.head().0.is_multiple_of(5) {
                 store.checkpointer().run().unwrap();
+                store.checkpointer().compress_history(&|| true).unwrap();
                 // This makes the checkpoint due for upload, and replaced objects due for deletion.
                 self.disk.sleep(std::time::Duration::from_secs(24 * 3600));
             }
@@ -191,6 +195,41 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
         uploaded.0
     });
     assert_outcomes(&outcomes, 5);
+}
+
+/// Replaces all the pieces that the store has compressed, and returns the number of compressed objects.
+fn compact(machine: &Machine) -> usize {
+    let store = machine.source();
+    let writer = store.upload_state().remote().unwrap().unwrap().writer;
+    let mut uploader = Uploader::new(machine.bucket(), writer);
+    let (end, _) = uploader.flush(&store, Version(0), &|| true).unwrap();
+    while uploader.has_compaction_due(&store) {
+        uploader.compact(&store, end.version, &|| true).unwrap();
+    }
+    let state = BucketState::read(&machine.bucket(), &|| true).unwrap().unwrap();
+    state.pieces().filter(|stored| stored.compressed_bytes.is_some()).count()
+}
+
+#[test]
+fn a_crashed_compaction_keeps_every_version() {
+    let filled = |seed, url: &str| {
+        let machine = Machine::new(seed, url);
+        machine.count_calls(|machine| machine.run_workload(&mut Version(0)));
+        machine
+    };
+    let (first, mut segments) = (filled(0, "memory:///compaction"), 0);
+    let calls = first.count_calls(|machine| segments = compact(machine));
+    assert!(segments > 1, "the workload must close several segments");
+    each_seed("compaction", 20, |seed| {
+        let machine = filled(seed, &format!("memory:///compaction-{seed}"));
+        machine.crash(calls, || _ = compact(&machine));
+        assert_eq!(restorable_version(&machine.url), LAST);
+        machine.count_calls(|machine| assert_eq!(compact(machine), segments));
+        let (other, version) = (Machine::new(seed, &machine.url), Version(1 + seed % LAST.0));
+        assert_eq!(other.restore(Some(version), FetchMode::Now).unwrap(), version);
+        assert_restored(other.disk, version);
+        0
+    });
 }
 
 #[test]

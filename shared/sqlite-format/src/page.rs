@@ -180,6 +180,16 @@ impl<'s> TreePage<'s> {
         Ok(Cell { page: self.no, offset, rowid, len, local: &page[at..at + local], local_at: at, overflow })
     }
 
+    /// Parses the row or index entry at a byte offset.
+    ///
+    /// # Errors
+    /// [`FormatError::Malformed`] if no such cell starts there, or if it is invalid.
+    pub fn cell_at(&self, offset: usize) -> Result<Cell<'_>, FormatError> {
+        let index = self.cell_offsets().iter().position(|cell| usize::from(u16::from_be_bytes(*cell)) == offset);
+        let index = index.filter(|_| self.kind != PageKind::InteriorTable);
+        self.cell(index.ok_or(FormatError::malformed(self.no, offset, "no row starts here"))?)
+    }
+
     /// Returns the raw page.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes

@@ -232,6 +232,10 @@ impl<'a> Backup<'a> {
         };
         let mut version = Version(log_reader.segment(cursor.segment).first.0 - 1);
         let (mut copied, total) = (before, before + self.bytes_up_to(head)?);
+        let mut report = |bytes: u64| match should_continue(bytes.min(total), total) {
+            true => Ok(()),
+            false => Err(StoreError::Interrupted { what: "the backup" }),
+        };
         let mut copy = self.begin_copy(target, log_reader.segment(cursor.segment))?;
         while version < head {
             let entry = log_reader.read(version, &mut cursor)?;
@@ -240,23 +244,30 @@ impl<'a> Backup<'a> {
                 copied += copy.finish()?;
                 copy = self.begin_copy(target, segment)?;
             }
-            let path = segment.path();
-            entry.check_all().map_err(|defect| defect.at(path, cursor.offset))?;
-            copy.write(entry.bytes())?;
+            if let Some((footer, file)) = segment.compressed_file() {
+                for piece in file.chunks(PIECE) {
+                    copy.write(piece)?;
+                    report(copied + copy.written)?;
+                }
+                (version, cursor.offset) = (footer.last, footer.original_bytes);
+                continue;
+            }
+            entry.check_all().map_err(|defect| defect.at(segment.path(), cursor.offset))?;
+            copy.write(entry.bytes().expect("the segment is not compressed"))?;
             version = version.next();
             cursor.offset += entry.header.length;
-            if !should_continue((copied + cursor.offset).min(total), total) {
-                return Err(StoreError::Interrupted { what: "the backup" });
-            }
+            report(copied + cursor.offset)?;
         }
-        let last = copy.from.first;
+        let (last, is_compressed) = (copy.from.first, copy.from.compressed_file().is_some());
         copy.finish()?;
-        // A checkpoint of the newest version may continue in a segment that has no entry yet.
+        // The log continues in a segment without entries after a compressed segment, and possibly
+        // after a checkpoint of the newest version.
         let next = version.next();
         let is_checkpointed = catalog::list(&**self.log.disk(), target)?.contains(&version);
-        if is_checkpointed && last < next && Manifest::read(self.log, version)?.segment == next {
+        if last < next && (is_compressed || is_checkpointed && Manifest::read(self.log, version)?.segment == next) {
             let (log_reader, cursor) = self.log.reader_at(next, HEADER)?;
-            self.begin_copy(target, log_reader.segment(cursor.segment))?.finish()?;
+            let segment = log_reader.segment(cursor.segment);
+            SegmentCopy { buffer: segment.header()?, ..self.begin_copy(target, segment)? }.finish()?;
             return Ok(LogEnd { version, segment: next, position: HEADER });
         }
         Ok(LogEnd { version, segment: log_reader.segment(cursor.segment).first, position: cursor.offset })
@@ -265,7 +276,9 @@ impl<'a> Backup<'a> {
     fn begin_copy<'e>(&self, target: &Path, from: &'e Segment) -> Result<SegmentCopy<'e>, StoreError> {
         let path = segment_path(target, from.first);
         let file = self.log.disk().open(&path, Open::CreateNew).map_err(StoreError::io(&path, "create"))?;
-        Ok(SegmentCopy { from, path, file, buffer: from.header()?, written: 0 })
+        // A compressed file is copied as a whole, with its header.
+        let buffer = if from.compressed_file().is_some() { Vec::new() } else { from.header()? };
+        Ok(SegmentCopy { from, path, file, buffer, written: 0 })
     }
 
     /// Estimates the size of the log up to a version.

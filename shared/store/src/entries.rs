@@ -33,6 +33,9 @@ pub struct Entry {
     pub changeset: Vec<u8>,
     /// True if the changesets are not stored, and must be derived by comparing snapshots.
     pub derived: bool,
+    /// The positions of the changed rows, if the log stores them in place of the changesets. The
+    /// schema is then unchanged.
+    pub references: Option<Vec<u8>>,
     /// The tables that the reader excluded when the changesets were derived.
     pub left_out: Vec<String>,
     /// The version that the changesets apply to. This is `base`, unless that is unreadable and they
@@ -219,6 +222,8 @@ impl Entries {
         if !header.has_only_pages() {
             entry.check_body().map_err(corrupt)?;
         }
+        let mut changeset = entry.changeset().map_err(corrupt)?.into_owned();
+        let references = (header.derived && !changeset.is_empty()).then(|| std::mem::take(&mut changeset));
         let read = Entry {
             version: header.version,
             branch: header.branch,
@@ -228,7 +233,8 @@ impl Entries {
             bytes: header.length,
             pages: entry.frames().map(|frame| frame.page).collect(),
             schema: entry.schema().map_err(corrupt)?.into_owned(),
-            changeset: entry.changeset().map_err(corrupt)?.into_owned(),
+            changeset,
+            references,
             derived: header.derived,
             left_out: Vec::new(),
             since: header.base,

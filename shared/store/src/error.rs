@@ -71,7 +71,10 @@ pub enum StoreError {
     )]
     TagOfAnother { name: String, of: String, branch: String },
     /// The text is not a valid retention.
-    #[error("\"{asked}\" is neither a number of versions nor a time such as '30 days' or '12 hours'")]
+    #[error(
+        "\"{asked}\" is neither a number of versions nor a time such as '30 days' or '12 hours'. A size is the second \
+         argument, as in maniac_retain(NULL, '5 GB')"
+    )]
     BadRetention { asked: String },
     /// The text is not a valid compression setting.
     #[error("{reason}")]

@@ -14,7 +14,7 @@
 //!   Refs, Settings, GarbageCollector, KeyRotation
 //!   Appender, WriteLock, Transaction
 //!   Checkpointer, Rebaser, ClusterNode, ReplicationSource
-//!   Store, Snapshot
+//!   Store, Snapshot, the idle stores
 //!   Pruner, UploadState, TailReader, CommitClock, PendingCommits, the schedulers
 //!   EpochSet, Epoch, Index, Manifest
 //! ```
@@ -27,24 +27,28 @@ mod checkpoint;
 mod clock_file;
 mod cluster_node;
 mod commit;
+mod compression_scheduler;
 mod conflict;
 mod entries;
 mod epoch;
 mod epoch_set;
 mod error;
 mod fsck;
+mod idle;
 mod index;
 mod key_rotation;
 mod limits;
 mod lock;
 mod manifests;
 mod open;
+mod open_state;
 mod rebuild;
 mod refs;
 mod replication;
 mod retention;
 mod scheduler;
 mod settings;
+mod size_limits;
 mod snapshot;
 mod status;
 mod store;
@@ -85,8 +89,9 @@ pub use replication::target::ReplicationTarget;
 pub use replication::upload_state::{Remote, RemoteSetting, UploadProgress, UploadState};
 pub use retention::{Retention, Tag};
 pub use settings::Settings;
+pub use size_limits::SizeLimits;
 pub use snapshot::{MergeBases, Snapshot};
-pub use status::Status;
+pub use status::{HistoryStatus, Status};
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
 pub use time_search::TimeSearch;
 pub use version_ref::{VersionRef, time_text};

@@ -12,11 +12,14 @@ use maniac_disk::os::Os;
 use maniac_log::{Log, LogError, open_key_file};
 use parking_lot::Mutex;
 
+use crate::checkpoint::checkpointer::Checkpointer;
 use crate::error::StoreError;
+use crate::idle;
 use crate::key_rotation::KeyRotation;
 use crate::limits::Limits;
+use crate::open_state::OpenState;
 use crate::replication::install::{finish_interrupted_install, publish_checkpoint};
-use crate::replication::partial::{PartialDiskOpener, disk_at};
+use crate::replication::partial::{ORIGIN, PartialDiskOpener, disk_at};
 use crate::scheduler::ReencryptionScheduler;
 use crate::settings::Settings;
 use crate::store::Store;
@@ -36,6 +39,9 @@ pub struct OpenOptions {
     /// Supplies the disk if the store is only partly downloaded. Without it, opening such a store
     /// fails with `PartlyDownloaded`.
     pub partial_disk: Option<PartialDiskOpener>,
+    /// Keep the store's files and indexes for two seconds after it is dropped, so that opening it
+    /// again is cheap. This is ignored for read-only, partly downloaded and clustered stores.
+    pub stays_idle: bool,
 }
 
 /// The open stores of this process by directory (device and inode), so that connections share one
@@ -69,7 +75,13 @@ impl Store {
             store.log().check_key(key.as_ref())?;
             return Ok(store);
         }
-        let store = Store::open_on_with(disk_at(path, options.partial_disk)?, path, options, key.as_ref())?;
+        let store = match idle::take(identity, key.as_ref()) {
+            Some(state) => Store::from_state(state, options)?,
+            None => Store::open_on_with(disk_at(path, options.partial_disk)?, path, options, key.as_ref())?,
+        };
+        if options.stays_idle && store.is_writable() && Os.stat(&path.join(ORIGIN)).is_err() {
+            store.stay_idle_in(identity);
+        }
         open.insert(identity, Arc::downgrade(&store));
         Ok(store)
     }
@@ -140,8 +152,14 @@ impl Store {
     pub(crate) fn from_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
         finish_interrupted_install(&log)?;
         publish_checkpoint(&log)?;
+        let store = Store::from_state(OpenState::new(log, options.limits)?, options)?;
+        Checkpointer::new(&store).record_opening();
+        Ok(store)
+    }
+
+    fn from_state(state: OpenState, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
         let reencryption = ReencryptionScheduler::new(|store| KeyRotation::new(store).reencrypt_next(false));
-        let store = Arc::new(Store::new(log, options.limits, options.partial_disk, reencryption)?);
+        let store = Arc::new(Store::new(state, options.limits, options.partial_disk, reencryption));
         let head = store.refresh()?;
         if let Some(compression) = options.compression.filter(|_| head == Version(0) && store.is_writable()) {
             Settings::new(&store).set_compression(compression)?;

@@ -7,8 +7,8 @@ use maniac_base::{PageSource, Version};
 use maniac_log::Log;
 use rustc_hash::FxHashSet;
 
-use crate::checkpoint::checkpointer::Checkpointer;
-use crate::checkpoint::pruner::{GRACE_PERIOD_MS, Pruner};
+use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::epoch::Epoch;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -53,8 +53,8 @@ impl<'a> Rebuilder<'a> {
                 self.epochs.discard_checkpoints(&corrupt)?;
                 // Other processes switch only to a newer checkpoint, which needs a new version.
                 Settings::new(self.store).append_noop()?;
-                Checkpointer::new(self.store).run_locked(false)?;
-                Pruner::new(self.epochs, self.store.limits()).prune(GRACE_PERIOD_MS)?;
+                Checkpointer::new(self.store).run_locked(Trigger::Request)?;
+                Pruner::new(self.epochs, self.store.limits()).prune(Pruning::Automatic)?;
             }
             let lost = Fsck::new(self.store).check_locked(self.store.head())?;
             let Some(first) = lost.first() else { return Ok(files) };

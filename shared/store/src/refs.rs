@@ -7,6 +7,7 @@ use maniac_base::{BranchId, PageSource, Version};
 use maniac_log::{BranchNote, EntryKind, Log, TagNote};
 
 use crate::checkpoint::references::references_before;
+use crate::checkpoint::usage::DiskUsage;
 use crate::commit::appender::Appender;
 use crate::commit::request::control_entry;
 use crate::commit::write_lock::WriteLock;
@@ -293,11 +294,18 @@ impl<'a> Refs<'a> {
         Ok(())
     }
 
-    /// Returns true if the retention covers a version of a branch, so that no node has pruned it.
+    /// Returns true if the retention covers a version of a branch, and the log after it is well within
+    /// the size limit, so that no node has pruned it.
     ///
     /// # Errors
     /// Fails if the branch is unknown, or the start of the retention cannot be resolved.
     pub fn retains(&self, branch: BranchId, at: Version) -> Result<bool, StoreError> {
+        let usage = DiskUsage::read(self.log, &[])?;
+        let first = usage.segments().iter().map(|(first, _)| *first).rfind(|first| *first <= at).unwrap_or(at);
+        // Other nodes divide and compress their logs differently.
+        if usage.log_bytes_from(first) > self.epochs.current().index.read().size_limits().max_bytes_for(0) / 4 {
+            return Ok(false);
+        }
         let since_ms = match self.epochs.retention()? {
             Retention::Versions(versions) => return Ok(at.0 >= self.store.head().0.saturating_sub(versions)),
             Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),

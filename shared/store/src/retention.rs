@@ -15,7 +15,7 @@ pub enum Retention {
     Versions(u64),
 }
 
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl Default for Retention {
     fn default() -> Retention {

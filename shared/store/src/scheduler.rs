@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use maniac_base::Version;
 use maniac_disk::Disk;
 use maniac_log::Log;
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use crate::error::StoreError;
 
 /// A pause lasts this many times as long as the preceding step, which limits a background task to
 /// a fifth of one processor.
-const PAUSE_FACTOR: u32 = 4;
+pub(crate) const PAUSE_FACTOR: u32 = 4;
 const MIN_CHECKPOINT_PAUSE: Duration = Duration::from_millis(50);
 const MIN_REENCRYPTION_PAUSE: Duration = Duration::from_millis(10);
 const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -29,6 +30,8 @@ pub(crate) struct CheckpointScheduler {
     next_start_ns: AtomicU64,
     /// The monotonic time in nanoseconds and the error of the last checkpoint, if it failed.
     failure: Mutex<Option<(u64, String)>>,
+    /// A checkpoint before this version should be replaced when the store is closed.
+    due_at_close: AtomicU64,
 }
 
 impl CheckpointScheduler {
@@ -61,6 +64,14 @@ impl CheckpointScheduler {
             tracing::warn!(%error, "cannot start the checkpoint thread; the next commit retries");
             self.running.store(false, Release);
         }
+    }
+
+    pub fn due_at_close(&self) -> Version {
+        Version(self.due_at_close.load(Acquire))
+    }
+
+    pub fn set_due_at_close(&self, version: Version) {
+        self.due_at_close.store(version.0, Release);
     }
 
     pub fn is_running(&self) -> bool {

@@ -11,9 +11,10 @@ use crate::commit::request::control_entry;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::retention::Retention;
+use crate::size_limits::SizeLimits;
 use crate::store::Store;
 
-/// Changes the settings that are stored in the log: retention and compression.
+/// Changes the settings that are stored in the log: retention, size limits and compression.
 pub struct Settings<'a> {
     store: &'a Arc<Store>,
     log: &'a Arc<Log>,
@@ -31,6 +32,27 @@ impl<'a> Settings<'a> {
     /// Fails if the entry cannot be committed, as for [`Store::commit`].
     pub fn set_retention(&self, retention: Retention) -> Result<(), StoreError> {
         self.append_retention(Some(retention))
+    }
+
+    /// Returns the limits on the size of the history.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn size_limits(&self) -> Result<SizeLimits, StoreError> {
+        self.epochs.refresh()?;
+        Ok(self.epochs.current().index.read().size_limits())
+    }
+
+    /// Sets the limits on the size of the history. The next checkpoint prunes accordingly.
+    ///
+    /// # Errors
+    /// Fails if the entry cannot be committed, as for [`Store::commit`].
+    pub fn set_size_limits(&self, limits: SizeLimits) -> Result<(), StoreError> {
+        Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
+            let head = self.epochs.known_branch(index, BranchId::MAIN)?.head();
+            Ok(control_entry(EntryKind::SizeLimits, BranchId::MAIN, head, limits.encode()))
+        })?;
+        Ok(())
     }
 
     /// Returns the compression of checkpointed pages.

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_chunk::Compression;
 
+use crate::checkpoint::usage::DiskUsage;
+use crate::epoch::retry_during_pruning;
 use crate::error::StoreError;
 use crate::key_rotation::KeyRotation;
+use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
 use crate::retention::Retention;
 use crate::store::Store;
 
@@ -31,6 +35,8 @@ pub struct Status {
     pub plain_bytes: u64,
     /// The current retention setting.
     pub retention: Retention,
+    /// The size and the reach of the history.
+    pub history: HistoryStatus,
     /// The current compression setting.
     pub compression: Compression,
     /// The bytes that still use an older data key, or `None` if the store is not encrypted.
@@ -43,11 +49,53 @@ pub struct Status {
     pub checkpoint_error: Option<String>,
 }
 
+/// The part of a [`Status`] that describes the history. Sizes are in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryStatus {
+    /// The size of the log, and of the packs that only older checkpoints use.
+    pub bytes: u64,
+    /// The size above which the oldest history is pruned.
+    pub max_bytes: u64,
+    /// The free space of the store's file system.
+    pub free_bytes: u64,
+    /// The free space below which the oldest history is pruned.
+    pub min_free_bytes: u64,
+    /// The version from which on every version can be opened.
+    pub oldest_version: Version,
+    /// The time of that version, in milliseconds since the Unix epoch.
+    pub oldest_ms: i64,
+}
+
+impl HistoryStatus {
+    fn read(store: &Store) -> Result<HistoryStatus, StoreError> {
+        let (log, limits) = (store.log(), store.epochs().current().index.read().size_limits());
+        retry_during_pruning(log, || {
+            // The status must also be available while a manifest is corrupt.
+            let versions = catalog::list(&**log.disk(), log.path())?;
+            let checkpoints: Vec<Manifest> =
+                versions.into_iter().flat_map(|version| Manifest::read(log, version)).collect();
+            let (usage, start) = (DiskUsage::read(log, &checkpoints)?, log.start()?);
+            let base = checkpoints.first().filter(|_| start > Version(0));
+            let (oldest_version, oldest_ms) =
+                base.map_or((start, log.created_ms()), |base| (base.version, base.time_ms));
+            Ok(HistoryStatus {
+                bytes: usage.history_bytes(),
+                max_bytes: limits.max_bytes_for(usage.database_bytes()),
+                free_bytes: usage.space().free,
+                min_free_bytes: limits.min_free_bytes_of(usage.space()),
+                oldest_version,
+                oldest_ms,
+            })
+        })
+    }
+}
+
 impl Status {
     pub(crate) fn read(store: &Arc<Store>) -> Result<Status, StoreError> {
         let head = store.epochs().refresh()?;
         let (segments, log_bytes) = store.log().size()?;
         let older_key_bytes = KeyRotation::new(store).bytes_with_older_keys()?;
+        let history = HistoryStatus::read(store)?;
         let epoch = store.epochs().current();
         let index = epoch.index.read();
         let packs: Vec<u32> = epoch.packs.iter().flat_map(|packs| packs.numbers()).collect();
@@ -67,6 +115,7 @@ impl Status {
             packs: packs.len() as u64,
             plain_bytes,
             retention: index.retention(),
+            history,
             compression: index.compression(),
             older_key_bytes,
             index_bytes: index.memory() as u64,

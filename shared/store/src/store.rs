@@ -11,9 +11,12 @@ use maniac_log::{Durability, EntryCopy, Log, LogError, TruncationCount};
 
 use crate::commit::clock::CommitClock;
 use crate::commit::pending::PendingCommits;
+use crate::compression_scheduler::CompressionScheduler;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
+use crate::idle::{self, DirectoryId};
 use crate::limits::Limits;
+use crate::open_state::OpenState;
 use crate::replication::partial::PartialDiskOpener;
 use crate::retention::Retention;
 use crate::scheduler::{CheckpointScheduler, ReencryptionScheduler};
@@ -144,8 +147,7 @@ pub trait Cluster: Any + Send + Sync {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Store {
-    log: Arc<Log>,
-    epochs: Arc<EpochSet>,
+    state: OpenState,
     limits: Limits,
     partial_disk: Option<PartialDiskOpener>,
     clock: CommitClock,
@@ -153,27 +155,57 @@ pub struct Store {
     checkpoint_scheduler: Arc<CheckpointScheduler>,
     reencryption_scheduler: ReencryptionScheduler<Store>,
     cluster: OnceLock<Box<dyn Cluster>>,
+    /// Set if the state is to be kept for a while after the store is dropped.
+    idle_directory: OnceLock<DirectoryId>,
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        if let Some(directory) = self.idle_directory.get()
+            && self.check_process().is_ok()
+            && !self.is_replica()
+        {
+            idle::keep(*directory, &self.state);
+        }
+    }
 }
 
 impl Store {
     pub(crate) fn new(
-        log: Arc<Log>,
+        state: OpenState,
         limits: Limits,
         partial_disk: Option<PartialDiskOpener>,
         reencryption_scheduler: ReencryptionScheduler<Store>,
-    ) -> Result<Store, StoreError> {
-        let epochs = Arc::new(EpochSet::open(log.clone(), limits.entries)?);
-        Ok(Store {
-            clock: CommitClock::new(epochs.clone()),
-            pending_commits: PendingCommits::new(log.clone()),
-            log,
-            epochs,
+    ) -> Store {
+        Store {
+            clock: CommitClock::new(state.epochs.clone()),
+            pending_commits: PendingCommits::new(state.log.clone()),
+            state,
             limits,
             partial_disk,
             checkpoint_scheduler: Arc::default(),
             reencryption_scheduler,
             cluster: OnceLock::new(),
-        })
+            idle_directory: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn stay_idle_in(&self, directory: DirectoryId) {
+        self.idle_directory.get_or_init(|| directory);
+    }
+
+    /// Returns the cache that a higher layer keeps for this store. It lives as long as the store's
+    /// indexes, which may be longer than this instance.
+    ///
+    /// # Panics
+    /// If an earlier call has asked for another type.
+    pub fn attachment<T: Any + Default + Send + Sync>(&self) -> &T {
+        let attachment = self.state.attachment.get_or_init(|| Box::new(T::default()));
+        attachment.downcast_ref().expect("a store has one type of attachment")
+    }
+
+    pub(crate) fn compression_scheduler(&self) -> &Arc<CompressionScheduler> {
+        &self.state.compression
     }
 
     pub(crate) fn partial_disk(&self) -> Option<PartialDiskOpener> {
@@ -182,42 +214,42 @@ impl Store {
 
     /// Returns the resolved path of the store's directory.
     pub fn path(&self) -> &Path {
-        self.log.path()
+        self.state.log.path()
     }
 
     /// Returns the underlying log, for replication code that reads or writes raw entries.
     pub fn log(&self) -> &Arc<Log> {
-        &self.log
+        &self.state.log
     }
 
     /// Returns false if the directory has been deleted, moved or replaced since it was opened.
     pub fn is_in_place(&self) -> bool {
-        self.log.is_in_place()
+        self.state.log.is_in_place()
     }
 
     /// Returns the id that the store shares with its replicas.
     pub fn id(&self) -> StoreId {
-        self.log.id()
+        self.state.log.id()
     }
 
     /// Returns false if the store was opened read-only.
     pub fn is_writable(&self) -> bool {
-        self.log.is_writable()
+        self.state.log.is_writable()
     }
 
     /// Returns the creation time of the log, in milliseconds since the Unix epoch.
     pub fn created_ms(&self) -> i64 {
-        self.log.created_ms()
+        self.state.log.created_ms()
     }
 
     /// Returns the time of the store's clock, in milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> i64 {
-        self.log.disk().now_ms()
+        self.state.log.disk().now_ms()
     }
 
     /// Returns the newest version that is visible to readers. It costs one atomic load.
     pub fn head(&self) -> Version {
-        self.log.visible()
+        self.state.log.visible()
     }
 
     /// Returns the newest visible version of a branch.
@@ -225,42 +257,46 @@ impl Store {
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
     pub fn branch_head(&self, branch: BranchId) -> Result<Version, StoreError> {
-        self.epochs.refresh()?;
-        let epoch = self.epochs.current();
+        self.state.epochs.refresh()?;
+        let epoch = self.state.epochs.current();
         let index = epoch.index.read();
-        let state = self.epochs.known_branch(&index, branch)?;
+        let state = self.state.epochs.known_branch(&index, branch)?;
         Ok(state.head())
     }
 
     /// Returns the time of the newest indexed entry, in milliseconds since the Unix epoch.
     pub fn last_time_ms(&self) -> i64 {
-        self.epochs.last_time_ms()
+        self.state.epochs.last_time_ms()
     }
 
     /// Returns how often written entries were truncated, after a disk failure or a leader change.
     pub fn truncations(&self) -> TruncationCount {
-        self.log.truncations()
+        self.state.log.truncations()
     }
 
     /// Returns true if a version that was written at the count `truncations` has been truncated.
     pub fn is_lost(&self, version: Version, truncations: TruncationCount) -> bool {
-        self.log.head().is_lost(version, truncations)
+        self.state.log.head().is_lost(version, truncations)
     }
 
     /// Returns the error for a transaction whose base `version` was truncated.
     pub fn lost(&self, version: Version) -> LogError {
         let path = self.path().to_owned();
-        if self.log.is_replica() { LogError::Replaced { path, version } } else { LogError::Lost { path, version } }
+        if self.state.log.is_replica() {
+            LogError::Replaced { path, version }
+        } else {
+            LogError::Lost { path, version }
+        }
     }
 
     /// Returns the page size in bytes, or 0 before the first transaction.
     pub fn page_size(&self) -> u32 {
-        self.epochs.borrow_current().index.read().page_size()
+        self.state.epochs.borrow_current().index.read().page_size()
     }
 
     /// Returns true if the store is encrypted.
     pub fn is_encrypted(&self) -> bool {
-        self.log.keys().is_some()
+        self.state.log.keys().is_some()
     }
 
     /// Checks that the caller is the process that opened the store.
@@ -268,7 +304,7 @@ impl Store {
     /// # Errors
     /// `Log` in a forked child of the process that opened the store.
     pub fn check_process(&self) -> Result<(), StoreError> {
-        Ok(self.log.check_process()?)
+        Ok(self.state.log.check_process()?)
     }
 
     /// Waits until the head is newer than `after` or the timeout expires, and returns the head.
@@ -286,12 +322,12 @@ impl Store {
     /// # Errors
     /// `Log` in a forked child of the process that opened the store.
     pub fn wait_until(&self, timeout: Option<Duration>, done: impl Fn() -> bool) -> Result<bool, StoreError> {
-        wait_until(&self.log, timeout, done)
+        wait_until(&self.state.log, timeout, done)
     }
 
     /// Wakes the waiters of all processes, so that they check their conditions again.
     pub fn interrupt(&self) {
-        self.log.head().notify();
+        self.state.log.head().notify();
     }
 
     /// Returns the cluster through which this process commits while the store is a replica. The
@@ -302,17 +338,17 @@ impl Store {
 
     /// Returns true if the store is a node or a read replica of a cluster.
     pub fn is_replica(&self) -> bool {
-        self.log.is_replica()
+        self.state.log.is_replica()
     }
 
     /// Returns the file system and clock that the store uses.
     pub fn disk(&self) -> &Arc<dyn Disk> {
-        self.log.disk()
+        self.state.log.disk()
     }
 
     /// Returns the newest version in the log, which may not be durable or visible yet.
     pub fn last_written(&self) -> Version {
-        self.log.head().written()
+        self.state.log.head().written()
     }
 
     /// Indexes the entries that other processes have committed, and returns the head.
@@ -320,7 +356,7 @@ impl Store {
     /// # Errors
     /// `Log` if an entry cannot be read or is corrupt.
     pub fn refresh(&self) -> Result<Version, StoreError> {
-        self.epochs.refresh()
+        self.state.epochs.refresh()
     }
 
     /// Returns how much history the store keeps.
@@ -328,11 +364,11 @@ impl Store {
     /// # Errors
     /// As for [`Store::refresh`].
     pub fn retention(&self) -> Result<Retention, StoreError> {
-        self.epochs.retention()
+        self.state.epochs.retention()
     }
 
     pub(crate) fn epochs(&self) -> &EpochSet {
-        &self.epochs
+        &self.state.epochs
     }
 
     pub(crate) fn limits(&self) -> Limits {

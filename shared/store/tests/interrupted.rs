@@ -1,6 +1,6 @@
 //! Crashes the process or the machine at each system call of commits, recovery, checkpoints,
-//! garbage collection, rebuilds and key rotations. Afterwards no data is lost or corrupt, and a
-//! retry succeeds.
+//! log compression, garbage collection, rebuilds and key rotations. Afterwards no data is lost or
+//! corrupt, and a retry succeeds.
 //!
 //! `MANIAC_STRIDE=1` tests every call; the default is one in nine.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::Open;
 use maniac_disk::sim::{Chances, Last, Sim, World};
+use maniac_log::SegmentInfo;
 use maniac_store::{
     Commit, Compression, Durability, GivenKey, KeyChoice, Limits, MasterKey, Method, OpenOptions, Payload, Retention,
     Store, StoreError, Transaction, VersionRef,
@@ -175,6 +176,66 @@ fn a_checkpoint_of_an_encrypted_store() {
         |_| (),
         |store| store.checkpointer().run().map(drop),
         |world| open(world, Some(&key)).unwrap(),
+    );
+}
+
+/// Returns the number of compressed segments.
+fn compressed_segments(store: &Store) -> usize {
+    let info = |first| SegmentInfo::read(&**store.disk(), store.path(), first).unwrap().unwrap();
+    store.log().list().unwrap().into_iter().filter(|first| info(*first).is_compressed).count()
+}
+
+/// Keeps all history from now on, and closes several segments that a checkpoint then follows.
+fn close_segments(store: &Arc<Store>) {
+    store.settings().set_retention(Retention::Versions(1000)).unwrap();
+    let side = store.refs().create_branch("side", "main", None).unwrap().id;
+    for fill in 100..106 {
+        commit(store, side, &[1, 2], fill);
+    }
+    store.refs().drop_branch("side").unwrap();
+    store.checkpointer().run().unwrap().unwrap();
+}
+
+/// Returns the first page of `main` at the versions that `prepare` retains.
+fn first_pages(store: &Arc<Store>) -> Vec<u8> {
+    let page = |version| store.snapshot(BranchId::MAIN, Version(version)).unwrap().page(PageNo(1)).unwrap()[0];
+    (11..=15).map(page).collect()
+}
+
+#[test]
+fn compressing_the_log() {
+    let compress = |store: &Arc<Store>| store.checkpointer().compress_history(&|| true);
+    for key in [None, Some(&key(1))] {
+        let world = World::new(7);
+        prepare(&world, key);
+        let store = open(&world, key).unwrap();
+        let expected = first_pages(&store);
+        close_segments(&store);
+        compress(&store).unwrap();
+        assert!(compressed_segments(&store) > 1);
+        let open_again = |world: &Arc<World>| {
+            let store = open(world, key).unwrap();
+            assert_eq!(first_pages(&store), expected);
+            store
+        };
+        interrupt(key, |world| close_segments(&open(world, key).unwrap()), compress, open_again);
+    }
+}
+
+#[test]
+fn a_key_rotation_of_a_compressed_log() {
+    let (old, new) = (key(1), key(2));
+    let compress = |world: &Arc<World>| {
+        let store = open(world, Some(&old)).unwrap();
+        close_segments(&store);
+        store.checkpointer().compress_history(&|| true).unwrap();
+        assert!(compressed_segments(&store) > 1);
+    };
+    interrupt(
+        Some(&old),
+        compress,
+        |store| store.key_rotation().rekey(&new.key).and_then(|()| store.key_rotation().reencrypt()),
+        |world| open(world, Some(&old)).or_else(|_| open(world, Some(&new))).unwrap(),
     );
 }
 

@@ -141,6 +141,7 @@ fn write(world: &Arc<World>, process: usize, ledger: &Mutex<Ledger>) -> Result<(
                 // Concurrent operations never look like corruption.
                 2 => store.fsck().check().map(|issues| assert_eq!(issues, [])),
                 3 => store.rebuilder().rebuild().map(drop),
+                4 | 5 => store.checkpointer().run().and_then(|_| store.checkpointer().compress_history(&|| true)),
                 _ => store.checkpointer().run().map(drop),
             };
             match done {

@@ -122,7 +122,7 @@ pub static FUNCTIONS: &[Function] = &[
     },
     Function {
         name: "maniac_checkpoint",
-        description: "Writes a checkpoint, and returns its version, or NULL if none was needed.",
+        description: "Writes a checkpoint, compresses the log before it, and returns its version, or NULL if none was needed.",
         parameters: &[],
         access: Access::Write,
         call: |context| storage::checkpoint(context).map(Value::from),
@@ -143,8 +143,8 @@ pub static FUNCTIONS: &[Function] = &[
     },
     Function {
         name: "maniac_retain",
-        description: "Sets or returns how much history is kept: a duration or a number of versions.",
-        parameters: &["[retention]"],
+        description: "Sets or returns how much history is kept: a duration or a number of versions, and its size limits.",
+        parameters: &["[retention]", "[max_size]", "[min_free]"],
         access: Access::Setting,
         call: |context| storage::retain(context).map(Value::from),
     },

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use maniac_store::{Compression, Retention, StoreError};
+use maniac_base::size;
+use maniac_store::{Compression, Retention, SizeLimits, StoreError};
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
@@ -45,6 +46,7 @@ pub fn checkpoint(context: &Context<'_>) -> Result<Option<i64>> {
     with_store(context, |database| {
         let made = database.store().checkpointer().run_blocking(&should_continue)?;
         database.store().key_rotation().reencrypt()?;
+        database.store().checkpointer().compress_history(&should_continue)?;
         Ok(made.map(|made| made.version.0 as i64))
     })
 }
@@ -74,21 +76,46 @@ pub fn gc(context: &Context<'_>) -> Result<String> {
 }
 
 pub fn retain(context: &Context<'_>) -> Result<String> {
-    let retention = match context.len() {
-        0 => None,
-        _ => {
-            let text = match context.get_raw(0) {
-                ValueRef::Integer(versions) => versions.to_string(),
-                _ => context.get(0)?,
-            };
-            Some(Retention::parse(&text).map_err(sql)?)
+    let retention = text_argument(context, 0)?.map(|text| Retention::parse(&text).map_err(sql)).transpose()?;
+    let (max_size, min_free) = (size_argument(context, 1, "max_size")?, size_argument(context, 2, "min_free")?);
+    with_store(context, |database| {
+        let settings = database.store().settings();
+        let before = settings.size_limits()?;
+        let limits = SizeLimits {
+            max_bytes: max_size.unwrap_or(before.max_bytes),
+            min_free_bytes: min_free.unwrap_or(before.min_free_bytes),
+        };
+        if limits != before {
+            settings.set_size_limits(limits)?;
+        }
+        retention.map_or(Ok(()), |retention| settings.set_retention(retention))?;
+        let limits = [("at most ", limits.max_bytes, ""), ("", limits.min_free_bytes, " free")];
+        let limits = limits
+            .into_iter()
+            .filter_map(|(before, bytes, after)| Some(format!(", {before}{}{after}", size::format(bytes?))));
+        Ok(database.store().retention()?.to_string() + &limits.collect::<String>())
+    })
+}
+
+/// Returns an argument as text, or `None` if it is absent or NULL.
+fn text_argument(context: &Context<'_>, index: usize) -> Result<Option<String>> {
+    match (index < context.len()).then(|| context.get_raw(index)) {
+        None | Some(ValueRef::Null) => Ok(None),
+        Some(ValueRef::Integer(number)) => Ok(Some(number.to_string())),
+        Some(_) => context.get(index),
+    }
+}
+
+/// Parses a size limit. The outer `None` keeps the current limit, and the inner one selects the
+/// default.
+fn size_argument(context: &Context<'_>, index: usize, name: &str) -> Result<Option<Option<u64>>> {
+    let parse = |text: String| match text.trim().eq_ignore_ascii_case("default") {
+        true => Ok(None),
+        false => {
+            size::parse(&text).map(Some).map_err(|reason| invalid_call(format!("maniac_retain: {name}: {reason}")))
         }
     };
-
-    with_store(context, |database| {
-        retention.map_or(Ok(()), |retention| database.store().settings().set_retention(retention))?;
-        Ok(database.store().retention()?.to_string())
-    })
+    text_argument(context, index)?.map(parse).transpose()
 }
 
 pub fn compress(context: &Context<'_>) -> Result<String> {

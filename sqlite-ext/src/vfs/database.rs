@@ -75,7 +75,7 @@ impl Database {
             }
             None => {
                 let (create, compression) = (request.create, request.compression);
-                let options = OpenOptions { create, compression, ..maniac_remote::open_options() };
+                let options = OpenOptions { create, compression, stays_idle: true, ..maniac_remote::open_options() };
                 Store::open_with(&request.path, options, &request.key)?
             }
         };

@@ -247,6 +247,7 @@ impl Applier {
     /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
     pub(crate) fn reread_state(&mut self) -> Result<()> {
         self.sink.invalidate();
+        self.sink.connection().locators.clear();
         let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
         let stored = state::read(session, target)?;
         if stored.owner != owner.token() {

@@ -15,7 +15,7 @@ use maniac_sink::{Batch, Connection, Prepared, Sink, versions};
 
 use crate::apply::context::Context;
 use crate::apply::recovery::Recovery;
-use crate::apply::{history, loader, remap};
+use crate::apply::{history, history_batch, loader, remap};
 use crate::load::copy::widen;
 use crate::load::expressions::bind;
 use crate::load::rejects::Resolution;
@@ -109,6 +109,7 @@ pub fn write(
     for (name, mut changes) in netted {
         // The table is not mirrored, or has stopped.
         let Some(index) = cx.state.tables.position(&name) else { continue };
+        let has_history_rows = history_batch::record(cx, index, commits)?;
         // Rows are written by column position, so a table that another client has altered must be
         // reloaded.
         let has_drifted = recovery.has_drifted(&cx.state.tables[index].source)
@@ -127,7 +128,7 @@ pub fn write(
         match outcome {
             Outcome::Applied => {
                 stats.rows += changes.changes.len() as u64;
-                if cx.state.tables[index].history().is_some() {
+                if cx.state.tables[index].history().is_some() && !has_history_rows {
                     let keys: Vec<&[Value]> = changes.changes.iter().map(|(key, _)| key.as_slice()).collect();
                     history::record(cx, index, at, Some(&keys))?;
                 }

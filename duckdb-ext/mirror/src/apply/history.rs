@@ -10,7 +10,8 @@
 //! A soft-delete history has only the last version of a row, with the time of its deletion.
 //!
 //! New versions are found by comparing the table with the current rows of its history: for the
-//! changed keys after a batch, and for all keys after a reload.
+//! changed keys after a commit, and for all keys after a reload. See `history_batch` for a batch of
+//! several commits.
 
 use maniac_base::Version;
 use maniac_host::columns;
@@ -35,8 +36,21 @@ const SOFT_DELETE_COLUMNS: [(&str, &str); 2] = [("deleted_at", "TIMESTAMP"), ("d
 const CHANGED: &str = "temp.main._maniac_versions";
 
 /// Returns the columns for the time and the version at which a row stopped being current.
-fn end_of(history: &History) -> (&'static str, &'static str) {
+pub fn end_of(history: &History) -> (&'static str, &'static str) {
     if history.has_versions { ("valid_to", "to_version") } else { ("deleted_at", "deleted_version") }
+}
+
+/// Returns the condition that the rows `t` and `k` have the same key.
+pub fn has_same_key(table: &MirrorTable) -> Sql {
+    table.key_columns().map(|column| sql!("t.{0} IS NOT DISTINCT FROM k.{0}", ident(&column.name))).joined(" AND ")
+}
+
+/// Returns the condition under which the new row `k` replaces the soft-deleted row `t` with its key.
+/// SQLite reuses rowids, so a row with such a key must repeat all non-NULL values of the deleted row.
+pub fn repeats_values(table: &MirrorTable) -> Sql {
+    let columns = table.output_columns().into_iter().filter(|_| table.key_is_rowid);
+    let same = columns.map(|(name, _)| sql!(" AND (t.{0} IS NULL OR t.{0}::VARCHAR = k.{0}::VARCHAR)", ident(name)));
+    sql!("(true{})", same.collect::<Sql>())
 }
 
 /// Brings a table's history, if it has one, to the version `at`. `changed` lists the keys whose
@@ -80,18 +94,8 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
             })
         })?,
     };
-    let same = table.key_columns().map(|column| ident(&column.name));
-    let same = same.map(|key| sql!("t.{key} IS NOT DISTINCT FROM k.{key}")).joined(" AND ");
-    let time = time_of(cx, at)?;
+    let (same, repeats, time) = (has_same_key(&table), repeats_values(&table), time_of(cx, at)?);
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
-    // SQLite reuses rowids, so a new row with a soft-deleted row's rowid may be unrelated to it.
-    // The new row replaces the soft-deleted one only if it repeats all of that row's non-NULL
-    // values.
-    let has_same_values =
-        table.output_columns().into_iter().filter(|_| table.key_is_rowid).map(|(column, _)| ident(column));
-    let has_same_values: Sql = has_same_values
-        .map(|column| sql!(" AND (t.{column} IS NULL OR t.{column}::VARCHAR = k.{column}::VARCHAR)"))
-        .collect();
     let statements = match has_versions {
         true => vec![
             sql!(
@@ -105,7 +109,7 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
         false => vec![
             sql!(
                 "DELETE FROM {history} AS t USING (SELECT t.* {new}) AS k \
-                     WHERE {same} AND (t.deleted_at IS NULL OR true{has_same_values})"
+                     WHERE {same} AND (t.deleted_at IS NULL OR {repeats})"
             ),
             sql!(
                 "UPDATE {history} AS t SET deleted_at = {time}, deleted_version = {at} FROM {CHANGED} AS k \

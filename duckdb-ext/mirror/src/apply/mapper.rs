@@ -8,7 +8,7 @@ use maniac_host::Session;
 use maniac_model::config::{Config, Document};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, Tables};
-use maniac_model::source::{Commit, SourceTable, TableChange, now_ms};
+use maniac_model::source::{SourceTable, TableChange, now_ms};
 use maniac_sink::{Connection, Sink, Target, state};
 use maniac_views::{OLD, SHADOW};
 use serde::{Deserialize, Serialize};
@@ -167,15 +167,6 @@ impl Mapper {
 
     pub fn has_histories(&self) -> bool {
         self.mappings().iter().any(|(_, mapping)| mapping.has_history())
-    }
-
-    /// Returns true if a batch must end with this commit. A history records one version of a row
-    /// per batch.
-    pub fn ends_batch(&self, commit: &Commit) -> bool {
-        let mappings = self.mappings();
-        let has_history = |table: &str| mappings.get(table).is_some_and(Mapping::has_history);
-        let mut tables = commit.changed_tables();
-        self.has_histories() && (commit.schema.is_some() || tables.any(|table| has_history(table)))
     }
 
     /// Returns the version up to which inherited histories already contain the changes.

@@ -64,7 +64,14 @@ pub fn attach(
     let stored = stored.map_err(|why| Error::input(format!("config, maintenance.direct_writes: {why}")))?;
     let direct_writes = options.direct_writes.or(stored).unwrap_or(true);
     let lake_tier = options.link.clone().filter(|link| link.lake == target).map(LakeTier::new);
-    let connection = Connection { session, target, owner: new_owner(), branch: source.identity(), source };
+    let connection = Connection {
+        session,
+        target,
+        owner: new_owner(),
+        branch: source.identity(),
+        source,
+        locators: Default::default(),
+    };
     let sink = maniac_sink::open(connection, direct_writes, options.batching.wants_low_lag(), options.link.clone())?;
     let maintenance = options.maintenance.of(MaintenanceSettings::default());
     let mut applier =

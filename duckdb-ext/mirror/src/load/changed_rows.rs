@@ -11,6 +11,8 @@ use maniac_model::sql::Sql;
 use maniac_sink::RowsJob;
 use maniac_sink::netting::{Net, NetTable};
 
+use crate::load::whole_rows::look_up;
+
 /// Returns FROM clauses for the old and the new rows, which are valid while their handles live. The
 /// table's columns must be unchanged since `before`. Returns `None` if the rows must be read from
 /// the mirror's table.
@@ -24,21 +26,14 @@ pub fn register(
     // A computed value would keep its collation, which the table's column does not have.
     let mut shown = table.projection.iter().flat_map(|projection| &projection.outputs);
     let may_collate = shown.any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
-    if !table.key_is_rowid || changes.changes.is_empty() || may_collate {
+    if changes.changes.is_empty() || may_collate {
         return None;
     }
-    let (mut rowids, mut new) = (Vec::new(), Vec::new());
-    for (key, net) in &changes.changes {
-        match net {
-            Net::Insert(row) | Net::Replace(row) => new.push(row.clone()),
-            Net::Patch(_) => return None,
-            Net::Delete => {}
-        }
-        if !matches!(net, Net::Insert(_)) {
-            rowids.push(key.first()?.as_integer()?);
-        }
+    if changes.has_patches() {
+        return None;
     }
-    let old = source.rows(before, &table.source, &rowids).inspect_err(|error| {
+    let new: Vec<Row> = changes.rows().cloned().collect();
+    let old = look_up(source, table, &changes.keys(Net::was_there), before).inspect_err(|error| {
         tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
     });
     let old: Vec<Row> = old.ok()?.into_iter().collect::<Option<_>>()?;

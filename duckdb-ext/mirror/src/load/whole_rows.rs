@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
-use maniac_model::source::{Source, Value};
+use maniac_model::source::{Row, Source, Value};
 use maniac_sink::netting::{Key, Net, NetTable};
 
 const ROWS_PER_READ: usize = 2048;
@@ -15,7 +15,7 @@ const MAX_SEEKS: usize = 2_000;
 const ROWS_PER_SEEK: usize = 50;
 
 /// Reads the unchanged columns of updated rows from the source, which avoids a scan of the mirror.
-/// If the key is not the rowid, leaves that to the sink, unless the table is mapped or composite.
+/// Rows that cannot be looked up are left to the sink, unless the table is mapped or composite.
 pub fn complete(
     source: &dyn Source,
     table: &MirrorTable,
@@ -23,52 +23,48 @@ pub fn complete(
     changes: &mut NetTable,
     at: Version,
 ) -> Result<()> {
-    if !table.key_is_rowid {
-        return match is_composite || table.projection.is_some() {
-            true => complete_by_key(source, table, changes, at),
-            false => Ok(()),
-        };
-    }
-    let mut indexes = Vec::new();
-    let mut rowids = Vec::new();
-    for (index, (key, net)) in changes.changes.iter().enumerate() {
-        if let (Net::Patch(_), [Value::Integer(rowid)]) = (net, key.as_slice()) {
-            indexes.push(index);
-            rowids.push(*rowid);
-        }
-    }
-    if rowids.is_empty() {
-        return Ok(());
-    }
+    let partial = changes.changes.iter_mut().filter(|(_, net)| matches!(net, Net::Patch(_)));
+    let (keys, nets): (Vec<&[Value]>, Vec<&mut Net>) = partial.map(|(key, net)| (key.as_slice(), net)).unzip();
     // The row at the batch's last version includes all of the batch's changes.
-    for (index, row) in indexes.into_iter().zip(source.rows(at, &table.source, &rowids)?) {
+    for (net, row) in nets.into_iter().zip(look_up(source, table, &keys, at)?) {
         if let Some(row) = row {
-            changes.changes[index].1 = Net::Replace(row);
+            *net = Net::Replace(row);
         }
     }
-    Ok(())
+    match !table.key_is_rowid && (is_composite || table.projection.is_some()) {
+        true => complete_by_scan(source, table, changes, at),
+        false => Ok(()),
+    }
 }
 
-/// Completes the rows of a table whose key is not the rowid.
-fn complete_by_key(source: &dyn Source, table: &MirrorTable, changes: &mut NetTable, at: Version) -> Result<()> {
-    let mut partial: Vec<_> = changes.changes.iter_mut().filter(|(_, net)| matches!(net, Net::Patch(_))).collect();
-    if partial.len() > MAX_SEEKS && partial.len() * ROWS_PER_SEEK > source.estimate_rows(at, &table.source)? as usize {
-        partial.clear();
+/// Returns the source's row for each key. A row is `None` if it does not exist, or if only a scan can
+/// find it or would be faster.
+pub fn look_up(source: &dyn Source, table: &MirrorTable, keys: &[&[Value]], at: Version) -> Result<Vec<Option<Row>>> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut rows = vec![None; keys.len()];
+    if table.key_is_rowid {
+        let rowids: Option<Vec<i64>> = keys.iter().map(|key| key.first()?.as_integer()).collect();
+        return rowids.map_or(Ok(rows), |rowids| source.rows(at, &table.source, &rowids));
+    }
+    if keys.len() > MAX_SEEKS && keys.len() * ROWS_PER_SEEK > source.estimate_rows(at, &table.source)? as usize {
+        return Ok(rows);
     }
     let all: Vec<usize> = (0..table.columns.len()).collect();
-    for (key, net) in partial {
+    for (key, row) in keys.iter().zip(&mut rows) {
         let names = table.key_columns().map(|column| column.source.clone());
         let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
-        // A seek fails on an application-defined collation. The scan below finds such rows.
-        let Ok(row) = source.seek(at, &table.source, &key) else { break };
-        row.reader(&all).read(1, &mut |_, rows| {
+        // A seek fails on an application-defined collation.
+        let Ok(found) = source.seek(at, &table.source, &key) else { break };
+        found.reader(&all).read(1, &mut |_, rows| {
             if !rows.is_empty() {
-                *net = Net::Replace(all.iter().map(|column| rows.value(0, *column).into_owned()).collect());
+                *row = Some(all.iter().map(|column| rows.value(0, *column).into_owned()).collect());
             }
             Ok(())
         })?;
     }
-    complete_by_scan(source, table, changes, at)
+    Ok(rows)
 }
 
 /// Completes the remaining rows by a full scan.

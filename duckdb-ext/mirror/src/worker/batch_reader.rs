@@ -13,6 +13,7 @@ use maniac_sink::copy_cost::{
 
 use crate::apply::applier::Applier;
 use crate::apply::context::table_filter;
+use crate::apply::history_batch::needs_own_batch;
 
 /// The memory limit for the changes of a batch. A larger transaction is applied alone.
 const MAX_BATCH_BYTES: usize = 96 << 20;
@@ -48,7 +49,8 @@ impl BatchReader {
             unreadable = None;
             let more = commit.memory();
             let full = !batch.is_empty() && (batch.len() >= limit || memory + more > MAX_BATCH_BYTES);
-            if full || !coalesce.takes(&commit) {
+            let is_alone = needs_own_batch(applier.state(), &commit);
+            if full || is_alone && !batch.is_empty() || !coalesce.takes(&commit) {
                 return Ok((batch, true));
             }
             memory += more;
@@ -59,9 +61,9 @@ impl BatchReader {
                 memory = batch.iter().map(Commit::memory).sum::<usize>() + more;
             }
             self.count(&commit);
-            let (version, ends_batch) = (commit.version, applier.state().mapper.ends_batch(&commit));
+            let version = commit.version;
             batch.push(commit);
-            if ends_batch {
+            if is_alone {
                 return Ok((batch, applier.source().pending(version, 1)?.0 > 0));
             }
         }

@@ -134,6 +134,19 @@ impl MirrorTable {
         self.key.iter().map(|index| &self.columns[*index])
     }
 
+    /// Returns an unmapped table that consists of the key columns.
+    pub fn key_table(&self) -> MirrorTable {
+        let (source, name, columns) = (self.source.clone(), self.name.clone(), self.key_columns().cloned().collect());
+        MirrorTable {
+            source,
+            name,
+            columns,
+            key: (0..self.key.len()).collect(),
+            key_is_rowid: self.key_is_rowid,
+            projection: None,
+        }
+    }
+
     /// Returns the key columns as a comma-separated list.
     pub fn key_list(&self) -> Sql {
         self.key_columns().map(|column| ident(&column.name)).joined(", ")

@@ -31,7 +31,7 @@ pub use mirror_table::{
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::Names;
 pub use plan::{Step, keep_widened, plan, renew};
-pub use projection::{KEY_COLUMN, Projection, null_on_error};
+pub use projection::{KEY_COLUMN, OutputColumn, Projection, null_on_error};
 pub use selection::Selection;
 pub use tables::Tables;
 pub use types::ColumnType;

@@ -38,7 +38,9 @@ pub struct Projection {
 /// A column of the mapped table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutputColumn {
+    /// The name in the mirror.
     pub name: String,
+    /// The expression over the projection's inputs.
     pub expression: Sql,
     /// False if the column is an unchanged source column.
     pub is_computed: bool,

@@ -31,7 +31,7 @@ use super::ducklake_1_5::Faults;
 use super::inlining::{INLINED_BYTES, changes_need_files};
 use super::watermark::AUTHOR;
 use crate::netting::{Net, NetTable};
-use crate::upsert::fitted;
+use crate::rows_job::fitted;
 use crate::{Batch, Connection};
 use maniac_host::{Session, TableWriter};
 use maniac_model::error::Result;

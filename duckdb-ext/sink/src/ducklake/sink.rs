@@ -392,6 +392,7 @@ impl Sink for DuckLakeSink {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
         self.maintenance.track(batch.commits, batch.tables);
+        self.shared.batch_version = batch.commits.last().map(|last| last.version);
         let is_shared = |index: usize| self.shared.has(&batch.tables[index].name);
         let rows = insertions(batch).filter(|rows| !rows.iter().any(|(index, _)| is_shared(*index)));
         let prepared = rows.as_ref().map_or(Ok(Prepared::Ready), |rows| self.add(rows, batch))?;

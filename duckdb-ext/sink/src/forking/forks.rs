@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 
 use crate::forking::Fork;
 use crate::netting::{Net, NetTable};
-use crate::{Connection, delta, upsert};
+use crate::{Connection, Locators, delta, upsert};
 use maniac_host::columns;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, FORKS_TABLE, MirrorTable};
@@ -130,9 +130,15 @@ impl Forks {
     }
 
     /// Saves the rows that are about to change in each fork of the table.
-    pub fn preserve_rows(&self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<()> {
+    pub fn preserve_rows(
+        &self,
+        connection: &Connection,
+        table: &MirrorTable,
+        is_overlay: bool,
+        changes: &NetTable,
+    ) -> Result<()> {
         let mut forks = self.list.iter().filter(|entry| entry.table.as_ref() == Some(&table.name));
-        forks.try_for_each(|entry| entry.preserve_rows(connection, table, changes))
+        forks.try_for_each(|entry| entry.preserve_rows(connection, table, is_overlay, changes))
     }
 
     /// Makes the forks independent of a table that is about to be dropped or altered. If its rows
@@ -159,6 +165,7 @@ impl ForkEntry {
         &self,
         connection @ Connection { session, target, .. }: &Connection,
         table: &MirrorTable,
+        is_overlay: bool,
         changes: &NetTable,
     ) -> Result<()> {
         let keys = |wanted: &dyn Fn(&Net) -> bool| {
@@ -175,11 +182,16 @@ impl ForkEntry {
             let columns: Vec<Sql> = columns.into_iter().skip(1).map(|(name, _)| ident(&name)).collect();
             let (names, key, kept) = (columns.iter().joined(", "), table.key_list(), target.table(&kept));
             // The anti join keeps only the first saved version of each row.
-            upsert::of_keys(session, target, table, &with_rows, |rows| {
+            let save = |rows: &Sql| {
                 session.run(&sql!(
                     "INSERT INTO {kept} SELECT false, {names} FROM (SELECT t.* FROM {rows}) ANTI JOIN {kept} USING ({key})"
                 ))
-            })?;
+            };
+            // An overlay is a view, which has no rowids.
+            match Locators::suit(table) && !is_overlay {
+                true => save(&sql!("{} AS t", connection.locators.select(session, target, table, &with_rows)?))?,
+                false => upsert::of_keys(session, target, table, &with_rows, save)?,
+            };
         }
         delta::hide_new(connection, table, &kept, &keys(&|net| !net.was_there() || delta::has_row_filter(table)))
     }

@@ -12,8 +12,10 @@ use std::collections::{HashMap, HashSet};
 use crate::delta::{self, GONE};
 use crate::forking::Fork;
 use crate::netting::{Net, NetTable};
+use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::upsert::{Outcome, Search};
 use crate::{Connection, Target, upsert};
+use maniac_base::Version;
 use maniac_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE};
@@ -24,9 +26,13 @@ const TOLERATED: u64 = 100_000;
 /// A full copy replaces a large overlay once more than one row in this many differs.
 const ROWS_PER_DIFFERING: u64 = 10;
 
-/// The fork under each overlay, by mirror table name.
 #[derive(Clone, Debug, Default)]
-pub struct Overlays(HashMap<String, Fork>);
+pub struct Overlays {
+    /// The fork under each overlay, by mirror table name.
+    forks: HashMap<String, Fork>,
+    /// Whether all keys of an overlay are plain (see `plain_keys`), once that has been checked.
+    has_plain_keys: HashMap<String, bool>,
+}
 
 impl Overlays {
     /// Loads the list of overlays from the mirror's schema.
@@ -42,20 +48,20 @@ impl Overlays {
             let [table, schema, number, rows] = <[Option<String>; 4]>::try_from(row).ok()?;
             Some((table?, Fork { schema: schema?, number: number?.parse().ok()?, rows: rows?.parse().ok()? }))
         });
-        Ok(Overlays(overlays.collect()))
+        Ok(Overlays { forks: overlays.collect(), ..Overlays::default() })
     }
 
     /// Returns the fork under a table, if the table is an overlay.
     pub fn fork(&self, table: &str) -> Option<&Fork> {
-        self.0.get(table)
+        self.forks.get(table)
     }
 
     pub fn tables(&self) -> Vec<String> {
-        self.0.values().map(Fork::own).collect()
+        self.forks.values().map(Fork::own).collect()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.forks.is_empty()
     }
 
     /// Returns the overlays whose forks no longer exist. With `bind_views`, also returns those
@@ -66,7 +72,7 @@ impl Overlays {
         bind_views: bool,
     ) -> Result<HashSet<&str>> {
         let mut forks: HashMap<&str, HashSet<String>> = HashMap::new();
-        for fork in self.0.values().filter(|fork| !forks.contains_key(fork.schema.as_str())).collect::<Vec<_>>() {
+        for fork in self.forks.values().filter(|fork| !forks.contains_key(fork.schema.as_str())).collect::<Vec<_>>() {
             let known = match columns(session, &target.catalog, &fork.schema, FORKS_TABLE) {
                 Some(_) => {
                     let list = target.with_schema(&fork.schema).table(FORKS_TABLE);
@@ -80,7 +86,7 @@ impl Overlays {
             |fork: &Fork| forks.get(fork.schema.as_str()).is_some_and(|known| known.contains(&fork.number.to_string()));
         let is_lost =
             |(table, fork): &(&String, &Fork)| !is_known(fork) || bind_views && !is_readable(connection, table);
-        Ok(self.0.iter().filter(is_lost).map(|(table, _)| table.as_str()).collect())
+        Ok(self.forks.iter().filter(is_lost).map(|(table, _)| table.as_str()).collect())
     }
 
     /// Creates an overlay on a fork.
@@ -104,26 +110,54 @@ impl Overlays {
         ))?;
         delta::create(connection, table, &fork.own())?;
         session.run(&sql!("CREATE VIEW {} AS {}", target.table(&table.name), view(target, table, fork)))?;
-        self.0.insert(table.name.clone(), fork.clone());
+        self.forks.insert(table.name.clone(), fork.clone());
         Ok(())
     }
 
     /// Drops a table if it is an overlay, and returns whether it was.
-    pub fn remove(&mut self, Connection { session, target, .. }: &Connection, table: &str) -> Result<bool> {
-        let Some(fork) = self.0.remove(table) else { return Ok(false) };
+    pub fn remove(&mut self, Connection { session, target, locators, .. }: &Connection, table: &str) -> Result<bool> {
+        let Some(fork) = self.forks.remove(table) else { return Ok(false) };
+        self.has_plain_keys.remove(table);
+        locators.forget(&fork.own());
         session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(table)))?;
         session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(&fork.own())))?;
         let list = target.table(OVERLAYS_TABLE);
         session.run(&sql!("DELETE FROM {list} WHERE table_name = {}", literal(table)))?;
         Ok(true)
     }
-}
 
-/// Writes the changes of an overlay.
-pub fn write(connection: &Connection, table: &MirrorTable, fork: &Fork, changes: &NetTable) -> Result<Outcome> {
-    match table.keys_may_clash() && hides_others(connection, table, changes)? {
-        true => Ok(Outcome::Clashed),
-        false => delta::write(connection, table, &fork.own(), Search::Scan, changes),
+    /// Writes the changes of a batch that ends with version `at`. Returns `None` unless the table is
+    /// an overlay.
+    pub fn write(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+        at: Option<Version>,
+    ) -> Result<Option<Outcome>> {
+        let Some(own) = self.fork(&table.name).map(Fork::own) else { return Ok(None) };
+        if self.may_clash(connection, table, changes, at)? && hides_others(connection, table, changes)? {
+            return Ok(Some(Outcome::Clashed));
+        }
+        delta::write(connection, table, &own, Search::Scan, changes).map(Some)
+    }
+
+    /// Returns false if no changed key can collide with another one. The source's keys are read once.
+    fn may_clash(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+        at: Option<Version>,
+    ) -> Result<bool> {
+        let Some(at) = at.filter(|_| table.keys_may_clash()) else { return Ok(table.keys_may_clash()) };
+        let are_plain = changes_plain_keys(table, changes)
+            && match self.has_plain_keys.get(&table.name) {
+                Some(known) => *known,
+                None => has_plain_keys(&*connection.source, table, at)?,
+            };
+        self.has_plain_keys.insert(table.name.clone(), are_plain);
+        Ok(!are_plain)
     }
 }
 

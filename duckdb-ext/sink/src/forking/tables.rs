@@ -7,6 +7,7 @@ use super::overlays::{self, Overlays};
 use crate::Connection;
 use crate::netting::NetTable;
 use crate::upsert::{self, Outcome};
+use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::sql::sql;
@@ -15,6 +16,8 @@ use maniac_model::sql::sql;
 pub struct SharedTables {
     pub forks: Forks,
     pub overlays: Overlays,
+    /// The last version of the newest batch.
+    pub batch_version: Option<Version>,
 }
 
 impl SharedTables {
@@ -57,6 +60,7 @@ impl SharedTables {
 
     /// Executes a schema change step, whether or not the table is shared.
     pub fn alter(&mut self, connection: &Connection, step: &Step) -> Result<()> {
+        connection.locators.forget(step.table());
         match step {
             Step::Drop { table } => return self.drop_table(connection, table, true),
             Step::RenameTable { from: table, .. }
@@ -72,6 +76,7 @@ impl SharedTables {
 
     /// Drops a table or overlay. Its forks survive only if `is_valid` is true.
     pub fn drop_table(&mut self, connection: &Connection, table: &str, is_valid: bool) -> Result<()> {
+        connection.locators.forget(table);
         self.forks.detach(connection, table, is_valid)?;
         match self.overlays.remove(connection, table)? {
             true => Ok(()),
@@ -82,9 +87,13 @@ impl SharedTables {
 
     /// Saves the affected rows for the table's forks. For an overlay, also writes the changes and
     /// returns the outcome. Otherwise the caller must write them.
-    pub fn write(&self, connection: &Connection, table: &MirrorTable, changes: &NetTable) -> Result<Option<Outcome>> {
-        self.forks.preserve_rows(connection, table, changes)?;
-        let fork = self.overlays.fork(&table.name);
-        fork.map(|fork| overlays::write(connection, table, fork, changes)).transpose()
+    pub fn write(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        changes: &NetTable,
+    ) -> Result<Option<Outcome>> {
+        self.forks.preserve_rows(connection, table, self.is_overlay(&table.name), changes)?;
+        self.overlays.write(connection, table, changes, self.batch_version)
     }
 }

@@ -64,6 +64,7 @@ impl NativeSink {
     pub fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
         let Some(rows) = self.bloat.recount(&self.connection, table)? else { return Ok(()) };
         tracing::info!(table = table.name, rows, "rebuilding a bloated table");
+        self.connection.locators.forget(&table.name);
         let (name, key) = (self.connection.target.table(&table.name), table.output_key_index() + 1);
         self.connection.session.run(&sql!("CREATE OR REPLACE TABLE {name} AS SELECT * FROM {name} ORDER BY {key}"))?;
         self.filled(table, rows)
@@ -181,6 +182,7 @@ impl Sink for NativeSink {
     }
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared> {
+        self.state.shared.batch_version = batch.commits.last().map(|last| last.version);
         let idle = self.state.shared.forks.idle(&self.connection);
         if !idle.is_empty() {
             self.begin()?;

@@ -10,42 +10,11 @@ use maniac_base::Version;
 use crate::Connection;
 use crate::delta::{self, GONE};
 use crate::netting::{Net, NetTable};
+use crate::plain_keys::changes_plain_keys;
 use crate::upsert::{self, Outcome};
 use maniac_model::error::Result;
-use maniac_model::schema::{ColumnType, MirrorTable, is_plain};
-use maniac_model::source::Source;
+use maniac_model::schema::{ColumnType, MirrorTable};
 use maniac_model::sql::{Joined, Sql, ident, sql};
-
-const ROWS_AT_ONCE: usize = 2048;
-
-/// Returns true if converting the SQLite keys to the mirror's column types keeps them distinct, so
-/// that a mark hides exactly one row. For example, 1 and '1' would collide in a VARCHAR column.
-pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> Result<bool> {
-    if !table.keys_may_clash() {
-        return Ok(true);
-    }
-    let (mut reader, mut are_plain) = (source.scan(at, &table.source)?.reader(&table.key), true);
-    while are_plain {
-        let read = reader.read(ROWS_AT_ONCE, &mut |_, rows| {
-            for (part, column) in table.key_columns().enumerate() {
-                are_plain &= (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
-            }
-            Ok(())
-        })?;
-        if read == 0 {
-            break;
-        }
-    }
-    Ok(are_plain)
-}
-
-/// Returns true if no changed key can collide with another key when it is converted from its SQLite
-/// value to the mirror's column type. See `has_plain_keys`.
-pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
-    let keys = changes.changes.iter().map(|(key, _)| key).chain(&changes.transient);
-    let mut parts = keys.flat_map(|key| key.iter().zip(table.key_columns()));
-    parts.all(|(part, column)| is_plain(part, column.column_type))
-}
 
 pub fn create(connection: &Connection, table: &MirrorTable, marks: &str) -> Result<()> {
     delta::create_with(connection, table, marks, ColumnType::BigInt)
@@ -88,13 +57,21 @@ pub fn forget_up_to(Connection { session, target, .. }: &Connection, marks: &str
 }
 
 /// Deletes the hot rows that meet a condition and have no mark.
-pub fn evict(Connection { session, target, .. }: &Connection, hot: &MirrorTable, marks: &str, old: &Sql) -> Result<()> {
+pub fn evict(
+    Connection { session, target, locators, .. }: &Connection,
+    hot: &MirrorTable,
+    marks: &str,
+    old: &Sql,
+) -> Result<()> {
     let same = hot.key_columns().map(|column| sql!("m.{0} = t.{0}", ident(&column.name)));
-    session.run(&sql!(
+    let evicted = session.run(&sql!(
         "DELETE FROM {} AS t WHERE {old} AND NOT EXISTS (FROM {} AS m WHERE {})",
         target.table(&hot.name),
         target.table(marks),
         same.joined(" AND ")
     ))?;
+    if evicted > 0 {
+        locators.forget(&hot.name);
+    }
     Ok(())
 }

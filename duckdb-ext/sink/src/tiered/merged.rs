@@ -191,10 +191,11 @@ impl MergedTable {
     /// Copies `ranges` from the lake to the hot table. Returns the number of rows.
     pub fn fetch(
         &mut self,
-        Connection { session, target, .. }: &Connection,
+        Connection { session, target, locators, .. }: &Connection,
         lake: &Target,
         ranges: &Ranges,
     ) -> Result<u64> {
+        locators.forget(&self.hot());
         let rows = self.lake_rows_query(target, lake, ranges, "true");
         let rows = session.run(&sql!("INSERT INTO {} FROM ({rows})", target.table(&self.hot())))?;
         if self.marked.is_none() {

@@ -11,6 +11,7 @@ use super::merged::MergedTable;
 use super::recent::RecentChanges;
 use crate::native::NativeSink;
 use crate::netting::{Net, NetTable};
+use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::ranges::{Ranges, rowid};
 use crate::state::VersionChange;
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
@@ -108,7 +109,7 @@ impl TieredSink {
     /// Starts a merged table. Returns `None` if its keys at version `at` may collide in the
     /// mirror's column types (see `marks`).
     fn begin_merged(&mut self, table: &MirrorTable, source: &dyn Source, at: Version) -> Result<Option<MergedTable>> {
-        if self.unmarkable.contains(&table.name) || !marks::has_plain_keys(source, table, at)? {
+        if self.unmarkable.contains(&table.name) || !has_plain_keys(source, table, at)? {
             self.unmarkable.insert(table.name.clone());
             return Ok(None);
         }
@@ -325,7 +326,7 @@ impl RowWriter for TieredSink {
         let Some(merged) = self.merged.get(&table.name) else { return self.native.is_bloated(table, changes) };
         let hot = match table.key_is_rowid {
             true => merged.ranges.complement().part_of(table, changes),
-            false if marks::changes_plain_keys(table, changes) => Some(Cow::Borrowed(changes)),
+            false if changes_plain_keys(table, changes) => Some(Cow::Borrowed(changes)),
             false => return Ok(true),
         };
         if let Some(hot) = hot

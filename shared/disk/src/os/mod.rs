@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::thread::futex;
 
-use crate::{Disk, File, Locks, Map, Open, Stat, Words};
+use crate::{Disk, File, Locks, Map, Open, Space, Stat, Words};
 
 pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
 pub use process::{
@@ -66,6 +66,14 @@ impl Disk for Os {
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
         fs::metadata(path).map(stat)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        let stat = rustix::fs::statvfs(path)?;
+        Ok(Space {
+            total: stat.f_blocks.saturating_mul(stat.f_frsize),
+            free: stat.f_bavail.saturating_mul(stat.f_frsize),
+        })
     }
 
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
@@ -155,7 +163,8 @@ impl Disk for Os {
 }
 
 fn stat(meta: fs::Metadata) -> Stat {
-    Stat { length: meta.len(), is_directory: meta.is_dir(), identity: (meta.dev(), meta.ino()) }
+    let changed_ns = i128::from(meta.ctime()) * 1_000_000_000 + i128::from(meta.ctime_nsec());
+    Stat { length: meta.len(), is_directory: meta.is_dir(), identity: (meta.dev(), meta.ino()), changed_ns }
 }
 
 impl File for fs::File {

@@ -60,7 +60,7 @@ impl Inode {
 
     pub fn stat(&self) -> Stat {
         let length = self.content().bytes.len() as u64;
-        Stat { length, is_directory: self.is_directory, identity: (1, self.number) }
+        Stat { length, is_directory: self.is_directory, identity: (1, self.number), changed_ns: 0 }
     }
 
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {

@@ -69,6 +69,10 @@ impl Disk for Sim {
         self.files(|files| files.stat(path))
     }
 
+    fn space(&self, _: &Path) -> io::Result<crate::Space> {
+        Ok(crate::Space { total: u64::MAX, free: u64::MAX })
+    }
+
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         self.files(|files| files.stat(path).map(|_| path.to_owned()))
     }

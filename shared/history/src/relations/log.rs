@@ -64,6 +64,7 @@ fn row(entry: &Entry) -> Result<Row, ChangesetError> {
         // These entries concern the whole store, and belong to no branch.
         (EntryKind::Retention, _) => "retention",
         (EntryKind::Compression, _) => "compression",
+        (EntryKind::SizeLimits, _) => "size limits",
         (EntryKind::Tagged, _) => "tagged",
         (EntryKind::Untagged, _) => "untagged",
         (EntryKind::Membership, _) => "membership",

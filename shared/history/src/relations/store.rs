@@ -32,6 +32,12 @@ pub const STORE: Relation = Relation {
         ("compression", Type::Text),
         ("older_key_bytes", Type::Integer),
         ("checkpoint_error", Type::Text),
+        ("history_bytes", Type::Integer),
+        ("max_history_bytes", Type::Integer),
+        ("free_bytes", Type::Integer),
+        ("min_free_bytes", Type::Integer),
+        ("oldest_version", Type::Integer),
+        ("oldest_time", Type::Time),
     ],
 };
 
@@ -61,6 +67,12 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
         Field::text(status.compression.to_string()),
         status.older_key_bytes.map_or(Field::Null, Field::count),
         status.checkpoint_error.map_or(Field::Null, Field::text),
+        Field::count(status.history.bytes),
+        Field::count(status.history.max_bytes),
+        Field::count(status.history.free_bytes),
+        Field::count(status.history.min_free_bytes),
+        Field::count(status.history.oldest_version.0),
+        Field::Time(status.history.oldest_ms),
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -11,7 +11,7 @@ use crate::cipher::{ENCRYPTION_HEADER_BYTES, EntryContext};
 /// The size of an unencrypted header in bytes.
 pub const HEADER: usize = 96;
 /// The size in format 1, which had no forms of parts.
-const HEADER_1: usize = 88;
+pub(super) const HEADER_1: usize = 88;
 /// Flag: the changesets are omitted, and must be derived from the pages.
 const DERIVED: u8 = 1;
 /// Flag: the next entry belongs to the same atomic group.
@@ -86,7 +86,7 @@ pub struct Header {
     /// The stored length of the note in bytes.
     pub note_len: u32,
     /// True if the changesets are omitted, to avoid storing a large transaction twice. Readers
-    /// derive them by comparing the snapshots before and after.
+    /// derive them from the snapshots before and after. The row changeset may hold row references.
     pub derived: bool,
     /// True if the next entry belongs to the same atomic group.
     pub more: bool,
@@ -118,6 +118,17 @@ impl Header {
     /// Returns the offset of the head checksum, which follows the frame list.
     pub(super) fn head_end(&self) -> u64 {
         (self.size() + ITEM * self.frames as usize) as u64
+    }
+
+    /// Returns the size of the header and the frame list in bytes.
+    pub(crate) fn head_bytes(&self) -> usize {
+        self.head_end() as usize
+    }
+
+    /// Returns the lengths of the three parts after decryption.
+    pub(crate) fn plain_part_lengths(&self) -> [u64; 3] {
+        let tag = if self.encrypted { TAG as u64 } else { 0 };
+        [Part::Schema, Part::Changeset, Part::Note].map(|part| self.part(part).1.saturating_sub(tag))
     }
 
     /// Returns the size of the header in bytes.
@@ -193,13 +204,30 @@ impl Header {
         head[at::TAG..][..TAG].copy_from_slice(&tag);
     }
 
-    /// Returns the head of the entry in `bytes`, authenticated for a new key or position.
-    pub(super) fn reencrypted_head(&self, bytes: &[u8], context: EntryContext<'_>, nonce: Nonce) -> Vec<u8> {
-        let mut head = bytes[..self.head_end() as usize].to_vec();
-        self.sign_head(&mut head, context, nonce);
+    /// Returns the head of the entry in `bytes` with its checksum. An encrypted one is authenticated
+    /// for the given key and position.
+    pub(super) fn finished_head(&self, bytes: &[u8], cipher: Option<(EntryContext<'_>, Nonce)>) -> Vec<u8> {
+        let mut head = bytes[..self.head_bytes()].to_vec();
+        if let Some((context, nonce)) = cipher {
+            self.sign_head(&mut head, context, nonce);
+        }
         let sum = checksum(&head);
         head.extend_from_slice(&sum.to_le_bytes());
         head
+    }
+
+    /// Appends the head of the entry in `bytes` to `out`, with zeroes for its authentication tag.
+    pub(super) fn append_unsigned_head(&self, bytes: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&bytes[..self.head_bytes()]);
+        if self.encrypted {
+            out[start + at::TAG..][..TAG].fill(0);
+        }
+    }
+
+    /// Decodes a header that has been validated before.
+    pub(crate) fn of_valid_head(bytes: &[u8]) -> Header {
+        Header::decode(bytes).expect("the head has been validated")
     }
 
     fn encode(&self) -> [u8; HEADER] {

@@ -27,6 +27,8 @@ pub enum EntryKind {
     Untagged = 7,
     /// Sets the compression for later checkpoints.
     Compression = 8,
+    /// Sets the limits on the size of the history.
+    SizeLimits = 9,
     /// Changes the cluster's membership, which is the note.
     Membership = 128,
     /// Raft's no-op entry. A new leader appends one to commit all earlier entries.
@@ -37,7 +39,7 @@ pub enum EntryKind {
 const MUST_BE_UNDERSTOOD: u8 = 128;
 
 impl EntryKind {
-    const ALL: [EntryKind; 10] = [
+    const ALL: [EntryKind; 11] = [
         EntryKind::Transaction,
         EntryKind::BranchCreated,
         EntryKind::BranchDropped,
@@ -46,6 +48,7 @@ impl EntryKind {
         EntryKind::Tagged,
         EntryKind::Untagged,
         EntryKind::Compression,
+        EntryKind::SizeLimits,
         EntryKind::Membership,
         EntryKind::Blank,
     ];

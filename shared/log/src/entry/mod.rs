@@ -24,7 +24,6 @@ use maniac_base::{Checksum, PageNo, checksum};
 use maniac_crypto::{Cipher, NONCE, Nonce};
 
 use crate::cipher::{EntryCipher, EntryContext, Piece};
-use crate::error::LogError;
 
 pub use check::{Checked, check};
 pub use frame::{Form, FrameRef, Stored, check_frame, frame_bytes};
@@ -40,13 +39,29 @@ pub fn length(bytes: &[u8]) -> Result<u64, Defect> {
     Header::decode(&bytes[..HEADER]).map(|header| header.length)
 }
 
-/// A view of one entry inside a mapped segment.
+/// A view of one entry of a segment.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'a> {
     /// The verified header.
     pub header: Header,
+    /// The whole entry, or only its head if the body is detached.
     bytes: &'a [u8],
-    cipher: Option<&'a Cipher>,
+    body: Body<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Body<'a> {
+    /// The body follows the head, and is encrypted if there is a cipher.
+    Inline(Option<&'a Cipher>),
+    /// The body is stored elsewhere, under this entry number.
+    Detached(&'a dyn EntryBodies, usize),
+}
+
+/// Supplies the verified plaintext of entries whose bodies are stored apart from their heads.
+pub trait EntryBodies: Sync {
+    fn frame(&self, entry: usize, page: PageNo) -> Result<Vec<u8>, Defect>;
+    /// Returns a range of the entry's concatenated parts.
+    fn parts(&self, entry: usize, offset: u64, length: u64) -> Result<Vec<u8>, Defect>;
 }
 
 impl<'a> EntryRef<'a> {
@@ -74,9 +89,30 @@ impl<'a> EntryRef<'a> {
             }
             None => (),
         }
-        let entry = EntryRef { header, bytes, cipher: context.map(|context| context.cipher) };
-        let mut total = 0;
-        for frame in entry.frames() {
+        EntryRef { header, bytes, body: Body::Inline(context.map(|context| context.cipher)) }.with_valid_frames()
+    }
+
+    /// Parses and validates a head without a checksum. Only the header and the frame list of the
+    /// result may be used.
+    pub(crate) fn of_head(bytes: &'a [u8], is_encrypted: bool) -> Result<EntryRef<'a>, Defect> {
+        const INCOMPLETE: Defect = Defect::Corrupt("an entry's head is incomplete");
+        let header = Header::decode(bytes.get(..header::HEADER_1).ok_or(INCOMPLETE)?)?;
+        let bytes = bytes.get(..header.head_bytes()).ok_or(INCOMPLETE)?;
+        header.check_understood(bytes)?;
+        if header.kind.is_none() || header.encrypted != is_encrypted {
+            return Err(Defect::Corrupt("an entry does not belong in this compressed segment"));
+        }
+        EntryRef { header, bytes, body: Body::Inline(None) }.with_valid_frames()
+    }
+
+    /// Combines a valid head with the body that `bodies` has under `number`.
+    pub(crate) fn detached(header: Header, head: &'a [u8], bodies: &'a dyn EntryBodies, number: usize) -> EntryRef<'a> {
+        EntryRef { header, bytes: head, body: Body::Detached(bodies, number) }
+    }
+
+    fn with_valid_frames(self) -> Result<EntryRef<'a>, Defect> {
+        let (header, mut total) = (&self.header, 0);
+        for frame in self.frames() {
             if header.kind.is_some() {
                 frame.stored.check(header.page_size)?;
                 if frame.stored.is_encrypted() != header.encrypted {
@@ -88,12 +124,22 @@ impl<'a> EntryRef<'a> {
         if total != header.frame_bytes {
             return Err(Defect::Corrupt("the total length of an entry's pages does not match its header"));
         }
-        Ok(entry)
+        Ok(self)
     }
 
-    /// Returns the whole entry as it is stored.
-    pub fn bytes(&self) -> &'a [u8] {
-        self.bytes
+    /// Returns the whole entry as it is stored, or `None` if its segment is compressed.
+    pub fn bytes(&self) -> Option<&'a [u8]> {
+        matches!(self.body, Body::Inline(_)).then_some(self.bytes)
+    }
+
+    /// Appends the header and the frame list to `out`, without a checksum or an authentication tag.
+    pub(crate) fn append_head(&self, out: &mut Vec<u8>) {
+        self.header.append_unsigned_head(self.bytes, out);
+    }
+
+    /// Returns the nonce of an encrypted entry.
+    pub(crate) fn nonce(&self) -> Option<Nonce> {
+        self.header.encrypted.then(|| Header::nonce(self.bytes))
     }
 
     /// Verifies everything except the pages. Call this before trusting `schema`, `changeset` or
@@ -102,6 +148,9 @@ impl<'a> EntryRef<'a> {
     /// # Errors
     /// `Defect::Corrupt` if the body checksum does not match.
     pub fn check_body(&self) -> Result<(), Defect> {
+        if matches!(self.body, Body::Detached(..)) {
+            return Ok(());
+        }
         let mut sum = Checksum::default();
         for frame in self.frames() {
             let end = (frame.offset + frame.bytes()) as usize;
@@ -127,29 +176,36 @@ impl<'a> EntryRef<'a> {
         self.frames().try_for_each(|frame| self.frame(&frame).map(drop))
     }
 
-    /// Writes the entry to `sink`, re-encrypted for a new key or position. Its layout is unchanged.
-    pub(crate) fn reencrypt<E: From<LogError>>(
+    /// Writes the entry to `sink` in the layout of an uncompressed segment. An encrypted entry needs
+    /// `cipher`, which may have another key or position than before.
+    pub(crate) fn encode<E>(
         &self,
-        context: EntryContext<'_>,
-        nonce: Nonce,
+        cipher: Option<(EntryContext<'_>, Nonce)>,
         failed: &dyn Fn(Defect) -> E,
         sink: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.check_body().map_err(failed)?;
-        let (old, new) = (self.pieces().expect("it is encrypted"), EntryCipher { cipher: context.cipher, nonce });
-        let mut writer = BodyWriter::new(self.header.reencrypted_head(self.bytes, context, nonce), sink);
+        let pieces = cipher.map(|(context, nonce)| EntryCipher { cipher: context.cipher, nonce });
+        let mut writer = BodyWriter::new(self.header.finished_head(self.bytes, cipher), sink);
         for frame in self.frames() {
-            let stored = &self.bytes[frame.offset as usize..][..frame.bytes() as usize];
-            let page = check_frame(stored, frame.stored).and_then(|stored| decrypt_frame(&old, &frame, stored));
-            let page = page.map_err(failed)?;
-            writer.page(|buffer| new.append(buffer, Piece::Page(frame.page), frame.offset, &page))?;
+            let page = self.frame(&frame).map_err(failed)?;
+            writer.page(|buffer| match pieces {
+                Some(pieces) => pieces.append(buffer, Piece::Page(frame.page), frame.offset, &page),
+                None => buffer.extend_from_slice(&page),
+            })?;
         }
-        let parts = [self.schema().map_err(failed)?, self.changeset().map_err(failed)?, self.note().map_err(failed)?];
-        writer.finish(&self.header, parts.each_ref().map(|part| &**part), Some(new))
+        let parts = self.parts().map_err(failed)?;
+        writer.finish(&self.header, parts.each_ref().map(|part| &**part), pieces)
+    }
+
+    /// Returns the schema changeset, the row changeset and the note.
+    pub(crate) fn parts(&self) -> Result<[Cow<'a, [u8]>; 3], Defect> {
+        Ok([self.schema()?, self.changeset()?, self.note()?])
     }
 
     fn pieces(&self) -> Option<EntryCipher<'a>> {
-        self.cipher.map(|cipher| EntryCipher { cipher, nonce: Header::nonce(self.bytes) })
+        let Body::Inline(Some(cipher)) = self.body else { return None };
+        Some(EntryCipher { cipher, nonce: Header::nonce(self.bytes) })
     }
 
     /// Returns the frames in ascending page order.
@@ -167,6 +223,9 @@ impl<'a> EntryRef<'a> {
 
     /// Returns a frame's bytes, verified and decrypted.
     pub(crate) fn frame(&self, frame: &FrameRef) -> Result<Cow<'a, [u8]>, Defect> {
+        if let Body::Detached(bodies, number) = self.body {
+            return bodies.frame(number, frame.page).map(Cow::Owned);
+        }
         let stored = check_frame(&self.bytes[frame.offset as usize..][..frame.bytes() as usize], frame.stored)?;
         match self.pieces() {
             Some(pieces) => decrypt_frame(&pieces, frame, stored).map(Cow::Owned),
@@ -199,6 +258,10 @@ impl<'a> EntryRef<'a> {
     }
 
     fn part(&self, part: Part) -> Result<Cow<'a, [u8]>, Defect> {
+        if let Body::Detached(bodies, number) = self.body {
+            let lengths = self.header.plain_part_lengths();
+            return bodies.parts(number, lengths[..part as usize].iter().sum(), lengths[part as usize]).map(Cow::Owned);
+        }
         let (start, length) = self.header.part(part);
         let stored = &self.bytes[start as usize..][..length as usize];
         match self.pieces() {

@@ -2,6 +2,7 @@
 
 mod open;
 pub(crate) mod reader;
+pub(crate) mod suspend;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,12 +14,13 @@ use maniac_disk::{Disk, File, Open};
 use crate::appender::Appender;
 use crate::cipher::EntryCipher;
 use crate::claims::Claims;
+use crate::compress::SegmentCompressor;
 use crate::draft::{Draft, Prepared};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
 use crate::key::{self, Keys};
-use crate::lock::LockFile;
+use crate::lock::{LockFile, LockName};
 use crate::reencrypt::LogRekeying;
 use crate::replica::ReplicaLog;
 use crate::segment::{self, HEADER, segment_path};
@@ -38,7 +40,7 @@ const PURGE_BATCH: usize = 16;
 /// - All segments but the last one are durable.
 ///
 /// # Lock order
-/// `LockName::Recover`, the appender's mutex, the append lock in `HEAD`, the right to sync within
+/// `LockName::Recover` or `LockName::Purge`, the appender's mutex, the append lock in `HEAD`, the right to sync within
 /// the process, `LockName::Sync`. The locks of [`Keys`] come last. Readers need no append lock.
 ///
 /// # Examples
@@ -105,6 +107,11 @@ impl Log {
     /// Returns the operations for copying segment bytes to and from a bucket.
     pub fn shipping(&self) -> LogShipping<'_> {
         LogShipping::new(&self.files, &self.head, &self.syncer, &self.appender)
+    }
+
+    /// Returns the compressor of the log's closed segments.
+    pub fn compressor(&self) -> SegmentCompressor {
+        SegmentCompressor::new(self.files.clone())
     }
 
     /// Returns the disk that the store is on.
@@ -345,7 +352,9 @@ impl Log {
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails. Some
     /// segments may have been removed.
     pub fn purge(&self, version: Version) -> Result<usize, LogError> {
-        let mut removed = 0;
+        let (mut removed, lock) = (0, LockFile::open(&**self.disk(), self.path())?);
+        // Otherwise a compressed copy could take the place of a removed segment.
+        lock.lock(LockName::Purge)?;
         loop {
             // Freeing a file's blocks is slow and happens on close, so close it outside the lock.
             let open = self.appender.with_lock(|_| self.unlink_some(version))?;

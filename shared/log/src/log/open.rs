@@ -80,7 +80,7 @@ impl Log {
         keys: Option<Arc<Keys>>,
     ) -> Result<Log, LogError> {
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);
-        let open = |first| Segment::open(&*disk, &path, first, lock.is_some(), data_keys);
+        let open = |first| Segment::open(&*disk, &path, first, false, data_keys);
         let first = segment::open_first(&*disk, &path, open)?.ok_or_else(|| empty(&path))?;
         if let Some(keys) = data_keys
             && keys.store() != first.store.0

@@ -57,7 +57,9 @@ impl Ledger {
                 continue;
             }
             entry.check_all().unwrap();
-            let sum = Checksum::default().with(entry.bytes()).value();
+            let mut bytes = vec![0; entry.header.length as usize];
+            log_reader.segment(cursor.segment).read(cursor.offset - entry.header.length, &mut bytes).unwrap();
+            let sum = Checksum::default().with(&bytes).value();
             let known = *self.entry_checksums.entry(last).or_insert(sum);
             assert_eq!(known, sum, "node {node} shows another version {last}: {:?}", entry.header);
             if entry.header.kind == Some(EntryKind::Transaction) {

@@ -111,6 +111,10 @@ impl Disk for PartialDisk {
         or_part(path, self.local().stat(path), |part| self.local().stat(part).or_else(|_| self.local().stat(path)))
     }
 
+    fn space(&self, path: &Path) -> io::Result<maniac_disk::Space> {
+        self.local().space(path)
+    }
+
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
         let whole = |name: OsString| match Path::new(&name).extension() {
             Some(extension) if extension == "blocks" => None,

@@ -107,7 +107,7 @@ impl Target for FileTarget {
 
 impl ObjectFile {
     pub fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
-        let (at, length) = (stored.piece.start, stored.piece.end - stored.piece.start);
+        let (at, length) = (stored.piece.start, stored.length());
         ObjectFile { object: stored.name(), path, at, length, checksum: stored.checksum, checked: length }
     }
 

@@ -76,6 +76,11 @@ impl Bucket {
         &*self.disk
     }
 
+    /// Returns the same disk as `disk`, for a caller that keeps it.
+    pub fn shared_disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
     pub fn url(&self) -> &str {
         &self.url
     }

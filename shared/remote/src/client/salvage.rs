@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use maniac_base::{Version, checksum};
-use maniac_log::{HEADER, last_entry};
+use maniac_log::{HEADER, footer_of, is_same_segment, last_entry};
 use maniac_store::{LogPiece, LogPosition};
 
 use crate::client::bucket::{Bucket, ListedObject, ObjectVersion, ShouldContinue};
@@ -114,6 +114,13 @@ fn next_piece(
         };
         let found: Vec<Bytes> =
             bucket.get_all(names.clone(), should_continue)?.into_iter().zip(&names).filter_map(intact).collect();
+        // A compressed segment supersedes its pieces, some of which may have been deleted.
+        if let Some((footer, file)) =
+            found.iter().filter(|_| start == 0).find_map(|file| Some((footer_of(file)?, file)))
+        {
+            let agree = found.iter().all(|other| is_same_segment(file, other));
+            return Ok(agree.then(|| StoredPiece::compressed(segment, &footer, file)));
+        }
         // An interrupted upload may have left a prefix of the piece that the next upload sent.
         let Some(longest) = found.iter().max_by_key(|bytes| bytes.len()) else { continue };
         let last = match longest.get(HEADER.saturating_sub(start) as usize..) {
@@ -122,7 +129,7 @@ fn next_piece(
         };
         return Ok(last.filter(|_| found.iter().all(|bytes| longest.starts_with(bytes))).map(|(last, time_ms)| {
             let piece = LogPiece { segment, start, end: start + longest.len() as u64, last, time_ms };
-            StoredPiece { piece, checksum: checksum(longest) }
+            StoredPiece::uncompressed(piece, checksum(longest))
         }));
     }
     Ok(None)

@@ -169,6 +169,27 @@ impl BucketState {
         garbage().filter(|(since, name)| *since <= since_ms && Some(*name) != spare).map(|(_, name)| name).collect()
     }
 
+    /// Returns the pieces of the oldest segment after `after`, unless the log ends in that segment.
+    /// Archived pieces are ignored, because archives are immutable.
+    pub fn closed_segment_after(&self, after: Version) -> Vec<StoredPiece> {
+        let unarchived = &self.index.pieces[self.index.archived().1..];
+        let later = &unarchived[unarchived.partition_point(|stored| stored.piece.segment <= after)..];
+        let mut later =
+            later.iter().chain(self.root.pieces.iter().filter(|stored| stored.piece.segment > after)).peekable();
+        let Some(segment) = later.peek().map(|first| first.piece.segment) else { return Vec::new() };
+        later.take_while(|stored| stored.piece.segment == segment && segment < self.root.end.segment).copied().collect()
+    }
+
+    /// Replaces the pieces of a segment with one object, and turns them into garbage. The caller must
+    /// write the index.
+    pub fn replace_segment(&mut self, whole: StoredPiece) {
+        let (pieces, segment) = (&mut self.index.pieces, whole.piece.segment);
+        pieces.append(&mut self.root.pieces);
+        let start = pieces.partition_point(|stored| stored.piece.segment < segment);
+        let end = pieces.partition_point(|stored| stored.piece.segment <= segment);
+        self.index.garbage.extend(pieces.splice(start..end, [whole]).map(|old| (STILL_REFERENCED, old.name())));
+    }
+
     /// Turns the matching checkpoints and pieces into garbage, along with the packs and archives
     /// that only they use. The predicates must match a prefix of each list.
     pub fn drop_where(&mut self, checkpoint: impl Fn(&StoredCheckpoint) -> bool, piece: impl Fn(&StoredPiece) -> bool) {
@@ -220,7 +241,7 @@ mod tests {
         for n in 1..=50_u64 {
             let (segment, time_ms) = (Version(n * 1000), n as i64);
             let piece = |at: u64| LogPiece { segment, start: at, end: at + 1, last: Version(segment.0 + at), time_ms };
-            state.root.pieces.extend((0..1000).map(|at| StoredPiece { piece: piece(at), checksum: at }));
+            state.root.pieces.extend((0..1000).map(|at| StoredPiece::uncompressed(piece(at), at)));
             let packs = vec![StoredPack { number: n as u32, length: 1, checksum: 2, mark: 0 }];
             state.index.checkpoints.push(StoredCheckpoint {
                 version: segment,
@@ -237,7 +258,7 @@ mod tests {
             state.index.garbage.retain(|(_, name)| name.starts_with("archive/"));
             let (requests, sent) = bucket.totals();
             publish(&bucket, &mut state);
-            assert!(bucket.totals().1 - sent < 300_000, "{n}: {} bytes", bucket.totals().1 - sent);
+            assert!(bucket.totals().1 - sent < 350_000, "{n}: {} bytes", bucket.totals().1 - sent);
             follower = BucketState::read_since(&bucket, follower.as_ref(), &|| true).unwrap();
             assert!(bucket.totals().0 - requests <= 6, "root, index and an archive, written and read");
             let reread = BucketState::read(&bucket, &|| true).unwrap();

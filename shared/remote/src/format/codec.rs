@@ -7,7 +7,7 @@ use super::fields::{Fields, Put};
 use super::objects::StoredPiece;
 
 /// The format that this build writes, and the highest one that it reads.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// Returns the checksum at the end of a root, index or manifest, which identifies the object. A CRC
 /// over all bytes, including this one, would be the same for every object.
@@ -70,10 +70,16 @@ pub fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
     for stored in pieces {
         put_piece(out, &stored.piece);
         out.u64(stored.checksum);
+        out.u64(stored.compressed_bytes.unwrap_or(0));
     }
 }
 
-pub fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
+pub fn pieces(format: u32, fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
+    let stored = |fields: &mut Fields<'_>| {
+        let (piece, checksum) = (piece(fields)?, fields.u64()?);
+        let compressed_bytes = Some(if format < 3 { 0 } else { fields.u64()? }).filter(|bytes| *bytes > 0);
+        (compressed_bytes.is_none() || piece.start == 0).then_some(StoredPiece { piece, checksum, compressed_bytes })
+    };
     let count = fields.count(PIECE + 8)?;
-    (0..count).map(|_| Some(StoredPiece { piece: piece(fields)?, checksum: fields.u64()? })).collect()
+    (0..count).map(|_| stored(fields)).collect()
 }

@@ -87,7 +87,7 @@ impl Index {
             Some(StoredCheckpoint { version, time_ms, segment, length, checksum, packs })
         });
         let checkpoints = checkpoints.collect::<Option<Vec<_>>>()?;
-        let pieces = pieces(fields)?;
+        let pieces = pieces(format, fields)?;
         let count = fields.count(12)?;
         let garbage = (0..count).map(|_| {
             let (since_ms, length) = (fields.u64()? as i64, fields.u32()?);

@@ -1,16 +1,36 @@
 //! Describes the immutable objects of a bucket. Each name includes a checksum of the contents.
 
-use maniac_base::Version;
+use maniac_base::{Version, checksum};
+use maniac_log::Footer;
 use maniac_store::LogPiece;
 
-/// A byte range of a log segment, stored as an object.
+/// A byte range of a log segment, or a whole compressed segment, stored as an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredPiece {
+    /// The range in the uncompressed segment.
     pub piece: LogPiece,
     pub checksum: u64,
+    /// The length of the object, if it is a compressed segment.
+    pub compressed_bytes: Option<u64>,
 }
 
 impl StoredPiece {
+    pub fn uncompressed(piece: LogPiece, checksum: u64) -> StoredPiece {
+        StoredPiece { piece, checksum, compressed_bytes: None }
+    }
+
+    /// Describes the file of a compressed segment.
+    pub fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredPiece {
+        let piece =
+            LogPiece { segment, start: 0, end: footer.original_bytes, last: footer.last, time_ms: footer.time_ms };
+        StoredPiece { piece, checksum: checksum(file), compressed_bytes: Some(file.len() as u64) }
+    }
+
+    /// Returns the length of the object in bytes.
+    pub fn length(&self) -> u64 {
+        self.compressed_bytes.unwrap_or(self.piece.end - self.piece.start)
+    }
+
     pub fn name(&self) -> String {
         let LogPiece { segment, start, .. } = self.piece;
         format!("log/{:016x}/{start:016x}-{:016x}", segment.0, self.checksum)

@@ -82,10 +82,11 @@ impl Root {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Root, DecodeError> {
-        Root::read(&mut open(bytes, ROOT)?.1).ok_or(TRUNCATED)
+        let (format, mut fields) = open(bytes, ROOT)?;
+        Root::read(format, &mut fields).ok_or(TRUNCATED)
     }
 
-    fn read(fields: &mut Fields<'_>) -> Option<Root> {
+    fn read(format: u32, fields: &mut Fields<'_>) -> Option<Root> {
         let (store, writer) = (fields.id()?, fields.id()?);
         let (number, written_ms) = (fields.u64()?, fields.u64()? as i64);
         let end =
@@ -94,7 +95,7 @@ impl Root {
         let index = Some((fields.u64()?, fields.u64()?)).filter(|index| *index != (0, 0));
         let length = fields.count(1)?;
         let key = fields.bytes(length)?.to_vec();
-        let pieces = pieces(fields)?;
+        let pieces = pieces(format, fields)?;
         let tail = match fields.count(1)? {
             0 => None,
             length => {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use maniac_base::{Kind, Version, checksum};
 use maniac_disk::{Disk, Locks, Open};
+use maniac_log::{LogError, Segment};
 use maniac_store::{GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock};
 use parking_lot::Mutex;
 
@@ -26,7 +27,7 @@ use crate::client::location::FetchMode;
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
 use crate::files::{self, host_disk};
-use crate::format::{StoredCheckpoint, StoredPack};
+use crate::format::{StoredCheckpoint, StoredPack, StoredPiece};
 use crate::restore::staging::{GENERATION, restore_from};
 
 /// The interval at which the bucket's root is polled.
@@ -244,7 +245,7 @@ impl Follower {
                 return Ok(false);
             }
             store.log().shipping().append_bytes(segment, from, piece.end, |path| {
-                self.write(piece, &source, from, path, should_continue)
+                self.write(store, piece, &source, from, path, should_continue)
             })?;
         }
         Ok(true)
@@ -266,7 +267,9 @@ impl Follower {
         }
         self.download_checkpoint(checkpoint, should_continue)?;
         store.log().shipping().skip_to(checkpoint.segment, last.end, |path| {
-            pieces.iter().try_for_each(|(piece, source)| self.write(*piece, source, piece.start, path, should_continue))
+            pieces
+                .iter()
+                .try_for_each(|(piece, source)| self.write(store, *piece, source, piece.start, path, should_continue))
         })?;
         store.pruner().keep_newest(1)?;
         Ok(true)
@@ -275,6 +278,7 @@ impl Follower {
     /// Copies a piece into its segment file, starting at the segment offset `from`.
     fn write(
         &self,
+        store: &Store,
         piece: LogPiece,
         source: &Source<'_>,
         from: u64,
@@ -288,12 +292,32 @@ impl Follower {
             Source::Root(bytes) => {
                 return file.write_all_at(&bytes[start as usize..], from).map_err(io(path, "write"));
             }
-            Source::Object(name) => name,
+            Source::Object(stored) if stored.compressed_bytes.is_some() => {
+                let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at).map_err(LogError::io(path, "write"));
+                let segment = self.download_compressed(store, stored, should_continue)?;
+                return Ok(segment.decompress(from..piece.end, &mut write).map_err(StoreError::from)?);
+            }
+            Source::Object(stored) => stored.name(),
         };
         let to = Arc::new(FileTarget { file, start: piece.start });
         let ranges = (start..end).step_by(REQUEST_BYTES as usize).map(|at| at..(at + REQUEST_BYTES).min(end));
         let parts = ranges.map(|range| Part { object: object.clone(), range, to: to.clone() }).collect();
         fetch(&self.bucket, "following the bucket", parts, &Arc::default(), should_continue)
+    }
+
+    /// Downloads and opens a compressed segment, which has no name in the replica afterwards.
+    fn download_compressed(
+        &self,
+        store: &Store,
+        stored: &StoredPiece,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Segment, RemoteError> {
+        let (disk, path) = (self.bucket.disk(), self.path.join("download.new"));
+        files::remove(disk, &path)?;
+        download(&self.bucket, &[ObjectFile::piece(stored, path.clone())], &[], false, &|_, _| should_continue())?;
+        let segment = store.log().shipping().downloaded_segment(stored.piece.segment, &path);
+        files::remove(disk, &path)?;
+        Ok(segment.map_err(StoreError::from)?)
     }
 
     /// Adds a checkpoint to the catalog. It takes effect once the log reaches its version.
@@ -314,7 +338,7 @@ impl Follower {
 
 /// The location of a piece's bytes.
 enum Source<'a> {
-    Object(String),
+    Object(&'a StoredPiece),
     /// The piece is inlined in the root.
     Root(&'a [u8]),
 }
@@ -322,5 +346,5 @@ enum Source<'a> {
 /// Returns the bucket's log pieces in order, with their locations.
 fn sources(state: &BucketState) -> impl Iterator<Item = (LogPiece, Source<'_>)> {
     let tail = state.root.tail.as_ref().map(|(piece, bytes)| (*piece, Source::Root(bytes)));
-    state.pieces().map(|stored| (stored.piece, Source::Object(stored.name()))).chain(tail)
+    state.pieces().map(|stored| (stored.piece, Source::Object(stored))).chain(tail)
 }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_disk::{Disk, Open};
-use maniac_log::{LogError, segment_path, shorten};
+use maniac_log::{LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
-    KeyChoice, LogPiece, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, VersionRef, time_text,
+    GivenKey, KeyChoice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, VersionRef, time_text,
 };
 
 use super::plan::{RestorePlan, plan_restore};
@@ -256,7 +256,7 @@ fn assemble(
         files::write(disk, &staging.join(GENERATION), state.generation().as_bytes())?;
     }
     match at {
-        Some(VersionRef::Time(ms)) => match version_at(disk, staging, state, &plan, *ms)? {
+        Some(VersionRef::Time(ms)) => match version_at(bucket.shared_disk(), staging, state, &plan, *ms)? {
             Version(0) => Ok((Version(0), None)),
             version => assemble(bucket, state, staging, Some(&VersionRef::Version(version)), fetch, follows, progress),
         },
@@ -266,7 +266,7 @@ fn assemble(
 
 /// Searches the downloaded log for the version at a time.
 fn version_at(
-    disk: &dyn Disk,
+    disk: &Arc<dyn Disk>,
     staging: &Path,
     state: &BucketState,
     plan: &RestorePlan<'_>,
@@ -277,12 +277,12 @@ fn version_at(
     let earlier = state.log().filter(|piece| (piece.segment..start.0).contains(&piece.last)).last();
     let mut search = TimeSearch::new(time_ms, earlier.map_or(start, |piece| (piece.last, piece.time_ms)));
     search.visit(start.0, start.1);
+    let key = ambient_key(staging)?;
     for segment in BTreeSet::from_iter(plan.pieces.iter().map(|stored| stored.piece.segment).chain([plan.last])) {
-        shorten(disk, staging, segment, |header| {
+        visit_headers(disk, (staging, key.as_ref()), segment, |header| {
             if header.version > start.0 {
                 search.visit(header.version, header.time_ms);
             }
-            true
         })?;
     }
     search.finish(disk.now_ms())
@@ -309,8 +309,8 @@ fn remove_left_over(disk: &dyn Disk, staging: &Path, plan: &RestorePlan<'_>) -> 
     }
     // Each segment is cut after its last piece. The root's inline tail is written again later.
     let mut ends = BTreeMap::from([(segment_path(staging, plan.last), 0)]);
-    for LogPiece { segment, end, .. } in plan.pieces.iter().map(|stored| stored.piece) {
-        ends.insert(segment_path(staging, segment), end);
+    for stored in &plan.pieces {
+        ends.insert(segment_path(staging, stored.piece.segment), stored.piece.start + stored.length());
     }
     let manifest = plan.checkpoint.map(|checkpoint| manifest_path(staging, checkpoint.version));
     for dir in ["log", "catalog"].map(|name| staging.join(name)) {
@@ -352,7 +352,8 @@ fn finish(
     follows: bool,
 ) -> Result<(Version, Option<Version>), RemoteError> {
     let disk = bucket.disk();
-    let version = shorten(disk, staging, plan.last, |header| match at {
+    let key = ambient_key(staging)?;
+    let version = shorten(bucket.shared_disk(), (staging, key.as_ref()), plan.last, |header| match at {
         Some(VersionRef::Version(asked)) => header.version <= *asked,
         _ => true,
     });
@@ -378,6 +379,11 @@ fn finish(
 
 /// Opens a restored directory with the ambient key, without sharing it with other connections.
 fn open_staged(bucket: &Arc<Bucket>, path: &Path, follows: bool) -> Result<Arc<Store>, StoreError> {
-    let key = KeyChoice::Ambient.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
+    let key = ambient_key(path)?;
     Store::open_on_with(cache::restored_disk(bucket.clone(), follows), path, OpenOptions::default(), key.as_ref())
+}
+
+/// Returns the key from the environment, if there is one. `store` is named in the error.
+fn ambient_key(store: &Path) -> Result<Option<GivenKey>, StoreError> {
+    KeyChoice::Ambient.find().map_err(|reason| StoreError::BadKey { path: store.to_owned(), reason })
 }

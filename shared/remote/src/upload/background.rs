@@ -5,8 +5,8 @@
 //!
 //! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ struct Upload {
     failed: AtomicBool,
     /// True if it failed because the root or index is missing or unreadable, which no retry fixes.
     lacks_root: AtomicBool,
+    /// The number of closing connections that wait for the upload. Compaction yields to them.
+    draining: AtomicUsize,
     /// The newest version that this process knows to be in the bucket.
     confirmed: Mutex<Version>,
     /// Set by a waiting caller, to make the thread skip its next pause.
@@ -165,6 +167,7 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
         uploader: Mutex::new(uploader),
         failed: AtomicBool::new(false),
         lacks_root: AtomicBool::new(false),
+        draining: AtomicUsize::new(0),
         confirmed: Mutex::new(store.upload_state().progress().map_or(Version(0), |shipped| shipped.version)),
         urgent: Mutex::new(false),
         wakeup: Condvar::new(),
@@ -332,7 +335,10 @@ pub fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteE
     if !is_uploader(store) && (store.upload_state().progress()?.version >= head || has_other_leader()) {
         return Ok(());
     }
-    match upload.drain(store, head) {
+    upload.draining.fetch_add(1, Release);
+    let drained = upload.drain(store, head);
+    upload.draining.fetch_sub(1, Release);
+    match drained {
         Err(error) if store.upload_state().progress()?.version < head => not_uploaded(store, head, error.to_string()),
         _ => Ok(()),
     }
@@ -403,10 +409,13 @@ impl Upload {
             }
             let (sent, interval) = {
                 let mut uploader = self.uploader.lock();
-                (
-                    self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered()),
-                    uploader.bucket().interval(),
-                )
+                let sent = self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered());
+                if sent.is_ok()
+                    && let Err(error) = self.compact(&store, &mut uploader)
+                {
+                    tracing::warn!(%error, "cannot compact the log in the bucket; the next upload retries");
+                }
+                (sent, uploader.bucket().interval())
             };
             drop(store);
             match sent {
@@ -427,6 +436,28 @@ impl Upload {
             }
         }
         RUNNING.lock().retain(|upload| !std::ptr::eq(&**upload, self));
+    }
+
+    /// Replaces the pieces of one segment with its compressed file, unless another process is uploading.
+    fn compact(&self, store: &Store, uploader: &mut Uploader) -> Result<(), RemoteError> {
+        let should_continue = || self.is_registered() && self.draining.load(Acquire) == 0;
+        if !should_continue() || !is_uploader(store) || !uploader.has_compaction_due(store) {
+            return Ok(());
+        }
+        let Some(_lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else { return Ok(()) };
+        if store.upload_state().remote()?.as_ref() != Some(&self.remote) {
+            return Ok(());
+        }
+        let before = self.bucket.totals();
+        let compacted = uploader.compact(store, store.upload_state().progress()?.version, &should_continue);
+        let (now, mut progress) = (self.bucket.totals(), store.upload_state().progress()?);
+        progress.requests += now.0 - before.0;
+        progress.bytes += now.1 - before.1;
+        store.upload_state().set_progress(&progress)?;
+        match compacted {
+            Err(RemoteError::Interrupted { .. }) => Ok(()),
+            compacted => compacted,
+        }
     }
 
     /// Returns false once uploads are turned off, or another upload has replaced this one.

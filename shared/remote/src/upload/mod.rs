@@ -2,8 +2,10 @@
 
 pub mod background;
 pub mod checkpoint;
+mod compaction;
 pub mod garbage;
 pub mod local_file;
+mod local_piece;
 mod plan;
 pub mod rebase;
 pub mod uploader;

@@ -90,7 +90,7 @@ mod tests {
     fn bucket_with(pieces: &[LogPiece]) -> BucketState {
         let mut root = Root::first(1, 2, Vec::new());
         for &piece in pieces {
-            root.pieces.push(StoredPiece { piece, checksum: 0 });
+            root.pieces.push(StoredPiece::uncompressed(piece, 0));
             root.end = LogPosition { version: piece.last, segment: piece.segment, offset: piece.end };
             root.time_ms = piece.time_ms;
         }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_log::{LogError, segment_path};
+use maniac_log::LogError;
 use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 
 use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
@@ -25,7 +25,8 @@ use crate::files::checksum_of;
 use crate::format::key_file::{data_keys, has_same_keys};
 use crate::format::{Index, ROOT_NAME, Root, StoredPiece, is_index};
 use crate::upload::checkpoint::CheckpointSender;
-use crate::upload::local_file::LocalFile;
+use crate::upload::compaction::LogCompactor;
+use crate::upload::local_piece::{LocalPiece, send_compressed};
 
 /// If the root lists more pieces, they move to the index, since every upload rewrites the root.
 const MAX_ROOT_PIECES: usize = 64;
@@ -52,6 +53,7 @@ pub struct Uploader {
     bucket: Arc<Bucket>,
     writer: WriterId,
     checkpoints: CheckpointSender,
+    compactor: LogCompactor,
     /// The state after the last upload. `observed` is the state that a follower last read.
     state: Option<BucketState>,
     observed: Option<BucketState>,
@@ -61,8 +63,16 @@ pub struct Uploader {
 
 impl Uploader {
     pub fn new(bucket: Bucket, writer: u128) -> Uploader {
-        let (bucket, checkpoints) = (Arc::new(bucket), CheckpointSender::default());
-        Uploader { bucket, writer: WriterId(writer), checkpoints, state: None, observed: None, gc_failure: None }
+        let (bucket, checkpoints, compactor) = (Arc::new(bucket), Default::default(), Default::default());
+        Uploader {
+            bucket,
+            writer: WriterId(writer),
+            checkpoints,
+            compactor,
+            state: None,
+            observed: None,
+            gc_failure: None,
+        }
     }
 
     pub fn bucket(&self) -> &Arc<Bucket> {
@@ -194,6 +204,36 @@ impl Uploader {
     /// Returns true if a local checkpoint is due for upload. This makes no request.
     pub fn has_checkpoint_due(&self, store: &Store) -> bool {
         self.state.as_ref().is_some_and(|state| due(store, state, false).is_ok_and(|due| due.is_some()))
+    }
+
+    /// Returns true if `compact` has a segment to replace. This makes no request.
+    pub fn has_compaction_due(&mut self, store: &Store) -> bool {
+        let state = self.state.as_ref().filter(|state| self.writer.matches(state.root.writer));
+        state.is_some_and(|state| self.compactor.next(store, state).is_ok_and(|next| next.is_some()))
+    }
+
+    /// Replaces the pieces of one segment with the store's compressed file. `shipped` is as in `flush`.
+    pub fn compact(
+        &mut self,
+        store: &Store,
+        shipped: Version,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), RemoteError> {
+        let is_current =
+            |state: &BucketState| state.root.end.version == shipped && self.writer.matches(state.root.writer);
+        let Some(mut state) = self.state.take().filter(is_current) else { return Ok(()) };
+        if let Some(pieces) = self.compactor.next(store, &state)? {
+            let segment = pieces[0].piece.segment;
+            if let Some(whole) = self.compactor.send(&self.bucket, store, &pieces, should_continue)? {
+                state.replace_segment(whole);
+                state.write_index(&self.bucket, should_continue)?;
+                self.publish(store, &mut state, should_continue)?;
+                tracing::info!(url = self.bucket.url(), %segment, bytes = whole.length(), "compressed segment uploaded");
+            }
+            self.compactor.finish(segment);
+        }
+        self.state = Some(state);
+        Ok(())
     }
 
     fn send(
@@ -411,8 +451,15 @@ impl Uploader {
     ) -> Result<(), RemoteError> {
         for &piece in &plan.objects {
             // One handle serves checksum and upload, since re-encryption may replace the file.
-            let file = LocalFile::open(store, segment_path(store.path(), piece.segment))?;
-            let read = |at: u64, out: &mut [u8]| file.read(piece.start + at, out);
+            let segment = store.log().shipping().segment(piece.segment).map_err(StoreError::from)?;
+            // The last segment stays uncompressed, so that a restore can append to it without a key.
+            let is_whole = piece.start == 0 && piece.segment < plan.end.segment;
+            if is_whole && let Some(whole) = send_compressed(&self.bucket, store, &segment, should_continue)? {
+                state.root.pieces.push(whole);
+                continue;
+            }
+            let local = LocalPiece::new(store, segment, piece)?;
+            let read = |at: u64, out: &mut [u8]| local.read(at, out);
             state.root.pieces.push(self.send_piece(store, piece, &read, should_continue)?);
         }
         state.root.tail = None;
@@ -485,7 +532,7 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<StoredPiece, RemoteError> {
         let length = piece.end - piece.start;
-        let stored = StoredPiece { piece, checksum: checksum_of(length, read)? };
+        let stored = StoredPiece::uncompressed(piece, checksum_of(length, read)?);
         store.upload_state().expect_orphans()?;
         self.bucket.put_file(&stored.name(), length, read, should_continue)?;
         Ok(stored)

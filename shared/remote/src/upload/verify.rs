@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use maniac_base::{Checksum, Version};
 use maniac_log::segment_path;
-use maniac_store::{LogPosition, Store};
+use maniac_store::{LogPiece, LogPosition, Store};
 
 use crate::cache::download::{ObjectFile, manifest_path};
-use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+use crate::client::bucket::{Bucket, ObjectVersion, ReadAt, ShouldContinue};
 use crate::client::salvage::salvage;
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
 use crate::files::checksum_of;
 use crate::format::{Index, ROOT_NAME, Root};
 use crate::upload::local_file::LocalFile;
+use crate::upload::local_piece::LocalPiece;
 use crate::upload::uploader::Uploader;
 
 /// The number of bytes that are downloaded by one request.
@@ -49,11 +50,11 @@ pub fn verify(
         bucket.list(should_continue)?.into_iter().map(|object| (object.name, object.bytes)).collect();
     let mut irreparable: Vec<String> = lost.into_iter().collect();
     result.repaired.clone_from(&irreparable);
-    for (name, expected) in data_objects(store, &state) {
+    for (name, (expected, piece)) in data_objects(store, &state) {
         result.checked += 1;
         if lengths.get(&name) != Some(&expected.length) || !is_intact(&bucket, &expected, should_continue)? {
             tracing::warn!(url = bucket.url(), object = name, "object is missing or corrupt");
-            if !upload_again(&bucket, store, &expected, should_continue)? {
+            if !upload_again(&bucket, store, &expected, piece, should_continue)? {
                 irreparable.push(name.clone());
             }
             result.repaired.push(name);
@@ -101,12 +102,14 @@ fn reconstruct(
     Ok(state)
 }
 
-/// Returns the pieces, manifests and packs that a restore may read, with their local files.
-fn data_objects(store: &Store, state: &BucketState) -> BTreeMap<String, ObjectFile> {
+/// Returns the pieces, manifests and packs that a restore may read, with their local files. An
+/// uncompressed piece also has its range of the log.
+fn data_objects(store: &Store, state: &BucketState) -> BTreeMap<String, (ObjectFile, Option<LogPiece>)> {
+    let pieces = state.pieces().map(|stored| {
+        let object = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
+        (object, stored.compressed_bytes.is_none().then_some(stored.piece))
+    });
     let mut objects = Vec::new();
-    for stored in state.pieces() {
-        objects.push(ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment)));
-    }
     for checkpoint in &state.index.checkpoints {
         objects.push(ObjectFile::manifest(checkpoint, manifest_path(store.path(), checkpoint.version)));
         objects.extend(
@@ -116,7 +119,8 @@ fn data_objects(store: &Store, state: &BucketState) -> BTreeMap<String, ObjectFi
                 .map(|pack| ObjectFile::pack(pack, store.replication_source().pack_path(pack.number))),
         );
     }
-    objects.into_iter().map(|object| (object.object.clone(), object)).collect()
+    let all = pieces.chain(objects.into_iter().map(|object| (object, None)));
+    all.map(|object| (object.0.object.clone(), object)).collect()
 }
 
 fn is_intact(bucket: &Bucket, expected: &ObjectFile, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
@@ -136,14 +140,22 @@ fn upload_again(
     bucket: &Bucket,
     store: &Store,
     expected: &ObjectFile,
+    piece: Option<LogPiece>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
-    let Ok(file) = LocalFile::open(store, expected.path.clone()) else { return Ok(false) };
-    let read = |at: u64, bytes: &mut [u8]| file.read(expected.at + at, bytes);
-    if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
-        return Ok(false);
-    }
-    bucket.overwrite_file(&expected.object, expected.length, &read, should_continue).map(|()| true)
+    let overwrite = |read: ReadAt<'_>| {
+        if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
+            return Ok(false);
+        }
+        bucket.overwrite_file(&expected.object, expected.length, read, should_continue).map(|()| true)
+    };
+    let Some(piece) = piece else {
+        let Ok(file) = LocalFile::open(store, expected.path.clone()) else { return Ok(false) };
+        return overwrite(&|at, bytes| file.read(at, bytes));
+    };
+    let segment = store.log().shipping().segment(piece.segment).ok();
+    let Some(local) = segment.and_then(|segment| LocalPiece::new(store, segment, piece).ok()) else { return Ok(false) };
+    overwrite(&|at, bytes| local.read(at, bytes))
 }
 
 /// Returns true if the store has every version of the bucket that the retention covers.

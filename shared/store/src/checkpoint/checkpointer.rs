@@ -12,22 +12,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_base::{BranchId, Kind, PageNo, PageSource, Version};
 use maniac_chunk::{PackAddress, Packs, Root, Writer, pack_path};
 use maniac_log::{LockFile, Log};
 
 use crate::checkpoint::compaction::compact;
 use crate::checkpoint::dictionary::with_dictionary;
-use crate::checkpoint::pruner::{GRACE_PERIOD_MS, Pruner};
+use crate::checkpoint::pruner::{Pruner, Pruning};
+use crate::checkpoint::usage::DiskUsage;
+use crate::compression_scheduler::{Request, compress};
 use crate::epoch::{Epoch, pack_directory};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
-use crate::index::BranchState;
-use crate::lock::{CHECKPOINT, reload_keys};
+use crate::index::{BranchState, Index};
+use crate::lock::{CHECKPOINT, reload_keys, with_checkpoint_lock};
 use crate::manifests::catalog;
 use crate::manifests::manifest::{BranchRecord, Manifest, Pin};
 use crate::manifests::repair::restore_catalog;
-use crate::retention::Retention;
+use crate::retention::{DAY_MS, Retention, STEPS};
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
@@ -38,6 +40,21 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval between attempts to take the checkpoint lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// If opening the store has read this fraction of the automatic limits, closing it writes a
+/// checkpoint, so that the next process opens it faster.
+const OPENING_DIVISOR: u64 = 8;
+/// With a long retention, automatic checkpoints let segments grow to this multiple of the usual size.
+const LONG_RETENTION_FACTOR: u64 = 16;
+
+/// The cause of a checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    Automatic,
+    Request,
+    /// The checkpoint always ends the segment, and looks for sparse packs to compact.
+    GarbageCollection,
+}
 
 /// The result of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +87,7 @@ impl<'a> Checkpointer<'a> {
     /// `Log` if the store is read-only or a file operation fails. If only the pruning failed, the
     /// checkpoint exists.
     pub fn run(&self) -> Result<Option<Checkpoint>, StoreError> {
-        Ok(self.try_run()?.flatten())
+        Ok(self.try_run(Trigger::Request)?.flatten())
     }
 
     /// Like [`Checkpointer::run`], but waits for the lock while `should_continue` returns true.
@@ -79,11 +96,43 @@ impl<'a> Checkpointer<'a> {
     /// As for [`Checkpointer::run`].
     pub fn run_blocking(&self, should_continue: &dyn Fn() -> bool) -> Result<Option<Checkpoint>, StoreError> {
         loop {
-            match self.try_run()? {
+            match self.try_run(Trigger::Request)? {
                 Some(made) => return Ok(made),
                 None if should_continue() => self.log.disk().sleep(POLL_INTERVAL),
                 None => return Ok(None),
             }
+        }
+    }
+
+    /// Compresses the log before the newest checkpoint without waiting for the background thread,
+    /// and removes the checkpoints that this makes needless. Stops early if `should_continue` returns
+    /// false.
+    ///
+    /// # Errors
+    /// `Log` if the store is read-only, a segment is corrupt or a file operation fails. All segments
+    /// stay readable.
+    pub fn compress_history(&self, should_continue: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        let Some(newest) = with_checkpoint_lock(self.log, || Ok(Manifest::read_all(self.log)?.pop()))? else {
+            return Ok(());
+        };
+        let compressor = self.log.compressor();
+        for segment in compressor.pending(newest.segment)?.into_iter().take_while(|_| should_continue()) {
+            compress(&compressor, segment, should_continue)?;
+        }
+        with_checkpoint_lock(self.log, || self.pruner().prune(Pruning::Thorough).map(drop))
+    }
+
+    fn pruner(&self) -> Pruner<'a> {
+        Pruner::new(self.epochs, self.store.limits())
+    }
+
+    /// Makes a checkpoint due at the close if opening the store has read a long log.
+    pub(crate) fn record_opening(&self) {
+        let (limits, epoch) = (self.store.limits(), self.epochs.current());
+        let index = epoch.index.read();
+        let (entries, bytes) = index.length();
+        if entries >= limits.entries / OPENING_DIVISOR || bytes >= limits.bytes / OPENING_DIVISOR {
+            self.store.checkpoint_scheduler().set_due_at_close(index.last());
         }
     }
 
@@ -103,7 +152,11 @@ impl<'a> Checkpointer<'a> {
         // The background thread also holds a reference, except while it sleeps.
         let others = || Arc::strong_count(self.store) - 1;
         let background = usize::from(self.store.checkpoint_scheduler().is_running());
-        let is_due = || self.is_due() || self.is_log_obsolete();
+        let opened_slowly = || {
+            let start = self.epochs.borrow_current().index.read().start();
+            start < self.store.checkpoint_scheduler().due_at_close() && self.store.is_writable()
+        };
+        let is_due = || self.is_due() || opened_slowly() || self.is_log_obsolete();
         if others() > background || self.store.check_process().is_err() || !is_due() {
             return;
         }
@@ -122,9 +175,27 @@ impl<'a> Checkpointer<'a> {
         let index = now.index.read();
         let (entries, bytes) = index.length();
         let due = entries >= self.store.limits().entries
-            || bytes >= self.store.limits().bytes
+            || bytes >= self.store.limits().bytes.min(self.size_step(&index))
             || index.spans_step(self.store.limits().age_ms);
         due && self.store.is_writable() && !self.store.checkpoint_scheduler().failed_recently(&**self.log.disk())
+    }
+
+    /// Returns the bytes of log in which history is pruned if it exceeds its maximum size.
+    fn size_step(&self, index: &Index) -> u64 {
+        (index.size_limits().max_bytes_for(index.live_bytes()) / STEPS).max(self.store.limits().segment_bytes)
+    }
+
+    /// Returns the size from which a checkpoint ends the active segment.
+    fn segment_bytes(&self, index: &Index, trigger: Trigger) -> u64 {
+        let limits = self.store.limits();
+        match (trigger, index.retention()) {
+            _ if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) => 0,
+            // Fewer, larger segments compress better and are listed faster.
+            (Trigger::Automatic, Retention::Time(DAY_MS..)) => {
+                limits.segment_bytes.saturating_mul(LONG_RETENTION_FACTOR).min(self.size_step(index))
+            }
+            _ => limits.segment_bytes,
+        }
     }
 
     /// Returns true if no history is retained and the log is large relative to the packs.
@@ -142,12 +213,24 @@ impl<'a> Checkpointer<'a> {
 
     fn run_automatic(&self) {
         // A failure loses no data, because the log still has all of it.
-        let failure = self.run().err();
+        let failure = self.try_run(Trigger::Automatic).err();
         self.store.checkpoint_scheduler().record_outcome(&**self.log.disk(), failure);
     }
 
+    /// Has the log before the newest checkpoint compressed in the background.
+    fn schedule_compression(&self) -> Result<(), StoreError> {
+        let checkpoints = Manifest::read_all(self.log)?;
+        let Some(newest) = checkpoints.last() else { return Ok(()) };
+        let usage = DiskUsage::read(self.log, &checkpoints)?;
+        if usage.segments().first().is_some_and(|(first, _)| *first < newest.segment) {
+            let is_urgent = usage.history_bytes() > usage.allowance(newest.size_limits) / 2;
+            self.store.compression_scheduler().schedule(self.log, Request { end: newest.segment, is_urgent });
+        }
+        Ok(())
+    }
+
     /// Returns the outer `None` if the checkpoint lock is busy.
-    fn try_run(&self) -> Result<Option<Option<Checkpoint>>, StoreError> {
+    fn try_run(&self, trigger: Trigger) -> Result<Option<Option<Checkpoint>>, StoreError> {
         self.store.check_process()?;
         if !self.store.is_writable() {
             return Err(maniac_log::LogError::ReadOnly { path: self.log.path().to_owned() }.into());
@@ -156,16 +239,18 @@ impl<'a> Checkpointer<'a> {
         if !lock.try_lock(CHECKPOINT)? {
             return Ok(None);
         }
-        let made = self
-            .run_locked(false)
-            .and_then(|made| Pruner::new(self.epochs, self.store.limits()).prune(GRACE_PERIOD_MS).map(|_| made));
+        let made = match self.run_locked(trigger) {
+            // Pruning may free the space that the next attempt needs.
+            Err(error) if error.kind() == Kind::Full => self.pruner().prune(Pruning::Thorough).and(Err(error)),
+            made => made.and_then(|made| self.pruner().prune(Pruning::Automatic).map(|_| made)),
+        };
+        let scheduled = if trigger == Trigger::Automatic { self.schedule_compression() } else { Ok(()) };
         lock.unlock(CHECKPOINT);
-        made.map(Some)
+        made.and_then(|made| scheduled.map(|()| Some(made)))
     }
 
-    /// Writes a checkpoint. A `full` one always ends the segment and looks for sparse packs to
-    /// compact. The caller must hold the checkpoint lock.
-    pub(crate) fn run_locked(&self, full: bool) -> Result<Option<Checkpoint>, StoreError> {
+    /// Writes a checkpoint. The caller must hold the checkpoint lock.
+    pub(crate) fn run_locked(&self, trigger: Trigger) -> Result<Option<Checkpoint>, StoreError> {
         reload_keys(self.log)?;
         restore_catalog(self.log)?;
         // Another process may have written a checkpoint meanwhile.
@@ -181,16 +266,16 @@ impl<'a> Checkpointer<'a> {
             let cursor = epoch.cursor.lock();
             (epoch.log_reader.segment(cursor.segment).first, cursor.offset)
         };
-        let (page_size, has_unknown, is_old) = {
+        let (page_size, has_unknown, segment_bytes) = {
             let index = epoch.index.read();
-            (index.page_size(), index.has_unknown(), index.spans_step(self.store.limits().age_ms))
+            (index.page_size(), index.has_unknown(), self.segment_bytes(&index, trigger))
         };
         if page_size == 0 || has_unknown || self.is_inside_group(&epoch, version)? {
             return Ok(None);
         }
         self.log.durable_to(version, self.log.truncations())?;
         // End the segment, so that the log before the checkpoint can be removed as whole files.
-        let end = self.log.end_segment(if full || is_old { 0 } else { self.store.limits().segment_bytes })?;
+        let end = self.log.end_segment(segment_bytes)?;
         let (segment, offset) = if end.version == version { (end.segment, end.position) } else { position };
         let disk = self.log.disk();
         for dir in [pack_directory(self.log), catalog::directory(self.log.path())] {
@@ -230,13 +315,14 @@ impl<'a> Checkpointer<'a> {
                 pins,
                 tags: index.tags().cloned().collect(),
                 retention: index.retention(),
+                size_limits: index.size_limits(),
                 compression,
                 packs: packs.sorted_numbers(),
                 live_bytes: index.live_bytes(),
                 last_pack: number,
             }
         };
-        let copied = compact(&mut manifest, &packs, number + 1, dictionary, full)?;
+        let copied = compact(&mut manifest, &packs, number + 1, dictionary, trigger == Trigger::GarbageCollection)?;
         // Keep the packs from here on: the manifest may exist even if writing it fails.
         std::mem::forget(unreferenced);
         manifest.write(&**disk, self.log.path(), self.store.id(), self.log.data_keys())?;

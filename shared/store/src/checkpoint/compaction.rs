@@ -12,11 +12,15 @@ const MIN_WASTE_BYTES: u64 = 64 << 10;
 /// Packs are scanned once they exceed their last measured live size by `1 / WASTE_DIVISOR`.
 const WASTE_DIVISOR: u64 = 7;
 
+/// Opening a store opens every pack, so small ones are merged once there are this many of them.
+const MAX_SMALL_PACKS: usize = 32;
+const SMALL_PACK_BYTES: u64 = 4 << 20;
+
 pub(crate) struct PackUsage {
     /// The total and the live bytes, by pack number.
     packs: BTreeMap<u32, (u64, u64)>,
-    /// Packs that must be rewritten because they use another compression method.
-    recompress: BTreeSet<u32>,
+    /// Packs that must be rewritten although they may be dense. See `packs_to_rewrite`.
+    rewritten: BTreeSet<u32>,
     /// The pack of the newest dictionary, which stays.
     dictionary: u32,
 }
@@ -25,19 +29,19 @@ impl PackUsage {
     pub fn count(
         manifest: &Manifest,
         packs: &Packs,
-        recompress: BTreeSet<u32>,
+        rewritten: BTreeSet<u32>,
         dictionary: u32,
     ) -> Result<PackUsage, StoreError> {
         let used = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
         let of = |number: &u32| Ok((*number, (packs.content(*number)?, used.get(number).copied().unwrap_or(0))));
         let packs = manifest.packs.iter().map(of).collect::<Result<_, StoreError>>()?;
-        Ok(PackUsage { packs, recompress, dictionary })
+        Ok(PackUsage { packs, rewritten, dictionary })
     }
 
-    /// Returns true if less than four fifths of a pack are live, or it must be recompressed.
+    /// Returns true if less than four fifths of a pack are live, or it must be rewritten.
     pub fn is_sparse(&self, pack: u32) -> bool {
         let little = self.packs.get(&pack).is_none_or(|(length, used)| *used < length / 5 * 4);
-        pack != self.dictionary && (little || self.recompress.contains(&pack))
+        pack != self.dictionary && (little || self.rewritten.contains(&pack))
     }
 
     /// Returns the number and the live bytes of each sparse pack.
@@ -45,11 +49,11 @@ impl PackUsage {
         self.packs.iter().filter(|(pack, _)| self.is_sparse(**pack)).map(|(pack, (_, used))| (*pack, *used))
     }
 
-    /// Returns true if a pack must be recompressed, or compaction frees more than the few page
+    /// Returns true if a pack must be rewritten, or compaction frees more than the few page
     /// lists that it makes obsolete itself.
     pub fn is_worth_compacting(&self) -> bool {
         let waste = |(pack, used): (u32, u64)| self.packs[&pack].0.saturating_sub(used);
-        !self.recompress.is_empty() || self.sparse().map(waste).sum::<u64>() > MIN_WASTE_BYTES
+        !self.rewritten.is_empty() || self.sparse().map(waste).sum::<u64>() > MIN_WASTE_BYTES
     }
 
     /// Returns the live bytes of the packs that are not sparse.
@@ -58,21 +62,26 @@ impl PackUsage {
     }
 }
 
-pub(crate) fn packs_to_recompress(manifest: &Manifest, packs: &Packs) -> Result<BTreeSet<u32>, StoreError> {
-    let mut recompress = BTreeSet::new();
+/// Returns the packs that use another compression method, and the small packs if there are many.
+pub(crate) fn packs_to_rewrite(manifest: &Manifest, packs: &Packs) -> Result<BTreeSet<u32>, StoreError> {
+    let (mut rewritten, mut small) = (BTreeSet::new(), Vec::new());
     for number in &manifest.packs {
         let pack = packs.pack(*number)?;
         let has_pages = pack.plain_bytes() > 0 || pack.header().has_dictionary;
         if has_pages && pack.header().compression.method != manifest.compression.method {
-            recompress.insert(*number);
+            rewritten.insert(*number);
         }
+        small.extend((pack.length() < SMALL_PACK_BYTES && !pack.header().has_dictionary).then_some(*number));
     }
-    Ok(recompress)
+    if small.len() > MAX_SMALL_PACKS {
+        rewritten.extend(small);
+    }
+    Ok(rewritten)
 }
 
 /// Copies the live data of sparse packs into the pack `number`, updates the manifest, and returns
-/// the bytes written. Without `full`, it scans only if the packs have grown enough or the
-/// compression has changed.
+/// the bytes written. Without `full`, it scans only if the packs have grown enough or some
+/// must be rewritten.
 pub(crate) fn compact(
     manifest: &mut Manifest,
     packs: &Packs,
@@ -82,11 +91,11 @@ pub(crate) fn compact(
 ) -> Result<u64, StoreError> {
     let lengths = manifest.packs.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
     let max_bytes = manifest.live_bytes.saturating_add(manifest.live_bytes / WASTE_DIVISOR + (256 << 10));
-    let recompress = packs_to_recompress(manifest, packs)?;
-    if !full && recompress.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
+    let rewritten = packs_to_rewrite(manifest, packs)?;
+    if !full && rewritten.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
         return Ok(0);
     }
-    let usage = PackUsage::count(manifest, packs, recompress, dictionary)?;
+    let usage = PackUsage::count(manifest, packs, rewritten, dictionary)?;
     if full && !usage.is_worth_compacting() {
         return Ok(0);
     }

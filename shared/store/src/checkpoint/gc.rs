@@ -9,9 +9,9 @@ use std::sync::Arc;
 use maniac_base::{Kind, Version};
 use maniac_log::{HEADER, Log};
 
-use crate::checkpoint::checkpointer::Checkpointer;
-use crate::checkpoint::compaction::{PackUsage, packs_to_recompress};
-use crate::checkpoint::pruner::{ObsoleteFile, Pruner};
+use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::compaction::{PackUsage, packs_to_rewrite};
+use crate::checkpoint::pruner::{ObsoleteFile, Pruner, Pruning};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::lock::with_checkpoint_lock;
@@ -70,7 +70,7 @@ impl<'a> GarbageCollector<'a> {
                 if error.kind() == Kind::Full {
                     removed = self
                         .pruner
-                        .prune(0)
+                        .prune(Pruning::Complete)
                         .inspect_err(|error| tracing::warn!(%error, "cannot free space for a checkpoint"))
                         .unwrap_or_default();
                 }
@@ -79,7 +79,7 @@ impl<'a> GarbageCollector<'a> {
                 }
                 self.full_checkpoint()?;
             }
-            removed.extend(self.pruner.prune(0)?);
+            removed.extend(self.pruner.prune(Pruning::Complete)?);
             Ok(removed.into())
         })
     }
@@ -101,13 +101,9 @@ impl<'a> GarbageCollector<'a> {
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
             }
-            let (retained, intermediate) =
-                (self.pruner.base(&checkpoints, 0)?, self.pruner.intermediate_checkpoints(&checkpoints, 0)?);
+            let plan = self.pruner.plan(&checkpoints, Pruning::Complete)?;
             let (kept, end) = self.log.with_appends_blocked(|| {
-                Ok::<_, StoreError>((
-                    self.pruner.retained_set(&checkpoints, retained, &intermediate)?,
-                    self.log.head().end(),
-                ))
+                Ok::<_, StoreError>((self.pruner.retained_set(&checkpoints, &plan)?, self.log.head().end()))
             })?;
             let mut segments = self.log.list()?;
             // The checkpoint would end the active segment.
@@ -117,12 +113,12 @@ impl<'a> GarbageCollector<'a> {
     }
 
     fn full_checkpoint(&self) -> Result<(), StoreError> {
-        if Checkpointer::new(self.store).run_locked(true)?.is_none()
+        if Checkpointer::new(self.store).run_locked(Trigger::GarbageCollection)?.is_none()
             && (self.newest_sparse()?.is_some() || self.pins_obsolete_segment()?)
         {
             // A version has at most one checkpoint, which is immutable, so add a version.
             Settings::new(self.store).append_noop()?;
-            Checkpointer::new(self.store).run_locked(true)?;
+            Checkpointer::new(self.store).run_locked(Trigger::GarbageCollection)?;
         }
         Ok(())
     }
@@ -142,6 +138,7 @@ impl<'a> GarbageCollector<'a> {
             pins: Vec::new(),
             tags: Vec::new(),
             retention: index.retention(),
+            size_limits: index.size_limits(),
             compression: index.compression(),
             packs: packs.filter(|pack| !sparse.contains(pack)).collect(),
             live_bytes: 0,
@@ -163,7 +160,7 @@ impl<'a> GarbageCollector<'a> {
         let Some(newest) = Manifest::read_all(self.log)?.pop() else { return Ok(None) };
         let packs = newest.packs(self.log);
         let dictionary = packs.newest_dictionary()?.map_or(0, |(number, _)| number);
-        let usage = PackUsage::count(&newest, &packs, packs_to_recompress(&newest, &packs)?, dictionary)?;
+        let usage = PackUsage::count(&newest, &packs, packs_to_rewrite(&newest, &packs)?, dictionary)?;
         Ok(usage.is_worth_compacting().then(|| usage.sparse().map(|(pack, _)| pack).collect()))
     }
 }

@@ -7,3 +7,4 @@ pub mod gc;
 pub mod pruner;
 pub mod rebase;
 pub mod references;
+pub(crate) mod usage;

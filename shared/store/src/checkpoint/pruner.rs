@@ -8,7 +8,8 @@
 //! The *base* is the newest checkpoint from which all retained versions can be read. Files before
 //! it are removed; current readers keep them open. Most checkpoints between the base and the newest
 //! are removed too, because the log covers them. A store that is younger than its retention has no
-//! base and keeps its whole log.
+//! base and keeps its whole log. If the history exceeds its size limits, a newer checkpoint becomes
+//! the base.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,6 +19,7 @@ use maniac_base::Version;
 use maniac_log::{CLOCK_TOLERANCE_MS, Log, TARGET_BYTES, segment_path};
 
 use crate::checkpoint::references::referenced_by;
+use crate::checkpoint::usage::DiskUsage;
 use crate::clock_file::ClockFile;
 use crate::commit::tail_reader::TailReader;
 use crate::epoch::pack_directory;
@@ -28,10 +30,39 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::replication::upload_state::UploadState;
 use crate::retention::{Retention, STEPS};
+use crate::size_limits::SizeLimits;
 use crate::time_search::confirmed_time;
 
 /// Checkpoints are kept this long, because another program may be copying the directory.
-pub(crate) const GRACE_PERIOD_MS: i64 = 60_000;
+const GRACE_PERIOD_MS: i64 = 60_000;
+
+/// Older checkpoints are not thinned out early while their packs are smaller than this.
+const TOLERATED_PACK_BYTES: u64 = 4 << 20;
+/// The most versions and segments between two kept checkpoints. They bound the memory and the file
+/// descriptors that opening an old version takes, however well the log compresses.
+const MAX_GAP_VERSIONS: u64 = 250_000;
+const MAX_GAP_SEGMENTS: usize = 64;
+
+/// Selects how much a pruning leaves for concurrent users of the files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pruning {
+    /// Keeps the checkpoints of the grace period, unless the history is too large.
+    Automatic,
+    /// Keeps them only while they are small.
+    Thorough,
+    /// Has no grace period.
+    Complete,
+}
+
+/// The checkpoints to keep, before references to older versions are considered.
+pub(crate) struct PruningPlan {
+    /// The index of the base checkpoint, if there is one.
+    base: Option<usize>,
+    /// The checkpoints to keep after the base.
+    intermediate: BTreeSet<Version>,
+    /// True if the first checkpoint stays although there is no base.
+    keeps_first: bool,
+}
 
 /// A clock that is briefly ahead expires versions at most this much too early.
 fn clock_margin_ms(retention: Retention) -> i64 {
@@ -66,16 +97,15 @@ impl<'a> Pruner<'a> {
     }
 
     /// Removes obsolete checkpoints, and returns the other files that were removed with them.
-    /// Checkpoints after the base are kept for `grace_ms`. The caller must hold the checkpoint
-    /// lock.
-    pub(crate) fn prune(&self, grace_ms: i64) -> Result<Vec<ObsoleteFile>, StoreError> {
+    /// The caller must hold the checkpoint lock.
+    pub(crate) fn prune(&self, pruning: Pruning) -> Result<Vec<ObsoleteFile>, StoreError> {
         let checkpoints = Manifest::read_all(self.log)?;
         if checkpoints.is_empty() {
             return Ok(Vec::new());
         }
-        let (retained, intermediate) =
-            (self.base(&checkpoints, grace_ms)?, self.intermediate_checkpoints(&checkpoints, grace_ms)?);
-        if let Some(base) = retained
+        let plan = self.plan(&checkpoints, pruning)?;
+        if let Some(base) = plan
+            .base
             .filter(|base| *base > 0 || self.log.start().is_ok_and(|start| start.next() < checkpoints[0].segment))
         {
             // The base and the newest checkpoint are about to become the only source of their
@@ -87,7 +117,7 @@ impl<'a> Pruner<'a> {
         }
         // Creating a branch or tag checks under the same lock that its version still exists.
         let kept = self.log.with_appends_blocked(|| {
-            let kept = self.retained_set(&checkpoints, retained, &intermediate)?;
+            let kept = self.retained_set(&checkpoints, &plan)?;
             self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
             Ok::<_, StoreError>(kept)
         })?;
@@ -137,7 +167,13 @@ impl<'a> Pruner<'a> {
             return Ok(Version(0));
         };
         let first = [Manifest::read(self.log, first)?];
-        Ok(self.base(&first, 0)?.map_or(Version(0), |_| Version(first[0].segment.0.saturating_sub(1))))
+        // The log before the first checkpoint is useless once its start is gone.
+        let is_base = self.expired(&first, 0)? > 0 || self.log.start()? > Version(0) || {
+            let usage = DiskUsage::read(self.log, &first)?;
+            usage.history_bytes() > usage.allowance(self.size_limits())
+        };
+        let is_purgeable = is_base && self.uploaded(&first, false)? > 0;
+        Ok(if is_purgeable { Version(first[0].segment.0.saturating_sub(1)) } else { Version(0) })
     }
 
     /// Removes the packs and segments that are not in `kept`.
@@ -196,20 +232,19 @@ impl<'a> Pruner<'a> {
         obsolete.collect()
     }
 
-    /// Selects the files to keep. `retained` is the index of the base, which moves back if recent
-    /// entries reference older versions. The caller must hold the append lock.
+    /// Selects the files to keep. The base moves back if recent entries reference older versions.
+    /// The caller must hold the append lock.
     pub(crate) fn retained_set<'e>(
         &self,
         checkpoints: &'e [Manifest],
-        retained: Option<usize>,
-        intermediate: &BTreeSet<Version>,
+        plan: &PruningPlan,
     ) -> Result<RetainedSet<'e>, StoreError> {
         let referred = self.oldest_referenced()?;
         let base = referred.map_or(checkpoints.len(), |oldest| checkpoints.partition_point(|at| at.version <= oldest));
-        let base = base.checked_sub(1).min(retained);
-        // Keep the first checkpoint even without a base, because the log may start after it.
-        let mut rest = checkpoints[base.unwrap_or(0)..].iter();
-        let kept = rest.next().into_iter().chain(rest.filter(|at| intermediate.contains(&at.version)));
+        let base = base.checked_sub(1).min(plan.base);
+        let is_kept =
+            |(n, at): &(usize, &Manifest)| *n == 0 && plan.keeps_first || plan.intermediate.contains(&at.version);
+        let kept = checkpoints[base.unwrap_or(0)..].iter().enumerate().filter(is_kept).map(|(_, at)| at);
         Ok(RetainedSet {
             checkpoints: kept.collect(),
             segment: base.map_or(Version(0), |base| checkpoints[base].segment),
@@ -273,42 +308,89 @@ impl<'a> Pruner<'a> {
         Ok((0..checkpoints.len()).rfind(is_expired).map_or(0, |index| index + 1))
     }
 
-    /// Returns the index of the base checkpoint, if there is one.
-    pub(crate) fn base(&self, checkpoints: &[Manifest], slack_ms: i64) -> Result<Option<usize>, StoreError> {
-        let behind = self.expired(checkpoints, slack_ms)?;
-        // Keep everything that has not been uploaded yet.
-        let prune_limit = UploadState::new(self.log).prune_limit(slack_ms > 0)?;
-        Ok(behind.min(checkpoints.partition_point(|checkpoint| checkpoint.version <= prune_limit)).checked_sub(1))
+    /// Returns the number of checkpoints before which everything has been uploaded.
+    fn uploaded(&self, checkpoints: &[Manifest], spare: bool) -> Result<usize, StoreError> {
+        let limit = UploadState::new(self.log).prune_limit(spare)?;
+        Ok(checkpoints.partition_point(|checkpoint| checkpoint.version <= limit))
+    }
+
+    fn size_limits(&self) -> SizeLimits {
+        self.epochs.borrow_current().index.read().size_limits()
+    }
+
+    /// Selects the base and the checkpoints after it.
+    pub(crate) fn plan(&self, checkpoints: &[Manifest], pruning: Pruning) -> Result<PruningPlan, StoreError> {
+        let grace_ms = if pruning == Pruning::Complete { 0 } else { GRACE_PERIOD_MS };
+        let (expired, usage) = (self.expired(checkpoints, grace_ms)?, DiskUsage::read(self.log, checkpoints)?);
+        let (allowance, has_large_packs) =
+            (usage.allowance(self.size_limits()), usage.old_pack_bytes() > TOLERATED_PACK_BYTES);
+        let keeps_recent = usage.history_bytes() <= allowance && !(pruning == Pruning::Thorough && has_large_packs);
+        let recent_ms = self.log.disk().now_ms() - if keeps_recent { grace_ms } else { 0 };
+        let intermediate = self.intermediate_checkpoints(checkpoints, expired, recent_ms, &usage)?;
+        let oversized = self.oversized(checkpoints, &intermediate, &usage, grace_ms);
+        let uploaded = self.uploaded(checkpoints, grace_ms > 0)?;
+        if oversized > expired {
+            let (store, bytes, is_waiting) = (self.log.path().display(), usage.history_bytes(), uploaded < oversized);
+            tracing::warn!(%store, bytes, allowance, is_waiting, "the history exceeds its size limit");
+        }
+        let behind = expired.max(oversized);
+        // Without a base, the first checkpoint is needed only if the log no longer starts before it.
+        let keeps_first = behind > 0 || !has_large_packs || self.log.start()? > Version(0);
+        Ok(PruningPlan { base: behind.min(uploaded).checked_sub(1), intermediate, keeps_first })
+    }
+
+    /// Returns the number of checkpoints up to the oldest one with which the history would satisfy
+    /// its size limits, or 0 if it does so without a base. A cluster node keeps `slack_ms` of log.
+    fn oversized(
+        &self,
+        checkpoints: &[Manifest],
+        intermediate: &BTreeSet<Version>,
+        usage: &DiskUsage,
+        slack_ms: i64,
+    ) -> usize {
+        let allowance = usage.allowance(self.size_limits());
+        let kept_after = |n: usize| checkpoints[n..].iter().filter(|at| intermediate.contains(&at.version));
+        if usage.history_bytes_with(Version(0), checkpoints.iter().take(1).chain(kept_after(0))) <= allowance {
+            return 0;
+        }
+        let fits = |n: &usize| {
+            let base = &checkpoints[*n];
+            usage.history_bytes_with(base.segment, [base].into_iter().chain(kept_after(*n))) <= allowance
+        };
+        let count = (0..checkpoints.len()).find(fits).map_or(checkpoints.len(), |n| n + 1);
+        let newest_ms = if self.log.is_replica() { self.epochs.last_time_ms() - slack_ms } else { i64::MAX };
+        checkpoints[..count].iter().take_while(|at| at.time_ms <= newest_ms).count()
     }
 
     /// Selects the checkpoints to keep after the base:
     ///
-    /// - the newest, and those younger than `grace_ms`;
-    /// - one per 64 MiB of log, which bounds the log that opening an old version must read;
-    /// - the last of each retention step, which will later become the base.
-    pub(crate) fn intermediate_checkpoints(
+    /// - the newest, and those after the time `recent_ms`;
+    /// - one per 64 MiB of log files, which bounds the log that opening an old version must read;
+    /// - the last of each step of the retention or the size limit, which will later become the base.
+    fn intermediate_checkpoints(
         &self,
         checkpoints: &[Manifest],
-        grace_ms: i64,
+        expired: usize,
+        recent_ms: i64,
+        usage: &DiskUsage,
     ) -> Result<BTreeSet<Version>, StoreError> {
-        let (grace_start_ms, retention) = (self.log.disk().now_ms() - grace_ms, self.epochs.retention()?);
+        let retention = self.epochs.retention()?;
         let step = |at: &Manifest| match retention {
             Retention::Versions(versions) => at.version.0 / (versions / STEPS).max(1),
             Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
         };
-        let expired = self.expired(checkpoints, grace_ms)?;
-        let (mut intermediate, mut bytes) = (BTreeSet::new(), 0);
-        let mut segments = self.log.list()?.into_iter().peekable();
+        let max_gap_bytes = TARGET_BYTES.min(usage.allowance(self.size_limits()) / STEPS);
+        let (mut intermediate, mut rest) = (BTreeSet::new(), usage.segments());
         for (n, checkpoint) in checkpoints.iter().enumerate() {
-            while let Some(first) = segments.next_if(|first| *first <= checkpoint.version) {
-                let path = segment_path(self.log.path(), first);
-                bytes += self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length;
-            }
+            let (gap, after) = rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));
+            let is_far = gap.len() >= MAX_GAP_SEGMENTS
+                || gap.first().is_some_and(|(first, _)| checkpoint.version.0 - first.0 >= MAX_GAP_VERSIONS)
+                || gap.iter().map(|(_, bytes)| bytes).sum::<u64>() >= max_gap_bytes.max(1);
             let ends_step =
                 n + 1 >= expired && checkpoints.get(n + 1).is_none_or(|next| step(next) != step(checkpoint));
-            if ends_step || checkpoint.time_ms > grace_start_ms || bytes >= TARGET_BYTES {
+            if ends_step || is_far || checkpoint.time_ms > recent_ms {
                 intermediate.insert(checkpoint.version);
-                bytes = 0;
+                rest = after;
             }
         }
         Ok(intermediate)

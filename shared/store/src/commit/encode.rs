@@ -23,7 +23,8 @@ const MAX_CACHED_IMAGES: usize = 16;
 pub struct Payload {
     /// The session changeset of the changed `sqlite_schema` rows.
     pub schema: Vec<u8>,
-    /// The session changeset of the changed rows.
+    /// The session changeset of the changed rows. If `derived` is set, it is empty or holds row
+    /// references instead.
     pub changeset: Vec<u8>,
     /// True if the changesets are omitted, and readers must derive them from the pages.
     pub derived: bool,

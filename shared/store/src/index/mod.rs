@@ -23,6 +23,7 @@ use rustc_hash::FxHashMap;
 use crate::conflict;
 use crate::manifests::manifest::Manifest;
 use crate::retention::{Retention, Tag};
+use crate::size_limits::SizeLimits;
 use frames::Frames;
 
 pub use branches::BranchState;
@@ -66,6 +67,7 @@ pub struct Index {
     branches: Vec<BranchState>,
     page_size: u32,
     retention: Retention,
+    size_limits: SizeLimits,
     compression: Compression,
     tags: BTreeMap<String, Tag>,
     /// The checkpoint's pins: from a branch and version to its newest commit then, and its pages.
@@ -89,6 +91,7 @@ impl Index {
             branches: vec![BranchState::new("main".into(), None, start, created_ms)],
             page_size: 0,
             retention: Retention::default(),
+            size_limits: SizeLimits::default(),
             compression: Compression::default(),
             tags: BTreeMap::new(),
             pins: FxHashMap::default(),
@@ -109,6 +112,7 @@ impl Index {
             branches: manifest.branches.iter().map(BranchState::at_checkpoint).collect(),
             page_size: manifest.page_size,
             retention: manifest.retention,
+            size_limits: manifest.size_limits,
             compression: manifest.compression,
             tags: manifest.tags.iter().map(|tag| (tag.name.clone(), tag.clone())).collect(),
             pins: manifest.pins.iter().map(|pin| ((pin.branch, pin.at), (pin.version, pin.root))).collect(),
@@ -125,6 +129,10 @@ impl Index {
 
     pub fn retention(&self) -> Retention {
         self.retention
+    }
+
+    pub fn size_limits(&self) -> SizeLimits {
+        self.size_limits
     }
 
     pub fn compression(&self) -> Compression {
@@ -264,7 +272,13 @@ impl Index {
                 !self.is_taken(&name, header.branch)
                     && self.change_branch(header.branch, |branch| branch.name = name)?
             }
-            Some(EntryKind::Retention | EntryKind::Tagged | EntryKind::Untagged | EntryKind::Compression) => {
+            Some(
+                EntryKind::Retention
+                | EntryKind::SizeLimits
+                | EntryKind::Tagged
+                | EntryKind::Untagged
+                | EntryKind::Compression,
+            ) => {
                 self.apply_setting(entry)?;
                 false
             }
@@ -290,6 +304,9 @@ impl Index {
         match header.kind {
             Some(EntryKind::Retention) => {
                 self.retention = Retention::decode(&note(entry)?).ok_or("a retention is malformed")?;
+            }
+            Some(EntryKind::SizeLimits) => {
+                self.size_limits = SizeLimits::decode(&note(entry)?).ok_or("the size limits are malformed")?;
             }
             Some(EntryKind::Compression) => {
                 self.compression = Compression::decode(&note(entry)?).ok_or("a compression is malformed")?;

@@ -53,7 +53,9 @@ pub fn list_copies(disk: &dyn Disk, store: &Path) -> Result<Vec<Version>, StoreE
 /// Lists a directory, and treats a missing one as empty.
 pub fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, StoreError> {
     match disk.list(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
+            Ok(Vec::new())
+        }
         names => names.map_err(StoreError::io(dir, "list")),
     }
 }

@@ -13,9 +13,12 @@ use crate::error::StoreError;
 use crate::manifests::catalog::{bytes_of, copies, directory, path_in, put};
 use crate::manifests::{catalog, encrypted_manifest};
 use crate::retention::{RETENTION, Retention, Tag};
+use crate::size_limits::SizeLimits;
 
-/// The format that this build writes, and the highest one that it reads.
-const FORMAT: u32 = 2;
+/// The highest format that this build reads. It adds the size limits to `BASIC_FORMAT`.
+const FORMAT: u32 = 3;
+/// The format that is written while the size limits are the defaults, so that older builds read it.
+const BASIC_FORMAT: u32 = 2;
 const MAGIC: [u8; 4] = *b"MCAT";
 const HEADER: usize = 96;
 /// Bytes of a branch without its merges and its name.
@@ -45,6 +48,7 @@ pub struct Manifest {
     pub pins: Vec<Pin>,
     pub tags: Vec<Tag>,
     pub retention: Retention,
+    pub size_limits: SizeLimits,
     pub compression: Compression,
     /// The packs that its roots refer to, in ascending order.
     pub packs: Vec<u32>,
@@ -192,7 +196,8 @@ impl Manifest {
     pub(crate) fn encode(&self, id: StoreId) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&FORMAT.to_le_bytes());
+        let has_size_limits = self.size_limits != SizeLimits::default();
+        out.extend_from_slice(&if has_size_limits { FORMAT } else { BASIC_FORMAT }.to_le_bytes());
         out.extend_from_slice(&id.0.to_be_bytes());
         out.extend_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&self.time_ms.to_le_bytes());
@@ -246,6 +251,9 @@ impl Manifest {
             out.extend_from_slice(name.as_bytes());
         }
         self.packs.iter().for_each(|pack| out.extend_from_slice(&pack.to_le_bytes()));
+        if has_size_limits {
+            out.extend(self.size_limits.encode());
+        }
         out[LAST_PACK..][..4].copy_from_slice(&self.last_pack.to_le_bytes());
         let sum = checksum(&out);
         out.extend_from_slice(&sum.to_le_bytes());
@@ -265,7 +273,7 @@ impl Manifest {
         if u32_at(4) > FORMAT {
             return Err(Unreadable::Newer { found: u32_at(4), supported: FORMAT });
         }
-        if u32_at(4) < FORMAT {
+        if u32_at(4) < BASIC_FORMAT {
             return Err(format!("no release has written its format, {}", u32_at(4)).into());
         }
         if bytes[8..24] != id.0.to_be_bytes() {
@@ -292,6 +300,10 @@ impl Manifest {
         }
         let packs = take(packs.saturating_mul(4))?.chunks_exact(4);
         let packs = packs.map(|pack| u32::from_le_bytes(pack.try_into().expect("four bytes"))).collect();
+        let size_limits = match u32_at(4) {
+            BASIC_FORMAT => SizeLimits::default(),
+            _ => SizeLimits::decode(take(SizeLimits::BYTES)?).ok_or("a manifest's size limits are malformed")?,
+        };
         if !rest.is_empty() || branches.is_empty() {
             return Err("a manifest's parts do not add up".into());
         }
@@ -307,6 +319,7 @@ impl Manifest {
             retention: Retention::decode(&bytes[76..][..RETENTION]).ok_or("a manifest's retention is malformed")?,
             compression: Compression::decode(&bytes[85..][..Compression::BYTES])
                 .ok_or("a manifest's compression is malformed")?,
+            size_limits,
             packs,
             live_bytes: u64_at(88),
             last_pack: u32_at(LAST_PACK),
@@ -429,6 +442,7 @@ mod tests {
             pins: vec![Pin { branch: BranchId::MAIN, at: Version(3), version: Version(2), root: main.root }],
             tags: vec![Tag { name: "étape".into(), branch: BranchId(1), version: Version(4), created_ms: 9 }],
             retention: Retention::Versions(12),
+            size_limits: SizeLimits { max_bytes: Some(5), min_free_bytes: None },
             compression: Compression::new(Method::Zstd),
             branches: vec![main, dev],
             packs: vec![1, 2],

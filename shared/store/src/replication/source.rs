@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_chunk::pack_path;
-use maniac_disk::Open;
-use maniac_log::{HEADER, Log, LogError, TARGET_BYTES, segment_path};
+use maniac_log::{HEADER, Log, LogError, TARGET_BYTES};
 
 use crate::epoch::pack_directory;
 use crate::epoch_set::EpochSet;
@@ -156,9 +155,7 @@ impl<'a> ReplicationSource<'a> {
     /// # Errors
     /// `Log` if a file cannot be read.
     pub fn read_log(&self, segment: Version, start: u64, buffer: &mut [u8]) -> Result<(), StoreError> {
-        let path = segment_path(self.log.path(), segment);
-        let file = self.log.disk().open(&path, Open::Read).map_err(StoreError::io(&path, "open"))?;
-        file.read_exact_at(buffer, start).map_err(StoreError::io(&path, "read"))
+        Ok(self.log.shipping().segment(segment)?.read(start, buffer)?)
     }
 
     /// Returns the end position and the commit time of a version, or `None` if it is not stored.

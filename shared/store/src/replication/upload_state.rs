@@ -242,6 +242,8 @@ impl<'a> UploadState<'a> {
             let path = segment_path(self.log.path(), first);
             behind += match first == end.segment {
                 true => end.position,
+                // The rest of a partly uploaded segment is sent uncompressed.
+                false if first == progress.segment => self.log.shipping().segment(first)?.file_length()?,
                 false => self.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))?.length,
             };
         }

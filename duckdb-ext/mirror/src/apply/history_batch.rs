@@ -1,0 +1,240 @@
+//! Records the row versions of many commits in a history table, with one set of statements.
+//!
+//! The mapped table receives only a batch's net changes, so the versions come from the source:
+//!
+//! ```text
+//!   source rows after each commit ──mapping──┐
+//!   the history's current rows ──────────────┴─> VERSIONS ──drop repetitions──> CHANGES ──> history
+//! ```
+//!
+//! The result equals that of `history::record` after each commit.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use maniac_host::{Handle, Session, columns};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn};
+use maniac_model::source::{Commit, Row, Value};
+use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_sink::netting::{Key, Net, NetTable, Nets};
+use maniac_sink::{Connection, RowsJob, delta, upsert};
+
+use crate::apply::context::Context;
+use crate::apply::history::{end_of, has_same_key, repeats_values};
+use crate::apply::state::MirrorState;
+use crate::load::rejects::{has_mismatch, make_fit};
+use crate::load::transform::reject_failed_rows;
+use crate::load::whole_rows::complete;
+
+/// Holds the state of a key after each commit that changed it, and before the batch as version -1.
+const VERSIONS: &str = "temp.main._maniac_row_versions";
+/// Holds those states that differ from their predecessors.
+const CHANGES: &str = "temp.main._maniac_row_changes";
+/// The column that joins a changed key with its mapped row.
+const ORDINAL: &str = "_maniac_ordinal";
+
+/// Returns true if a commit must have a batch of its own, because it may alter or reload a table
+/// that has a history.
+pub fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
+    let is_irregular = |table: &Arc<MirrorTable>| {
+        commit.unfollowed().any(|name| *name == table.source)
+            || commit.tables.iter().any(|changes| changes.table == table.source && has_mismatch(&state.tables, changes))
+    };
+    state.mapper.has_histories()
+        && (commit.schema.is_some() || state.tables.iter().filter(|table| table.history().is_some()).any(is_irregular))
+}
+
+/// Records the versions of a batch in a table's history, if it has one. Returns false if the caller
+/// must use `history::record` instead.
+pub fn record(cx: &mut Context, index: usize, commits: &[Commit]) -> Result<bool> {
+    let table = cx.state.tables[index].clone();
+    let Some(history) = table.history().filter(|_| commits.len() > 1) else { return Ok(false) };
+    let Connection { session, target, .. } = cx.sink.connection();
+    if commits.iter().any(|commit| needs_own_batch(cx.state, commit))
+        || columns(session, &target.catalog, &target.schema, &history.name).is_none()
+    {
+        return Ok(false);
+    }
+    let versions = RowVersions::read(cx, &table, commits)?;
+    if versions.keys.is_empty() {
+        return Ok(true);
+    }
+    let mut known = HashSet::new();
+    let keys = versions.keys.iter().map(|row| row[..table.key.len()].to_vec());
+    let keys: Vec<Row> = keys.filter(|key| known.insert(Key::of(key))).collect();
+    let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
+    versions.write(cx, &table, &commits[commits.len() - 1])?;
+    find_changes(cx.sink.connection(), &table, history, &keys)?;
+    cx.sink.choose_view_storage(table.has_floats())?;
+    let connection @ Connection { session, target, .. } = cx.sink.connection();
+    let statements = statements(&table, history, &target.table(&history.name));
+    let write = || statements.iter().try_for_each(|statement| session.run(statement).map(drop));
+    cx.state.views.around_history(connection, &table, &keys, write)?;
+    cx.sink.choose_view_storage(false).map(|()| true)
+}
+
+/// The changes of one table, commit by commit.
+#[derive(Default)]
+struct RowVersions {
+    /// Each changed key, followed by its ordinal, version, commit time in ms, and whether it is new.
+    keys: Vec<Row>,
+    /// Each new source row, followed by the ordinal of its key.
+    rows: NetTable,
+}
+
+impl RowVersions {
+    fn read(cx: &Context, table: &MirrorTable, commits: &[Commit]) -> Result<RowVersions> {
+        let mut versions = RowVersions::default();
+        for commit in commits.iter().filter(|commit| commit.version.0 >= cx.state.mapper.histories_at()) {
+            let mut nets = Nets::default();
+            commit.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
+            let Some((_, mut changes)) = nets.finish().pop() else { continue };
+            complete(cx.source, table, false, &mut changes, commit.version)?;
+            let time_ms = commit.time_ms.max(cx.state.mapper.resynced_ms());
+            for (key, net) in changes.changes {
+                let ordinal = versions.keys.len() as i64;
+                let numbers = [ordinal, commit.version.0 as i64, time_ms, (!net.was_there()).into()];
+                versions.keys.push(key.iter().cloned().chain(numbers.map(Value::Integer)).collect());
+                match net {
+                    Net::Insert(mut row) | Net::Replace(mut row) => {
+                        row.push(Value::Integer(ordinal));
+                        versions.rows.changes.push((key, Net::Insert(row)));
+                    }
+                    Net::Delete => (),
+                    Net::Patch(_) => {
+                        let (table, version) = (&table.source, commit.version);
+                        return Err(Error::source(format!("version {version} lacks a row of {table} that it updates")));
+                    }
+                }
+            }
+        }
+        Ok(versions)
+    }
+
+    /// Creates `VERSIONS` with the mapped rows. A key that the filter omits counts as deleted.
+    fn write(mut self, cx: &mut Context, table: &MirrorTable, last: &Commit) -> Result<()> {
+        let (Connection { session, target, .. }, on_mismatch) = (cx.sink.connection(), cx.options.on_mismatch);
+        let numbered = with_ordinal(table);
+        make_fit(&numbered, &mut self.rows, on_mismatch);
+        let rows = RowsJob::take(&numbered, &mut self.rows);
+        if on_mismatch == OnMismatch::Error {
+            reject_failed_rows(session, target, table, cx.rejects, on_mismatch, last.version, &|| {
+                Ok(rows.register(session))
+            })?;
+        }
+        // Declared types keep a computed value's collation out of the comparisons.
+        let typed = table.output_columns().into_iter().map(|(name, data_type)| sql!("{} {data_type}", ident(name)));
+        session.run(&sql!(
+            "CREATE OR REPLACE TEMP TABLE {VERSIONS} ({}, _maniac_version BIGINT, _maniac_time TIMESTAMP, \
+             _maniac_is_new BOOLEAN, _maniac_exists BOOLEAN)",
+            typed.joined(", ")
+        ))?;
+        let ((_keys, keys), (_rows, rows)) = (register_keys(session, table, self.keys), rows.register(session));
+        let rows = numbered.projection.as_ref().map_or_else(|| rows.clone(), |projection| projection.table_of(&rows));
+        let value = |(name, _): (&str, Sql)| sql!("{}.{}", if is_key(table, name) { "k" } else { "r" }, ident(name));
+        session.run(&sql!(
+            "INSERT INTO {VERSIONS} SELECT {}, k._maniac_version, epoch_ms(k._maniac_time), k._maniac_is_new = 1, \
+             r.{ORDINAL} IS NOT NULL FROM {keys} AS k LEFT JOIN {rows} AS r ON k.{ORDINAL} = r.{ORDINAL}",
+            table.output_columns().into_iter().map(value).joined(", ")
+        ))?;
+        Ok(())
+    }
+}
+
+fn is_key(table: &MirrorTable, column: &str) -> bool {
+    table.key_columns().any(|key| key.name == column)
+}
+
+fn integer_column(name: &str) -> MirrorColumn {
+    MirrorColumn { name: name.to_string(), column_type: ColumnType::BigInt, ..MirrorColumn::default() }
+}
+
+fn register_keys(session: &Session, table: &MirrorTable, rows: Vec<Row>) -> (Handle, Sql) {
+    let mut table = table.key_table();
+    table.columns.extend([ORDINAL, "_maniac_version", "_maniac_time", "_maniac_is_new"].map(integer_column));
+    Arc::new(RowsJob { table, rows }).register(session)
+}
+
+/// Returns the table with a last column that its mapping passes through.
+fn with_ordinal(table: &MirrorTable) -> MirrorTable {
+    let mut table = table.clone();
+    table.columns.push(integer_column(ORDINAL));
+    if let Some(projection) = table.projection.as_mut().map(Arc::make_mut) {
+        projection.inputs.push(ORDINAL.to_string());
+        let (name, expression, data_type) = (ORDINAL.to_string(), Sql::new(ORDINAL), Sql::new("BIGINT"));
+        projection.outputs.push(OutputColumn { name, expression, is_computed: false, data_type });
+    }
+    table
+}
+
+/// Adds the history's current rows to `VERSIONS`, and creates `CHANGES` from it.
+fn find_changes(
+    Connection { session, target, .. }: &Connection,
+    table: &MirrorTable,
+    history: &History,
+    keys: &[&[Value]],
+) -> Result<()> {
+    let (projected, key, (ended, _)) = (delta::columns_of(table), table.key_list(), end_of(history));
+    upsert::of_keys(session, target, &MirrorTable { name: history.name.clone(), ..table.clone() }, keys, |rows| {
+        let current = sql!("FROM (SELECT t.* FROM {rows}) WHERE {ended} IS NULL");
+        session.run(&sql!("INSERT INTO {VERSIONS} SELECT {projected}, -1, NULL, true, true {current}"))
+    })?;
+    let window = sql!("WINDOW w AS (PARTITION BY {key} ORDER BY _maniac_version)");
+    if table.keys_may_clash() {
+        let is_duplicate =
+            "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
+        let duplicate = sql!("SELECT row({key})::VARCHAR FROM {VERSIONS} {window} QUALIFY {is_duplicate} LIMIT 1");
+        if let Some(key) = session.value(&duplicate)? {
+            // This error makes the applier split the batch into single commits.
+            let reason = "two source rows have this key in the mirror".to_string();
+            return Err(Error::Transform { table: table.name.clone(), column: "the key".into(), key, reason });
+        }
+    }
+    let values = table.output_columns().into_iter().filter(|(name, _)| !is_key(table, name));
+    let differs: Sql = values.map(|(name, _)| sql!(" OR {0} IS DISTINCT FROM lag({0}) OVER w", ident(name))).collect();
+    session.run(&sql!(
+        "CREATE OR REPLACE TEMP TABLE {CHANGES} AS SELECT *, row_number() OVER w = 1 AS _maniac_is_first, \
+         lead(_maniac_version) OVER w AS _maniac_next_version, lead(_maniac_time) OVER w AS _maniac_next_time, \
+         lead(_maniac_exists, 1, false) OVER w AS _maniac_is_updated, \
+         max(CASE WHEN _maniac_exists THEN _maniac_version END) OVER (PARTITION BY {key}) AS _maniac_last_version \
+         FROM (FROM {VERSIONS} {window} QUALIFY _maniac_exists <> lag(_maniac_exists, 1, false) OVER w{differs}) \
+         WHERE _maniac_version >= 0 {window}"
+    ))?;
+    Ok(())
+}
+
+/// Returns the statements that apply `CHANGES` to the history table `name`.
+fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
+    let (projected, same, repeats) = (delta::columns_of(table), has_same_key(table), repeats_values(table));
+    match history.has_versions {
+        true => vec![
+            sql!(
+                "UPDATE {name} AS t SET valid_to = ifnull(t.valid_to, k._maniac_time), \
+                 to_version = ifnull(t.to_version, k._maniac_version), is_last = k._maniac_last_version IS NULL \
+                 FROM {CHANGES} AS k WHERE k._maniac_is_first AND t.is_last AND {same}"
+            ),
+            sql!(
+                "INSERT INTO {name} ({projected}, valid_from, valid_to, from_version, to_version, is_last) \
+                 SELECT {projected}, _maniac_time, _maniac_next_time, _maniac_version, _maniac_next_version, \
+                 _maniac_version = _maniac_last_version FROM {CHANGES} WHERE _maniac_exists ORDER BY _maniac_version"
+            ),
+        ],
+        false => vec![
+            sql!(
+                "DELETE FROM {name} AS t WHERE EXISTS (FROM {CHANGES} AS k WHERE {same} AND k._maniac_exists \
+                 AND (t.deleted_at IS NULL AND k._maniac_is_first OR {repeats}))"
+            ),
+            sql!(
+                "UPDATE {name} AS t SET deleted_at = k._maniac_time, deleted_version = k._maniac_version \
+                 FROM {CHANGES} AS k WHERE k._maniac_is_first AND t.deleted_at IS NULL AND {same}"
+            ),
+            sql!(
+                "INSERT INTO {name} ({projected}, deleted_at, deleted_version) \
+                 SELECT {projected}, _maniac_next_time, _maniac_next_version FROM {CHANGES} AS t \
+                 WHERE _maniac_exists AND NOT _maniac_is_updated AND NOT EXISTS (FROM {CHANGES} AS k \
+                 WHERE {same} AND k._maniac_exists AND k._maniac_version > t._maniac_version AND {repeats})"
+            ),
+        ],
+    }
+}

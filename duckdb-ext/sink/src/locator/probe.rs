@@ -1,0 +1,124 @@
+//! The state of one lookup, which `_maniac_locate` reads and updates during a statement.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+
+use maniac_host::{RowFilter, RowFilterFunction};
+use parking_lot::Mutex;
+
+use super::index::HashedRow;
+
+/// The SQL function that evaluates a `KeyCollector` or a `Probe`.
+pub static ROW_FILTER: RowFilterFunction = RowFilterFunction {
+    name: "_maniac_locate",
+    filter: |handles, number| match handles.get::<Probe>(number) {
+        Some(probe) => Some(probe),
+        None => Some(handles.get::<KeyCollector>(number)?),
+    },
+};
+
+/// DuckDB and DuckLake give uncommitted rows temporary rowids above this one.
+const MAX_COMMITTED_ROWID: i64 = 1 << 54;
+/// One statement indexes between this many rows and twice as many, which bounds its memory.
+const MAX_NEW_ROWS: usize = 4 << 20;
+
+fn hash(key: &[u8]) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish() as u32
+}
+
+/// Encoded keys with their hashes, sorted.
+pub struct WantedKeys(Vec<(u32, Box<[u8]>)>);
+
+impl WantedKeys {
+    pub fn hashes(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().map(|(hash, _)| *hash)
+    }
+
+    fn has(&self, hash: u32, key: &[u8]) -> bool {
+        self.0.binary_search_by(|(its_hash, its_key)| (*its_hash, &**its_key).cmp(&(hash, key))).is_ok()
+    }
+}
+
+/// Receives the wanted keys from DuckDB, so that they are encoded exactly like the table's.
+#[derive(Default)]
+pub struct KeyCollector(Mutex<Vec<(u32, Box<[u8]>)>>);
+
+impl KeyCollector {
+    pub fn finish(&self) -> WantedKeys {
+        let mut keys = std::mem::take(&mut *self.0.lock());
+        keys.sort_unstable();
+        WantedKeys(keys)
+    }
+}
+
+impl RowFilter for KeyCollector {
+    fn mark(&self, _: &[i64], keys: &[&[u8]], _: &mut [bool]) {
+        self.0.lock().extend(keys.iter().map(|key| (hash(key), Box::from(*key))));
+    }
+}
+
+/// Matches the rows with wanted keys, verifies the index, and collects the rows that it lacks.
+pub struct Probe {
+    wanted: Arc<WantedKeys>,
+    /// The candidates and anchors that the index predicts, sorted.
+    expected: Vec<HashedRow>,
+    /// The first rowid that the index does not cover.
+    end: i64,
+    seen: Mutex<Seen>,
+}
+
+/// The rows that a statement has passed to a probe.
+#[derive(Default)]
+pub struct Seen {
+    /// The rows with wanted keys.
+    pub matches: Vec<HashedRow>,
+    /// The expected rows that are still at their rowids.
+    confirmed: Vec<HashedRow>,
+    /// The uncovered, committed rows, up to `max_rowid` if that is set.
+    pub new_rows: Vec<HashedRow>,
+    max_rowid: Option<i64>,
+}
+
+impl Seen {
+    pub fn confirms(&self, row: &HashedRow) -> bool {
+        self.confirmed.binary_search(row).is_ok()
+    }
+}
+
+impl Probe {
+    pub fn new(wanted: Arc<WantedKeys>, mut expected: Vec<HashedRow>, end: i64) -> Probe {
+        expected.sort_unstable();
+        Probe { wanted, expected, end, seen: Mutex::default() }
+    }
+
+    /// Returns what the finished statement has seen, sorted by rowid.
+    pub fn finish(&self) -> Seen {
+        let mut seen = std::mem::take(&mut *self.seen.lock());
+        // The rows arrive in long ascending runs, which the stable sort exploits.
+        [&mut seen.matches, &mut seen.confirmed, &mut seen.new_rows].into_iter().for_each(|rows| rows.sort());
+        seen.new_rows.dedup();
+        seen
+    }
+}
+
+impl RowFilter for Probe {
+    fn mark(&self, rowids: &[i64], keys: &[&[u8]], marks: &mut [bool]) {
+        let rows: Vec<HashedRow> =
+            rowids.iter().zip(keys).map(|(&rowid, key)| HashedRow { rowid, hash: hash(key) }).collect();
+        for ((row, key), mark) in rows.iter().zip(keys).zip(&mut *marks) {
+            *mark = self.wanted.has(row.hash, key);
+        }
+        let seen = &mut *self.seen.lock();
+        seen.matches.extend(rows.iter().zip(&*marks).filter(|(_, mark)| **mark).map(|(row, _)| row));
+        seen.confirmed
+            .extend(rows.iter().filter(|row| row.rowid < self.end && self.expected.binary_search(row).is_ok()));
+        let collected = self.end..=seen.max_rowid.unwrap_or(MAX_COMMITTED_ROWID);
+        seen.new_rows.extend(rows.iter().filter(|row| collected.contains(&row.rowid)));
+        if seen.new_rows.len() >= 2 * MAX_NEW_ROWS {
+            seen.max_rowid = Some(seen.new_rows.select_nth_unstable(MAX_NEW_ROWS - 1).1.rowid);
+            seen.new_rows.truncate(MAX_NEW_ROWS);
+        }
+    }
+}

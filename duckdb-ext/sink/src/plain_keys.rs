@@ -1,0 +1,39 @@
+//! Checks whether distinct SQLite keys stay distinct in the mirror's column types.
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_model::schema::{MirrorTable, is_plain};
+use maniac_model::source::Source;
+
+use crate::netting::NetTable;
+
+const ROWS_AT_ONCE: usize = 2048;
+
+/// Returns true if converting the SQLite keys to the mirror's column types keeps them distinct.
+/// For example, 1 and '1' would collide in a VARCHAR column.
+pub fn has_plain_keys(source: &dyn Source, table: &MirrorTable, at: Version) -> Result<bool> {
+    if !table.keys_may_clash() {
+        return Ok(true);
+    }
+    let (mut reader, mut are_plain) = (source.scan(at, &table.source)?.reader(&table.key), true);
+    while are_plain {
+        let read = reader.read(ROWS_AT_ONCE, &mut |_, rows| {
+            for (part, column) in table.key_columns().enumerate() {
+                are_plain &= (0..rows.len()).all(|row| is_plain(&rows.value(row, part), column.column_type));
+            }
+            Ok(())
+        })?;
+        if read == 0 {
+            break;
+        }
+    }
+    Ok(are_plain)
+}
+
+/// Returns true if no changed key can collide with another key when it is converted from its SQLite
+/// value to the mirror's column type. See `has_plain_keys`.
+pub fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
+    let keys = changes.changes.iter().map(|(key, _)| key).chain(&changes.transient);
+    let mut parts = keys.flat_map(|key| key.iter().zip(table.key_columns()));
+    parts.all(|(part, column)| is_plain(part, column.column_type))
+}

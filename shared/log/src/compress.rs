@@ -1,0 +1,244 @@
+//! Replaces closed segments with compressed ones.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_crypto::DataKey;
+use maniac_disk::{Open, discard_temporary};
+
+use crate::compressed::blocks::{BlockCipher, BlockWriter};
+use crate::compressed::directory::frame_order;
+use crate::compressed::footer::Footer;
+use crate::entry::{Defect, EntryRef, FrameRef};
+use crate::error::LogError;
+use crate::files::LogFiles;
+use crate::lock::{LockFile, LockName};
+use crate::segment::{HEADER, Segment, SegmentInfo, log_dir, segment_path, with_compression};
+
+/// The name is fixed, so that the next attempt overwrites what a killed process has left.
+const TEMPORARY: &str = "compressed.new";
+/// The pages of the source that have been read are released after this many bytes.
+const MAX_MAPPED_BYTES: usize = 64 << 20;
+
+/// Compresses the segments of a log. It uses only the log's files, and does not keep the log open.
+#[derive(Clone)]
+pub struct SegmentCompressor {
+    files: Arc<LogFiles>,
+}
+
+/// A segment that is no longer appended to, and that is not compressed yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClosedSegment {
+    /// The version of its first entry.
+    pub first: Version,
+    /// The creation time of the next segment, in milliseconds since the Unix epoch.
+    pub closed_ms: i64,
+}
+
+impl SegmentCompressor {
+    pub(crate) fn new(files: Arc<LogFiles>) -> SegmentCompressor {
+        SegmentCompressor { files }
+    }
+
+    /// Returns the segments between the newest compressed one and the segment `end`, oldest first.
+    /// Segments of format 1 are never compressed.
+    ///
+    /// # Errors
+    /// `Io` if the operating system reports an error.
+    pub fn pending(&self, end: Version) -> Result<Vec<ClosedSegment>, LogError> {
+        let (mut pending, mut closed_ms) = (Vec::new(), None);
+        for first in self.files.list()?.into_iter().rev().skip_while(|first| *first > end) {
+            let info = match SegmentInfo::read(&**self.files.disk(), self.files.path(), first) {
+                Err(error) if error.is_missing_file() => None,
+                info => info?,
+            };
+            let Some(info) = info.filter(|info| !info.is_compressed) else { break };
+            pending.extend(closed_ms.replace(info.created_ms).map(|closed_ms| ClosedSegment { first, closed_ms }));
+        }
+        pending.reverse();
+        Ok(pending)
+    }
+
+    /// Compresses a segment whose entries are all visible and durable. The new file is verified, and
+    /// then replaces the old one atomically while the lock `exclusion` is held.
+    ///
+    /// Returns false if the segment is gone or already compressed, or if `should_continue` returned
+    /// false.
+    ///
+    /// # Errors
+    /// `Corrupt` if an entry is invalid; `Io` if a file operation fails. The segment stays readable.
+    pub fn compress(
+        &self,
+        first: Version,
+        exclusion: LockName,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<bool, LogError> {
+        let disk = &**self.files.disk();
+        let locks = LockFile::open(disk, self.files.path())?;
+        locks.lock(LockName::Compress)?;
+        let old = match self.files.open_segment(first, false) {
+            Err(error) if error.is_missing_file() => return Ok(false),
+            old => old?,
+        };
+        if old.compressed_entries().is_some() || old.store != self.files.id() {
+            return Ok(false);
+        }
+        let path = log_dir(self.files.path()).join(TEMPORARY);
+        let proceed = || if should_continue() { Ok(()) } else { Err(Stopped::Cancelled) };
+        let replace = || {
+            self.write(&old, old.header()?, old.data_key(), &path, &proceed)?;
+            self.verify(&old, path.clone(), &proceed)?;
+            locks.lock(exclusion)?;
+            locks.lock(LockName::Purge)?;
+            // The segment may have been purged or re-encrypted meanwhile.
+            if !old.is_in_place(disk) {
+                return Err(Stopped::Cancelled);
+            }
+            disk.rename(&path, old.path()).map_err(LogError::io(old.path(), "rename into place"))?;
+            Ok(self.files.sync_directory()?)
+        };
+        match replace().inspect_err(|_| discard_temporary(disk, &path)) {
+            Ok(()) => Ok(true),
+            Err(Stopped::Cancelled) => Ok(false),
+            Err(Stopped::Failed(error)) => Err(error),
+        }
+    }
+
+    /// Replaces a compressed segment with one that has another header and data key. The caller must
+    /// prevent concurrent purging and compression.
+    pub(crate) fn reencrypt(&self, old: &Segment, header: Vec<u8>, key: &DataKey) -> Result<(), LogError> {
+        let (disk, dir) = (&**self.files.disk(), log_dir(self.files.path()));
+        let (path, _) =
+            disk.create_temporary(&dir, "segment-", ".new").map_err(LogError::io(&dir, "create a file in"))?;
+        let target = segment_path(self.files.path(), old.first);
+        self.write::<LogError>(old, header, Some(key), &path, &|| Ok(()))
+            .and_then(|()| disk.rename(&path, &target).map_err(LogError::io(&target, "rename into place")))
+            .inspect_err(|_| discard_temporary(disk, &path))?;
+        self.files.sync_directory()
+    }
+
+    /// Writes and syncs the compressed form of `old`. `header` is that of an uncompressed segment.
+    fn write<E: From<LogError>>(
+        &self,
+        old: &Segment,
+        header: Vec<u8>,
+        key: Option<&DataKey>,
+        path: &Path,
+        proceed: &dyn Fn() -> Result<(), E>,
+    ) -> Result<(), E> {
+        let disk = self.files.disk();
+        let contents = Contents::read(old)?;
+        let salt = key.map(|_| disk.random()).transpose().map_err(LogError::io(path, "generate random bytes"))?;
+        let (header, footer) = (with_compression(header, true), contents.footer(salt.unwrap_or(0).to_le_bytes()));
+        let file = disk.open(path, Open::Replace).map_err(LogError::io(path, "create"))?;
+        let write = |bytes: &[u8], offset| {
+            proceed()?;
+            Ok::<_, E>(file.write_all_at(bytes, offset).map_err(LogError::io(path, "write"))?)
+        };
+        write(&header, 0)?;
+        let mut blocks = BlockWriter::new(HEADER, key.map(|key| BlockCipher::new(key, &header, &footer)), &write);
+        blocks.push(&contents.heads)?;
+        for (offset, entry) in &contents.entries {
+            let parts =
+                entry.check_body().and_then(|()| entry.parts()).map_err(|defect| defect.at(old.path(), *offset))?;
+            parts.iter().try_for_each(|part| blocks.push(part))?;
+        }
+        let mut memory = MappedBytes::default();
+        for n in frame_order(contents.frames.iter().map(|(_, frame)| frame.page)) {
+            let (entry, frame) = &contents.frames[n];
+            let stored = old.stored(*entry, frame)?;
+            blocks.push(&stored)?;
+            memory.count(stored.len(), old);
+        }
+        blocks.finish(&footer)?;
+        Ok(file.sync_all().map_err(LogError::io(path, "fsync"))?)
+    }
+
+    /// Checks that the file at `path` reproduces every byte of `old`.
+    fn verify(&self, old: &Segment, path: PathBuf, proceed: &dyn Fn() -> Result<(), Stopped>) -> Result<(), Stopped> {
+        let (files, length) = (&self.files, old.file_length()?);
+        let new = Segment::open_file(
+            &**files.disk(),
+            (files.path(), path),
+            old.first,
+            false,
+            files.data_keys(),
+            Arc::default(),
+        )?;
+        let mut memory = MappedBytes::default();
+        let compared = new.decompress(0..length, &mut |bytes, at| {
+            memory.count(bytes.len(), old);
+            match proceed().is_ok() && old.bytes(at, bytes.len() as u64)? == bytes {
+                true => Ok(()),
+                false => {
+                    Err(LogError::corrupt(old.path(), at, "the compressed segment would not reproduce this entry"))
+                }
+            }
+        });
+        proceed()?;
+        Ok(compared?)
+    }
+}
+
+/// The reason why a compression did not finish.
+enum Stopped {
+    Cancelled,
+    Failed(LogError),
+}
+
+impl From<LogError> for Stopped {
+    fn from(error: LogError) -> Stopped {
+        Stopped::Failed(error)
+    }
+}
+
+/// Limits the resident memory of a segment that holds one very large entry.
+#[derive(Default)]
+struct MappedBytes(usize);
+
+impl MappedBytes {
+    fn count(&mut self, bytes: usize, segment: &Segment) {
+        self.0 += bytes;
+        if self.0 > MAX_MAPPED_BYTES {
+            segment.release();
+            self.0 = 0;
+        }
+    }
+}
+
+/// The entries and frames of a closed segment, each with the offset of its entry.
+struct Contents<'s> {
+    heads: Vec<u8>,
+    entries: Vec<(u64, EntryRef<'s>)>,
+    frames: Vec<(u64, FrameRef)>,
+    end: u64,
+}
+
+impl<'s> Contents<'s> {
+    fn read(segment: &'s Segment) -> Result<Contents<'s>, LogError> {
+        let mut contents = Contents { heads: Vec::new(), entries: Vec::new(), frames: Vec::new(), end: HEADER };
+        let length = segment.file_length()?;
+        while contents.end < length || contents.entries.is_empty() {
+            let (offset, entry) = (contents.end, segment.entry(contents.end)?);
+            if entry.header.kind.is_none() {
+                return Err(
+                    Defect::Corrupt("an entry of an unknown kind cannot be compressed").at(segment.path(), offset)
+                );
+            }
+            entry.append_head(&mut contents.heads);
+            contents.frames.extend(entry.frames().map(|frame| (offset, frame)));
+            contents.entries.push((offset, entry));
+            contents.end += entry.header.length;
+        }
+        Ok(contents)
+    }
+
+    fn footer(&self, salt: [u8; 16]) -> Footer {
+        let (head_bytes, last) = (self.heads.len() as u64, self.entries[self.entries.len() - 1].1.header);
+        let parts: u64 = self.entries.iter().flat_map(|(_, entry)| entry.header.plain_part_lengths()).sum();
+        let frames: u64 = self.frames.iter().map(|(_, frame)| u64::from(frame.stored.decrypted().bytes())).sum();
+        let content_bytes = head_bytes + parts + frames;
+        Footer { salt, original_bytes: self.end, head_bytes, content_bytes, last: last.version, time_ms: last.time_ms }
+    }
+}

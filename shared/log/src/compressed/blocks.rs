@@ -1,0 +1,186 @@
+//! Stores a stream of bytes as Zstandard blocks that can be read independently.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use lru::LruCache;
+use maniac_base::checksum;
+use maniac_crypto::{Cipher, DataKey, NONCE, Nonce, Purpose};
+use maniac_disk::Map;
+use parking_lot::Mutex;
+use zstd_safe::CCtx;
+
+use super::footer::{BLOCK_BYTES, Footer, StoredBlock};
+use crate::entry::Defect;
+
+/// The Zstandard level, which is the library's default.
+const LEVEL: i32 = 3;
+/// The cache holds more than one full segment, because replaying a segment visits all its blocks.
+const CACHED_BLOCKS: NonZeroUsize = NonZeroUsize::new(160).expect("not zero");
+
+/// Encrypts the blocks of one file, and binds them to its header and footer.
+pub struct BlockCipher {
+    cipher: Cipher,
+    context: Vec<u8>,
+}
+
+impl BlockCipher {
+    pub fn new(key: &DataKey, header: &[u8], footer: &Footer) -> BlockCipher {
+        let cipher = key.cipher(Purpose::CompressedSegment, &footer.salt);
+        BlockCipher { cipher, context: [header, &footer.encode()].concat() }
+    }
+
+    fn nonce(block: usize) -> Nonce {
+        let mut nonce = [0; NONCE];
+        nonce[..8].copy_from_slice(&(block as u64).to_le_bytes());
+        nonce
+    }
+}
+
+/// Compresses a stream, and passes each block with its file offset to `write`.
+pub struct BlockWriter<'a, E> {
+    write: &'a dyn Fn(&[u8], u64) -> Result<(), E>,
+    cipher: Option<BlockCipher>,
+    zstd: CCtx<'static>,
+    buffer: Vec<u8>,
+    blocks: Vec<StoredBlock>,
+    end: u64,
+}
+
+impl<'a, E> BlockWriter<'a, E> {
+    pub fn new(start: u64, cipher: Option<BlockCipher>, write: &'a dyn Fn(&[u8], u64) -> Result<(), E>) -> Self {
+        BlockWriter { write, cipher, zstd: CCtx::create(), buffer: Vec::new(), blocks: Vec::new(), end: start }
+    }
+
+    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), E> {
+        while let Some(fitting) = bytes.split_off(..BLOCK_BYTES as usize - self.buffer.len()) {
+            self.buffer.extend_from_slice(fitting);
+            self.flush()?;
+        }
+        self.buffer.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), E> {
+        let mut stored = Vec::with_capacity(zstd_safe::compress_bound(self.buffer.len()));
+        self.zstd.compress(&mut stored, &self.buffer, LEVEL).expect("the output buffer has the maximum size");
+        if let Some(BlockCipher { cipher, context }) = &self.cipher {
+            let tag = cipher.encrypt(BlockCipher::nonce(self.blocks.len()), context, &mut stored);
+            stored.extend_from_slice(&tag);
+        }
+        (self.write)(&stored, self.end)?;
+        self.blocks.push(StoredBlock { offset: self.end, length: stored.len() as u32, checksum: checksum(&stored) });
+        self.end += stored.len() as u64;
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Writes the last block, the block table and the footer.
+    pub fn finish(mut self, footer: &Footer) -> Result<(), E> {
+        if !self.buffer.is_empty() {
+            self.flush()?;
+        }
+        (self.write)(&footer.encode_with(&self.blocks), self.end)
+    }
+}
+
+/// Recently decompressed blocks, by reader and block number. The segments of a log share one cache.
+#[derive(Default)]
+pub struct BlockCache {
+    blocks: Mutex<Option<CachedBlocks>>,
+    readers: AtomicU64,
+}
+
+type CachedBlocks = LruCache<(u64, usize), Arc<Vec<u8>>>;
+
+/// Reads ranges of the stream in a mapped file.
+pub struct BlockReader {
+    map: Box<dyn Map>,
+    blocks: Vec<StoredBlock>,
+    content_bytes: u64,
+    cipher: Option<BlockCipher>,
+    cache: Arc<BlockCache>,
+    /// Distinguishes this reader's blocks in the cache.
+    id: u64,
+}
+
+impl BlockReader {
+    pub fn new(
+        map: Box<dyn Map>,
+        (footer, blocks): (&Footer, Vec<StoredBlock>),
+        cipher: Option<BlockCipher>,
+        cache: Arc<BlockCache>,
+    ) -> BlockReader {
+        let id = cache.readers.fetch_add(1, Relaxed);
+        BlockReader { map, blocks, content_bytes: footer.content_bytes, cipher, cache, id }
+    }
+
+    /// Returns the whole file.
+    pub fn file(&self) -> &[u8] {
+        self.map.slice(0, self.map.length())
+    }
+
+    /// Returns `length` bytes of the stream, which must lie within it.
+    pub fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Defect> {
+        let (mut bytes, mut at, end) = (Vec::new(), offset, offset + length);
+        while at < end {
+            let block = self.block((at / BLOCK_BYTES) as usize)?;
+            let rest = &block[(at % BLOCK_BYTES) as usize..];
+            let taken = rest.len().min((end - at) as usize);
+            bytes.extend_from_slice(&rest[..taken]);
+            at += taken as u64;
+        }
+        Ok(bytes)
+    }
+
+    /// Verifies every block. An error includes the block's offset in the file.
+    pub fn check(&self) -> Result<(), (u64, Defect)> {
+        let check = |n: usize| self.decompress(n).map(drop).map_err(|defect| (self.blocks[n].offset, defect));
+        (0..self.blocks.len()).try_for_each(check)
+    }
+
+    /// Frees the cached blocks and the mapped pages.
+    pub fn release(&self) {
+        if let Some(cached) = &mut *self.cache.blocks.lock() {
+            let own: Vec<_> = cached.iter().map(|(key, _)| *key).filter(|(reader, _)| *reader == self.id).collect();
+            own.iter().for_each(|key| drop(cached.pop(key)));
+        }
+        self.map.release();
+    }
+
+    fn block(&self, n: usize) -> Result<Arc<Vec<u8>>, Defect> {
+        if let Some(block) = self.cache.blocks.lock().as_mut().and_then(|cached| cached.get(&(self.id, n))) {
+            return Ok(block.clone());
+        }
+        let block = Arc::new(self.decompress(n)?);
+        self.cache.blocks.lock().get_or_insert_with(|| LruCache::new(CACHED_BLOCKS)).put((self.id, n), block.clone());
+        Ok(block)
+    }
+
+    fn decompress(&self, n: usize) -> Result<Vec<u8>, Defect> {
+        let StoredBlock { offset, length, checksum: sum } = self.blocks[n];
+        let stored = self.map.slice(offset as usize, length as usize);
+        if checksum(stored) != sum {
+            return Err(Defect::Corrupt("a compressed block does not match its checksum"));
+        }
+        let decrypt =
+            |BlockCipher { cipher, context }: &BlockCipher| cipher.decrypt(BlockCipher::nonce(n), context, stored);
+        let decrypted = self.cipher.as_ref().map(decrypt).transpose();
+        let decrypted =
+            decrypted.map_err(|_| Defect::Corrupt("a compressed block has been altered, or belongs elsewhere"))?;
+        let expected = (self.content_bytes - n as u64 * BLOCK_BYTES).min(BLOCK_BYTES) as usize;
+        let mut block = Vec::with_capacity(expected);
+        match zstd_safe::decompress(&mut block, decrypted.as_deref().unwrap_or(stored)) {
+            Ok(length) if length == expected => Ok(block),
+            _ => Err(Defect::Corrupt("a compressed block cannot be decompressed")),
+        }
+    }
+}
+
+impl Drop for BlockReader {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

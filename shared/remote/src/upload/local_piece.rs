@@ -1,0 +1,60 @@
+//! Reads pieces of the store's log for an upload, from uncompressed and from compressed segments.
+
+use maniac_disk::File;
+use maniac_log::{LogError, Segment};
+use maniac_store::{LogPiece, Store, StoreError};
+
+use crate::client::bucket::{Bucket, ShouldContinue};
+use crate::error::{RemoteError, io};
+use crate::files;
+use crate::format::StoredPiece;
+
+/// The uncompressed bytes of a piece. They stay readable if the segment is removed or replaced.
+pub struct LocalPiece {
+    segment: Segment,
+    start: u64,
+    /// A temporary file without a name that holds the piece, if the segment is compressed.
+    decompressed: Option<Box<dyn File>>,
+}
+
+impl LocalPiece {
+    pub fn new(store: &Store, segment: Segment, piece: LogPiece) -> Result<LocalPiece, RemoteError> {
+        let decompressed = segment.compressed_file().map(|_| decompress(store, &segment, piece)).transpose()?;
+        Ok(LocalPiece { segment, start: piece.start, decompressed })
+    }
+
+    /// Reads bytes at an offset from the start of the piece.
+    pub fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
+        match &self.decompressed {
+            Some(file) => file.read_exact_at(bytes, at).map_err(io(self.segment.path(), "read a copy of")),
+            None => Ok(self.segment.read(self.start + at, bytes).map_err(StoreError::from)?),
+        }
+    }
+}
+
+fn decompress(store: &Store, segment: &Segment, piece: LogPiece) -> Result<Box<dyn File>, RemoteError> {
+    let (disk, dir) = (&**store.disk(), store.path().join("log"));
+    let (path, file) = disk.create_temporary(&dir, "segment-", ".new").map_err(io(&dir, "create a file in"))?;
+    files::remove(disk, &path)?;
+    let mut write = |bytes: &[u8], at| file.write_all_at(bytes, at - piece.start).map_err(LogError::io(&path, "write"));
+    segment.decompress(piece.start..piece.end, &mut write).map_err(StoreError::from)?;
+    Ok(file)
+}
+
+/// Uploads the file of a compressed segment. Returns `None` if the segment is not compressed.
+pub fn send_compressed(
+    bucket: &Bucket,
+    store: &Store,
+    segment: &Segment,
+    should_continue: ShouldContinue<'_>,
+) -> Result<Option<StoredPiece>, RemoteError> {
+    let Some((footer, file)) = segment.compressed_file() else { return Ok(None) };
+    let stored = StoredPiece::compressed(segment.first, footer, file);
+    let read = |at: u64, out: &mut [u8]| {
+        out.copy_from_slice(&file[at as usize..][..out.len()]);
+        Ok(())
+    };
+    store.upload_state().expect_orphans()?;
+    bucket.put_file(&stored.name(), stored.length(), &read, should_continue)?;
+    Ok(Some(stored))
+}

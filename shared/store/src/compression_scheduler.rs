@@ -1,0 +1,110 @@
+//! Compresses old log segments in a rate-limited background thread.
+//!
+//! The thread holds no reference to the store, so closing never waits for it. It stops within one
+//! block after the log has been dropped.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_disk::Disk;
+use maniac_log::{ClosedSegment, Log, LogError, SegmentCompressor};
+use parking_lot::Mutex;
+
+use crate::lock::CHECKPOINT;
+use crate::scheduler::PAUSE_FACTOR;
+
+/// A closed segment stays uncompressed this long, because mirrors, uploads and followers still read
+/// it.
+const MIN_AGE_MS: u64 = 60_000;
+/// The interval at which a waiting thread checks whether the log is still open.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs at most one compression thread at a time for an open log.
+#[derive(Default)]
+pub(crate) struct CompressionScheduler {
+    /// The newest request, while a thread is running.
+    request: Mutex<Option<Request>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Request {
+    /// The segment in which the log continues after the newest checkpoint. It stays uncompressed.
+    pub end: Version,
+    /// True if disk space is short, so that even the most recent segments are compressed.
+    pub is_urgent: bool,
+}
+
+impl CompressionScheduler {
+    /// Starts the thread, or passes the request to the running one.
+    pub fn schedule(self: &Arc<Self>, log: &Arc<Log>, request: Request) {
+        if self.request.lock().replace(request).is_some() {
+            return;
+        }
+        let worker = Worker {
+            scheduler: self.clone(),
+            log: Arc::downgrade(log),
+            disk: log.disk().clone(),
+            compressor: log.compressor(),
+        };
+        if let Err(error) = log.disk().spawn("maniac-compress", Box::new(move || worker.run(request))) {
+            tracing::warn!(%error, "cannot start the compression thread; the next checkpoint retries");
+            *self.request.lock() = None;
+        }
+    }
+}
+
+struct Worker {
+    scheduler: Arc<CompressionScheduler>,
+    log: Weak<Log>,
+    disk: Arc<dyn Disk>,
+    compressor: SegmentCompressor,
+}
+
+impl Worker {
+    fn run(self, mut request: Request) {
+        while self.is_open() {
+            match self.compressor.pending(request.end) {
+                Ok(pending) => pending.into_iter().for_each(|segment| self.compress_when_due(segment)),
+                Err(error) => tracing::warn!(%error, "cannot list the segments to compress"),
+            }
+            let mut newest = self.scheduler.request.lock();
+            newest.take_if(|newest| *newest == request);
+            let Some(next) = *newest else { return };
+            request = next;
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        self.log.strong_count() > 0
+    }
+
+    fn compress_when_due(&self, segment: ClosedSegment) {
+        let is_urgent = || self.scheduler.request.lock().is_some_and(|request| request.is_urgent);
+        while self.is_open() && !is_urgent() && self.disk.now_ms().abs_diff(segment.closed_ms) < MIN_AGE_MS {
+            self.disk.sleep(POLL_INTERVAL);
+        }
+        if !self.is_open() {
+            return;
+        }
+        let began = self.disk.monotonic_ns();
+        if let Err(error) = compress(&self.compressor, segment, &|| self.is_open()) {
+            tracing::warn!(segment = %segment.first, %error, "cannot compress a segment");
+        }
+        if !is_urgent() {
+            self.disk.sleep(Duration::from_nanos(self.disk.monotonic_ns() - began) * PAUSE_FACTOR);
+        }
+    }
+}
+
+/// Compresses one segment. The caller must not hold the checkpoint lock.
+pub(crate) fn compress(
+    compressor: &SegmentCompressor,
+    segment: ClosedSegment,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<(), LogError> {
+    if compressor.compress(segment.first, CHECKPOINT, should_continue)? {
+        tracing::info!(segment = %segment.first, "segment compressed");
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Keeps recently closed stores ready for a process that reconnects for each request.
+//! See docs/design/082-idle-stores.md.
+//!
+//! Only the open files and the indexes are kept. The `Store` itself is dropped, which ends its
+//! uploads and background checkpoints.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use maniac_crypto::GivenKey;
+use maniac_disk::os::Os;
+use maniac_disk::{Disk, Stat};
+use maniac_log::{HEADER, SuspendedLog};
+use parking_lot::Mutex;
+
+use crate::error::StoreError;
+use crate::manifests::catalog;
+use crate::open_state::OpenState;
+
+/// An idle store is closed after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// If more stores are idle, the least recently used one is closed.
+const MAX_IDLE_STORES: usize = 8;
+
+/// The device and the inode of a store's directory.
+pub(crate) type DirectoryId = (u64, u64);
+
+struct IdleStore {
+    directory: DirectoryId,
+    state: OpenState,
+    log: SuspendedLog,
+    fingerprint: Fingerprint,
+    /// The time at which it is closed, by the monotonic clock.
+    expires_ns: u64,
+}
+
+/// Identifies the history that an index describes. It changes if the files are overwritten in place,
+/// but not if another process commits.
+#[derive(PartialEq)]
+struct Fingerprint {
+    manifest: Option<Stat>,
+    /// The start of the newest indexed entry, which has its version and time.
+    last_entry: [u8; HEADER as usize],
+}
+
+impl Fingerprint {
+    fn read(state: &OpenState) -> Result<Fingerprint, StoreError> {
+        let epoch = state.epochs.current();
+        let index = epoch.index.read();
+        let path: Option<PathBuf> = index.checkpoint_ms().map(|_| catalog::path_of(state.log.path(), index.start()));
+        let manifest =
+            path.map(|path| state.log.disk().stat(&path).map_err(StoreError::io(&path, "look at"))).transpose()?;
+        let (segment, offset) = index.entry(index.last()).map_or((0, 0), |last| (last.segment, last.offset));
+        let mut last_entry = [0; HEADER as usize];
+        epoch.log_reader.segment(segment).read(offset, &mut last_entry)?;
+        Ok(Fingerprint { manifest, last_entry })
+    }
+}
+
+struct IdleStores {
+    /// In the order in which they were closed.
+    stores: Vec<IdleStore>,
+    /// The fork count of the process that runs the timer thread, while that thread runs.
+    timer: Option<u64>,
+}
+
+static IDLE: Mutex<IdleStores> = Mutex::new(IdleStores { stores: Vec::new(), timer: None });
+
+/// Keeps the state of a store that has just lost its last user. If that fails, the store is closed.
+pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
+    let suspend = || {
+        let fingerprint = Fingerprint::read(state)?;
+        let expires_ns = Os.monotonic_ns() + IDLE_TIMEOUT.as_nanos() as u64;
+        let idle = |log| IdleStore { directory, state: state.clone(), log, fingerprint, expires_ns };
+        Ok::<_, StoreError>(SuspendedLog::new(&state.log)?.map(idle))
+    };
+    let suspended = suspend().inspect_err(|error| tracing::debug!(%error, "cannot keep a closed store idle"));
+    let Ok(Some(store)) = suspended else { return };
+    state.epochs.clear_past();
+    let mut idle = IDLE.lock();
+    // A forked child does not inherit the thread.
+    if idle.timer != Some(Os.forks()) && Os.spawn("maniac-idle", Box::new(close_expired)).is_err() {
+        return;
+    }
+    idle.timer = Some(Os.forks());
+    idle.stores.push(store);
+    let evicted = (idle.stores.len() > MAX_IDLE_STORES).then(|| idle.stores.remove(0));
+    // Close files only after releasing the lock.
+    drop(idle);
+    drop(evicted);
+}
+
+/// Returns the state of the idle store in a directory, if it is still valid and `key` suits it.
+pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<OpenState> {
+    let found: Vec<IdleStore> = IDLE.lock().stores.extract_if(.., |store| store.directory == directory).collect();
+    let IdleStore { state, log, fingerprint, .. } = found.into_iter().next_back()?;
+    let resume = || Ok::<_, StoreError>(Fingerprint::read(&state)? == fingerprint && log.resume(key)?);
+    // After an error the caller opens the store from the start, which reports any lasting cause.
+    let resumed = resume().inspect_err(|error| tracing::debug!(%error, "cannot resume an idle store"));
+    resumed.unwrap_or(false).then_some(state)
+}
+
+/// Closes each idle store when it expires, and returns when none is left.
+fn close_expired() {
+    loop {
+        let (mut idle, now_ns) = (IDLE.lock(), Os.monotonic_ns());
+        let expired: Vec<IdleStore> = idle.stores.extract_if(.., |store| store.expires_ns <= now_ns).collect();
+        let next_ns = idle.stores.first().map(|store| store.expires_ns);
+        idle.timer = idle.timer.filter(|_| next_ns.is_some());
+        drop(idle);
+        drop(expired);
+        let Some(next_ns) = next_ns else { return };
+        Os.sleep(Duration::from_nanos(next_ns - now_ns));
+    }
+}

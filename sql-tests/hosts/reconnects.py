@@ -1,0 +1,123 @@
+"""Processes that close a store and open it again. Arguments: the SQLite extension, and the name of a case."""
+
+import os
+import pathlib
+import shutil
+import sqlite3
+import subprocess
+import sys
+import time
+
+loader = sqlite3.connect(":memory:")
+loader.enable_load_extension(True)
+loader.load_extension(sys.argv[1])
+
+
+def request(sql, name="shop.maniac", parameters=""):
+    """Connects, runs statements, closes, and returns the last result."""
+    db = sqlite3.connect(f"file:{name}?vfs=maniac{parameters}", uri=True, isolation_level=None)
+    try:
+        return [db.execute(statement).fetchall() for statement in sql.split(";")][-1]
+    finally:
+        db.close()
+
+
+def create(value, name="shop.maniac", parameters=""):
+    request(f"PRAGMA synchronous = OFF; CREATE TABLE t(x); INSERT INTO t VALUES ('{value}')", name, parameters)
+
+
+def values(name="shop.maniac"):
+    return [value for value, in request("SELECT x FROM t", name)]
+
+
+def open_files():
+    links = [pathlib.Path(os.path.realpath(link)) for link in pathlib.Path("/proc/self/fd").iterdir()]
+    return [link for link in links if link.is_relative_to(os.getcwd())]
+
+
+def eventually(condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never became true"
+        time.sleep(0.05)
+
+
+def insert():
+    request("INSERT INTO t VALUES ('other'); SELECT maniac_checkpoint(); INSERT INTO t VALUES ('later')")
+
+
+def other_process():
+    create("own")
+    subprocess.run([sys.executable, *sys.argv[:2], "insert"], check=True)
+    request("INSERT INTO t VALUES ('last')")
+    assert values() == ["own", "other", "later", "last"]
+    assert len(request("SELECT * FROM maniac_changes(0, maniac_head())")) == 4
+
+
+def deleted():
+    create("old")
+    shutil.rmtree("shop.maniac")
+    assert request("SELECT count(*) FROM sqlite_schema") == [(0,)]
+    create("new")
+    assert values() == ["new"]
+
+
+def replaced():
+    create("old")
+    create("new", "other.maniac")
+    os.rename("shop.maniac", "moved.maniac")
+    os.rename("other.maniac", "shop.maniac")
+    request("INSERT INTO t VALUES ('more')")
+    assert (values(), values("moved.maniac")) == (["new", "more"], ["old"])
+
+
+def overwritten():
+    """The files are restored in place from a copy, whose history has diverged."""
+    create("first")
+    shutil.copytree("shop.maniac", "copy.maniac")
+    request("INSERT INTO t VALUES ('copy')", "copy.maniac")
+    request("INSERT INTO t VALUES ('shop')")
+    shutil.copytree("copy.maniac", "shop.maniac", dirs_exist_ok=True)
+    request("INSERT INTO t VALUES ('last')")
+    assert values() == ["first", "copy", "last"]
+
+
+def wrong_key():
+    for name in "ab":
+        pathlib.Path(name).write_text(name * 64)
+    for parameters in ["", "&keyfile=b"]:
+        shutil.rmtree("shop.maniac", ignore_errors=True)
+        create("secret", parameters="&keyfile=a")
+        try:
+            request("SELECT x FROM t", parameters=parameters)
+        except sqlite3.Error:
+            continue
+        raise AssertionError(f"a closed store was opened with {parameters!r}")
+
+
+def forked():
+    create("parent")
+    children = []
+    for _ in range(4):
+        if (child := os.fork()) == 0:
+            for _ in range(10):
+                request("PRAGMA busy_timeout = 60000; INSERT INTO t VALUES ('child')")
+            eventually(lambda: not open_files())
+            os._exit(0)
+        children.append(child)
+        request("PRAGMA busy_timeout = 60000; INSERT INTO t VALUES ('parent')")
+    assert [os.waitpid(child, 0)[1] for child in children] == [0] * 4
+    assert (values().count("parent"), values().count("child")) == (5, 40)
+
+
+def many_stores():
+    threads = len(os.listdir("/proc/self/task"))
+    for n in range(1000):
+        create(n, f"{n}.maniac")
+        assert n % 50 > 0 or len(open_files()) < 100
+    assert open_files(), "the last stores are idle"
+    eventually(lambda: not open_files() and len(os.listdir("/proc/self/task")) == threads)
+    assert ".maniac" not in pathlib.Path("/proc/self/maps").read_text()
+
+
+globals()[sys.argv[2]]()

@@ -1,0 +1,260 @@
+"""Compressed and size-limited history. Arguments: the SQLite extension, and the name of a case."""
+
+import os
+import pathlib
+import random
+import shutil
+import sqlite3
+import sys
+import time
+
+loader = sqlite3.connect(":memory:")
+loader.enable_load_extension(True)
+loader.load_extension(sys.argv[1])
+BUCKET = pathlib.Path("bucket").absolute()
+ROWS = "SELECT id, state, body FROM jobs ORDER BY id"
+
+
+def connect(name="shop.maniac", parameters=""):
+    db = sqlite3.connect(f"file:{name}?vfs=maniac{parameters}", uri=True, isolation_level=None)
+    db.execute("PRAGMA synchronous = OFF")
+    return db
+
+
+def one(db, sql, *parameters):
+    return db.execute(sql, parameters).fetchone()[0]
+
+
+def size(directory):
+    return sum(file.stat().st_size for file in pathlib.Path(directory).rglob("*") if file.is_file())
+
+
+def compressed(directory):
+    """Returns the log files or objects under a directory whose header has the compression flag."""
+    headers = {file: file.read_bytes()[:64] for file in pathlib.Path(directory).rglob("*") if file.is_file()}
+    return [file for file, header in headers.items() if header[:4] == b"WALS" and header[40] & 2]
+
+
+def eventually(condition):
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never became true"
+        time.sleep(0.05)
+
+
+def work(db, rounds, states):
+    """Runs a job queue with some large rows, and records the rows of every 97th version in states."""
+    db.execute("CREATE TABLE IF NOT EXISTS jobs(id INTEGER PRIMARY KEY AUTOINCREMENT, state TEXT, body TEXT)")
+    for _ in range(rounds):
+        job = one(db, "SELECT coalesce(max(id), 0) + 1 FROM jobs")
+        body = f"secret job {job} " * (900 if job % 50 == 0 else 20)
+        for sql, parameters in [
+            ("INSERT INTO jobs(state, body) VALUES ('ready', ?)", [body]),
+            ("UPDATE jobs SET state = 'running' WHERE id = ?", [job - 5]),
+            ("DELETE FROM jobs WHERE id = ?", [job - 20]),
+        ]:
+            db.execute(sql, parameters)
+            if (version := one(db, "SELECT maniac_head()")) % 97 == 0:
+                states[version] = db.execute(ROWS).fetchall()
+
+
+def check(name, states):
+    for version, rows in states.items():
+        assert connect(name, f"&at={version}").execute(ROWS).fetchall() == rows, (name, version)
+    assert connect(name).execute("SELECT * FROM maniac_fsck").fetchall() == []
+
+
+def versions():
+    db, states = connect(), {}
+    changes = "SELECT version, op, key, old, new FROM maniac_changes(0, ?)"
+    for _ in range(3):
+        work(db, 700, states)
+        head = one(db, "SELECT maniac_head()")
+        expected = db.execute(changes, [head]).fetchall()
+        before = size("shop.maniac/log")
+        db.execute("SELECT maniac_checkpoint()")
+        assert size("shop.maniac/log") < before / 2
+        assert connect().execute(changes, [head]).fetchall() == expected
+    assert len(compressed("shop.maniac")) >= 3
+    db.execute("SELECT maniac_backup('copy.maniac')")
+    db.execute("SELECT maniac_branch_create('old', 'main', 97)")
+    assert connect(parameters="&branch=old").execute(ROWS).fetchall() == states[97]
+    db.close()
+    shutil.copytree("shop.maniac", "rebuilt.maniac", ignore=shutil.ignore_patterns("chunks", "catalog", "HEAD"))
+    for name in ["shop.maniac", "rebuilt.maniac"]:
+        check(name, states)
+    assert connect("copy.maniac").execute(ROWS).fetchall() == connect().execute(ROWS).fetchall()
+
+
+def encrypt():
+    pathlib.Path("key").write_text("ab" * 32)
+    os.environ["MANIAC_KEYFILE"] = os.path.abspath("key")
+
+
+def encrypted_versions():
+    encrypt()
+    versions()
+    assert not any(b"secret job" in file.read_bytes() for file in pathlib.Path("shop.maniac/log").iterdir())
+
+
+def corrupt_block():
+    db, states = connect(), {}
+    work(db, 700, states)
+    db.execute("SELECT maniac_checkpoint()")
+    db.close()
+    shutil.copytree("shop.maniac", "bad.maniac")
+    segment = compressed("bad.maniac")[0]
+    data = bytearray(segment.read_bytes())
+    data[100] ^= 1
+    segment.write_bytes(data)
+    assert segment.name in str(connect("bad.maniac").execute("SELECT * FROM maniac_fsck").fetchall())
+    assert connect("bad.maniac").execute(ROWS).fetchall() == connect().execute(ROWS).fetchall()
+    try:
+        connect("bad.maniac", "&at=97").execute(ROWS).fetchall()
+    except sqlite3.Error:
+        return
+    raise AssertionError("a version was read from a corrupt block")
+
+
+def large_values():
+    db, values = connect(), [random.randbytes(200_000) for _ in range(20)]
+    db.execute("CREATE TABLE files(id INTEGER PRIMARY KEY, hits INT, data BLOB)")
+    db.executemany("INSERT INTO files VALUES (NULL, 0, ?)", [[value] for value in values])
+    db.executemany("UPDATE files SET hits = hits + 2 WHERE id = ?", [[n % 20 + 1] for n in range(20)])
+    db.executemany("UPDATE files SET hits = hits + 1 WHERE id = ?", [[n % 20 + 1] for n in range(200)])
+    db.execute("DELETE FROM files WHERE id = 3")
+    db.execute("SELECT maniac_checkpoint()")
+    # The second statement moves each value by one byte, so SQLite writes it again.
+    assert size("shop.maniac/log") < 2.2 * 20 * 200_000
+    deleted = one(db, "SELECT old FROM maniac_changes(maniac_head() - 1, maniac_head())")
+    assert values[2].hex() in deleted.lower()
+
+
+def restore(name, at=None):
+    return one(loader, "SELECT maniac_restore(?, ?, ?)", BUCKET.as_uri(), name, at)
+
+
+def bucket():
+    db, states = connect(), {}
+    work(db, 300, states)
+    # The first segment is compressed before its upload, and the later ones after it.
+    work(db, 700, states)
+    db.execute("SELECT maniac_checkpoint()")
+    db.execute("SELECT maniac_remote(?)", [BUCKET.as_uri()])
+    for _ in range(2):
+        for _ in range(4):
+            work(db, 200, states)
+            db.execute("SELECT maniac_wait_remote()")
+        db.execute("SELECT maniac_checkpoint()")
+    work(db, 40, states)
+    head = one(db, "SELECT maniac_wait_remote()")
+    states[head] = db.execute(ROWS).fetchall()
+    eventually(lambda: len(compressed(BUCKET)) == len(compressed("shop.maniac")) >= 3)
+    for version in [*list(states)[::17], head]:
+        assert restore(f"{version}.maniac", version) == version
+        assert connect(f"{version}.maniac").execute(ROWS).fetchall() == states[version]
+    time_of = one(db, "SELECT time FROM maniac_log WHERE version = 970")
+    assert restore("timed.maniac", time_of) >= 970
+
+    lost = compressed(BUCKET)[0]
+    lost.unlink()
+    db.execute("SELECT maniac_remote_verify()")
+    assert lost.exists()
+    db.close()
+
+    # Without its metadata and the replaced pieces, the bucket is reconstructed from a listing.
+    for whole in compressed(BUCKET):
+        for piece in set(whole.parent.iterdir()) - {whole}:
+            piece.unlink()
+    shutil.rmtree(BUCKET / "index")
+    assert restore("salvaged.maniac") == head
+    check("salvaged.maniac", dict(list(states.items())[::7]))
+
+
+def encrypted_bucket():
+    encrypt()
+    bucket()
+
+
+def replica():
+    db, states = connect(), {}
+    work(db, 100, states)
+    db.execute("SELECT maniac_remote(?), maniac_wait_remote()", [BUCKET.as_uri()])
+    os.environ["XDG_CACHE_HOME"] = os.path.abspath("cache")
+    follow = lambda: sqlite3.connect(f"file:{BUCKET.as_uri()}?vfs=maniac&mode=ro", uri=True)
+    reader = follow()
+    assert reader.execute(ROWS).fetchall() == db.execute(ROWS).fetchall()
+    reader.close()
+    # The replica has the start of a segment, whose rest the bucket has only in compressed form.
+    time.sleep(0.2)
+    work(db, 700, states)
+    db.execute("SELECT maniac_checkpoint()")
+    work(db, 10, states)
+    db.execute("SELECT maniac_wait_remote()")
+    eventually(lambda: compressed(BUCKET))
+    reader = follow()
+    eventually(lambda: reader.execute(ROWS).fetchall() == db.execute(ROWS).fetchall())
+
+
+def churn(db, megabytes):
+    db.execute("CREATE TABLE IF NOT EXISTS noise(id INTEGER PRIMARY KEY, data BLOB)")
+    for _ in range(megabytes):
+        db.executemany("REPLACE INTO noise VALUES (?, randomblob(50000))", [[n % 4] for n in range(20)])
+        db.execute("SELECT maniac_checkpoint()")
+
+
+def status(db):
+    return db.execute("SELECT history_bytes, oldest_version FROM maniac_store").fetchone()
+
+
+def max_size():
+    db = connect()
+    assert one(db, "SELECT max_history_bytes FROM maniac_store") == 10_000_000_000
+    churn(db, 12)
+    db.execute("SELECT maniac_tag('early', 5)")
+    assert status(db)[0] > 12_000_000 and status(db)[1] <= 1
+    assert one(db, "SELECT maniac_retain(NULL, '8 MB')") == "7 days, at most 8 MB"
+    churn(db, 6)
+    history, oldest = status(db)
+    assert 4_000_000 < history <= 8_000_000 and oldest > 100, (history, oldest)
+    for at in [oldest, "early"]:
+        assert one(connect(parameters=f"&at={at}"), "SELECT count(*) FROM noise") == 4
+    shutil.copytree("shop.maniac", "copy.maniac")
+    assert one(connect("copy.maniac"), "SELECT maniac_retain()") == "7 days, at most 8 MB"
+    assert one(db, "SELECT maniac_retain('1 hour', 'default')") == "1 hour"
+    for arguments, words in [("'5 GB'", "second argument"), ("NULL, 'much'", "max_size"), ("1, '5 GB', 5", "min_free")]:
+        try:
+            db.execute(f"SELECT maniac_retain({arguments})")
+        except sqlite3.Error as error:
+            assert words in str(error), error
+        else:
+            raise AssertionError(f"{arguments} was accepted")
+        assert one(db, "SELECT maniac_retain()") == "1 hour"
+
+
+def min_free():
+    db = connect()
+    churn(db, 6)
+    assert status(db)[1] <= 1
+    db.execute("SELECT maniac_retain(NULL, NULL, '1000 TB')")
+    churn(db, 2)
+    assert status(db)[0] < 2_500_000 and status(db)[1] > 100, status(db)
+
+
+def not_uploaded():
+    db = connect()
+    churn(db, 2)
+    db.execute("SELECT maniac_remote(?), maniac_wait_remote(), maniac_retain(NULL, '3 MB')", [BUCKET.as_uri()])
+    uploaded = one(db, "SELECT maniac_wait_remote()")
+    # A file in place of the directory makes every upload fail.
+    BUCKET.rename("away")
+    BUCKET.write_text("")
+    churn(db, 8)
+    assert status(db)[0] > 8_000_000 and status(db)[1] <= uploaded, status(db)
+    BUCKET.unlink()
+    pathlib.Path("away").rename(BUCKET)
+    db.execute("SELECT maniac_wait_remote()")
+    assert restore("middle.maniac", uploaded + 50) == uploaded + 50
+
+
+globals()[sys.argv[2]]()
