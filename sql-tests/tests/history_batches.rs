@@ -16,10 +16,12 @@ const TABLES: [&str; 3] = ["numbered", "named", "clashing"];
 const MAPPINGS: [&str; 3] =
     ["", ", filter := 'a IS DISTINCT FROM 2'", ", computed := {'c': 'b COLLATE NOCASE'}, exclude_columns := ['b']"];
 
-fn change(dice: &mut Dice, tables: &[&str]) -> String {
+/// Returns a random statement. With `mismatches`, it may widen or narrow a column.
+fn change(dice: &mut Dice, tables: &[&str], mismatches: bool) -> String {
     let table = *dice.pick(tables);
     let key = if table == "clashing" { dice.pick(&["1", "'1'", "2"]).to_string() } else { dice.below(4).to_string() };
     let (a, b) = (*dice.pick(&["1", "2", "3", "NULL"]), *dice.pick(&["'x'", "'X'", "NULL"]));
+    let a = if mismatches && table == "numbered" && dice.chance(40) { "'text'" } else { a };
     match dice.below(5) {
         0 | 1 => format!("REPLACE INTO {table} VALUES ({key}, {a}, {b});"),
         2 => format!("UPDATE {table} SET a = {a} WHERE k = {key};"),
@@ -40,7 +42,7 @@ fn run(seed: u64, steps: u64) {
     ));
     let mirrors = [("single", "single", ""), ("batched", "batched", ""), ("laked", "lake.laked", ", lake := 'lake'")];
     let kind = ["history_table", "soft_delete_table"][seed as usize % 2];
-    let mappings = [*dice.pick(&MAPPINGS), *dice.pick(&MAPPINGS), ""];
+    let mappings = [*dice.pick(&[MAPPINGS[0], MAPPINGS[2]]), *dice.pick(&MAPPINGS), ""];
     for (name, _, options) in mirrors {
         duckdb.text(&format!("CALL maniac_attach('shop.maniac', schema := '{name}'{options})"));
         for (table, mapping) in TABLES.iter().zip(mappings) {
@@ -50,12 +52,12 @@ fn run(seed: u64, steps: u64) {
             "CALL maniac_view('{name}', 'counts', 'SELECT a, count(*) AS n FROM named_old GROUP BY a')"
         ));
     }
-    for (round, tables) in [&TABLES[..2], &TABLES[..2], &TABLES[2..]].into_iter().enumerate() {
+    for (round, tables) in [&TABLES[..2], &TABLES[..2], &TABLES[2..], &TABLES[..2]].into_iter().enumerate() {
         let count = |duckdb: &mut Session| duckdb.text("SELECT batches FROM maniac_status() WHERE mirror = 'batched'");
         let before: u64 = count(&mut duckdb).parse().unwrap();
         duckdb.text("CALL maniac_pause('batched'); CALL maniac_pause('laked')");
-        for _ in 0..if round < 2 { steps } else { steps / 4 } {
-            let changes: String = (0..=dice.below(3)).map(|_| change(&mut dice, tables)).collect();
+        for _ in 0..if round == 2 { steps / 4 } else { steps } {
+            let changes: String = (0..=dice.below(3)).map(|_| change(&mut dice, tables, round == 3)).collect();
             writer.text(&format!("BEGIN; {changes} COMMIT"));
             duckdb.text("CALL maniac_wait('single')");
         }
@@ -69,9 +71,9 @@ fn run(seed: u64, steps: u64) {
             }
         }
         let batches = count(&mut duckdb).parse::<u64>().unwrap() - before;
-        // Clashing keys split a batch, and reload their table.
-        assert!(round == 2 || batches <= 2, "{batches} batches");
-        let faults = if round == 2 { "errors" } else { "errors + repaired_tables" };
+        // Clashing keys and mismatches split a batch, and reload their table.
+        assert!(round >= 2 || batches <= 2, "{batches} batches");
+        let faults = if round >= 2 { "errors" } else { "errors + repaired_tables" };
         assert_eq!(duckdb.text(&format!("SELECT sum({faults})::BIGINT FROM maniac_status()")), "0");
     }
 }

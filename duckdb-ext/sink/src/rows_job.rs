@@ -1,5 +1,6 @@
 //! Exposes in-memory rows to SQL statements.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use super::netting::{Net, NetTable};
@@ -31,7 +32,9 @@ impl RowsJob {
     /// the handle is dropped.
     pub fn register(self: &Arc<Self>, session: &Session) -> (Handle, Sql) {
         let handle = session.register_reusable(self.clone());
-        let from = sql!("_maniac_rows({})", handle.number);
+        // Plans are cached by their text, so the text must differ if the columns do.
+        let columns = BuildHasherDefault::<DefaultHasher>::new().hash_one(self.table.scanned());
+        let from = sql!("_maniac_rows({} /* {columns} */)", handle.number);
         (handle, from)
     }
 }

@@ -9,8 +9,7 @@ const UNITS: [(&str, u64); 5] =
 /// Fails with a message that lists the units if the text is invalid.
 pub fn parse(text: &str) -> Result<u64, String> {
     let upper = text.trim().to_ascii_uppercase();
-    let with_unit =
-        |(name, unit): &(&str, u64)| Some(unit.saturating_mul(upper.strip_suffix(name)?.trim().parse().ok()?));
+    let with_unit = |(name, unit): &(&str, u64)| unit.checked_mul(upper.strip_suffix(name)?.trim().parse().ok()?);
     let bytes = UNITS.iter().find_map(with_unit).or((upper == "0").then_some(0));
     bytes.ok_or_else(|| format!("a size must be a whole number of B, KB, MB, GB or TB; got '{text}'"))
 }
@@ -31,6 +30,6 @@ mod tests {
         for (text, formatted) in [("0", "0 B"), (" 1500mb", "1500 MB"), ("2000 GB", "2 TB"), ("1001 B", "1001 B")] {
             assert_eq!(parse(text).map(format).as_deref(), Ok(formatted));
         }
-        assert!(["", "5", "1.5 GB", "-1 MB", "1 GiB"].iter().all(|text| parse(text).is_err()));
+        assert!(["", "5", "1.5 GB", "-1 MB", "1 GiB", "99999999999 TB"].iter().all(|text| parse(text).is_err()));
     }
 }

@@ -14,6 +14,7 @@ use maniac_log::Log;
 use parking_lot::Mutex;
 
 use crate::error::StoreError;
+use crate::retention::STEPS;
 
 /// A pause lasts this many times as long as the preceding step, which limits a background task to
 /// a fifth of one processor.
@@ -32,6 +33,9 @@ pub(crate) struct CheckpointScheduler {
     failure: Mutex<Option<(u64, String)>>,
     /// A checkpoint before this version should be replaced when the store is closed.
     due_at_close: AtomicU64,
+    /// The MiB of log after the newest checkpoint when the free space was last measured.
+    measured_at_mib: AtomicU64,
+    free_bytes: AtomicU64,
 }
 
 impl CheckpointScheduler {
@@ -64,6 +68,17 @@ impl CheckpointScheduler {
             tracing::warn!(%error, "cannot start the checkpoint thread; the next commit retries");
             self.running.store(false, Release);
         }
+    }
+
+    /// Returns true if `log_bytes` after the newest checkpoint are a step of the free space or more.
+    /// `measure` returns the free bytes, and is called once for each MiB of log.
+    pub fn is_short_of_space(&self, log_bytes: u64, measure: impl FnOnce() -> u64) -> bool {
+        let mib = log_bytes >> 20;
+        if self.measured_at_mib.load(Acquire) != mib {
+            self.free_bytes.store(if mib > 0 { measure() } else { u64::MAX }, Release);
+            self.measured_at_mib.store(mib, Release);
+        }
+        mib > 0 && log_bytes >= self.free_bytes.load(Acquire) / STEPS
     }
 
     pub fn due_at_close(&self) -> Version {
@@ -146,5 +161,24 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
             tracing::warn!(%error, "cannot start the re-encryption thread; the next commit retries");
             self.running.store(false, Release);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_space_is_measured_once_for_each_mib_of_log() {
+        let (scheduler, capacity, mut measurements) = (CheckpointScheduler::default(), 40 << 20, 0);
+        let mut is_due = |bytes: &u64| {
+            scheduler.is_short_of_space(*bytes, || {
+                measurements += 1;
+                capacity - bytes
+            })
+        };
+        assert_eq!((0..capacity).step_by(1 << 18).find(&mut is_due), Some(18 << 18));
+        assert!(!is_due(&1000), "a checkpoint has been written");
+        assert_eq!(measurements, 4);
     }
 }

@@ -78,6 +78,7 @@ pub fn write(
     let at = last.version;
     let (before, mapper) = (cx.state.tables.clone(), cx.state.mapper.clone());
     let mut stats = WriteStats::default();
+    let batches_histories = cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
     cx.sink.check_owner()?;
     let Connection { session, target, .. } = cx.sink.connection();
     let changes = commits.iter().flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
@@ -109,7 +110,7 @@ pub fn write(
     for (name, mut changes) in netted {
         // The table is not mirrored, or has stopped.
         let Some(index) = cx.state.tables.position(&name) else { continue };
-        let has_history_rows = history_batch::record(cx, index, commits)?;
+        let has_history_rows = batches_histories && history_batch::record(cx, index, commits)?;
         // Rows are written by column position, so a table that another client has altered must be
         // reloaded.
         let has_drifted = recovery.has_drifted(&cx.state.tables[index].source)

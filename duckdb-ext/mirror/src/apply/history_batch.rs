@@ -23,6 +23,7 @@ use maniac_sink::{Connection, RowsJob, delta, upsert};
 use crate::apply::context::Context;
 use crate::apply::history::{end_of, has_same_key, repeats_values};
 use crate::apply::state::MirrorState;
+use crate::load::narrow;
 use crate::load::rejects::{has_mismatch, make_fit};
 use crate::load::transform::reject_failed_rows;
 use crate::load::whole_rows::complete;
@@ -39,23 +40,25 @@ const ORDINAL: &str = "_maniac_ordinal";
 pub fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
     let is_irregular = |table: &Arc<MirrorTable>| {
         commit.unfollowed().any(|name| *name == table.source)
+            || !narrow::candidates(table, std::slice::from_ref(commit), false).is_empty()
             || commit.tables.iter().any(|changes| changes.table == table.source && has_mismatch(&state.tables, changes))
     };
     state.mapper.has_histories()
         && (commit.schema.is_some() || state.tables.iter().filter(|table| table.history().is_some()).any(is_irregular))
 }
 
-/// Records the versions of a batch in a table's history, if it has one. Returns false if the caller
-/// must use `history::record` instead.
+/// Returns true if `record` can write the histories for these commits. `state` must precede them.
+pub fn is_regular(state: &MirrorState, commits: &[Commit]) -> bool {
+    commits.len() > 1 && !commits.iter().any(|commit| needs_own_batch(state, commit))
+}
+
+/// Records the versions of a regular batch in a table's history. Returns false if there is no history
+/// table.
 pub fn record(cx: &mut Context, index: usize, commits: &[Commit]) -> Result<bool> {
     let table = cx.state.tables[index].clone();
-    let Some(history) = table.history().filter(|_| commits.len() > 1) else { return Ok(false) };
     let Connection { session, target, .. } = cx.sink.connection();
-    if commits.iter().any(|commit| needs_own_batch(cx.state, commit))
-        || columns(session, &target.catalog, &target.schema, &history.name).is_none()
-    {
-        return Ok(false);
-    }
+    let exists = |history: &&History| columns(session, &target.catalog, &target.schema, &history.name).is_some();
+    let Some(history) = table.history().filter(exists) else { return Ok(false) };
     let versions = RowVersions::read(cx, &table, commits)?;
     if versions.keys.is_empty() {
         return Ok(true);

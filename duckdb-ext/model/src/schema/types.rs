@@ -11,7 +11,7 @@ use maniac_sqlite_format::Generated;
 const GEOMETRIES: [&str; 5] = ["GEOMETRY", "POINT", "LINESTRING", "POLYGON", "GEOMETRYCOLLECTION"];
 
 /// Types that mirrors use. Every value of SQLite fits VARCHAR.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "the variants are named after DuckDB's types")]
 pub enum ColumnType {
     Boolean,

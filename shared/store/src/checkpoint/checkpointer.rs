@@ -139,10 +139,25 @@ impl<'a> Checkpointer<'a> {
     /// Starts a background checkpoint if one is due.
     pub(crate) fn schedule_if_due(&self) {
         if self.is_due() {
-            self.store
-                .checkpoint_scheduler()
-                .spawn(self.log.disk(), self.store, |store| Checkpointer::new(store).run_automatic());
+            self.schedule();
         }
+    }
+
+    /// Starts a background checkpoint if the disk is full, because its pruning may free space.
+    pub(crate) fn schedule_after(&self, error: &StoreError) {
+        if error.kind() == Kind::Full && self.free_bytes() < self.store.limits().bytes {
+            self.schedule();
+        }
+    }
+
+    fn schedule(&self) {
+        let scheduler = self.store.checkpoint_scheduler();
+        scheduler.spawn(self.log.disk(), self.store, |store| Checkpointer::new(store).run_automatic());
+    }
+
+    /// Returns the free bytes of the file system, or the maximum if they are unknown.
+    fn free_bytes(&self) -> u64 {
+        self.log.disk().space(self.log.path()).ok().filter(|space| space.total > 0).map_or(u64::MAX, |space| space.free)
     }
 
     /// Writes a checkpoint if the caller holds the process's last reference to the store, and a
@@ -176,6 +191,7 @@ impl<'a> Checkpointer<'a> {
         let (entries, bytes) = index.length();
         let due = entries >= self.store.limits().entries
             || bytes >= self.store.limits().bytes.min(self.size_step(&index))
+            || self.store.checkpoint_scheduler().is_short_of_space(bytes, || self.free_bytes())
             || index.spans_step(self.store.limits().age_ms);
         due && self.store.is_writable() && !self.store.checkpoint_scheduler().failed_recently(&**self.log.disk())
     }
@@ -192,7 +208,8 @@ impl<'a> Checkpointer<'a> {
             _ if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) => 0,
             // Fewer, larger segments compress better and are listed faster.
             (Trigger::Automatic, Retention::Time(DAY_MS..)) => {
-                limits.segment_bytes.saturating_mul(LONG_RETENTION_FACTOR).min(self.size_step(index))
+                let step = self.size_step(index).min(self.free_bytes() / STEPS);
+                step.clamp(limits.segment_bytes, limits.segment_bytes.saturating_mul(LONG_RETENTION_FACTOR))
             }
             _ => limits.segment_bytes,
         }

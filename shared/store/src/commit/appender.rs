@@ -48,7 +48,8 @@ impl<'a> Appender<'a> {
         if self.log.is_replica() {
             return ClusterAppender::new(self.store).append(durability, requests, appended);
         }
-        let written = self.log.append(durability, || self.propose(requests))?;
+        let written = self.log.append(durability, || self.propose(requests));
+        let written = written.inspect_err(|error| Checkpointer::new(self.store).schedule_after(error))?;
         let first = written.start.version.next();
         appended(first, written.truncations);
         self.log.publish(durability, &written)?;
