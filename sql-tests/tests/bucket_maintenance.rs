@@ -191,7 +191,7 @@ fn a_large_object_is_sent_once_and_leaves_no_parts() {
     let bucket = Bucket::new("large");
     let mut writer = writer(&bucket, "SELECT 1");
     bucket.proxy.forbid(Some("partnumber=2"));
-    writer.text("INSERT INTO t VALUES (randomblob(5000000))");
+    writer.text("INSERT INTO t VALUES (randomblob(10000000))");
     writer.comes_to("SELECT failures > 0 FROM maniac_remote");
     // Then it gets there, and the root does not.
     bucket.proxy.forbid(Some("put /lake/large/root"));

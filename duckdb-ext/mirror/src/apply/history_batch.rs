@@ -9,13 +9,14 @@
 //!
 //! The result equals that of `history::record` after each commit.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use maniac_base::Version;
 use maniac_host::{Handle, Session, columns};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn};
-use maniac_model::source::{Commit, Row, Value};
+use maniac_model::source::{Commit, Row, Source, Value};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
 use maniac_sink::{Connection, RowsJob, delta, upsert};
@@ -88,28 +89,42 @@ struct RowVersions {
 
 impl RowVersions {
     fn read(cx: &Context, table: &MirrorTable, commits: &[Commit]) -> Result<RowVersions> {
-        let mut versions = RowVersions::default();
-        for commit in commits.iter().filter(|commit| commit.version.0 >= cx.state.mapper.histories_at()) {
+        let net_of = |commit: &Commit| {
             let mut nets = Nets::default();
             commit.tables.iter().filter(|changes| changes.table == table.source).for_each(|changes| nets.add(changes));
-            let Some((_, mut changes)) = nets.finish().pop() else { continue };
-            complete(cx.source, table, false, &mut changes, commit.version)?;
+            nets.finish().pop().map_or(Vec::new(), |(_, net)| net.changes)
+        };
+        let commits = &commits[commits.partition_point(|commit| commit.version.0 < cx.state.mapper.histories_at())..];
+        let Some(first) = commits.first() else { return Ok(RowVersions::default()) };
+        let changes: Vec<Vec<(Row, Net)>> = commits.iter().map(net_of).collect();
+        let mut rows = initial_rows(cx.source, table, changes.iter().flatten(), first.version)?;
+        let mut versions = RowVersions::default();
+        for (commit, changes) in commits.iter().zip(changes) {
             let time_ms = commit.time_ms.max(cx.state.mapper.resynced_ms());
-            for (key, net) in changes.changes {
+            for (key, net) in changes {
                 let ordinal = versions.keys.len() as i64;
                 let numbers = [ordinal, commit.version.0 as i64, time_ms, (!net.was_there()).into()];
                 versions.keys.push(key.iter().cloned().chain(numbers.map(Value::Integer)).collect());
-                match net {
-                    Net::Insert(mut row) | Net::Replace(mut row) => {
-                        row.push(Value::Integer(ordinal));
-                        versions.rows.changes.push((key, Net::Insert(row)));
+                let row = match net {
+                    Net::Delete => continue,
+                    Net::Insert(row) | Net::Replace(row) => row,
+                    Net::Patch(values) => {
+                        let missing = || {
+                            Error::source(format!(
+                                "version {} updates a missing row of {}",
+                                commit.version, table.source
+                            ))
+                        };
+                        let mut row = rows.remove(&Key::of(&key)).ok_or_else(missing)?;
+                        for (old, new) in row.iter_mut().zip(values).filter_map(|(old, new)| Some((old, new?))) {
+                            *old = new;
+                        }
+                        row
                     }
-                    Net::Delete => (),
-                    Net::Patch(_) => {
-                        let (table, version) = (&table.source, commit.version);
-                        return Err(Error::source(format!("version {version} lacks a row of {table} that it updates")));
-                    }
-                }
+                };
+                let numbered = row.iter().cloned().chain([Value::Integer(ordinal)]).collect();
+                rows.insert(Key::of(&key), row);
+                versions.rows.changes.push((key, Net::Insert(numbered)));
             }
         }
         Ok(versions)
@@ -143,6 +158,21 @@ impl RowVersions {
         ))?;
         Ok(())
     }
+}
+
+/// Returns the rows whose first change is a patch, as they are after the first commit `at`. If that
+/// commit has the patch, applying it again changes nothing.
+fn initial_rows<'c>(
+    source: &dyn Source,
+    table: &MirrorTable,
+    changes: impl Iterator<Item = &'c (Row, Net)>,
+    at: Version,
+) -> Result<HashMap<Key, Row>> {
+    let mut known = HashSet::new();
+    let first = changes.filter(|(key, net)| known.insert(Key::of(key)) && matches!(net, Net::Patch(_)));
+    let mut patches = NetTable { changes: first.cloned().collect(), ..NetTable::default() };
+    complete(source, table, false, &mut patches, at)?;
+    Ok(patches.changes.iter().filter_map(|(key, net)| Some((Key::of(key), net.row()?.clone()))).collect())
 }
 
 fn is_key(table: &MirrorTable, column: &str) -> bool {

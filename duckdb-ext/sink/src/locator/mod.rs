@@ -140,7 +140,8 @@ impl Locators {
 /// Returns an expression that encodes the key of alias `t` as a BLOB. Equal keys have equal BLOBs.
 fn encoded_key(table: &MirrorTable) -> Sql {
     let parts = table.key_columns().map(|column| sql!("t.{}, 'ASC NULLS LAST'", ident(&column.name)));
-    sql!("create_sort_key({})", parts.joined(", "))
+    // Without the empty string, DuckDB would encode a short key of fixed length as a BIGINT.
+    sql!("create_sort_key({}, '', 'ASC NULLS LAST')", parts.joined(", "))
 }
 
 fn encode_keys(session: &Session, table: &MirrorTable, keys: &[&[Value]]) -> Result<WantedKeys> {
