@@ -15,7 +15,12 @@ const ROWS: u64 = 3_000_000;
 const KEYS: [(&str, &str, &str, &str); 3] = [
     ("integer", "id INTEGER PRIMARY KEY", "", "i"),
     ("UUID as text", "id TEXT PRIMARY KEY NOT NULL", "", "lower(hex(randomblob(18)))"),
-    ("two integers", "tenant INT NOT NULL, id INT NOT NULL", ", PRIMARY KEY (tenant, id)", "i % 997, i * 7919 % 100000007"),
+    (
+        "two integers",
+        "tenant INT NOT NULL, id INT NOT NULL",
+        ", PRIMARY KEY (tenant, id)",
+        "i % 997, i * 7919 % 100000007",
+    ),
 ];
 const TARGETS: [(&str, &str); 3] =
     [("native", ""), ("tiered", ", lake := 'lake', hot_for := '24 hours'"), ("DuckLake", ", lake := 'lake'")];
@@ -23,8 +28,11 @@ const SINGLE_UPDATES: usize = 50;
 const COMMITS_PER_SECOND: u32 = 200;
 const STREAM_SECONDS: u32 = 3;
 const BACKLOG_COMMITS: u64 = 50_000;
-const MAPPINGS: [(&str, &str); 3] =
-    [("none", ""), ("`history_table`", ", history_table := 'h'"), ("`soft_delete_table`", ", soft_delete_table := 'h'")];
+const MAPPINGS: [(&str, &str); 3] = [
+    ("none", ""),
+    ("`history_table`", ", history_table := 'h'"),
+    ("`soft_delete_table`", ", soft_delete_table := 'h'"),
+];
 
 pub fn run() -> Outcome<String> {
     let rows = ROWS / scale();
@@ -65,10 +73,12 @@ fn measure_keys(rows: u64) -> Outcome<String> {
                SELECT {values}, i % 1000, 'state' || (i % 5), 'note ' || i FROM s"
         ))?;
         writer.query_row("SELECT maniac_checkpoint()", [], |_| Ok(()))?;
-        let mut update = || writer.execute("UPDATE t SET amount = amount + 1 WHERE rowid = ?", [dice.below(rows) as i64 + 1]);
+        let mut update =
+            || writer.execute("UPDATE t SET amount = amount + 1 WHERE rowid = ?", [dice.below(rows) as i64 + 1]);
         for (index, (target, options)) in TARGETS.into_iter().enumerate() {
             eprintln!("keys: {key}, {target}");
-            let (mut duckdb, mut waits, mut lags) = (attach(directory.path(), target, options)?, Vec::new(), Vec::new());
+            let (mut duckdb, mut waits, mut lags) =
+                (attach(directory.path(), target, options)?, Vec::new(), Vec::new());
             for _ in 0..SINGLE_UPDATES {
                 update()?;
                 let start = Instant::now();
@@ -78,7 +88,9 @@ fn measure_keys(rows: u64) -> Outcome<String> {
             let start = Instant::now();
             for commit in 1..=COMMITS_PER_SECOND * STREAM_SECONDS {
                 update()?;
-                std::thread::sleep((Duration::from_secs(commit.into()) / COMMITS_PER_SECOND).saturating_sub(start.elapsed()));
+                std::thread::sleep(
+                    (Duration::from_secs(commit.into()) / COMMITS_PER_SECOND).saturating_sub(start.elapsed()),
+                );
                 if commit % 19 == 0 {
                     lags.push(duckdb.run("SELECT ifnull(lag_ms, 0) FROM maniac_status()")?[0][0].to_string().parse()?);
                 }
@@ -105,7 +117,9 @@ fn measure_histories() -> Outcome<String> {
                  INSERT INTO t WITH RECURSIVE s(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM s WHERE i < 999) SELECT i, 0, 0 FROM s",
             )?;
             let mut duckdb = attach(directory.path(), target, options)?;
-            duckdb.run(&format!("CALL maniac_map('shop', 't', exclude_columns := ['x']{mapping}); CALL maniac_pause('shop')"))?;
+            duckdb.run(&format!(
+                "CALL maniac_map('shop', 't', exclude_columns := ['x']{mapping}); CALL maniac_pause('shop')"
+            ))?;
             for commit in 0..commits {
                 writer.execute("UPDATE t SET n = n + 1 WHERE id = ?", [(commit * 7 % 1000) as i64])?;
             }

@@ -385,7 +385,7 @@ impl Segment {
     pub fn decompress(
         &self,
         range: Range<u64>,
-        sink: &mut dyn FnMut(&[u8], u64) -> Result<(), LogError>,
+        sink: &mut impl FnMut(&[u8], u64) -> Result<(), LogError>,
     ) -> Result<(), LogError> {
         let Some(compressed) = self.compressed_entries() else { return Ok(()) };
         if range.end > compressed.footer().original_bytes {

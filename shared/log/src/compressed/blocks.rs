@@ -39,9 +39,12 @@ impl BlockCipher {
     }
 }
 
+/// Writes bytes at a file offset.
+type WriteAt<'a, E> = &'a dyn Fn(&[u8], u64) -> Result<(), E>;
+
 /// Compresses a stream, and passes each block with its file offset to `write`.
 pub struct BlockWriter<'a, E> {
-    write: &'a dyn Fn(&[u8], u64) -> Result<(), E>,
+    write: WriteAt<'a, E>,
     cipher: Option<BlockCipher>,
     zstd: CCtx<'static>,
     buffer: Vec<u8>,
@@ -50,7 +53,7 @@ pub struct BlockWriter<'a, E> {
 }
 
 impl<'a, E> BlockWriter<'a, E> {
-    pub fn new(start: u64, cipher: Option<BlockCipher>, write: &'a dyn Fn(&[u8], u64) -> Result<(), E>) -> Self {
+    pub fn new(start: u64, cipher: Option<BlockCipher>, write: WriteAt<'a, E>) -> Self {
         BlockWriter { write, cipher, zstd: CCtx::create(), buffer: Vec::new(), blocks: Vec::new(), end: start }
     }
 
