@@ -3,7 +3,7 @@
 //! It works from the notes that the shim has taken (`faults/src/notes.rs`). First everything that
 //! was not synced is taken back, newest first; then, oldest first, each piece of at most 4 KiB
 //! comes back or does not, as the dice fall. A new name that its directory's fsync has not made
-//! lasting may go back to the old one.
+//! lasting may go back to the old one, and the file that it replaced returns.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -34,8 +34,8 @@ pub struct TruncationCount {
 
 /// Stops the machine. No process may have the store open. `HEAD` is memory between processes: it is
 /// taken away, or, as after a crash that kept it, belongs to another boot.
-pub fn stop(store: &Path, notes: &Path, dice: &mut Dice) -> TruncationCount {
-    let notes = parse(&fs::read(notes).unwrap_or_default());
+pub fn stop(store: &Path, notes_path: &Path, dice: &mut Dice) -> TruncationCount {
+    let notes = parse(&fs::read(notes_path).unwrap_or_default());
     let mut losses = TruncationCount::default();
     let unsynced = unsynced(&notes);
     losses.unsynced = unsynced.len();
@@ -74,6 +74,10 @@ pub fn stop(store: &Path, notes: &Path, dice: &mut Dice) -> TruncationCount {
             && to.exists()
         {
             fs::rename(to, from).expect("a name can go back");
+            let replaced = notes_path.with_added_extension(to.file_name().expect("a file has a name"));
+            if replaced.exists() {
+                fs::rename(replaced, to).expect("the replaced file returns");
+            }
             losses.lost += 1;
         }
     }

@@ -108,8 +108,7 @@ impl Head {
         }
         let map = file.words(writable).map_err(LogError::io(&path, "map"))?;
         let head = Head::new(disk, map, writable);
-        let is_current =
-            || in_use || is_this_boot(&**disk, &head.words().boot.each_ref().map(|word| word.load(Acquire)));
+        let is_current = || in_use || is_this_boot(&**disk, &head.boot());
         Ok((head.belongs_to(store, stat.identity.1) && is_current()).then_some(head))
     }
 
@@ -175,6 +174,11 @@ impl Head {
     /// Prevents other processes from opening the store with another `HEAD` than this one.
     pub(crate) fn claim(&self, claims: &Claims) -> Result<(), LogError> {
         claims.claim(SharedFile::Head, self.inode())
+    }
+
+    /// Returns the id of the boot in which the file was created.
+    pub(crate) fn boot(&self) -> [u64; 2] {
+        self.words().boot.each_ref().map(|word| word.load(Acquire))
     }
 
     pub(crate) fn inode(&self) -> u64 {

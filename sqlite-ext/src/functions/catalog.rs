@@ -122,7 +122,7 @@ pub static FUNCTIONS: &[Function] = &[
     },
     Function {
         name: "maniac_checkpoint",
-        description: "Writes a checkpoint, compresses the log before it, and returns its version, or NULL if none was needed.",
+        description: "Writes a checkpoint and compresses the log. Returns its version, or NULL if none was needed.",
         parameters: &[],
         access: Access::Write,
         call: |context| storage::checkpoint(context).map(Value::from),

@@ -166,6 +166,7 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
         return fail(fault.errno);
     }
     let _guard = notes::lock();
+    notes::keep_replaced(new);
     let done = rename();
     if done == 0 {
         notes::add(&Note::Rename { from: old, to: new });

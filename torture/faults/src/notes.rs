@@ -85,6 +85,15 @@ pub fn bytes_of(fd: c_int, offset: u64, count: usize) -> Vec<u8> {
     bytes
 }
 
+/// Links the file that a rename is about to replace as `NOTES.NAME`, so that it can be restored.
+pub fn keep_replaced(path: &Path) {
+    let (Some(notes), Some(name)) = (std::env::var_os("FAULTS_NOTES"), path.file_name()) else { return };
+    let kept = Path::new(&notes).with_added_extension(name);
+    // Usually neither an earlier link nor a replaced file exists.
+    let _ = std::fs::remove_file(&kept);
+    let _ = std::fs::hard_link(path, kept);
+}
+
 pub fn add(note: &Note<'_>) {
     let Some(file) = file() else { return };
     let name = |path: &Path| path.as_os_str().as_bytes().to_vec();

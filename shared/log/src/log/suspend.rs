@@ -25,6 +25,7 @@ pub struct SuspendedLog {
     directory: Stat,
     /// The inodes of `LOCK` and `HEAD`.
     inodes: [(SharedFile, u64); 2],
+    boot: [u64; 2],
     written: Version,
 }
 
@@ -41,12 +42,12 @@ impl SuspendedLog {
         if log.directory.stat().is_ok_and(|open| open.identity != directory.identity) {
             return Ok(None);
         }
-        let written = log.head.written();
+        let (boot, written) = (log.head.boot(), log.head.written());
         log.syncer.set_suspended(true);
         inodes.into_iter().for_each(|(file, inode)| log.claims.release(file, inode));
         log.appender.with_lock_file(|lock| {
             lock.unlock(LockName::Open);
-            Ok(Some(SuspendedLog { log: log.clone(), directory, inodes, written }))
+            Ok(Some(SuspendedLog { log: log.clone(), directory, inodes, boot, written }))
         })
     }
 
@@ -66,6 +67,7 @@ impl SuspendedLog {
         let is_valid = stat(log, &log_dir(log.path()))? == self.directory
             && (lock.identity.1, head.identity.1, head.length) == (lock_inode, head_inode, HEAD_BYTES as u64)
             && log.head.belongs_to(log.id(), head_inode)
+            && log.head.boot() == self.boot
             && !log.head.is_replica()
             && log.head.written() >= self.written
             && !self.is_head_stale()?;
