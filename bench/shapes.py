@@ -221,9 +221,10 @@ def main(extension, directory):
     loader.enable_load_extension(True)
     loader.load_extension(extension)
     print(
-        "## Workloads of applications\n\nPython runs each workload on SQLite in WAL mode and on a store, in turns, with"
-        f" `synchronous = NORMAL` and otherwise default settings. Speeds are the store's, as ratios to SQLite's: the median of"
-        f" {ROUNDS}. Sizes are measured after `maniac_checkpoint()`; the store has all of its history.\n\n"
+        "## Workloads of applications\n\nPython runs each workload on SQLite in WAL mode and on a store, in turns, with\n"
+        "`synchronous = NORMAL` and otherwise default settings. Speeds are the store's, as ratios to\n"
+        f"SQLite's: the median of {ROUNDS}. Sizes are measured after `maniac_checkpoint()`; the store has all of its\n"
+        "history.\n\n"
         "| workload | speed | by processor time | SQLite, MB | store, MB |\n|---|---|---|---|---|"
     )
     speeds, extra = [], 0

@@ -37,9 +37,9 @@ const MAPPINGS: [(&str, &str); 3] = [
 pub fn run() -> Outcome<String> {
     let rows = ROWS / scale();
     Ok(format!(
-        "## Kinds of keys\n\nA table of {} rows, and one DuckDB thread. {SINGLE_UPDATES} commits each update one random row. \
-         Their times are from the commit until `maniac_wait` returns: the median of the last 10, and the maximum. Then a writer \
-         makes {COMMITS_PER_SECOND} such commits a second; the lag is the median of `lag_ms`.\n\n{}\n\
+        "## Kinds of keys\n\nA table of {} rows, and one DuckDB thread. {SINGLE_UPDATES} commits each update one random\n\
+         row. Their times are from the commit until `maniac_wait` returns: the median of the last 10, and the\n\
+         maximum. Then a writer makes {COMMITS_PER_SECOND} such commits a second; the lag is the median of `lag_ms`.\n\n{}\n\
          A mapped table of 1,000 rows applies a backlog of {} commits, each of which updates one row.\n\n{}",
         number(rows as f64),
         measure_keys(rows)?,

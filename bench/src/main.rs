@@ -3,6 +3,7 @@
 //! ```text
 //! maniac-bench sqlite   commits, bulk insert, reads: a store against stock SQLite in WAL mode
 //! maniac-bench shapes   what applications do, from Python: speed and disk space against SQLite
+//! maniac-bench speedtest1  SQLite's own benchmark, on a store and in WAL mode
 //! maniac-bench store    many writers, branches, opening, mixed work
 //! maniac-bench life     a million small commits, commits beside checkpoints, opening 1 MB to 10 GB
 //! maniac-bench writers  many processes that write to one branch, against one plain file
@@ -86,13 +87,13 @@ fn rows(argument: Option<&String>) -> Outcome<Option<u64>> {
     Ok(rows.transpose()?)
 }
 
-/// Runs `shapes.py`, which returns its own report.
-fn shapes() -> Outcome<String> {
+/// Runs a Python script that prints its own report.
+fn script(name: &str) -> Outcome<String> {
     let (directory, extension) = (engine::scratch()?, Tools::find().dist.join("maniac"));
     let mut python = Command::new(python());
-    python.arg(workspace_root().join("bench/shapes.py")).arg(extension).arg(directory.path()).stderr(Stdio::inherit());
+    python.arg(workspace_root().join("bench").join(name)).arg(extension).arg(directory.path()).stderr(Stdio::inherit());
     let output = python.output()?;
-    if output.status.success() { Ok(String::from_utf8(output.stdout)?) } else { Err("shapes.py failed".into()) }
+    if output.status.success() { Ok(String::from_utf8(output.stdout)?) } else { Err(format!("{name} failed").into()) }
 }
 
 fn main() -> ExitCode {
@@ -109,7 +110,8 @@ fn main() -> ExitCode {
     let which = arguments.first();
     let outcome = match which.map(String::as_str) {
         Some("sqlite") => sqlite::run(),
-        Some("shapes") => shapes(),
+        Some("shapes") => script("shapes.py"),
+        Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),
         Some("writers") => writers::run(),
@@ -136,7 +138,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|shapes|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
+            let names = "sqlite|shapes|speedtest1|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

@@ -1,11 +1,15 @@
-//! A large native table gets its primary key when it changes in small batches again and again, and
-//! not for large ones. The database can be opened after a kill whatever happens around that.
+//! A large native table gets its primary key in a pause after many small batches, and never within
+//! a batch. The database can be opened after a kill whatever happens around that.
 
 use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
 
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
+/// An idle mirror checks for due indexes within this time.
+const IDLE_POLL: Duration = Duration::from_secs(6);
 
 fn duckdb(tools: &Tools, directory: &Path) -> Session {
     let mut duckdb = Session::new(Kind::Duckdb, tools, directory);
@@ -58,22 +62,28 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
     for n in 0..50 {
         batch(&mut mirror, &format!("UPDATE large SET n = n + 1 WHERE id BETWEEN {n} * 100 AND {n} * 100 + 400"));
     }
-    assert_eq!(keys(&mut mirror), [false, false], "reading all keys costs less");
-    let mut batches = 0;
-    while keys(&mut mirror) != [true, true] {
-        batches += 1;
-        assert!(batches < 100, "after {batches} batches");
-        let (key, row) = (batches * 1000, batches * 7);
+    let mut small_batch = |mirror: &mut Session, number: u32| {
+        let (key, row) = (number * 1000, number * 7);
         batch(
-            &mut mirror,
+            mirror,
             &format!(
                 "BEGIN; DELETE FROM large WHERE id = {key}; INSERT INTO large VALUES ('between', {key} + 1, 0); \
                  UPDATE keyless SET n = -1 WHERE rowid = {row}; UPDATE large SET v = 'again' WHERE id = 2 * {row}; COMMIT"
             ),
         );
-    }
-    assert!(batches > 10, "after {batches} batches");
-    // What changed in the batch that came with the key changes again, and the database has no
+    };
+    (1..=10).for_each(|number| small_batch(&mut mirror, number));
+    sleep(IDLE_POLL);
+    assert_eq!(keys(&mut mirror), [false, false], "reading all keys has cost less");
+    let batches = 99;
+    (11..=batches).for_each(|number| small_batch(&mut mirror, number));
+    assert_eq!(keys(&mut mirror), [false, false], "no batch waits for an index");
+    let has_keys = (0..200).any(|_| {
+        sleep(IDLE_POLL / 20);
+        keys(&mut mirror) == [true, true]
+    });
+    assert!(has_keys, "an idle mirror adds the keys");
+    // What changed in the last batch before the key changes again, and the database has no
     // checkpoint when it is opened.
     let (key, row) = (batches * 1000, batches * 7);
     batch(

@@ -6,8 +6,8 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::allocation::assign_string;
-use super::scalar_function::register_scalar;
-use super::table_function::{Kind, contain};
+use super::scalar_function::{Arguments, Scalar, register_scalar};
+use super::table_function::Kind;
 use maniac_model::error::Result;
 
 /// A scalar function without arguments.
@@ -25,25 +25,16 @@ pub struct ConstantFunction {
 /// # Errors
 /// Fails if DuckDB rejects it.
 pub fn register_constant(session: &Session, function: &ConstantFunction) -> Result<()> {
-    // SAFETY: `compute` expects a `&'static str` as extra info, and a VARCHAR result.
-    unsafe { register_scalar(session, function.name, ([], Kind::Text), function.value, compute) }
+    // SAFETY: the body writes a VARCHAR.
+    unsafe { register_scalar(session, function.name, ([], Kind::Text), Constant(function.value)) }
 }
 
-unsafe extern "C" fn compute(
-    info: ffi::duckdb_function_info,
-    input: ffi::duckdb_data_chunk,
-    output: ffi::duckdb_vector,
-) {
-    contain(
-        // SAFETY: the extra info was set at registration, and `output` has a slot per input row.
-        || unsafe {
-            let value = *ffi::duckdb_scalar_function_get_extra_info(info).cast::<&str>();
-            for row in 0..ffi::duckdb_data_chunk_get_size(input) as usize {
-                assign_string(output, row, value.as_bytes());
-            }
-            Ok(())
-        },
-        // SAFETY: `info` is valid during the call, and DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
-    );
+struct Constant(&'static str);
+
+impl Scalar for Constant {
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
+        // SAFETY: `output` has a slot for each row.
+        (0..arguments.rows).for_each(|row| unsafe { assign_string(output, row, self.0.as_bytes()) });
+        Ok(())
+    }
 }

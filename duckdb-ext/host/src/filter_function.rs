@@ -1,6 +1,6 @@
-//! Scalar functions that test whether an integer is in a registered set.
+//! Scalar functions that pass the rows of a scan to a registered filter.
 //!
-//! DuckDB pushes such a filter into a scan, which then reads the other columns of matching rows
+//! DuckDB pushes such a function into a scan, which then reads the other columns of matching rows
 //! only.
 
 #![allow(unsafe_code)]
@@ -10,73 +10,102 @@ use std::sync::Arc;
 use libduckdb_sys as ffi;
 
 use super::Session;
-use super::exit::watch;
 use super::handles::HandleRegistry;
-use super::scalar_function::register_scalar;
-use super::table_function::{Kind, contain};
+use super::scalar_function::{Arguments, Scalar, register_scalar};
+use super::table_function::Kind;
 use maniac_model::error::{Error, Result};
 
-/// The declaration of a function of an integer and the handle of a set.
-pub struct FilterFunction {
+/// The declaration of a function whose last argument is the handle of a filter of type `F`.
+pub struct FilterFunction<F: ?Sized> {
     /// The SQL name.
     pub name: &'static str,
-    /// Resolves a handle to its set, whose members must not change.
-    pub set: fn(&HandleRegistry, i64) -> Option<Arc<dyn NumberSet>>,
+    /// Resolves a handle to its filter.
+    pub filter: fn(&HandleRegistry, i64) -> Option<Arc<F>>,
 }
 
-/// The extra info that DuckDB stores with a registered filter.
-struct Registered {
-    function: &'static FilterFunction,
-    handles: Arc<HandleRegistry>,
-}
-
-/// A set of integers with a vectorized membership test.
+/// A set of integers with a vectorized membership test. Its members must not change.
 pub trait NumberSet: Send + Sync {
     /// Sets `marks[i]` if `numbers[i]` is a member. `marks` has the same length and starts all
     /// false.
     fn mark(&self, numbers: &[i64], marks: &mut [bool]);
 }
 
-/// Registers the function.
+/// A predicate on rows. DuckDB calls it from several threads, in any order of rows.
+pub trait RowFilter: Send + Sync {
+    /// Sets `marks[i]` if the row with `rowids[i]` and `keys[i]` matches. The slices have the same
+    /// length, and `marks` starts all false. A NULL key is passed as an empty one.
+    fn mark(&self, rowids: &[i64], keys: &[&[u8]], marks: &mut [bool]);
+}
+
+/// Registers a function of an integer and a handle.
 ///
 /// # Errors
 /// Fails if DuckDB rejects it.
-pub fn register_filter(session: &Session, function: &'static FilterFunction) -> Result<()> {
-    let extra = Registered { function, handles: session.handles().clone() };
-    // SAFETY: the callback types match this registration.
-    unsafe { register_scalar(session, function.name, ([Kind::Integer; 2], Kind::Boolean), extra, decide) }
+pub fn register_filter(session: &Session, function: &'static FilterFunction<dyn NumberSet>) -> Result<()> {
+    let body = Registered { function, handles: session.handles().clone() };
+    // SAFETY: the body expects these types.
+    unsafe { register_scalar(session, function.name, ([Kind::Integer; 2], Kind::Boolean), body) }
 }
 
-unsafe extern "C" fn decide(
-    info: ffi::duckdb_function_info,
-    input: ffi::duckdb_data_chunk,
-    output: ffi::duckdb_vector,
-) {
-    watch();
-    contain(
-        // SAFETY: the extra info was set at registration. DuckDB passes two flat BIGINT vectors and
-        // a BOOLEAN vector of the same capacity, for this call's exclusive use. A NULL slot holds
-        // an arbitrary integer whose result DuckDB ignores. The output is zeroed before it is
-        // viewed as `bool`.
-        || unsafe {
-            let Registered { function, handles } =
-                &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<Registered>();
-            let rows = ffi::duckdb_data_chunk_get_size(input) as usize;
-            if rows == 0 {
-                return Ok(());
-            }
-            let numbers = |index| {
-                let data = ffi::duckdb_vector_get_data(ffi::duckdb_data_chunk_get_vector(input, index));
-                std::slice::from_raw_parts(data.cast::<i64>(), rows)
+/// Registers a function of a rowid, a key as a BLOB, and a handle.
+///
+/// # Errors
+/// Fails if DuckDB rejects it.
+pub fn register_row_filter(session: &Session, function: &'static FilterFunction<dyn RowFilter>) -> Result<()> {
+    let body = Registered { function, handles: session.handles().clone() };
+    let signature = ([Kind::Integer, Kind::Blob, Kind::Integer], Kind::Boolean);
+    // SAFETY: the body expects these types.
+    unsafe { register_scalar(session, function.name, signature, body) }
+}
+
+struct Registered<F: ?Sized + 'static> {
+    function: &'static FilterFunction<F>,
+    handles: Arc<HandleRegistry>,
+}
+
+impl<F: ?Sized> Registered<F> {
+    fn resolve(&self, handle: i64) -> Result<Arc<F>> {
+        let FilterFunction { name, filter } = self.function;
+        filter(&self.handles, handle).ok_or_else(|| Error::input(format!("{name} is an internal function")))
+    }
+}
+
+/// Returns the slots of `output`, all false.
+///
+/// # Safety
+/// `output` is a BOOLEAN vector with `rows` slots, which nothing else uses during `'a`.
+unsafe fn cleared<'a>(output: ffi::duckdb_vector, rows: usize) -> &'a mut [bool] {
+    // SAFETY: the slots are zeroed before they are viewed as `bool`.
+    unsafe {
+        let marks = ffi::duckdb_vector_get_data(output).cast::<bool>();
+        std::ptr::write_bytes(marks, 0, rows);
+        std::slice::from_raw_parts_mut(marks, rows)
+    }
+}
+
+impl Scalar for Registered<dyn NumberSet> {
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
+        // SAFETY: the arguments are two BIGINTs. DuckDB ignores the result for a NULL.
+        unsafe { self.resolve(arguments.integers(1)[0])?.mark(arguments.integers(0), cleared(output, arguments.rows)) };
+        Ok(())
+    }
+}
+
+impl Scalar for Registered<dyn RowFilter> {
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
+        // SAFETY: the arguments are a BIGINT, a BLOB and a BIGINT. A NULL BLOB is not read.
+        unsafe {
+            let (filter, blobs) = (self.resolve(arguments.integers(2)[0])?, arguments.strings(1));
+            let key = |row: usize| match arguments.is_valid(1, row) {
+                true => {
+                    let length = ffi::duckdb_string_t_length(*blobs.add(row)) as usize;
+                    std::slice::from_raw_parts(ffi::duckdb_string_t_data(blobs.add(row)).cast::<u8>(), length)
+                }
+                false => &[],
             };
-            let set = (function.set)(handles, numbers(1)[0])
-                .ok_or_else(|| Error::input(format!("{} is an internal function", function.name)))?;
-            let marks = ffi::duckdb_vector_get_data(output).cast::<bool>();
-            std::ptr::write_bytes(marks, 0, rows);
-            set.mark(numbers(0), std::slice::from_raw_parts_mut(marks, rows));
-            Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
-    );
+            let keys: Vec<&[u8]> = (0..arguments.rows).map(key).collect();
+            filter.mark(arguments.integers(0), &keys, cleared(output, arguments.rows));
+        }
+        Ok(())
+    }
 }

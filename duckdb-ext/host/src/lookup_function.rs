@@ -8,9 +8,9 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::caller::Context;
-use super::exit::watch;
+use super::scalar_function::{Arguments, Scalar, set_body, write_number};
 use super::session::text_of;
-use super::table_function::{Registered, c_string, contain, destroy};
+use super::table_function::{Registered, c_string};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::time::timestamp_text;
 
@@ -43,9 +43,7 @@ pub fn register_lookup<C: Context>(
     function: &'static LookupFunction<C>,
     context: &Arc<C>,
 ) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies names and types. It owns the extra
-    // info from `set_extra_info` on, and frees it with the given destructor. The callback casts the
-    // extra info to the type that is stored here.
+    // SAFETY: the session's connection is open; DuckDB copies names and types.
     let state = unsafe {
         let name = c_string(function.name);
         let mut set = ffi::duckdb_create_scalar_function_set(name.as_ptr());
@@ -60,11 +58,8 @@ pub fn register_lookup<C: Context>(
             let mut logical = ffi::duckdb_create_logical_type(ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT);
             ffi::duckdb_scalar_function_set_return_type(scalar, logical);
             ffi::duckdb_destroy_logical_type(&mut logical);
-            let extra = Box::into_raw(Box::new(Registered { function, context: context.clone() })).cast();
-            let free = destroy::<Registered<LookupFunction<C>, C>>;
-            ffi::duckdb_scalar_function_set_extra_info(scalar, extra, Some(free));
             ffi::duckdb_scalar_function_set_volatile(scalar);
-            ffi::duckdb_scalar_function_set_function(scalar, Some(find::<C>));
+            set_body(scalar, Registered { function, context: context.clone() });
             ffi::duckdb_add_scalar_function_to_set(set, scalar);
             ffi::duckdb_destroy_scalar_function(&mut scalar);
         }
@@ -78,47 +73,27 @@ pub fn register_lookup<C: Context>(
     }
 }
 
-unsafe extern "C" fn find<C: Context>(
-    info: ffi::duckdb_function_info,
-    input: ffi::duckdb_data_chunk,
-    output: ffi::duckdb_vector,
-) {
-    watch();
-    contain(
-        // SAFETY: the extra info was set at registration; DuckDB passes a chunk of two flat vectors
-        // of the registered types, and a BIGINT vector with capacity for as many rows. All are
-        // alive during the call. NULL slots are not read.
-        || unsafe {
-            let registered =
-                &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<Registered<LookupFunction<C>, C>>();
-            let column = |index| {
-                let vector = ffi::duckdb_data_chunk_get_vector(input, index);
-                (ffi::duckdb_vector_get_data(vector), ffi::duckdb_vector_get_validity(vector))
-            };
-            let ((names, named), (moments, given)) = (column(0), column(1));
-            let mut logical = ffi::duckdb_vector_get_column_type(ffi::duckdb_data_chunk_get_vector(input, 1));
+impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
+        // SAFETY: the arguments are a VARCHAR and one of `MOMENTS`, and NULL slots are not read.
+        unsafe {
+            let mut logical = ffi::duckdb_vector_get_column_type(arguments.vector(1));
             let kind = ffi::duckdb_get_type_id(logical);
             ffi::duckdb_destroy_logical_type(&mut logical);
-            let found = ffi::duckdb_vector_get_data(output).cast::<i64>();
-            for row in 0..ffi::duckdb_data_chunk_get_size(input) as usize {
-                let is_valid = |mask: *mut u64| mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, row as u64);
-                if !is_valid(named) || !is_valid(given) {
-                    ffi::duckdb_vector_ensure_validity_writable(output);
-                    ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(output), row as u64);
-                    continue;
-                }
-                let number = || *moments.cast::<i64>().add(row);
+            let find = |row: usize| {
                 let moment = match kind {
-                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text_of(moments.cast::<ffi::duckdb_string_t>().add(row)),
-                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => number().to_string(),
-                    _ => timestamp_text(number()).ok_or_else(|| Error::input("the time is out of range"))?,
+                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text_of(arguments.strings(1).add(row)),
+                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => arguments.integers(1)[row].to_string(),
+                    _ => timestamp_text(arguments.integers(1)[row])
+                        .ok_or_else(|| Error::input("the time is out of range"))?,
                 };
-                let name = text_of(names.cast::<ffi::duckdb_string_t>().add(row));
-                found.add(row).write((registered.function.find)(&registered.context, &name, &moment)?);
+                (self.function.find)(&self.context, &text_of(arguments.strings(0).add(row)), &moment)
+            };
+            for row in 0..arguments.rows {
+                let found = (arguments.is_valid(0, row) && arguments.is_valid(1, row)).then(|| find(row));
+                write_number(output, row, found.transpose()?);
             }
-            Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
-    );
+        }
+        Ok(())
+    }
 }

@@ -5,10 +5,9 @@
 use libduckdb_sys as ffi;
 
 use super::Session;
-use super::exit::watch;
-use super::scalar_function::register_scalar;
+use super::scalar_function::{Arguments, Scalar, register_scalar, write_number};
 use super::session::text_of;
-use super::table_function::{Kind, contain};
+use super::table_function::Kind;
 use maniac_model::error::Result;
 
 /// The declaration of such a function. It returns NULL if an argument is NULL.
@@ -24,41 +23,20 @@ pub struct NumberFunction {
 /// # Errors
 /// Fails if DuckDB rejects it.
 pub fn register_number(session: &Session, function: &'static NumberFunction) -> Result<()> {
-    // SAFETY: the callback types match this registration.
-    unsafe { register_scalar(session, function.name, ([Kind::Text, Kind::Integer], Kind::Double), function, compute) }
+    // SAFETY: the body expects these types.
+    unsafe { register_scalar(session, function.name, ([Kind::Text, Kind::Integer], Kind::Double), function) }
 }
 
-unsafe extern "C" fn compute(
-    info: ffi::duckdb_function_info,
-    input: ffi::duckdb_data_chunk,
-    output: ffi::duckdb_vector,
-) {
-    watch();
-    contain(
-        // SAFETY: the extra info was set at registration; DuckDB passes a chunk of a flat VARCHAR
-        // and a flat BIGINT vector, and a DOUBLE vector with capacity for as many rows. All are
-        // alive during the call. NULL slots are not read.
-        || unsafe {
-            let function = *ffi::duckdb_scalar_function_get_extra_info(info).cast::<&NumberFunction>();
-            let vectors = [0, 1].map(|index| ffi::duckdb_data_chunk_get_vector(input, index));
-            let [texts, numbers] = vectors.map(|vector| ffi::duckdb_vector_get_data(vector));
-            let masks = vectors.map(|vector| ffi::duckdb_vector_get_validity(vector));
-            ffi::duckdb_vector_ensure_validity_writable(output);
-            let results = ffi::duckdb_vector_get_data(output).cast::<f64>();
-            for row in 0..ffi::duckdb_data_chunk_get_size(input) {
-                let is_given = masks.iter().all(|mask| ffi::duckdb_validity_row_is_valid(*mask, row));
-                let result = is_given.then(|| {
-                    let text = text_of(texts.cast::<ffi::duckdb_string_t>().add(row as usize));
-                    (function.compute)(&text, *numbers.cast::<i64>().add(row as usize))
-                });
-                match result.transpose()?.flatten() {
-                    Some(result) => results.add(row as usize).write(result),
-                    None => ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(output), row),
-                }
+impl Scalar for &'static NumberFunction {
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
+        for row in 0..arguments.rows {
+            // SAFETY: the arguments are a VARCHAR and a BIGINT, and NULL slots are not read.
+            unsafe {
+                let result = (arguments.is_valid(0, row) && arguments.is_valid(1, row))
+                    .then(|| (self.compute)(&text_of(arguments.strings(0).add(row)), arguments.integers(1)[row]));
+                write_number(output, row, result.transpose()?.flatten());
             }
-            Ok(())
-        },
-        // SAFETY: as above; DuckDB copies the message.
-        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
-    );
+        }
+        Ok(())
+    }
 }

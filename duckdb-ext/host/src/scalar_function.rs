@@ -1,28 +1,128 @@
-//! Registration code that the scalar functions share.
+//! The registration and the callback that the scalar functions share.
 
 #![allow(unsafe_code)]
 
 use libduckdb_sys as ffi;
 
 use super::Session;
-use super::table_function::{Kind, c_string, destroy, with_type};
+use super::exit::watch;
+use super::table_function::{Kind, c_string, contain, destroy, with_type};
 use maniac_model::error::{Error, Result};
 
-type Compute = unsafe extern "C" fn(ffi::duckdb_function_info, ffi::duckdb_data_chunk, ffi::duckdb_vector);
+/// The body of a scalar function. DuckDB stores it as the function's extra info.
+pub(super) trait Scalar: Send + Sync + 'static {
+    /// Writes a result for each row of `arguments` to `output`.
+    ///
+    /// # Safety
+    /// The vectors are flat, have the registered types, and are for this call's exclusive use.
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()>;
+}
 
-/// Registers a scalar function with `extra` as its extra info.
+/// The argument vectors of one call. They have at least one row.
+pub(super) struct Arguments {
+    chunk: ffi::duckdb_data_chunk,
+    pub rows: usize,
+}
+
+impl Arguments {
+    /// # Safety
+    /// The function has an argument `index`.
+    pub unsafe fn vector(&self, index: u64) -> ffi::duckdb_vector {
+        // SAFETY: the chunk is alive during the call.
+        unsafe { ffi::duckdb_data_chunk_get_vector(self.chunk, index) }
+    }
+
+    /// Returns the values of an argument. The slot of a NULL holds an arbitrary integer.
+    ///
+    /// # Safety
+    /// Argument `index` is a BIGINT or a timestamp.
+    pub unsafe fn integers(&self, index: u64) -> &[i64] {
+        // SAFETY: a flat vector has a slot for each row.
+        unsafe { std::slice::from_raw_parts(ffi::duckdb_vector_get_data(self.vector(index)).cast(), self.rows) }
+    }
+
+    /// Returns false for a NULL.
+    ///
+    /// # Safety
+    /// The function has an argument `index`, and `row < self.rows`.
+    pub unsafe fn is_valid(&self, index: u64, row: usize) -> bool {
+        // SAFETY: a vector without NULLs may have no mask.
+        unsafe {
+            let mask = ffi::duckdb_vector_get_validity(self.vector(index));
+            mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, row as u64)
+        }
+    }
+
+    /// Returns the slots of a VARCHAR or BLOB argument. The slot of a NULL must not be read.
+    ///
+    /// # Safety
+    /// The function has an argument `index`.
+    pub unsafe fn strings(&self, index: u64) -> *mut ffi::duckdb_string_t {
+        // SAFETY: the vector is alive during the call.
+        unsafe { ffi::duckdb_vector_get_data(self.vector(index)).cast() }
+    }
+}
+
+/// Writes a number, or NULL for `None`.
 ///
 /// # Safety
-/// `compute` expects extra info of type `T` and vectors of the given kinds.
-pub(super) unsafe fn register_scalar<T: Send + Sync + 'static, const N: usize>(
+/// `output` is a vector of `T` with a slot `row`.
+pub(super) unsafe fn write_number<T>(output: ffi::duckdb_vector, row: usize, value: Option<T>) {
+    // SAFETY: the caller guarantees the type and the slot.
+    unsafe {
+        match value {
+            Some(value) => ffi::duckdb_vector_get_data(output).cast::<T>().add(row).write(value),
+            None => {
+                ffi::duckdb_vector_ensure_validity_writable(output);
+                ffi::duckdb_validity_set_row_invalid(ffi::duckdb_vector_get_validity(output), row as u64);
+            }
+        }
+    }
+}
+
+/// Sets the callback of `scalar`, and passes the ownership of `body` to DuckDB.
+///
+/// # Safety
+/// `scalar` is valid, and has the types that `body` expects.
+pub(super) unsafe fn set_body<T: Scalar>(scalar: ffi::duckdb_scalar_function, body: T) {
+    // SAFETY: DuckDB frees the extra info with the given destructor.
+    unsafe {
+        ffi::duckdb_scalar_function_set_extra_info(scalar, Box::into_raw(Box::new(body)).cast(), Some(destroy::<T>));
+        ffi::duckdb_scalar_function_set_function(scalar, Some(call::<T>));
+    }
+}
+
+unsafe extern "C" fn call<T: Scalar>(
+    info: ffi::duckdb_function_info,
+    chunk: ffi::duckdb_data_chunk,
+    output: ffi::duckdb_vector,
+) {
+    watch();
+    contain(
+        // SAFETY: `set_body` has set the extra info. DuckDB flattens the vectors before the call.
+        || unsafe {
+            let body = &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<T>();
+            match ffi::duckdb_data_chunk_get_size(chunk) as usize {
+                0 => Ok(()),
+                rows => body.compute(&Arguments { chunk, rows }, output),
+            }
+        },
+        // SAFETY: `info` is valid during the call, and DuckDB copies the message.
+        |message| unsafe { ffi::duckdb_scalar_function_set_error(info, message) },
+    );
+}
+
+/// Registers a scalar function.
+///
+/// # Safety
+/// `body` expects vectors of the given kinds.
+pub(super) unsafe fn register_scalar<const N: usize>(
     session: &Session,
     name: &str,
     (parameters, result): ([Kind; N], Kind),
-    extra: T,
-    compute: Compute,
+    body: impl Scalar,
 ) -> Result<()> {
-    // SAFETY: the session's connection is open; DuckDB copies name and types. It owns the extra
-    // info from `set_extra_info` on, and frees it with the given destructor.
+    // SAFETY: the session's connection is open; DuckDB copies name and types.
     let state = unsafe {
         let mut scalar = ffi::duckdb_create_scalar_function();
         ffi::duckdb_scalar_function_set_name(scalar, c_string(name).as_ptr());
@@ -30,8 +130,7 @@ pub(super) unsafe fn register_scalar<T: Send + Sync + 'static, const N: usize>(
             with_type(kind, |t| ffi::duckdb_scalar_function_add_parameter(scalar, t));
         }
         with_type(result, |t| ffi::duckdb_scalar_function_set_return_type(scalar, t));
-        ffi::duckdb_scalar_function_set_extra_info(scalar, Box::into_raw(Box::new(extra)).cast(), Some(destroy::<T>));
-        ffi::duckdb_scalar_function_set_function(scalar, Some(compute));
+        set_body(scalar, body);
         let state = ffi::duckdb_register_scalar_function(session.raw(), scalar);
         ffi::duckdb_destroy_scalar_function(&mut scalar);
         state

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{mem, ptr, thread};
 
@@ -131,6 +131,27 @@ impl Session {
     /// Returns DuckDB's error.
     pub fn run(&self, sql: impl AsSql) -> Result<u64> {
         Ok(self.execute(sql)?.rows_changed())
+    }
+
+    /// Runs one statement, and interrupts it once `is_cancelled` returns true. Another thread calls
+    /// `is_cancelled` every few milliseconds.
+    ///
+    /// # Errors
+    /// Returns DuckDB's error, which is an interrupt error after a cancellation.
+    pub fn run_cancellable(&self, sql: impl AsSql, is_cancelled: &(dyn Fn() -> bool + Sync)) -> Result<u64> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        let activity = Arc::<Activity>::default();
+        // SAFETY: the guard ends the activity before this method returns.
+        let _running = unsafe { activity.begin("", self.connection) };
+        thread::scope(|scope| {
+            let (_pending, done) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while done.recv_timeout(POLL_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                    activity.interrupt_if(|_, _| is_cancelled());
+                }
+            });
+            self.run(sql)
+        })
     }
 
     /// Like `run`, but caches the plan. It is meant for statements on native tables that recur in

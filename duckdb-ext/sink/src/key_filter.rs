@@ -11,8 +11,8 @@ use maniac_model::source::Value;
 use maniac_model::sql::{Sql, sql};
 
 /// The SQL function that evaluates a [`KeyFilter`].
-pub static KEY_FILTER: FilterFunction =
-    FilterFunction { name: "_maniac_among", set: |handles, number| Some(handles.get::<KeySet>(number)?) };
+pub static KEY_FILTER: FilterFunction<dyn NumberSet> =
+    FilterFunction { name: "_maniac_among", filter: |handles, number| Some(handles.get::<KeySet>(number)?) };
 
 /// The rows in one of DuckLake's row groups.
 const ROW_GROUP: u64 = 122_880;

@@ -221,7 +221,7 @@ pub trait Transactional: RowWriter {
 
 /// The storage of one mirror, used by one thread at a time.
 ///
-/// `reload`, `create_schema`, `prepare` and `find_drift` are called between transactions.
+/// Its own methods are called between transactions.
 ///
 /// # Errors
 /// Methods fail if DuckDB rejects a statement, or if another applier has taken over the mirror.
@@ -245,6 +245,10 @@ pub trait Sink: Transactional {
 
     /// Does the work that must precede a batch's transaction, or writes the batch by a fast path.
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<Prepared>;
+
+    /// Builds the indexes that have become worthwhile. Call it while the mirror is idle. A build
+    /// that fails, or that `is_cancelled` interrupts, is retried by a later call.
+    fn build_indexes(&mut self, _tables: &Tables, _is_cancelled: &(dyn Fn() -> bool + Sync)) {}
 
     /// Returns the parts of the mirror that other clients have invalidated. The sink may limit how
     /// often it checks, and returns no drift in between.

@@ -421,6 +421,11 @@ impl Applier {
         self.recompute_stale_views(true).map(|()| repaired)
     }
 
+    /// Builds the indexes that have become worthwhile, until `is_cancelled` returns true.
+    pub(crate) fn build_indexes(&mut self, is_cancelled: &(dyn Fn() -> bool + Sync)) {
+        self.sink.build_indexes(&self.state.tables, is_cancelled);
+    }
+
     /// Writes the applied version to the state row, if only the lake's snapshots record it so far.
     ///
     /// # Errors

@@ -282,7 +282,7 @@ impl Worker<'_> {
     }
 
     /// Reports that nothing is pending up to `head`. In an idle mirror, also writes the applied
-    /// version (the watermark) to the state row.
+    /// version (the watermark) to the state row, and builds indexes until the next commit.
     fn idle(&mut self, head: Version) -> ActionResult {
         let mirror = self.mirror;
         self.scheduler.record_seen(head);
@@ -303,6 +303,13 @@ impl Worker<'_> {
         }
         if is_retry {
             report_complete();
+        }
+        if self.scheduler.is_idle(Instant::now()) {
+            let has_work = || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
+            self.with_duckdb(|pipeline| {
+                pipeline.applier.build_indexes(&has_work);
+                Ok(())
+            })?;
         }
         Ok(())
     }

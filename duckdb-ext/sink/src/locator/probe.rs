@@ -3,13 +3,13 @@
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-use maniac_host::{RowFilter, RowFilterFunction};
+use maniac_host::{FilterFunction, RowFilter};
 use parking_lot::Mutex;
 
 use super::index::HashedRow;
 
 /// The SQL function that evaluates a `KeyCollector` or a `Probe`.
-pub static ROW_FILTER: RowFilterFunction = RowFilterFunction {
+pub static ROW_FILTER: FilterFunction<dyn RowFilter> = FilterFunction {
     name: "_maniac_locate",
     filter: |handles, number| match handles.get::<Probe>(number) {
         Some(probe) => Some(probe),

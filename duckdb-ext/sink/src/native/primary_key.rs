@@ -1,9 +1,10 @@
 //! Decides when a native table gets its primary key.
 //!
-//! A small table gets it during its load. A large table gets it once scans have cost about as much
-//! as building the index will. Indexing ten million rows takes a third of their load time, and the
-//! index stays in memory. An append-only table never needs it. Neither does a table that changes in
-//! large batches, because one scan is cheaper than thousands of lookups and index updates.
+//! A small table gets it during its load. A large table gets it while the mirror is idle, once
+//! scans have cost about as much as building the index will. Indexing ten million rows takes a
+//! third of their load time, and the index stays in memory. An append-only table never needs it.
+//! Neither does a table that changes in large batches, because one scan is cheaper than thousands
+//! of lookups and index updates.
 //!
 //! Until the key exists, a query checks new rows for duplicates. That is almost free for ascending
 //! keys.
@@ -14,14 +15,13 @@ use crate::netting::{Net, NetTable};
 use crate::upsert::{self, Search};
 use crate::{Batch, Connection, Target};
 use maniac_model::error::Result;
-use maniac_model::schema::{MirrorColumn, MirrorTable};
+use maniac_model::schema::{MirrorColumn, MirrorTable, Tables};
 use maniac_model::source::{RowChange, Value};
 use maniac_model::sql::{Sql, ident, sql};
 
 /// Tables with up to this many rows are indexed during their load, which takes milliseconds.
 const EAGER_KEY_ROWS: u64 = 100_000;
-/// Replaces `EAGER_KEY_ROWS` in low-lag mode. Indexing later would delay a batch by 0.5 s per
-/// million rows.
+/// Replaces `EAGER_KEY_ROWS` in low-lag mode, where the mirror may never be idle.
 const LOW_LAG_EAGER_KEY_ROWS: u64 = 5_000_000;
 /// One change through the index (14 us) costs as much as scanning this many keys (0.006 us each).
 const READ_PER_CHANGE: u64 = 2_300;
@@ -127,15 +127,8 @@ impl PrimaryKeys {
         }
     }
 
-    /// Adds the keys that have become worthwhile, counting the lookups of `batch`.
-    ///
-    /// Call this outside a transaction. If the same transaction also deletes rows, DuckDB 1.5.5
-    /// logs an index that it cannot replay once those keys are reused, and the database no longer
-    /// opens.
-    ///
-    /// DuckDB may refuse a key, for example while a reader still sees deleted rows. It is then
-    /// retried after more lookups.
-    pub fn add_due(&mut self, Connection { session, target, .. }: &Connection, batch: &Batch<'_>) {
+    /// Counts the lookups of `batch` towards the keys of its tables.
+    pub fn record_lookups(&mut self, batch: &Batch<'_>) {
         if self.unindexed.is_empty() {
             return;
         }
@@ -145,15 +138,35 @@ impl PrimaryKeys {
             let of_table = changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
             let known = of_table.flat_map(|changes| &changes.rows).filter(|row| !matches!(row, RowChange::Insert(_)));
             unindexed.record_lookup(known.count() + (batch.view_lookups)(table));
-            if !unindexed.is_worth_a_key() {
+        }
+    }
+
+    /// Adds the keys that have become worthwhile, until `is_cancelled` returns true.
+    ///
+    /// Call this outside a transaction. If the same transaction also deletes rows, DuckDB 1.5.5
+    /// logs an index that it cannot replay once those keys are reused, and the database no longer
+    /// opens.
+    ///
+    /// DuckDB may refuse a key, for example while a reader still sees deleted rows. It is then
+    /// retried after more lookups.
+    pub fn add_due(
+        &mut self,
+        Connection { session, target, .. }: &Connection,
+        tables: &Tables,
+        is_cancelled: &(dyn Fn() -> bool + Sync),
+    ) {
+        for table in tables.iter() {
+            let due = self.unindexed.get_mut(&table.name).filter(|unindexed| unindexed.is_worth_a_key());
+            let Some((unindexed, statement)) = due.and_then(|due| Some((due, add_key(target, table)?))) else {
                 continue;
-            }
-            match add_key(target, table).is_some_and(|statement| session.run(&statement).is_ok()) {
-                true => {
+            };
+            match session.run_cancellable(&statement, is_cancelled) {
+                Ok(_) => {
                     tracing::info!(table = table.name, "primary key added");
                     self.unindexed.remove(&table.name);
                 }
-                false => {
+                Err(error) if error.is_interrupt() => return,
+                Err(_) => {
                     tracing::debug!(table = table.name, "could not add the primary key; will retry");
                     unindexed.wasted_reads /= 2;
                 }

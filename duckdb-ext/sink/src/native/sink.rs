@@ -189,8 +189,12 @@ impl Sink for NativeSink {
             let removed = self.state.shared.forks.remove(&self.connection, &idle);
             self.end(removed.is_ok()).and(removed)?;
         }
-        self.state.keys.add_due(&self.connection, batch);
+        self.state.keys.record_lookups(batch);
         Ok(Prepared::Ready)
+    }
+
+    fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
+        self.state.keys.add_due(&self.connection, tables, is_cancelled);
     }
 
     /// Reports the overlays whose forks are missing.

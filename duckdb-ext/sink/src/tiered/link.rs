@@ -154,9 +154,9 @@ impl TierLink {
 
 /// The function `_maniac_read(position, handle)`, which counts rows as read and returns true. It
 /// ignores unknown handles, because a view outlives the process that created it.
-pub static READ_FILTER: FilterFunction = FilterFunction {
+pub static READ_FILTER: FilterFunction<dyn NumberSet> = FilterFunction {
     name: "_maniac_read",
-    set: |handles, number| Some(handles.get::<ReadCounter>(number).unwrap_or_default()),
+    filter: |handles, number| Some(handles.get::<ReadCounter>(number).unwrap_or_default()),
 };
 
 /// Counts the reads of one merged table's view.

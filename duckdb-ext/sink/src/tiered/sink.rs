@@ -404,6 +404,10 @@ impl Sink for TieredSink {
         self.native.prepare(&Batch { tables: &self.native_tables(batch.tables), ..*batch })
     }
 
+    fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
+        self.native.build_indexes(&self.native_tables(tables), is_cancelled);
+    }
+
     /// The first call also reports the merged tables whose pinned snapshots are unusable.
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
         let mut drift = self.native.find_drift(tables, version)?;

@@ -40,8 +40,9 @@ const PURGE_BATCH: usize = 16;
 /// - All segments but the last one are durable.
 ///
 /// # Lock order
-/// `LockName::Recover` or `LockName::Purge`, the appender's mutex, the append lock in `HEAD`, the right to sync within
-/// the process, `LockName::Sync`. The locks of [`Keys`] come last. Readers need no append lock.
+/// `LockName::Recover` or `LockName::Purge`, the appender's mutex, the append lock in `HEAD`, the
+/// right to sync within the process, `LockName::Sync`. The locks of [`Keys`] come last. Readers
+/// need no append lock.
 ///
 /// # Examples
 /// ```
