@@ -8,6 +8,7 @@ use std::fmt::Display;
 
 use maniac_base::Kind;
 use maniac_connection::ConnectionError;
+use maniac_follow::FollowError;
 use maniac_history::HistoryError;
 use maniac_remote::RemoteError;
 use maniac_store::StoreError;
@@ -96,6 +97,12 @@ impl From<ConnectionError> for VfsError {
             ConnectionError::Store(error) => error.into(),
             error => VfsError::new(error.kind(), &error),
         }
+    }
+}
+
+impl From<FollowError> for VfsError {
+    fn from(error: FollowError) -> VfsError {
+        VfsError::new(error.kind(), &error)
     }
 }
 

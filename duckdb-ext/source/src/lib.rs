@@ -3,6 +3,7 @@
 #![warn(missing_docs)]
 
 mod commits;
+mod follow;
 mod key;
 mod local;
 mod records;
@@ -10,5 +11,6 @@ mod scan;
 mod store;
 mod tables;
 
+pub use follow::{follow, store_of};
 pub use local::open;
-pub use store::{LocalSource, Rows, branch_of, branches, fsck, remote, store_name, tags};
+pub use store::{LocalSource, Rows, branch_of, branches, follower, fsck, remote, store_name, tags};

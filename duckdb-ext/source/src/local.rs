@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageSource, Version};
 use maniac_diff::{Readable, Trees, match_tables};
+use maniac_follow::FileFollower;
 use maniac_history::sound_schema_of;
 use maniac_sqlite_format::{Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload};
 use maniac_store::{StoreError, VersionRef};
 
 use super::commits::{LocalBacklog, LocalCommits, difference};
+use super::follow::of_follower;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
 use super::store::{LocalSource, of_store};
@@ -29,12 +31,19 @@ const ROWS_PER_READ: usize = 2048;
 const ROWS_PER_THREAD: usize = 256;
 
 /// Opens a branch of the directory, bucket or cluster at `location`. A new kind of source is added
-/// here.
+/// here. The source keeps `follower` running, and waits for it when it catches up.
 ///
 /// # Errors
 /// Fails as [`LocalSource::open`] does.
-pub fn open(location: &str, branch: &str, keyfile: Option<&str>) -> Result<Arc<dyn Source>> {
-    Ok(Arc::new(LocalSource::open(location, branch, keyfile)?))
+pub fn open(
+    location: &str,
+    branch: &str,
+    keyfile: Option<&str>,
+    follower: Option<Arc<FileFollower>>,
+) -> Result<Arc<dyn Source>> {
+    let mut source = LocalSource::open(location, branch, keyfile)?;
+    source.follower = follower;
+    Ok(Arc::new(source))
 }
 
 impl Source for LocalSource {
@@ -47,12 +56,19 @@ impl Source for LocalSource {
         Ok(self.store().refs().branch_by_id(self.branch).map_err(of_store)?.head)
     }
 
-    fn catch_up(&self) -> Result<()> {
+    fn catch_up(&self, timeout: Duration) -> Result<()> {
+        let followed = match &self.follower {
+            _ if self.branch != BranchId::MAIN => Ok(()),
+            Some(follower) => follower.catch_up(timeout, &mut |_, _| true),
+            None => maniac_follow::catch_up(&self.store(), timeout),
+        };
+        followed.map_err(of_follower)?;
         self.store().cluster_node().wait_for_pending().map_err(of_store)?;
         self.store().replication_target().read_within(Duration::ZERO).map_err(of_store)
     }
 
     fn check_contact(&self) -> Result<()> {
+        self.follower.as_ref().map_or(Ok(()), |follower| follower.check()).map_err(of_follower)?;
         let (store, location) = (self.store(), &self.identity.location);
         match maniac_remote::is_url(location).then(|| maniac_remote::replica_failure(&store)).flatten() {
             Some(failure) => Err(Error::with_kind(

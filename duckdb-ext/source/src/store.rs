@@ -6,12 +6,14 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Kind, Version};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
+use maniac_follow::FileFollower;
 use maniac_history::relations;
 use maniac_history::{HistoryError, Stream};
 use maniac_raft::{Location, open_read_replica};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
 use parking_lot::RwLock;
 
+use super::follow::of_follower;
 use super::records::Records;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
@@ -29,6 +31,8 @@ pub struct LocalSource {
     pub(super) branch: BranchId,
     pub(super) identity: Identity,
     pub(super) records: Arc<Records>,
+    /// Set if the source was attached as a plain file, which is followed while the source exists.
+    pub(super) follower: Option<Arc<FileFollower>>,
 }
 
 impl LocalSource {
@@ -49,7 +53,7 @@ impl LocalSource {
         };
         let stream = Stream::new(&store, branch.id);
         let (opened, keyfile) = (Arc::new(RwLock::new((store, stream))), keyfile.map(Arc::from));
-        Ok(LocalSource { opened, keyfile, branch: branch.id, identity, records: Arc::default() })
+        Ok(LocalSource { opened, keyfile, branch: branch.id, identity, records: Arc::default(), follower: None })
     }
 
     pub(super) fn store(&self) -> Arc<Store> {
@@ -129,6 +133,15 @@ pub fn branches(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 /// Fails if the store cannot be opened or read.
 pub fn remote(location: &str, keyfile: Option<&str>) -> Result<Rows> {
     let rows = relations::remote(&open_store(location, keyfile)?).map_err(with_its_kind)?;
+    Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
+}
+
+/// Returns the rows of `maniac_follower`.
+///
+/// # Errors
+/// Fails if the store cannot be opened or read.
+pub fn follower(location: &str, keyfile: Option<&str>) -> Result<Rows> {
+    let rows = maniac_follow::follower(&*open_store(location, keyfile)?).map_err(of_follower)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -230,7 +243,8 @@ fn not_opened(error: StoreError) -> Error {
             )
         }
         StoreError::PlainFile { ref path } => Error::input(format!(
-            "{error}. To read the file itself in DuckDB, use sqlite_scanner: ATTACH {} AS plain (TYPE sqlite)",
+            "{} is a plain SQLite file without a store: CALL maniac_attach({}) creates one, and follows the file",
+            path.display(),
             literal(&path.display().to_string())
         )),
         other => Error::with_kind(other.kind(), other),

@@ -1,5 +1,6 @@
 //! `maniac_attach` and `maniac_resync`, which start a mirror.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use super::progress::Progress;
 use super::reattach::{self, rows};
 use super::{limits, tier_rules};
 use crate::instance::Instance;
+use maniac_follow::{FileFollower, default_store, is_plain_file};
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Session};
 use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, TierRole};
 use maniac_model::config::Document;
@@ -22,7 +24,7 @@ use maniac_sink::{MaintenanceChange, Target};
 
 pub static ATTACH: Function<Instance> = Function {
     name: "maniac_attach",
-    description: "Starts a mirror of a branch, and returns after the initial load.",
+    description: "Starts a mirror of a branch or a plain SQLite file, and returns after the initial load.",
     parameters: &[
         Parameter::Positional("store", Kind::Text),
         Parameter::Named("schema", Kind::Text),
@@ -31,6 +33,7 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("branch", Kind::Text),
         Parameter::Named("base_mirror", Kind::Text),
         Parameter::Named("keyfile", Kind::Text),
+        Parameter::Named("store_dir", Kind::Text),
         Parameter::Named("mode", Kind::Text),
         Parameter::Named("batch_size", Kind::Integer),
         Parameter::Named("batch_interval", Kind::Duration),
@@ -86,15 +89,16 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         None => args.clone(),
     };
     let args = &given;
-    let location = args.text_at(0, "the store to mirror")?;
-    access::check_store(instance, &location, args.text("keyfile").as_deref())?;
+    let (given, keyfile) = (args.text_at(0, "the store to mirror")?, args.text("keyfile"));
+    access::check_store(instance, &given, keyfile.as_deref())?;
     let settings = settings_of(args)?;
     let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude_tables") };
     let on_mismatch = on_mismatch(args)?;
-    let branch = maniac_source::branch_of(&location, args.text("branch"))?;
-    let open = || maniac_source::open(&location, &branch, args.text("keyfile").as_deref());
+    let branch = maniac_source::branch_of(&given, args.text("branch"))?;
+    let (location, follower) = follow_if_plain(instance, &given, args)?;
+    let open = || maniac_source::open(&location, &branch, keyfile.as_deref(), follower.clone());
     let source = open()?;
-    let schema = args.text("schema").unwrap_or_else(|| default_name(&location, &branch));
+    let schema = args.text("schema").unwrap_or_else(|| default_name(&given, &branch));
     if schema.is_empty() {
         return Err(Error::input(format!("{location} gives no name for the mirror: choose one with schema := '...'")));
     }
@@ -185,6 +189,21 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     mirror.back_up();
     Ok(rows)
+}
+
+/// Returns the location of the store. For a plain SQLite file, also starts its follower.
+fn follow_if_plain(instance: &Instance, given: &str, args: &Args) -> Result<(String, Option<Arc<FileFollower>>)> {
+    let directory = match (is_plain_file(Path::new(given)), args.text("store_dir")) {
+        (false, None) => return Ok((given.to_owned(), None)),
+        (false, Some(_)) => {
+            return Err(Error::input(format!("store_dir needs a plain SQLite file, and {given} is none")));
+        }
+        (true, None) => default_store(Path::new(given)).to_string_lossy().into_owned(),
+        (true, Some(directory)) => directory,
+    };
+    access::check(instance, &directory)?;
+    let follower = maniac_source::follow(given, &directory, args.text("keyfile").as_deref())?;
+    Ok((directory, Some(follower)))
 }
 
 /// Returns the catalog and schema of the mirror, and for a tiered mirror the link to its lake.

@@ -75,6 +75,7 @@ static TABLES: &[&Function<Instance>] = &[
     &history::TAGS,
     &history::FSCK,
     &history::REMOTE,
+    &history::FOLLOWER,
     &history::ABOUT,
     &history::TABLES,
     &FUNCTIONS,

@@ -11,7 +11,7 @@ use maniac_mirror::{DesiredState, Mirror, State};
 use maniac_model::error::{Error, Result};
 
 const NAME: &str = "the mirror's name";
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of all four functions.
 const COLUMNS: &[(&str, Kind)] = &[("mirror", Kind::Text), ("state", Kind::Text), ("version", Kind::Integer)];
@@ -99,7 +99,7 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             return Err(Error::input(format!("version := {number} is out of range: versions count from 1")));
         }
         None => {
-            mirror.source.catch_up()?;
+            mirror.source.catch_up(timeout)?;
             at.map_or_else(|| mirror.source.head(), |at| mirror.source.resolve(&at))?
         }
     };

@@ -102,6 +102,15 @@ pub static REMOTE: Function<Instance> = Function {
     start: |instance, args| read_store(instance, args, maniac_source::remote),
 };
 
+pub static FOLLOWER: Function<Instance> = Function {
+    name: maniac_follow::FOLLOWER.name,
+    description: maniac_follow::FOLLOWER.description,
+    parameters: &[STORE, KEYFILE],
+    columns: &columns::<{ maniac_follow::FOLLOWER.columns.len() }>(&maniac_follow::FOLLOWER, &[]),
+    is_long: |_, _| false,
+    start: |instance, args| read_store(instance, args, maniac_source::follower),
+};
+
 pub static ABOUT: Function<Instance> = Function {
     name: relations::STORE.name,
     description: relations::STORE.description,

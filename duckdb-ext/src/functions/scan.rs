@@ -28,7 +28,7 @@ pub static SCAN: ScanFunction<Instance> = ScanFunction {
 fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
     let name = args.text_at(1, "the table to read")?;
-    let source = maniac_source::open(&location, &branch, keyfile.as_deref())?;
+    let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
     instance.keep_open(&source);
     let at = args.text("at").map(|version_ref| source.resolve(&version_ref)).transpose()?;
     let version = at.map_or_else(|| source.head(), Ok)?;

@@ -17,7 +17,7 @@ pub struct StoreArgs {
 }
 
 impl StoreArgs {
-    /// Resolves the first argument, which is the location of a store or else the name of a mirror.
+    /// Resolves the first argument, which is a store, a followed file or the name of a mirror.
     /// A mirror also supplies the defaults for `branch` and `keyfile`.
     pub fn resolve(instance: &Instance, args: &Args) -> Result<StoreArgs> {
         let mut location = args.text_at(0, "the store to read")?;
@@ -29,6 +29,7 @@ impl StoreArgs {
             branch = branch.or_else(|| Some(mirror.source.branch_name()));
             keyfile = keyfile.or_else(|| mirror.arguments.get()?.text("keyfile"));
         }
+        let location = maniac_source::store_of(location);
         // This also applies to a mirror's store, which may have columns that the mirror excludes.
         access::check_store(instance, &location, keyfile.as_deref())?;
         Ok(StoreArgs { branch: maniac_source::branch_of(&location, branch)?, location, keyfile })

@@ -91,7 +91,7 @@ fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink
 
 fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, link, lake) = tiered(instance, args)?;
-    mirror.source.catch_up()?;
+    mirror.source.catch_up(super::control::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
     // The hot tier publishes its mappings only between batches, so publish the current ones now.

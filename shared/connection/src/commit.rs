@@ -136,7 +136,7 @@ impl Database {
 
 /// Returns true if rows, schema and settings are unchanged, although pages differ.
 fn changes_nothing(Member { transaction, captured, .. }: &Member) -> bool {
-    let Payload { schema, changeset, derived, merged } = &captured.payload;
+    let Payload { schema, changeset, derived, merged, .. } = &captured.payload;
     schema.is_empty()
         && changeset.is_empty()
         && !derived

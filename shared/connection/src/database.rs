@@ -143,6 +143,7 @@ impl Database {
             self.reread |= self.view.was_truncated();
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
+            self.view.check_not_followed()?;
             self.transition(|state, _| state.reserve())?;
         }
         if level >= Level::Exclusive && !self.journalled.load(Ordering::Relaxed) {

@@ -32,6 +32,12 @@ pub enum ConnectionError {
     PartialCommit { committed: PathBuf, cause: Box<ConnectionError> },
     #[error("cannot write to a read-only snapshot")]
     ReadOnly,
+    #[error(
+        "the main branch follows {}, and is read-only: write to that file, or to a branch, or stop following with \
+         maniac_follow(NULL)",
+        file.display()
+    )]
+    Followed { file: PathBuf },
     #[error("a write must cover exactly one page")]
     PartOfPage,
     #[error("a database cannot have more than 2^32 pages")]
@@ -52,7 +58,7 @@ impl ConnectionError {
             ConnectionError::Busy => Kind::Busy,
             ConnectionError::Stale { .. } | ConnectionError::StaleExclusive { .. } => Kind::Stale,
             ConnectionError::PartialCommit { .. } => Kind::Undecided,
-            ConnectionError::ReadOnly => Kind::ReadOnly,
+            ConnectionError::ReadOnly | ConnectionError::Followed { .. } => Kind::ReadOnly,
             ConnectionError::TooManyPages => Kind::Full,
             ConnectionError::Unreadable(error) => error.kind(),
             ConnectionError::PartOfPage | ConnectionError::Broken => Kind::Internal,

@@ -77,6 +77,29 @@ pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError
     Ok(transaction.write(PageNo(1), &page)?)
 }
 
+/// Returns the schema cookie of page 1.
+pub fn cookie_of(page: &[u8]) -> u32 {
+    u32_at(page, SCHEMA_COOKIE)
+}
+
+/// Copies the fields that [`stamp`] sets, and the number of the SQLite release that wrote them.
+pub fn copy_counters(from: &[u8], to: &mut [u8]) {
+    for field in [CHANGE_COUNTER..PAGE_COUNT + 4, SCHEMA_COOKIE..SCHEMA_COOKIE + 4, VALID_FOR..VALID_FOR + 8] {
+        to[field.clone()].copy_from_slice(&from[field]);
+    }
+}
+
+/// Updates page 1 as SQLite does for a commit with a rollback journal: increments the change
+/// counter, and sets the page count and the schema cookie.
+pub fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
+    let counter = u32_at(page, CHANGE_COUNTER).wrapping_add(1);
+    for (at, value) in
+        [(CHANGE_COUNTER, counter), (PAGE_COUNT, page_count), (SCHEMA_COOKIE, cookie), (VALID_FOR, counter)]
+    {
+        page[at..at + 4].copy_from_slice(&value.to_be_bytes());
+    }
+}
+
 /// The file format version bytes: 1 for a rollback journal, 2 for WAL.
 const FORMAT_VERSIONS: Range<usize> = 18..20;
 

@@ -19,6 +19,8 @@ pub(crate) struct View {
     recent: Option<(Version, Snapshot)>,
     /// The connection's last commit, if it was acknowledged before the cluster committed it.
     held: Option<Snapshot>,
+    /// The version of the connection's last commit.
+    last_commit: Option<Version>,
     /// True after a failed read. The next transaction reopens the store's files, which a rebuild
     /// may have repaired.
     failed: bool,
@@ -37,6 +39,7 @@ impl View {
             fixed,
             recent: None,
             held: None,
+            last_commit: None,
             failed: false,
             max_staleness: None,
         }
@@ -97,6 +100,15 @@ impl View {
         self.newest()
     }
 
+    /// Fails if the branch follows a plain file. A follower begins with a commit, so the setting is
+    /// not read again while this connection has made the newest one.
+    pub fn check_not_followed(&self) -> Result<(), ConnectionError> {
+        if self.branch != BranchId::MAIN || self.last_commit == Some(self.store.head()) || self.store.is_replica() {
+            return Ok(());
+        }
+        self.store.followed_file().path()?.map_or(Ok(()), |file| Err(ConnectionError::Followed { file }))
+    }
+
     /// Records that a page could not be read.
     pub fn note_failure(&mut self) {
         self.failed = true;
@@ -104,7 +116,7 @@ impl View {
 
     /// Returns and caches the snapshot of a version that this connection has just committed.
     pub fn committed(&mut self, version: Version, lock: &WriteLock) -> Result<Snapshot, ConnectionError> {
-        self.recent = None;
+        (self.recent, self.last_commit) = (None, Some(version));
         let snapshot = match (self.store.snapshot(self.branch, version), lock.take_handover_snapshot()) {
             // This happens if other writers have advanced the branch and the store retains no
             // history.

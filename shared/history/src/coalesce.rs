@@ -62,6 +62,7 @@ impl Backlog {
             base: before.version(),
             time_ms,
             kind: EntryKind::Transaction,
+            is_resync: false,
             bytes,
             pages,
             schema: compared.schema,

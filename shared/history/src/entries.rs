@@ -104,6 +104,7 @@ impl Entries {
             base: self.after,
             time_ms: self.store.last_time_ms(),
             kind: EntryKind::Transaction,
+            is_resync: false,
             bytes: 0,
             pages: before.differing_pages(&after)?,
             schema: Vec::new(),

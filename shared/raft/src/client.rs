@@ -9,7 +9,7 @@
 //! the other process exits.
 
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Term, Version};
@@ -19,15 +19,15 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use crate::config::cluster_error;
+use crate::config::{cluster_error, misconfigured};
 use crate::leader::lease::LeaseGrant;
-use crate::member::{running, take_over};
+use crate::member::{ShouldContinue, running, take_over};
 use crate::node_file::NodeFile;
 use crate::progress::{Progress, ProgressSender};
 use crate::runtime::{BackgroundRuntime, wait};
-use crate::transport::{CommitError, MemberState, Peer, Stage, transfer_time, unavailable};
+use crate::transport::{ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable};
 
 /// How often a standby tries to take over the node while it cannot connect to it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,6 +57,39 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     };
     wait(runtime.handle(), ask)?
         .map_err(|status| cluster_error(format!("the process that runs the node: {}", status.message())))
+}
+
+/// Changes the cluster's membership or leader, through the process that runs the store's node.
+/// `address` is that of a node to add.
+///
+/// # Errors
+/// `BadNode` if the change is invalid. `Cluster` if no process runs the node, the node is not the
+/// leader, or the change fails. After a cancellation or a timeout, it may still take effect.
+pub fn change(
+    store: &Store,
+    (kind, node, address): (ChangeKind, u64, &str),
+    should_continue: ShouldContinue<'_>,
+) -> Result<(), StoreError> {
+    let change = ChangeRequest { kind: kind.into(), node, address: address.to_owned() };
+    if let Some(member) = running(store) {
+        return member.apply(&change, should_continue);
+    }
+    let stopped = || cluster_error(format!("no process runs {} as a node of a cluster", store.path().display()));
+    let NodeFile { socket, config, .. } = NodeFile::current(store).map_err(|_| stopped())?;
+    let (runtime, id) = (BackgroundRuntime::start(1).map_err(cluster_error)?, store.id());
+    let peer = wait(runtime.handle(), async move { Peer::on_socket(&socket, id, config.id).await })?;
+    let (peer, (sender, outcome)) = (peer.map_err(|_| stopped())?, mpsc::channel());
+    drop(runtime.handle().spawn(async move { sender.send(peer.change(change).await) }));
+    while should_continue() {
+        match outcome.recv_timeout(POLL_INTERVAL) {
+            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            Err(mpsc::RecvTimeoutError::Disconnected) => break,
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(status)) if status.code() == Code::InvalidArgument => return Err(misconfigured(status.message())),
+            Ok(Err(status)) => return Err(cluster_error(status.message())),
+        }
+    }
+    Err(cluster_error("the wait was interrupted, and the change may still take effect: see maniac_cluster"))
 }
 
 #[derive(Default)]

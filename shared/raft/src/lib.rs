@@ -32,7 +32,7 @@ mod storage;
 mod transport;
 mod types;
 
-pub use client::{attach, nodes};
+pub use client::{attach, change, nodes};
 pub use config::Config;
 pub use election::{seek_reelection, vote};
 pub use join::prepare_to_join;
@@ -46,5 +46,5 @@ pub use read_replica::open_read_replica;
 pub use storage::log_store::LogStore;
 pub use storage::state_machine::{SnapshotBuilder, SnapshotData, StateMachine};
 pub use storage::worker::{Job, Worker, WorkerThread};
-pub use transport::{MemberState, fuzz_messages};
+pub use transport::{ChangeKind, MemberState, fuzz_messages};
 pub use types::{Payload, TypeConfig};

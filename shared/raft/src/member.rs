@@ -38,8 +38,8 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, CommitError, KEEPALIVE_INTERVAL, MemberState, NO_LEADER, Network, PEER_TIMEOUT, Peers, Proposer, Raft,
-    Service, replicate_bucket_setting, unavailable,
+    BatchPacer, ChangeKind, ChangeRequest, CommitError, KEEPALIVE_INTERVAL, MemberState, NO_LEADER, Network,
+    PEER_TIMEOUT, Peers, Proposer, Raft, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -100,6 +100,11 @@ fn has_responded(node: &MemberState, since: Instant) -> bool {
     node.is_here || node.silent_ms.is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
 }
 
+/// Applies a change that another process has requested.
+fn apply_change(store: &Store, change: &ChangeRequest) -> Result<(), StoreError> {
+    running(store).ok_or_else(|| cluster_error("the node is stopping"))?.apply(change, &|| running(store).is_some())
+}
+
 /// Creates a cluster whose only node is this store, and runs the node like [`start`].
 ///
 /// # Errors
@@ -107,6 +112,10 @@ fn has_responded(node: &MemberState, since: Instant) -> bool {
 pub fn create(store: &Arc<Store>, config: &Config) -> Result<(), StoreError> {
     if config.join.is_some() {
         return Err(misconfigured("a new cluster has no node to \"join\": use maniac_cluster_start to join one"));
+    }
+    if let Some(file) = store.followed_file().path()? {
+        let file = file.display();
+        return Err(misconfigured(format!("a cluster cannot follow {file}: call maniac_follow(NULL) first")));
     }
     if store.is_replica() {
         let path = store.path().display();
@@ -231,7 +240,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         seek_reelection(&node, &raft).await.map_err(io::Error::other)?;
         drop(tokio::spawn(replicate_bucket_setting(raft.clone(), node.store.clone(), peers.clone())));
         let proposer = Proposer::new(id, node.clone(), raft.clone(), peers);
-        let service = Service::new(id, node, raft.clone(), proposer.clone(), pace);
+        let service = Service::new(id, node, raft.clone(), proposer.clone(), pace, apply_change);
         let mut server = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(PEER_TIMEOUT));
@@ -240,7 +249,7 @@ fn run(store: &Arc<Store>, config: &Config, lock: TaskLock) -> Result<(), StoreE
         }
         let log_failure = |error: &tonic::transport::Error| tracing::error!(%error, "gRPC server failed");
         drop(tokio::spawn(server.serve_with_incoming(service.clone(), incoming).inspect_err(log_failure)));
-        let local = Server::builder().serve_with_incoming(service, socket::incoming(listener));
+        let local = Server::builder().serve_with_incoming(service.local(), socket::incoming(listener));
         drop(tokio::spawn(local.inspect_err(log_failure)));
         if creates && !raft.is_initialized().await.map_err(io::Error::other)? {
             raft.initialize(BTreeMap::from([(id, address)])).await.map_err(io::Error::other)?;
@@ -445,6 +454,18 @@ impl Member {
                     ));
                 }
             }
+        }
+    }
+
+    /// Changes the membership or the leader.
+    pub(crate) fn apply(&self, change: &ChangeRequest, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
+        let ChangeRequest { node, address, .. } = change;
+        match ChangeKind::try_from(change.kind).map_err(|_| misconfigured("the node does not know this change"))? {
+            ChangeKind::AddVoter => self.add(*node, address, false, should_continue),
+            ChangeKind::AddLearner => self.add(*node, address, true, should_continue),
+            ChangeKind::Promote => self.promote(*node, should_continue),
+            ChangeKind::Remove => self.remove(*node, should_continue),
+            ChangeKind::TransferLeader => self.transfer_leader(*node, should_continue),
         }
     }
 

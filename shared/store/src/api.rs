@@ -22,6 +22,7 @@ use crate::commit::request::Appended;
 use crate::commit::write_lock::WriteLock;
 use crate::entries::Entries;
 use crate::error::StoreError;
+use crate::followed_file::FollowedFile;
 use crate::fsck::Fsck;
 use crate::key_rotation::KeyRotation;
 use crate::rebuild::Rebuilder;
@@ -201,6 +202,11 @@ impl Store {
     /// Returns the handle for updating this store as a replica.
     pub fn replication_target(self: &Arc<Self>) -> ReplicationTarget<'_> {
         ReplicationTarget::new(self)
+    }
+
+    /// Returns the handle for the plain SQLite file that the store follows.
+    pub fn followed_file(&self) -> FollowedFile<'_> {
+        FollowedFile::new(self.log())
     }
 
     /// Returns the handle for the destination and progress of uploads.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, Version};
-use maniac_log::{Defect, EntryKind, Header, TARGET_BYTES};
+use maniac_log::{Defect, EntryKind, Header, TARGET_BYTES, TransactionNote};
 
 use crate::epoch::Epoch;
 use crate::error::StoreError;
@@ -23,6 +23,8 @@ pub struct Entry {
     pub time_ms: i64,
     /// The kind of the entry.
     pub kind: EntryKind,
+    /// See [`TransactionNote::is_resync`].
+    pub is_resync: bool,
     /// Its size in the log, in bytes.
     pub bytes: u64,
     /// Pages that it wrote, in ascending order.
@@ -230,6 +232,9 @@ impl Entries {
             base: header.base,
             time_ms: header.time_ms,
             kind: header.kind.expect("entries that count are of known kinds"),
+            is_resync: header.kind == Some(EntryKind::Transaction)
+                && header.note_len > 0
+                && TransactionNote::decode(&entry.note().map_err(corrupt)?).is_some_and(|note| note.is_resync),
             bytes: header.length,
             pages: entry.frames().map(|frame| frame.page).collect(),
             schema: entry.schema().map_err(corrupt)?.into_owned(),

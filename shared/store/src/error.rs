@@ -23,7 +23,7 @@ pub enum StoreError {
     /// The path looks like an ordinary SQLite file. Hosts may add their own advice.
     #[error(
         "{path} is not a Maniac store: it seems to be an ordinary SQLite file; to turn it into one, open a new store in \
-         SQLite and SELECT maniac_import('{path}')"
+         SQLite and SELECT maniac_import('{path}'), or maniac_follow('{path}') while an application uses it"
     )]
     PlainFile { path: PathBuf },
     /// No branch has this name or id.

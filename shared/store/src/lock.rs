@@ -33,6 +33,8 @@ pub enum Task {
     Fetch = 8,
     /// Updating a replica from its bucket.
     Follow = 9,
+    /// Recording the transactions of a plain SQLite file.
+    FollowFile = 12,
 }
 
 /// The exclusive right to perform a [`Task`]. Dropping it releases the lock.

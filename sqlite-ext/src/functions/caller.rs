@@ -11,7 +11,7 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result, ffi};
 
-use crate::connection::with_database;
+use crate::connection::{schema_of, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 use crate::last_error;
 use crate::vfs::{self, Database};
@@ -55,6 +55,12 @@ pub fn check_writable(context: &Context<'_>, function: &str) -> Result<()> {
     // SAFETY: the connection is the one that is calling the function.
     let connection = unsafe { context.get_connection() }?;
     refuse(&connection, function, why)
+}
+
+/// Returns true if the connection's store is an attached database, and not `main`.
+pub fn is_store_attached(context: &Context<'_>) -> Result<bool> {
+    // SAFETY: the connection is the one that is calling the function.
+    Ok(unsafe { schema_of(context.get_connection()?.handle()) }.map_err(sql)? != "main")
 }
 
 /// Fails if the connection is read-only. It need not have a store open.

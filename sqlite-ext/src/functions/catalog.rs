@@ -1,10 +1,10 @@
 //! Declares the scalar functions, for registration and for `maniac_functions`.
 
-use maniac_raft::Member;
+use maniac_raft::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{apply, caller, cluster, history, key, merge, remote, storage};
+use super::{apply, caller, cluster, follow, history, key, merge, remote, storage};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
@@ -107,17 +107,24 @@ pub static FUNCTIONS: &[Function] = &[
         call: |context| storage::import(context).map(Value::from),
     },
     Function {
+        name: "maniac_follow",
+        description: "Records a plain SQLite file's commits in main, and returns main's version. NULL stops it.",
+        parameters: &["path", "[replace]"],
+        access: Access::Write,
+        call: |context| follow::call(context).map(Value::from),
+    },
+    Function {
         name: "maniac_export",
         description: "Writes this connection's snapshot to an SQLite file, and returns its size in bytes.",
         parameters: &["path"],
-        access: Access::Write,
+        access: Access::Copy,
         call: |context| storage::export(context).map(Value::from),
     },
     Function {
         name: "maniac_backup",
         description: "Copies the whole store, and returns the latest version in the copy.",
         parameters: &["path"],
-        access: Access::Write,
+        access: Access::Copy,
         call: |context| storage::backup(context).map(Value::from),
     },
     Function {
@@ -244,21 +251,21 @@ pub static FUNCTIONS: &[Function] = &[
         description: "Removes a node from the cluster.",
         parameters: &["id"],
         access: Access::Write,
-        call: |context| cluster::change(context, Member::remove).map(Value::from),
+        call: |context| cluster::change(context, ChangeKind::Remove).map(Value::from),
     },
     Function {
         name: "maniac_cluster_promote",
         description: "Promotes a learner to a voter.",
         parameters: &["id"],
         access: Access::Write,
-        call: |context| cluster::change(context, Member::promote).map(Value::from),
+        call: |context| cluster::change(context, ChangeKind::Promote).map(Value::from),
     },
     Function {
         name: "maniac_cluster_transfer_leader",
         description: "Transfers the leadership to a node.",
         parameters: &["id"],
         access: Access::Write,
-        call: |context| cluster::change(context, Member::transfer_leader).map(Value::from),
+        call: |context| cluster::change(context, ChangeKind::TransferLeader).map(Value::from),
     },
     Function {
         name: "maniac_cluster_recover",

@@ -1,17 +1,16 @@
 //! Implements the functions that run and change a cluster. `catalog` describes each of them.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_raft::{Config, Member, ShouldContinue};
-use maniac_store::{CommitId, StoreError};
+use maniac_raft::{ChangeKind, Config};
+use maniac_store::CommitId;
 use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 
 use super::caller::{should_continue, with_store};
-use super::transfer::Progress;
+use super::progress::Progress;
 use crate::errors::invalid_call;
 use crate::vfs::finish_uploads;
 
@@ -51,47 +50,22 @@ pub fn start(context: &Context<'_>) -> Result<i64> {
     })
 }
 
-/// Runs `call` with the node that this process runs.
-fn with_member(
-    context: &Context<'_>,
-
-    call: impl FnOnce(&Arc<Member>) -> std::result::Result<(), StoreError>,
-) -> Result<()> {
-    with_store(context, |database| {
-        let none = || StoreError::Cluster { reason: "this process runs no node of a cluster".into() };
-        Ok(call(&maniac_raft::running(database.store()).ok_or_else(none)?)?)
-    })
-}
-
-fn node(context: &Context<'_>) -> Result<(u64, i64)> {
-    let id: i64 = context.get(0)?;
-    Ok((id as u64, id))
-}
-
 pub fn add(context: &Context<'_>) -> Result<i64> {
-    let ((node, id), address) = (node(context)?, context.get::<String>(1)?);
-    let learner = match context.len() {
-        2 => false,
-        3 if context.get_raw(2) == ValueRef::Text(b"learner") => true,
-        _ => {
-            let message = "maniac_cluster_add takes a node id, an address, and optionally 'learner'";
-            return Err(invalid_call(message));
-        }
-    };
-    let should_continue = should_continue(context)?;
-    with_member(context, |member| member.add(node, &address, learner, &should_continue))?;
-    Ok(id)
+    match context.len() {
+        2 => change(context, ChangeKind::AddVoter),
+        _ if context.get_raw(2) == ValueRef::Text(b"learner") => change(context, ChangeKind::AddLearner),
+        _ => Err(invalid_call("maniac_cluster_add takes a node id, an address, and optionally 'learner'")),
+    }
 }
 
-/// Applies a membership or leadership change to the node whose id is the first argument.
-pub fn change(
-    context: &Context<'_>,
-
-    change: fn(&Member, u64, ShouldContinue<'_>) -> std::result::Result<(), StoreError>,
-) -> Result<i64> {
-    let (node, id) = node(context)?;
+/// Applies a change to the node whose id is the first argument. The second one is its address.
+pub fn change(context: &Context<'_>, kind: ChangeKind) -> Result<i64> {
+    let id: i64 = context.get(0)?;
+    let address: String = if context.len() > 1 { context.get(1)? } else { String::new() };
     let should_continue = should_continue(context)?;
-    with_member(context, |member| change(member, node, &should_continue))?;
+    with_store(context, |database| {
+        Ok(maniac_raft::change(database.store(), (kind, id as u64, &address), &should_continue)?)
+    })?;
     Ok(id)
 }
 

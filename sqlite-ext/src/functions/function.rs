@@ -8,7 +8,7 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{Type, Value};
 use rusqlite::{Connection, Error, Result};
 
-use super::caller::{check_connection_writable, check_writable};
+use super::caller::{check_connection_writable, check_writable, is_store_attached};
 use crate::errors::VfsError;
 use crate::last_error::Registration;
 
@@ -37,6 +37,9 @@ pub enum Access {
     Setting,
     /// Changes the process or other files. Needs a writable connection, but no store.
     WriteExternal,
+    /// Copies a store to other files. Needs a writable connection; an attached store may be
+    /// read-only.
+    Copy,
 }
 
 impl Function {
@@ -72,7 +75,8 @@ impl Function {
             Access::Read | Access::DirectOnly => Ok(()),
             Access::Setting if context.is_empty() => Ok(()),
             Access::Write | Access::Setting => check_writable(context, self.name),
-            Access::WriteExternal => check_connection_writable(context, self.name),
+            Access::Copy if !is_store_attached(context)? => check_writable(context, self.name),
+            Access::WriteExternal | Access::Copy => check_connection_writable(context, self.name),
         }
     }
 

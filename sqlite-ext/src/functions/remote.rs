@@ -11,7 +11,7 @@ use rusqlite::{Connection, Result};
 use serde_json::json;
 
 use super::caller::{point, should_continue, version_ref, with_store};
-use super::transfer::Progress;
+use super::progress::Progress;
 use crate::errors::{VfsError, invalid_call, sql};
 use crate::vfs::encode_uri_part;
 

@@ -1,7 +1,6 @@
 //! Imports and exports plain SQLite files with SQLite's backup API, and backs up whole stores.
 
 use std::ffi::CStr;
-use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,16 +8,13 @@ use maniac_base::Kind;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
+use super::progress::Progress;
 use crate::errors::{VfsError, VfsResult};
 use crate::last_error::{id_of, with_vfs_message};
 use crate::vfs::{self, Database};
 
 /// The number of pages copied between checks for an interrupt.
 const PAGES_PER_STEP: i32 = 4096;
-/// Progress is shown only for work that takes longer than this.
-const PROGRESS_DELAY: Duration = Duration::from_secs(2);
-/// The time between progress updates.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest wait for another writer between checks for an interrupt.
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(1);
 
@@ -106,42 +102,8 @@ pub fn backup(database: &mut Database, path: &str, is_interrupted: &dyn Fn() -> 
     Ok(version.0 as i64)
 }
 
-/// Shows the progress of a long operation if standard error is a terminal.
-pub struct Progress {
-    verb: &'static str,
-    start: Instant,
-    last_report: Option<Instant>,
-}
-
-impl Progress {
-    pub fn new(verb: &'static str) -> Progress {
-        Progress { verb, start: Instant::now(), last_report: None }
-    }
-
-    pub fn report(&mut self, completed: u64, total: u64) {
-        let now = Instant::now();
-        let due = self
-            .last_report
-            .map_or(now - self.start > PROGRESS_DELAY, |last_report| now - last_report > PROGRESS_INTERVAL);
-        if due && total > 0 && std::io::stderr().is_terminal() {
-            eprint!("\rmaniac: {}% {}", (completed * 100 / total).min(100), self.verb);
-            // Progress output is best effort.
-            let _ = std::io::stderr().flush();
-            self.last_report = Some(now);
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.last_report.is_some() {
-            eprintln!();
-        }
-    }
-}
-
 /// Rejects names that SQLite would interpret as a temporary database or a URI.
-fn check_is_path(path: &str) -> VfsResult<()> {
+pub fn check_is_path(path: &str) -> VfsResult<()> {
     if path.is_empty() || path == ":memory:" || path.starts_with("file:") {
         return Err(VfsError::input(format!("'{path}' is not a path: give a file name, such as 'shop.db'")));
     }
@@ -168,6 +130,7 @@ fn copy(
     timeout: Duration,
     should_continue: &dyn Fn() -> bool,
 ) -> rusqlite::Result<()> {
+    let page_size: u32 = from.pragma_query_value(None, "page_size", |row| row.get(0))?;
     let (backup, began) = (Backup::new(from, to)?, Instant::now());
     let mut reporter = Progress::new(verb);
     while should_continue() {
@@ -181,8 +144,8 @@ fn copy(
             }
         }
         let progress = backup.progress();
-        let pages = |count: i32| count.max(0) as u64;
-        reporter.report(pages(progress.pagecount - progress.remaining), pages(progress.pagecount));
+        let bytes = |pages: i32| pages.max(0) as u64 * u64::from(page_size);
+        reporter.report(bytes(progress.pagecount - progress.remaining), bytes(progress.pagecount));
     }
     Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), Some("interrupted".into())))
 }

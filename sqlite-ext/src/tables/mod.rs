@@ -6,6 +6,7 @@ mod cluster;
 mod columns;
 mod conflicts;
 mod diff;
+mod follower;
 mod fsck;
 mod log;
 mod remote;
@@ -30,6 +31,7 @@ const TABLES: &[TableEntry] = &[
     TableEntry::of::<cluster::Durability>(),
     TableEntry::of::<conflicts::Conflicts>(),
     TableEntry::of::<diff::Diff>(),
+    TableEntry::of::<follower::Follower>(),
     TableEntry::of::<fsck::Fsck>(),
     TableEntry::of::<log::Log>(),
     TableEntry::of::<columns::Columns>(),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version, duration};
 use maniac_connection::{ConnectionId, Journalled, Level, Process, StoreCommitter, Target};
+use maniac_follow::FileFollower;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Store, VersionRef};
 use rusqlite::ffi;
 
@@ -58,6 +59,8 @@ pub struct Database {
     last_upload_poll: Instant,
     /// True if SQLite shares this file with a second connection, which may want another branch.
     pub is_shared: bool,
+    /// The follower that `maniac_follow` has started on this connection.
+    pub follower: Option<FileFollower>,
 }
 
 impl Database {
@@ -100,7 +103,14 @@ impl Database {
         let target = Target { branch, at, read_only: request.read_only };
         let connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
         let bucket = url.map(|_| request.clone());
-        Ok(Database { connection, conflicts: Vec::new(), bucket, last_upload_poll: Instant::now(), is_shared: false })
+        Ok(Database {
+            connection,
+            conflicts: Vec::new(),
+            bucket,
+            last_upload_poll: Instant::now(),
+            is_shared: false,
+            follower: None,
+        })
     }
 
     /// Switches to the store that replaced the empty one when it joined a cluster.
@@ -126,7 +136,7 @@ impl Database {
     /// Closes the database. The last connection of this process also finishes pending uploads.
     pub fn close(self) {
         let store = self.connection.store().clone();
-        drop(self.connection);
+        drop((self.follower, self.connection));
         // This process may exit next, and may have the only copy of commits that were acknowledged
         // early.
         if let Err(error) = store.cluster_node().wait_for_pending() {

@@ -97,7 +97,10 @@ pub unsafe extern "C" fn open(
                     .collect();
                 let database = Request::new(path, flags, &keys, parameter).and_then(|request| Database::open(&request));
                 let database = database.map_err(VfsError::on_opening);
-                OpenFile::Database(Box::new(database.inspect_err(|error| eprintln!("{}", error.labelled()))?))
+                if let (Err(error), None) = (&database, parameter("quiet")) {
+                    eprintln!("{}", error.labelled());
+                }
+                OpenFile::Database(Box::new(database?))
             } else {
                 let file = ffi::sqlite3_database_file_object(name);
                 let database =

@@ -30,13 +30,14 @@ pub struct Request {
 }
 
 /// Parameters of a store, and those that SQLite itself knows.
-const PARAMETERS: [&str; 13] = [
+const PARAMETERS: [&str; 14] = [
     "branch",
     "at",
     "keyfile",
     "cache_dir",
     "compression",
     "compression_level",
+    "quiet",
     "mode",
     "vfs",
     "cache",

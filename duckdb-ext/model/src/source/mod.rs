@@ -268,8 +268,9 @@ pub trait Source: Send + Sync {
     /// Returns the version of the branch's newest commit.
     fn head(&self) -> Result<Version>;
 
-    /// Waits until the source has all commits that any machine made before the call.
-    fn catch_up(&self) -> Result<()>;
+    /// Waits until the source has all commits that any machine made before the call. The
+    /// timeout applies to the follower of a plain file; a cluster has its own.
+    fn catch_up(&self, timeout: Duration) -> Result<()>;
 
     /// Fails if replication to this source is interrupted. Its existing data remains readable.
     fn check_contact(&self) -> Result<()>;

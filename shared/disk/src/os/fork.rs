@@ -80,7 +80,9 @@ pub(super) struct ForkSafeFile {
 }
 
 impl ForkSafeFile {
-    pub fn open(open: impl Fn() -> io::Result<File>) -> io::Result<ForkSafeFile> {
+    /// Opens a file with `open`. If that races with a fork, the file goes to `discard`, and `open`
+    /// is called again.
+    pub fn open(open: impl Fn() -> io::Result<File>, discard: fn(ForkSafeFile)) -> io::Result<ForkSafeFile> {
         watch()?;
         loop {
             let forks = BEGUN.load(SeqCst);
@@ -91,13 +93,13 @@ impl ForkSafeFile {
             if BEGUN.load(SeqCst) == forks && FINISHED.load(SeqCst) == forks {
                 return Ok(own);
             }
-            drop(own);
+            discard(own);
             std::thread::yield_now();
         }
     }
 
-    pub fn metadata(&self) -> io::Result<std::fs::Metadata> {
-        self.file.metadata()
+    pub fn file(&self) -> &File {
+        &self.file
     }
 
     pub fn fd(&self) -> RawFd {

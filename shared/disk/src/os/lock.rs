@@ -11,7 +11,7 @@ use std::path::Path;
 use super::fork::ForkSafeFile;
 use crate::Locks;
 
-enum Op {
+pub(super) enum Op {
     Try,
     Share,
     Wait,
@@ -23,12 +23,12 @@ pub(super) struct LockFile(ForkSafeFile);
 
 impl LockFile {
     pub fn open(path: &Path) -> io::Result<LockFile> {
-        ForkSafeFile::open(|| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path))
-            .map(LockFile)
+        let open = || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+        ForkSafeFile::open(open, drop).map(LockFile)
     }
 
     pub fn open_directory(path: &Path) -> io::Result<LockFile> {
-        ForkSafeFile::open(|| File::open(path)).map(LockFile)
+        ForkSafeFile::open(|| File::open(path), drop).map(LockFile)
     }
 }
 
@@ -40,43 +40,43 @@ impl Drop for LockFile {
 
 impl Locks for LockFile {
     fn try_lock(&self, byte: u64) -> io::Result<bool> {
-        lock_byte(self.0.fd(), byte, Op::Try)
+        lock_bytes(self.0.fd(), byte..byte + 1, Op::Try)
     }
 
     fn lock(&self, byte: u64) -> io::Result<()> {
-        lock_byte(self.0.fd(), byte, Op::Wait).map(drop)
+        lock_bytes(self.0.fd(), byte..byte + 1, Op::Wait).map(drop)
     }
 
     fn share(&self, byte: u64) -> io::Result<()> {
-        lock_byte(self.0.fd(), byte, Op::Share).map(drop)
+        lock_bytes(self.0.fd(), byte..byte + 1, Op::Share).map(drop)
     }
 
     fn unlock(&self, byte: u64) {
         // Closing the handle releases the lock in any case.
-        if let Err(error) = lock_byte(self.0.fd(), byte, Op::Unlock) {
+        if let Err(error) = lock_bytes(self.0.fd(), byte..byte + 1, Op::Unlock) {
             tracing::warn!(byte, %error, "cannot release a file lock");
         }
     }
 
     fn is_held_elsewhere(&self, bytes: Range<u64>) -> io::Result<bool> {
         // To the kernel, a length of 0 means "to the end of the file".
-        Ok(!bytes.is_empty() && is_locked(self.0.fd(), bytes)?)
+        Ok(!bytes.is_empty() && conflicting_lock(self.0.fd(), bytes)?.is_some())
     }
 
     fn inode(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.ino())
+        Ok(self.0.file().metadata()?.ino())
     }
 }
 
 /// Returns false if another handle holds a conflicting lock.
-fn lock_byte(fd: RawFd, byte: u64, op: Op) -> io::Result<bool> {
+pub(super) fn lock_bytes(fd: RawFd, bytes: Range<u64>, op: Op) -> io::Result<bool> {
     let (kind, command) = match op {
         Op::Share => (libc::F_RDLCK, libc::F_OFD_SETLK),
         Op::Try => (libc::F_WRLCK, libc::F_OFD_SETLK),
         Op::Wait => (libc::F_WRLCK, libc::F_OFD_SETLKW),
         Op::Unlock => (libc::F_UNLCK, libc::F_OFD_SETLK),
     };
-    let lock = range(kind, byte as i64, 1);
+    let lock = range(kind, bytes.start as i64, (bytes.end - bytes.start) as i64);
     loop {
         // SAFETY: `lock` is a whole `flock` that outlives the call; a bad descriptor is an error,
         // not a fault.
@@ -92,18 +92,31 @@ fn lock_byte(fd: RawFd, byte: u64, op: Op) -> io::Result<bool> {
     }
 }
 
-fn unlock_all(fd: RawFd) {
+pub(super) fn unlock_all(fd: RawFd) {
     let all = range(libc::F_UNLCK, 0, 0);
     // SAFETY: `all` outlives the call. If the call fails, closing the file releases the locks.
     unsafe { libc::fcntl(fd, libc::F_OFD_SETLK, &all) };
 }
 
-/// Returns true if another handle has locked any of the bytes. Does not take a lock.
-fn is_locked(fd: RawFd, bytes: Range<u64>) -> io::Result<bool> {
+/// The mode of a byte-range lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockMode {
+    /// Other handles may share the lock.
+    Shared,
+    /// No other handle has a lock on the bytes.
+    Exclusive,
+}
+
+/// Returns the mode of one lock that another handle has on any of the bytes. Does not take a lock.
+pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Option<LockMode>> {
     let mut lock = range(libc::F_WRLCK, bytes.start as i64, (bytes.end - bytes.start) as i64);
     // SAFETY: `lock` is a whole `flock` that outlives the call, which writes to nothing else.
     match unsafe { libc::fcntl(fd, libc::F_OFD_GETLK, &mut lock) } {
-        0 => Ok(i32::from(lock.l_type) != libc::F_UNLCK),
+        0 => Ok(match i32::from(lock.l_type) {
+            libc::F_RDLCK => Some(LockMode::Shared),
+            libc::F_WRLCK => Some(LockMode::Exclusive),
+            _ => None,
+        }),
         _ => Err(io::Error::last_os_error()),
     }
 }

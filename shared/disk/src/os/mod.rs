@@ -2,6 +2,7 @@
 
 #![allow(unsafe_code)]
 
+mod foreign;
 mod fork;
 mod lock;
 mod map;
@@ -24,7 +25,11 @@ use rustix::thread::futex;
 
 use crate::{Disk, File, Locks, Map, Open, Space, Stat, Words};
 
-pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
+pub use foreign::ForeignFile;
+pub use lock::LockMode;
+pub use paths::{
+    cache_directory, copy_permissions, create_directory_like, lock_whole_file, path_from_bytes, read_user_file,
+};
 pub use process::{
     at_exit, duplicate_stderr, find_symbol, host_id, is_main_thread, lower_thread_priority, peek, process_start_time,
     thread_cpu_time,

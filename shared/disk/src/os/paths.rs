@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Interprets the bytes of a C string as a path. They need not be UTF-8.
@@ -51,4 +51,13 @@ pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
 pub fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
     let mode = fs::metadata(from)?.permissions().mode() & 0o666;
     fs::set_permissions(to, Permissions::from_mode(mode))
+}
+
+/// Creates a directory that the group and others can enter only if they may read `file`.
+///
+/// # Errors
+/// Fails if `file` does not exist, or the directory exists or cannot be created.
+pub fn create_directory_like(path: &Path, file: &Path) -> io::Result<()> {
+    let mode = fs::metadata(file)?.permissions().mode() & 0o066;
+    fs::DirBuilder::new().mode(0o700 | mode | (mode & 0o044) >> 2).create(path)
 }

@@ -56,6 +56,7 @@ pub fn log(
 fn row(entry: &Entry) -> Result<Row, ChangesetError> {
     let kind = match (entry.kind, entry.schema.is_empty()) {
         (EntryKind::Transaction, _) if !entry.unreadable.is_empty() => "unreadable",
+        (EntryKind::Transaction, _) if entry.is_resync => "resync",
         (EntryKind::Transaction, true) => "transaction",
         (EntryKind::Transaction, false) => "schema",
         (EntryKind::BranchCreated, _) => "branch created",

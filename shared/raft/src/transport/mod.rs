@@ -33,7 +33,7 @@ pub use link::Network;
 pub use pace::BatchPacer;
 pub use peer::{Identified, Peer, Peers, identify, unavailable};
 pub use proposer::Proposer;
-pub use proto::{FeedMessage, FollowRequest, MemberState, Stage};
+pub use proto::{ChangeKind, ChangeRequest, FeedMessage, FollowRequest, MemberState, Stage};
 pub use service::Service;
 
 use std::time::Duration;

@@ -15,9 +15,9 @@ use super::commit_error::CommitError;
 use super::fragments::{Messages, join, split};
 use super::proto::node_client::NodeClient;
 use super::proto::{
-    AppendRequest, AppendResponse, BucketSetting, CommitProgress, CommitRequest, Empty, FeedMessage, FollowRequest,
-    Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberState, PackList, ProposeRequest,
-    SnapshotPiece, Stage, SyncLevel, TransferRequest, VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, BucketSetting, ChangeRequest, CommitProgress, CommitRequest, Empty, FeedMessage,
+    FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberState, PackList,
+    ProposeRequest, SnapshotPiece, Stage, SyncLevel, TransferRequest, VoteRequest, VoteResponse,
 };
 use super::{KEEPALIVE_INTERVAL, MAX_MESSAGE, PEER_TIMEOUT, PROTOCOL, header};
 use crate::config::is_local;
@@ -195,6 +195,11 @@ impl Peer {
     /// Returns the cluster's members as the node sees them.
     pub async fn nodes(&self, within: Duration) -> Result<Vec<MemberState>, Status> {
         Ok(unary(within, self.client().nodes(self.request(Empty {}))).await?.nodes)
+    }
+
+    /// Changes the cluster through the Unix socket of its leader, which limits the time.
+    pub async fn change(&self, change: ChangeRequest) -> Result<(), Status> {
+        self.client().change(self.request(change)).await.map(drop)
     }
 
     /// Streams the committed data after a read replica's position.

@@ -3,6 +3,19 @@
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Empty {}
+/// An operator's change to a cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ChangeRequest {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    /// The node that the change concerns.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    /// The address of a node that is added.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+}
 /// A part of an encoded message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -328,6 +341,47 @@ pub struct FeedMessage {
     /// A `FeedMessage` encrypted with the store's key. An encrypted store sends only this field.
     #[prost(bytes = "vec", tag = "4")]
     pub encrypted: ::prost::alloc::vec::Vec<u8>,
+}
+/// The changes that an operator can make.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ChangeKind {
+    /// Adds a node, and promotes it when it has caught up.
+    AddVoter = 0,
+    /// Adds a node that does not vote.
+    AddLearner = 1,
+    /// Makes a learner a voter.
+    Promote = 2,
+    /// Removes a voter or a learner.
+    Remove = 3,
+    /// Makes a voter the leader.
+    TransferLeader = 4,
+}
+impl ChangeKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::AddVoter => "ADD_VOTER",
+            Self::AddLearner => "ADD_LEARNER",
+            Self::Promote => "PROMOTE",
+            Self::Remove => "REMOVE",
+            Self::TransferLeader => "TRANSFER_LEADER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ADD_VOTER" => Some(Self::AddVoter),
+            "ADD_LEARNER" => Some(Self::AddLearner),
+            "PROMOTE" => Some(Self::Promote),
+            "REMOVE" => Some(Self::Remove),
+            "TRANSFER_LEADER" => Some(Self::TransferLeader),
+            _ => None,
+        }
+    }
 }
 /// The writer's `PRAGMA synchronous`: when an entry may be acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -705,6 +759,22 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Nodes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the membership or the leader. Only the Unix socket accepts this request.
+        /// `INVALID_ARGUMENT` means that the request is wrong for this cluster.
+        pub async fn change(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/maniac.Node/Change");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("maniac.Node", "Change"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the node's object storage setting.
         pub async fn bucket(
             &mut self,
@@ -864,6 +934,12 @@ pub mod node_server {
             self: std::sync::Arc<Self>,
             request: tonic::Request<super::Empty>,
         ) -> std::result::Result<tonic::Response<super::MemberStates>, tonic::Status>;
+        /// Changes the membership or the leader. Only the Unix socket accepts this request.
+        /// `INVALID_ARGUMENT` means that the request is wrong for this cluster.
+        async fn change(
+            self: std::sync::Arc<Self>,
+            request: tonic::Request<super::ChangeRequest>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Returns the node's object storage setting.
         async fn bucket(
             self: std::sync::Arc<Self>,
@@ -1377,6 +1453,34 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = NodesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
+                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maniac.Node/Change" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ChangeRequest> for ChangeSvc<T> {
+                        type Response = super::Empty;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::ChangeRequest>) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move { <T as Node>::change(inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(accept_compression_encodings, send_compression_encodings)

@@ -14,6 +14,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use http::HeaderMap;
 use maniac_base::{BranchId, Version};
 use maniac_log::{EntryCopy, EntryKind};
+use maniac_store::{Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::Snapshot;
 use prost::Message;
@@ -31,9 +32,9 @@ use super::peer::unavailable;
 use super::proposer::Proposer;
 use super::proto::node_server::{self, NodeServer};
 use super::proto::{
-    AppendRequest, AppendResponse, BucketSetting, CommitProgress, CommitRequest, Empty, FeedMessage, FollowRequest,
-    Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberStates, PackList, ProposeRequest,
-    SnapshotPiece, Stage, TransferRequest, VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, BucketSetting, ChangeRequest, CommitProgress, CommitRequest, Empty, FeedMessage,
+    FollowRequest, Fragment, HasRequest, HeadRequest, HeadResponse, Identity, LeaseRequest, MemberStates, PackList,
+    ProposeRequest, SnapshotPiece, Stage, TransferRequest, VoteRequest, VoteResponse,
 };
 use super::{Config, MAX_MESSAGE, PROTOCOL, Raft, header, snapshot};
 use crate::election;
@@ -50,7 +51,12 @@ const MAX_ELECTIONS: u64 = 1 << 32;
 pub struct Service {
     handler: Arc<Handler>,
     router: NodeServer<Handler>,
+    /// True for the Unix socket, which only users who may write to the store can reach.
+    is_local: bool,
 }
+
+/// Applies an operator's change to the running node of a store. It blocks.
+type ApplyChange = fn(&Store, &ChangeRequest) -> Result<(), StoreError>;
 
 struct Handler {
     id: u64,
@@ -63,12 +69,20 @@ struct Handler {
     raft: Raft,
     proposer: Proposer,
     pace: Arc<BatchPacer>,
+    apply_change: ApplyChange,
     /// Held while a snapshot is being received.
     incoming: tokio::sync::Mutex<()>,
 }
 
 impl Service {
-    pub fn new(id: u64, node: Arc<Node>, raft: Raft, proposer: Proposer, pace: Arc<BatchPacer>) -> Service {
+    pub fn new(
+        id: u64,
+        node: Arc<Node>,
+        raft: Raft,
+        proposer: Proposer,
+        pace: Arc<BatchPacer>,
+        apply_change: ApplyChange,
+    ) -> Service {
         let cluster = node.state().cluster;
         let handler = Arc::new(Handler {
             id,
@@ -80,12 +94,18 @@ impl Service {
             raft,
             proposer,
             pace,
+            apply_change,
             incoming: tokio::sync::Mutex::default(),
         });
         let router = NodeServer::from_arc(handler.clone())
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
-        Service { handler, router }
+        Service { handler, router, is_local: false }
+    }
+
+    /// Returns the service for the Unix socket.
+    pub fn local(self) -> Service {
+        Service { is_local: true, ..self }
     }
 }
 
@@ -100,7 +120,11 @@ impl tower::Service<http::Request<Body>> for Service {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
-        if let Err(status) = self.handler.check_headers(request.headers(), method) {
+        let checked = match method {
+            "Change" if !self.is_local => Err(Status::permission_denied("only a local process can change the cluster")),
+            _ => self.handler.check_headers(request.headers(), method),
+        };
+        if let Err(status) = checked {
             tracing::debug!(method, reason = status.message(), "request rejected");
             return Box::pin(ready(Ok(status.into_http())));
         }
@@ -224,6 +248,15 @@ impl node_server::Node for Handler {
 
     async fn nodes(self: Arc<Self>, _: Request<Empty>) -> Reply<MemberStates> {
         Ok(Response::new(MemberStates { nodes: self.proposer.nodes() }))
+    }
+
+    async fn change(self: Arc<Self>, request: Request<ChangeRequest>) -> Reply<Empty> {
+        let apply = move || (self.apply_change)(&self.node.store, request.get_ref());
+        match spawn_blocking(apply).await.map_err(unavailable)? {
+            Ok(()) => Ok(Response::new(Empty {})),
+            Err(StoreError::BadNode { reason }) => Err(Status::invalid_argument(reason)),
+            Err(error) => Err(unavailable(error)),
+        }
     }
 
     async fn bucket(self: Arc<Self>, _: Request<Empty>) -> Reply<BucketSetting> {

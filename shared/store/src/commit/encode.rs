@@ -30,6 +30,8 @@ pub struct Payload {
     pub derived: bool,
     /// The branch and version that this transaction merges, if any.
     pub merged: Option<(BranchId, Version)>,
+    /// See [`TransactionNote::is_resync`].
+    pub is_resync: bool,
 }
 
 /// A transaction that is ready to commit.
@@ -71,7 +73,7 @@ impl<'a> EncodedTransaction<'a> {
     }
 
     fn draft(&self) -> Draft<'_> {
-        let base = self.transaction.base();
+        let (base, &Payload { merged, is_resync, .. }) = (self.transaction.base(), self.payload);
         Draft {
             kind: EntryKind::Transaction,
             term: Term(0),
@@ -84,7 +86,7 @@ impl<'a> EncodedTransaction<'a> {
             schema: &self.payload.schema,
             changeset: &self.payload.changeset,
             derived: self.payload.derived,
-            note: Cow::Owned(TransactionNote { merged: self.payload.merged, identity: None }.encode()),
+            note: Cow::Owned(TransactionNote { merged, is_resync, identity: None }.encode()),
         }
     }
 

@@ -1,0 +1,36 @@
+//! Maps a plain SQLite file to its store, and starts following it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_follow::{FileFollower, FollowError, default_store, is_plain_file};
+use maniac_store::{KeyChoice, Store};
+
+use maniac_model::error::{Error, Result};
+
+/// An attach fails if a follower in another process makes no progress for this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the default store of a plain file if it has one, and otherwise `location`.
+pub fn store_of(location: String) -> String {
+    let store = is_plain_file(Path::new(&location)).then(|| default_store(Path::new(&location)));
+    store.filter(|store| Store::is_at(store)).map_or(location, |store| store.to_string_lossy().into_owned())
+}
+
+/// Follows `file` into the store at `directory`, which is created if necessary. Returns when the
+/// store has the file's current content.
+///
+/// # Errors
+/// Fails if the file or the store is unsuitable or cannot be read.
+pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileFollower>> {
+    let (file, key) = (Path::new(file), KeyChoice::of_parameter(keyfile));
+    let store = maniac_follow::open_store(file, Path::new(directory), &key).map_err(of_follower)?;
+    let follower = FileFollower::start(&store, file, false).map_err(of_follower)?;
+    follower.catch_up(TIMEOUT, &mut |_, _| true).map_err(of_follower)?;
+    Ok(Arc::new(follower))
+}
+
+pub(super) fn of_follower(error: FollowError) -> Error {
+    Error::with_kind(error.kind(), error)
+}

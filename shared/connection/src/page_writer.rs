@@ -1,0 +1,135 @@
+//! Commits the pages of another database file to the main branch, without a host.
+//!
+//! A store's readers validate their caches by the change counter and the schema cookie. A file in
+//! WAL mode does not maintain the counter, and a file that was replaced may repeat a cookie with
+//! another schema. The branch therefore has its own values for both.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageNo, PageSource};
+use maniac_sqlite_format::Schema;
+use maniac_store::{Commit, Durability, Store, Transaction, WriteLock};
+
+use crate::capture::{Capture, Captured, Captures};
+use crate::error::ConnectionError;
+use crate::page_one;
+
+/// Holds the write lock of the main branch, and turns page images into versions.
+///
+/// After an error, the pending pages are undefined, and the writer must be dropped.
+pub struct PageWriter {
+    lock: WriteLock,
+    capture: Arc<Capture>,
+    transaction: Transaction,
+    /// The schema cookie of the newest page 1 that was written.
+    source_cookie: u32,
+    /// The branch's schema cookie minus the source's.
+    cookie_offset: u32,
+}
+
+impl PageWriter {
+    /// Takes the write lock.
+    ///
+    /// # Errors
+    /// `Store` if another connection holds it, or the store is read-only.
+    pub fn new(store: &Arc<Store>) -> Result<PageWriter, ConnectionError> {
+        let mut lock = store.write_lock(BranchId::MAIN)?;
+        lock.acquire()?;
+        let transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN)?);
+        let capture = store.attachment::<Captures>().of(BranchId::MAIN);
+        Ok(PageWriter { lock, capture, transaction, source_cookie: 0, cookie_offset: 0 })
+    }
+
+    /// Replaces a page in the pending transaction.
+    ///
+    /// # Errors
+    /// `Store` if the page has another size than the store's pages, or cannot be spilled to disk.
+    pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
+        if no != PageNo(1) {
+            return Ok(self.transaction.write(no, page)?);
+        }
+        self.source_cookie = page_one::cookie_of(page);
+        let mut page = page_one::without_wal(page).unwrap_or_else(|| page.to_vec());
+        if self.transaction.base().page_count() > 0 {
+            page_one::copy_counters(&self.transaction.base().page(no)?, &mut page);
+        }
+        Ok(self.transaction.write(no, &page)?)
+    }
+
+    /// Like [`PageWriter::write`], but uses no memory for a page that is unchanged.
+    ///
+    /// # Errors
+    /// As for `write`, and `Page` if the current page cannot be read.
+    pub fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
+        let is_same = no.0 > 1 && no.0 <= self.transaction.page_count() && *self.transaction.page(no)? == *page;
+        if is_same { Ok(()) } else { self.write(no, page) }
+    }
+
+    /// Commits one transaction of the source, after which the database has `page_count` pages.
+    /// Makes no version if no byte has changed. The version is durable within a second.
+    ///
+    /// # Errors
+    /// Fails as [`Store::commit`] does.
+    pub fn commit(&mut self, page_count: u32) -> Result<(), ConnectionError> {
+        self.transaction.truncate(page_count);
+        self.commit_marked(false)
+    }
+
+    /// Commits a comparison of all pages. A writer must begin with one. `is_resync` marks the
+    /// version, unless it is the branch's first.
+    ///
+    /// # Errors
+    /// Fails as [`Store::commit`] does.
+    pub fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<(), ConnectionError> {
+        self.transaction.truncate(page_count);
+        let base = self.transaction.base();
+        let Some(cookie) = page_one::schema_cookie(base).map(u32::from_be_bytes) else {
+            return self.commit_marked(false);
+        };
+        let rows = |pages: &dyn PageSource| Schema::read(pages).ok().map(|schema| schema.rows);
+        let is_same =
+            self.transaction.is_undone()? || rows(base).is_some_and(|old| rows(&self.transaction) == Some(old));
+        self.cookie_offset = cookie.wrapping_add(u32::from(!is_same)).saturating_sub(self.source_cookie);
+        base.release();
+        self.commit_marked(is_resync)
+    }
+
+    /// Discards the pending pages.
+    ///
+    /// # Errors
+    /// `Store` if the branch cannot be read.
+    pub fn rollback(&mut self) -> Result<(), ConnectionError> {
+        let snapshot = self.transaction.base().store().appender().snapshot_to_write(BranchId::MAIN)?;
+        self.transaction = Transaction::new(snapshot);
+        Ok(())
+    }
+
+    fn commit_marked(&mut self, is_resync: bool) -> Result<(), ConnectionError> {
+        let (transaction, cookie) = (&mut self.transaction, self.source_cookie.wrapping_add(self.cookie_offset));
+        let mut first = transaction.page(PageNo(1))?.into_owned();
+        if page_one::cookie_of(&first) == cookie && transaction.is_undone()? {
+            return self.rollback();
+        }
+        page_one::stamp(&mut first, transaction.page_count(), cookie);
+        transaction.write(PageNo(1), &first)?;
+        let changed = transaction.changed()?;
+        let Captured { mut payload, mut follow } = self.capture.decode(transaction, &changed, warn)?;
+        payload.is_resync = is_resync;
+        let commit = Commit { transaction, lock: &self.lock, changed: &changed, payload: &payload };
+        transaction.base().store().commit(&[commit], Durability::Normal, &mut |versions, truncations| {
+            self.capture.follow(follow.take(), versions[0], truncations);
+        })?;
+        self.rollback()
+    }
+}
+
+impl Drop for PageWriter {
+    fn drop(&mut self) {
+        self.lock.release();
+    }
+}
+
+/// The message may quote a schema, which log events must not contain.
+fn warn(_message: &str) {
+    tracing::warn!("the rows of a followed transaction cannot be read");
+}

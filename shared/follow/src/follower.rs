@@ -1,0 +1,199 @@
+//! Starts and stops following a file, and waits for a follower in any process.
+
+use std::io::ErrorKind::AlreadyExists;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use maniac_base::{BranchId, Kind, Version};
+use maniac_disk::os::{Os, create_directory_like};
+use maniac_disk::{Disk, Open};
+use maniac_store::{KeyChoice, OpenOptions, Store, Task, TaskLock};
+
+use crate::database_file::{DatabaseFile, with_suffix};
+use crate::error::FollowError;
+use crate::status_file::StatusFile;
+use crate::worker::Worker;
+
+/// The interval at which a waiting caller reports progress, and checks that a follower runs.
+const WAIT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Receives the completed and the total bytes of a comparison. Returning false cancels the wait.
+type OnProgress<'a> = &'a mut dyn FnMut(u64, u64) -> bool;
+
+/// Returns true if `path` exists and is not a directory, which a store would be.
+pub fn is_plain_file(path: &Path) -> bool {
+    Os.stat(path).is_ok_and(|stat| !stat.is_directory)
+}
+
+/// Returns the default store of a file: `app.db.maniac` beside `app.db`, after resolving links.
+pub fn default_store(file: &Path) -> PathBuf {
+    with_suffix(&Os.resolve(file).unwrap_or_else(|_| file.to_owned()), ".maniac")
+}
+
+/// Opens or creates the store for a file. Users who cannot read the file cannot enter a new store.
+///
+/// # Errors
+/// `Refused` if the file is not an SQLite database, in which case nothing is created. `Io` or
+/// `Store` if the store cannot be created or opened.
+pub fn open_store(file: &Path, directory: &Path, key: &KeyChoice) -> Result<Arc<Store>, FollowError> {
+    check_format(file)?;
+    match create_directory_like(directory, file) {
+        Err(error) if error.kind() != AlreadyExists => Err(FollowError::io(directory, "create the store")(error)),
+        _ => Ok(Store::open_with(directory, OpenOptions { create: true, ..maniac_remote::open_options() }, key)?),
+    }
+}
+
+/// Returns the resolved path of a file that can be followed.
+fn check_format(file: &Path) -> Result<PathBuf, FollowError> {
+    let path = Os.resolve(file).map_err(FollowError::io(file, "find"))?;
+    if !is_plain_file(&path) {
+        return Err(FollowError::refused(file, "it is a directory, and not an SQLite file"));
+    }
+    match DatabaseFile::open(&path).and_then(|database| database.header()) {
+        Ok(_) | Err(FollowError::Busy { .. }) => Ok(path),
+        Err(error) => Err(error),
+    }
+}
+
+/// A thread that follows a file, or stands by while another one does. Dropping it stops the thread.
+pub struct FileFollower {
+    store: Arc<Store>,
+    path: PathBuf,
+    is_stopping: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl FileFollower {
+    /// Makes the store's main branch follow `file`, and returns at once. The branch is read-only
+    /// from then on, until [`unfollow`]. `replaces` allows a branch that has other content, which
+    /// remains in the history.
+    ///
+    /// # Errors
+    /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
+    pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileFollower, FollowError> {
+        let (path, followed) = (check_format(file)?, store.followed_file().path()?);
+        if followed.as_ref() != Some(&path) {
+            let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));
+            let advice = "Choose another store, or replace its content: maniac follow --replace";
+            match followed {
+                _ if store.is_replica() => return refuse("belongs to a cluster or a bucket. Choose another store"),
+                Some(other) if is_running(store)? => return refuse(&format!("is following {}", other.display())),
+                _ if replaces => {}
+                // The file and its store have been moved or copied together.
+                Some(_) if default_store(&path) == store.path() => {}
+                Some(other) => return refuse(&format!("follows {}. {advice}", other.display())),
+                None if store.branch_head(BranchId::MAIN)? == Version(0) => {}
+                None => return refuse(&format!("has data, and follows no file. {advice}")),
+            }
+            store.followed_file().set_path(Some(&path))?;
+        }
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let worker =
+            Worker::new(store.clone(), path.clone(), StatusFile::open(store, Open::Create)?, is_stopping.clone());
+        let run = move || worker.run().unwrap_or_else(|error| tracing::warn!(%error, "following ended"));
+        let thread = thread::Builder::new().name("maniac-follow".into()).spawn(run);
+        let thread = Some(thread.map_err(FollowError::io(file, "start a thread for"))?);
+        Ok(FileFollower { store: store.clone(), path, is_stopping, thread })
+    }
+
+    /// Returns true if this follower has been started for `file`, and has not ended.
+    pub fn follows(&self, file: &Path) -> bool {
+        self.is_alive() && Os.resolve(file).is_ok_and(|path| path == self.path)
+    }
+
+    fn is_alive(&self) -> bool {
+        self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Waits until the store has every transaction that was committed to the file before the call.
+    ///
+    /// # Errors
+    /// `Reported` if the file cannot be followed at present, `Timeout` after `timeout` without
+    /// progress, and `Interrupted` if `on_progress` returns false. The follower keeps trying.
+    pub fn catch_up(&self, timeout: Duration, on_progress: OnProgress<'_>) -> Result<(), FollowError> {
+        if wait(&self.store, timeout, on_progress, &|| Ok(self.is_alive()))? { Ok(()) } else { self.check() }
+    }
+
+    /// Returns the follower's current error, without waiting.
+    ///
+    /// # Errors
+    /// `Reported` if the file cannot be followed at present, and `Refused` if the thread has ended.
+    pub fn check(&self) -> Result<(), FollowError> {
+        if !self.is_alive() {
+            return Err(FollowError::refused(&self.path, "its store was deleted, or has stopped following it"));
+        }
+        StatusFile::open(&self.store, Open::Read)?.read()?.error.map_or(Ok(()), Err)
+    }
+}
+
+impl Drop for FileFollower {
+    fn drop(&mut self) {
+        self.is_stopping.store(true, Ordering::Release);
+        let thread = self.thread.take();
+        if self.store.check_process().is_err() {
+            // A forked child does not have the thread.
+            return std::mem::forget(thread);
+        }
+        self.store.interrupt();
+        if thread.is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the follower's thread panicked");
+        }
+    }
+}
+
+/// Like [`FileFollower::catch_up`], for a caller that has only the store. Returns at once if no
+/// process follows a file into it.
+///
+/// # Errors
+/// As for [`FileFollower::catch_up`], and `Io` if the caller may not write to the store.
+pub fn catch_up(store: &Arc<Store>, timeout: Duration) -> Result<(), FollowError> {
+    if store.followed_file().path()?.is_some() {
+        wait(store, timeout, &mut |_, _| true, &|| is_running(store))?;
+    }
+    Ok(())
+}
+
+/// Makes the main branch writable again.
+///
+/// # Errors
+/// `Refused` while a follower runs, and `Store` on an I/O error.
+pub fn unfollow(store: &Store) -> Result<(), FollowError> {
+    let Some(_lock) = TaskLock::take(&**store.disk(), store.path(), Task::FollowFile)? else {
+        let message = format!("another connection is following a file into {}: stop it first", store.path().display());
+        return Err(FollowError::Reported { kind: Kind::Busy, message });
+    };
+    Ok(store.followed_file().set_path(None)?)
+}
+
+pub(crate) fn is_running(store: &Store) -> Result<bool, FollowError> {
+    Ok(TaskLock::is_taken(&**store.disk(), store.path(), Task::FollowFile)?)
+}
+
+/// Returns false if `has_follower` does so before the follower has answered.
+fn wait(
+    store: &Store,
+    timeout: Duration,
+    on_progress: OnProgress<'_>,
+    has_follower: &dyn Fn() -> Result<bool, FollowError>,
+) -> Result<bool, FollowError> {
+    let file = StatusFile::open(store, Open::Create)?;
+    let request = file.request(store)?;
+    let (mut progress, mut progressed_at) = (file.read()?.progress, Instant::now());
+    while has_follower()? {
+        store.wait_until(Some(WAIT_INTERVAL), || file.read().map_or(true, |status| status.answer >= request))?;
+        let status = file.read()?;
+        if status.answer >= request {
+            return status.error.map_or(Ok(true), Err);
+        } else if !on_progress(status.progress.0, status.progress.1) {
+            return Err(FollowError::Interrupted);
+        } else if status.progress != progress {
+            (progress, progressed_at) = (status.progress, Instant::now());
+        } else if progressed_at.elapsed() >= timeout {
+            return Err(FollowError::Timeout { store: store.path().to_owned() });
+        }
+    }
+    Ok(false)
+}

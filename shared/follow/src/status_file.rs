@@ -1,0 +1,106 @@
+//! The file `FOLLOWER`, through which any process can wait for the follower and read its state.
+//!
+//! A caller increments the request number. The follower copies it to the answer number once it has
+//! recorded everything that was committed before, or has failed to. Integers are little-endian.
+
+use std::path::PathBuf;
+
+use maniac_base::Kind;
+use maniac_disk::{File, Open};
+use maniac_store::Store;
+
+use crate::error::{FollowError, Result};
+
+const NAME: &str = "FOLLOWER";
+const MAX_BYTES: usize = 4096;
+
+mod at {
+    pub const REQUEST: usize = 0;
+    pub const ANSWER: usize = 8;
+    pub const COMPARED_BYTES: usize = 16;
+    pub const TOTAL_BYTES: usize = 24;
+    pub const IS_WAL: usize = 32;
+    /// UTF-8, up to a zero byte.
+    pub const ERROR: usize = 33;
+}
+
+pub struct Status {
+    pub answer: u64,
+    /// The completed and the total bytes of the newest comparison.
+    pub progress: (u64, u64),
+    pub is_wal: bool,
+    pub error: Option<FollowError>,
+}
+
+pub struct StatusFile {
+    path: PathBuf,
+    file: Box<dyn File>,
+}
+
+impl StatusFile {
+    pub fn open(store: &Store, how: Open) -> Result<StatusFile> {
+        let path = store.path().join(NAME);
+        let file = store.disk().open(&path, how).map_err(FollowError::io(&path, "open"))?;
+        Ok(StatusFile { path, file })
+    }
+
+    /// Asks the follower to catch up, and returns the number that its answer must reach.
+    pub fn request(&self, store: &Store) -> Result<u64> {
+        let locks = store.disk().locks(&self.path).map_err(FollowError::io(&self.path, "open"))?;
+        locks.lock(0).map_err(FollowError::io(&self.path, "lock"))?;
+        let request = self.last_request()? + 1;
+        self.write(&request.to_le_bytes(), at::REQUEST)?;
+        store.interrupt();
+        Ok(request)
+    }
+
+    pub fn last_request(&self) -> Result<u64> {
+        Ok(u64::from_le_bytes(self.read_at(at::REQUEST)?))
+    }
+
+    pub fn answer(&self, store: &Store, request: u64) -> Result<()> {
+        self.write(&request.to_le_bytes(), at::ANSWER)?;
+        store.interrupt();
+        Ok(())
+    }
+
+    pub fn set_progress(&self, done: u64, total: u64) -> Result<()> {
+        self.write([done.to_le_bytes(), total.to_le_bytes()].as_flattened(), at::COMPARED_BYTES)
+    }
+
+    pub fn set_wal(&self, is_wal: bool) -> Result<()> {
+        self.write(&[u8::from(is_wal)], at::IS_WAL)
+    }
+
+    /// Sets the error. An empty message clears it.
+    pub fn set_error(&self, message: &str) -> Result<()> {
+        let message = &message[..message.floor_char_boundary(MAX_BYTES - at::ERROR - 1)];
+        self.write(&[message.as_bytes(), &[0]].concat(), at::ERROR)
+    }
+
+    pub fn read(&self) -> Result<Status> {
+        let bytes: [u8; MAX_BYTES] = self.read_at(0)?;
+        let number = |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("eight bytes"));
+        let error = bytes[at::ERROR..].split(|byte| *byte == 0).next().filter(|error| !error.is_empty());
+        Ok(Status {
+            answer: number(at::ANSWER),
+            progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
+            is_wal: bytes[at::IS_WAL] == 1,
+            error: error.map(String::from_utf8_lossy).map(|error| {
+                let (kind, message) = Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));
+                FollowError::Reported { kind, message: message.to_owned() }
+            }),
+        })
+    }
+
+    /// Bytes after the end of the file are zero.
+    fn read_at<const N: usize>(&self, at: usize) -> Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.file.read_at(&mut bytes, at as u64).map_err(FollowError::io(&self.path, "read"))?;
+        Ok(bytes)
+    }
+
+    fn write(&self, bytes: &[u8], at: usize) -> Result<()> {
+        self.file.write_all_at(bytes, at as u64).map_err(FollowError::io(&self.path, "write"))
+    }
+}

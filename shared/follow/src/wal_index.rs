@@ -1,0 +1,158 @@
+//! Reads the header of a `-shm` file, and takes the locks that keep unread frames in the WAL.
+//!
+//! A WAL restarts only if all its frames are checkpointed and no one holds read lock 1 to 4. A
+//! checkpoint copies frames only if no one holds read lock 0. The follower holds one of the two,
+//! and exchanges them only when it has read every checkpointed frame.
+
+use std::ops::Range;
+
+use maniac_disk::os::LockMode;
+
+use crate::database_file::AppFile;
+use crate::error::Result;
+use crate::wal_file::{Salt, checksum};
+
+/// The offsets of fields, which have the machine's byte order. The file starts with two copies of
+/// the header.
+mod at {
+    pub const VERSION: usize = 0;
+    pub const COMMITS: usize = 8;
+    pub const FRAMES: usize = 16;
+    pub const SALT: usize = 32;
+    pub const CHECKSUM: usize = 40;
+    pub const SECOND_COPY: usize = 48;
+    pub const BACKFILLED: usize = 96;
+    pub const READ_MARKS: usize = 100;
+    pub const ATTEMPTED: usize = 128;
+    pub const END: usize = 136;
+}
+
+const VERSION: u32 = 3_007_000;
+const CHECKPOINT_LOCK: Range<u64> = 121..122;
+const FIRST_READ_LOCK: u64 = 123;
+/// Every process that uses the file shares this lock. The first one resets the file.
+const IN_USE_LOCK: Range<u64> = 128..129;
+/// A read is repeated this often if a writer has torn both copies of the header.
+const READ_ATTEMPTS: usize = 10;
+
+/// The state of the WAL.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct IndexHeader {
+    pub salt: Salt,
+    /// The number of committed frames.
+    pub frames: u32,
+    /// Counts commits, also across restarts.
+    pub commits: u32,
+    /// The number of frames that checkpoints have copied.
+    pub backfilled: u32,
+    /// The number of frames that the newest checkpoint aims to have copied.
+    pub attempted: u32,
+    /// The copies differ, because a writer is between them or has died there.
+    pub is_torn: bool,
+    /// For each read lock, the number of frames to which its holders limit checkpoints.
+    marks: [u32; 5],
+}
+
+/// The lock that protects unread frames.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Hold {
+    Nothing,
+    /// Read lock 0. The WAL can restart once, if it is fully checkpointed.
+    Checkpoints,
+    /// One of the read locks 1 to 4. Checkpoints proceed, but the WAL cannot restart.
+    Restart(usize),
+}
+
+impl Hold {
+    fn bytes(self) -> Option<Range<u64>> {
+        let byte = match self {
+            Hold::Nothing => return None,
+            Hold::Checkpoints => FIRST_READ_LOCK,
+            Hold::Restart(slot) => FIRST_READ_LOCK + slot as u64,
+        };
+        Some(byte..byte + 1)
+    }
+}
+
+pub struct WalIndex {
+    pub file: AppFile,
+    hold: Hold,
+}
+
+impl WalIndex {
+    pub fn new(file: AppFile) -> WalIndex {
+        WalIndex { file, hold: Hold::Nothing }
+    }
+
+    pub fn hold(&self) -> Hold {
+        self.hold
+    }
+
+    /// Returns `None` if the file has no valid header, as before SQLite's recovery has built one.
+    pub fn header(&self) -> Result<Option<IndexHeader>> {
+        for _ in 0..READ_ATTEMPTS {
+            // The file is not mapped, because another process may truncate it.
+            let Some(bytes) = self.file.read_array::<{ at::END }>(0)? else { break };
+            let word = |at: usize| u32::from_ne_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+            let is_valid = |copy: &usize| {
+                let sum = checksum([0; 2], &bytes[*copy..][..at::CHECKSUM], u32::from_ne_bytes);
+                word(copy + at::VERSION) == VERSION && sum == [0, 4].map(|half| word(copy + at::CHECKSUM + half))
+            };
+            // A writer updates the second copy first.
+            if let Some(copy) = [0, at::SECOND_COPY].into_iter().find(is_valid) {
+                return Ok(Some(IndexHeader {
+                    salt: *bytes[copy + at::SALT..].first_chunk().expect("eight bytes"),
+                    frames: word(copy + at::FRAMES),
+                    commits: word(copy + at::COMMITS),
+                    backfilled: word(at::BACKFILLED),
+                    attempted: word(at::ATTEMPTED),
+                    is_torn: bytes[..at::SECOND_COPY] != bytes[at::SECOND_COPY..at::BACKFILLED],
+                    marks: std::array::from_fn(|slot| word(at::READ_MARKS + 4 * slot)),
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Becomes a user of the file, which keeps the next connection from resetting it. Returns false
+    /// if the file is not known to be valid.
+    ///
+    /// A file without users may date from before a power loss, and SQLite would trust it because of
+    /// this lock. It is valid if another process uses it, or has changed it since `initial` was
+    /// read.
+    pub fn try_join(&self, initial: Option<IndexHeader>) -> Result<bool> {
+        let is_used = self.file.other_lock(IN_USE_LOCK)? == Some(LockMode::Shared);
+        let is_valid = self.header()?.is_some_and(|header| is_used || Some(header) != initial);
+        Ok(is_valid && self.file.try_share(IN_USE_LOCK)?)
+    }
+
+    pub fn is_checkpoint_running(&self) -> Result<bool> {
+        Ok(self.file.other_lock(CHECKPOINT_LOCK)?.is_some())
+    }
+
+    /// Prevents a restart, by the read lock that limits checkpoints least. Returns false if the
+    /// locks are briefly unavailable.
+    pub fn prevent_restart(&mut self, header: &IndexHeader) -> Result<bool> {
+        let best = (1..header.marks.len()).max_by_key(|slot| header.marks[*slot]).expect("four read locks");
+        match self.hold {
+            Hold::Restart(slot) if header.marks[slot] == header.marks[best] => {}
+            _ => drop(self.exchange(Hold::Restart(best), |_| Ok(true))?),
+        }
+        Ok(matches!(self.hold, Hold::Restart(_)))
+    }
+
+    /// Takes the lock of `wanted`, and releases the previous one if `is_safe` then returns true.
+    /// Returns `None` if the lock is unavailable, and otherwise whether it was kept.
+    pub fn exchange(&mut self, wanted: Hold, is_safe: impl FnOnce(&Self) -> Result<bool>) -> Result<Option<bool>> {
+        if wanted == self.hold {
+            return Ok(Some(true));
+        }
+        if !wanted.bytes().map_or(Ok(true), |bytes| self.file.try_share(bytes))? {
+            return Ok(None);
+        }
+        let is_safe = is_safe(self)?;
+        let released = if is_safe { std::mem::replace(&mut self.hold, wanted) } else { wanted };
+        released.bytes().map_or(Ok(()), |bytes| self.file.unlock(bytes))?;
+        Ok(Some(is_safe))
+    }
+}

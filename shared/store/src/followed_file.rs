@@ -1,0 +1,52 @@
+//! The file `SOURCE`, which names the plain SQLite file that the main branch follows.
+
+use std::io::ErrorKind::NotFound;
+use std::path::{Path, PathBuf};
+
+use maniac_disk::os::path_from_bytes;
+use maniac_disk::{read_whole, replace_whole};
+use maniac_log::Log;
+
+use crate::error::StoreError;
+
+const NAME: &str = "SOURCE";
+const MAX_PATH_BYTES: u64 = 1 << 16;
+
+/// Reads and sets the followed file. While a store has one, only its follower writes to `main`.
+pub struct FollowedFile<'a> {
+    log: &'a Log,
+}
+
+impl<'a> FollowedFile<'a> {
+    pub(crate) fn new(log: &'a Log) -> Self {
+        FollowedFile { log }
+    }
+
+    /// Returns the absolute path of the followed file, if there is one.
+    ///
+    /// # Errors
+    /// `Log` if the setting cannot be read.
+    pub fn path(&self) -> Result<Option<PathBuf>, StoreError> {
+        let setting = self.log.path().join(NAME);
+        match read_whole(&**self.log.disk(), &setting, MAX_PATH_BYTES) {
+            Ok(bytes) => Ok(Some(path_from_bytes(&bytes).to_owned())),
+            Err(error) if error.kind() == NotFound => Ok(None),
+            Err(error) => Err(StoreError::io(&setting, "read")(error)),
+        }
+    }
+
+    /// Durably sets or clears the followed file.
+    ///
+    /// # Errors
+    /// `Log` if the setting cannot be written.
+    pub fn set_path(&self, path: Option<&Path>) -> Result<(), StoreError> {
+        let (disk, setting) = (&**self.log.disk(), self.log.path().join(NAME));
+        let changed = match path {
+            Some(path) => replace_whole(disk, &setting, |file| {
+                file.write_all_at(path.as_os_str().as_encoded_bytes(), 0).and_then(|()| file.sync_data())
+            }),
+            None => disk.remove(&setting).or_else(|error| if error.kind() == NotFound { Ok(()) } else { Err(error) }),
+        };
+        changed.and_then(|()| disk.sync_directory(self.log.path())).map_err(StoreError::io(&setting, "write"))
+    }
+}

@@ -1,0 +1,52 @@
+//! Implements `maniac_follow`, which records the transactions of a plain SQLite file.
+
+use std::path::Path;
+use std::time::Duration;
+
+use maniac_base::BranchId;
+use maniac_follow::FileFollower;
+use rusqlite::Result;
+use rusqlite::functions::Context;
+use rusqlite::types::ValueRef;
+
+use super::caller::{should_continue, with_store};
+use super::progress::Progress;
+use super::transfer::check_is_path;
+use crate::errors::{VfsError, invalid_call};
+
+/// The call fails if a follower in another process makes no progress for this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn call(context: &Context<'_>) -> Result<i64> {
+    let path: Option<String> = context.get(0)?;
+    let replaces = match context.len() {
+        1 => false,
+        _ if context.get_raw(1) == ValueRef::Text(b"replace") => true,
+        _ => return Err(invalid_call("maniac_follow takes a path, and optionally 'replace'")),
+    };
+    let (should_continue, mut progress) = (should_continue(context)?, Progress::new("compared"));
+    let mut report = |done, total| {
+        progress.report(done, total);
+        should_continue()
+    };
+    with_store(context, |database| {
+        if database.has_write_transaction() {
+            return Err(VfsError::input("maniac_follow cannot run inside a transaction that writes; commit first"));
+        }
+        let store = database.store().clone();
+        if let Some(path) = &path {
+            check_is_path(path)?;
+            let follower = match database.follower.take() {
+                Some(follower) if follower.follows(Path::new(path)) => follower,
+                // A refused call leaves the previous follower running.
+                previous => FileFollower::start(&store, Path::new(path), replaces)
+                    .inspect_err(|_| database.follower = previous)?,
+            };
+            database.follower.insert(follower).catch_up(TIMEOUT, &mut report)?;
+        } else {
+            database.follower = None;
+            maniac_follow::unfollow(&store)?;
+        }
+        Ok(store.branch_head(BranchId::MAIN)?.0 as i64)
+    })
+}

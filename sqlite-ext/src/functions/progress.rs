@@ -1,0 +1,38 @@
+//! Shows the progress of long calls on standard error, if that is a terminal.
+
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+/// Shorter calls show nothing.
+const DELAY: Duration = Duration::from_secs(1);
+const TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {decimal_bytes_per_sec}, {eta} left";
+
+/// A bar with the rate and the remaining time. Dropping it erases the bar.
+pub struct Progress {
+    verb: &'static str,
+    start: Instant,
+    bar: Option<ProgressBar>,
+}
+
+impl Progress {
+    pub fn new(verb: &'static str) -> Progress {
+        Progress { verb, start: Instant::now(), bar: None }
+    }
+
+    /// Updates the bar. The amounts are in bytes.
+    pub fn report(&mut self, completed: u64, total: u64) {
+        if total == 0 || self.start.elapsed() < DELAY {
+            return;
+        }
+        let bar = self.bar.get_or_insert_with(|| {
+            let style = ProgressStyle::with_template(TEMPLATE).expect("the template is valid").progress_chars("=> ");
+            let bar = ProgressBar::new(total).with_style(style).with_message(self.verb).with_position(completed);
+            // The work before the delay must not count towards the rate.
+            bar.reset_eta();
+            bar.with_finish(ProgressFinish::AndClear)
+        });
+        bar.set_length(total);
+        bar.set_position(completed.min(total));
+    }
+}
