@@ -5,8 +5,10 @@
 SHELL        := /bin/sh
 TARGET       := $(or $(CARGO_TARGET_DIR),target)
 PYTHON       := .venv/bin/python
-WORKSPACES   := Cargo.toml oracle/Cargo.toml torture/Cargo.toml
+WORKSPACES   := Cargo.toml clients/Cargo.toml oracle/Cargo.toml torture/Cargo.toml
 PROTO        := shared/raft/src/transport
+PORTABLE     := $(shell uname -m)-unknown-linux-gnu
+ZIGBUILD     := PATH="$(CURDIR)/.venv/bin:$$PATH" cargo zigbuild --locked --release --target $(PORTABLE).2.28
 MINUTES      := 30
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
@@ -15,7 +17,7 @@ export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release demo slt test-fast test verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release dist manual demo slt test-fast test test-dist verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
@@ -29,15 +31,30 @@ setup-%:
 
 # Selecting the workspace and an example gives every crate the features that it has in the tests,
 # so it is compiled once for both.
-build: setup-build ## build both extensions and the C library into dist/, optimised and with assertions
+build: setup-build ## build both extensions, the command and the C library into dist/, optimised and with assertions
 	cargo build --locked --workspace --lib --example header
+	cargo build --locked --manifest-path clients/Cargo.toml
 	@tools/dist.sh $(TARGET)/debug dist
 	@$(TARGET)/debug/examples/header dist/maniac.h
 
 release: setup-build ## build the same files with full optimisation, for production and benchmarks
 	cargo build --locked --release -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib --example header
+	cargo build --locked --release --manifest-path clients/Cargo.toml
 	@tools/dist.sh $(TARGET)/release dist
 	@$(TARGET)/release/examples/header dist/maniac.h
+
+# The C header does not depend on the profile, so the ordinary build supplies it.
+dist: setup-dist build ## build the packages for pip, npm, Cargo and DuckDB, and a tarball, into dist/packages/
+	@# libsqlite3-sys asks the linker for SQLite even in an extension, so it gets an empty library.
+	@mkdir -p $(TARGET)/no-sqlite && printf '!<arch>\n' >$(TARGET)/no-sqlite/libsqlite3.a
+	SQLITE3_STATIC=1 SQLITE3_LIB_DIR=$(abspath $(TARGET))/no-sqlite $(ZIGBUILD) -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib
+	$(ZIGBUILD) --manifest-path clients/Cargo.toml
+	@tools/dist.sh $(TARGET)/$(PORTABLE)/release $(TARGET)/portable
+	@cp dist/maniac.h $(TARGET)/portable/
+	$(PYTHON) tools/packages.py $(TARGET)/portable dist/packages
+
+manual: setup-manual ## build the manual as a website, into dist/manual/
+	$(PYTHON) tools/manual.py dist/manual
 
 demo: setup-demo build ## the main job on real data: 336,776 flights in SQLite, analysed in DuckDB while they change
 	$(PYTHON) tools/demo.py
@@ -50,6 +67,9 @@ test-fast: setup-test-fast build ## run the unit tests, and the .slt files in on
 
 test: setup build ## run all tests; ONLY=text runs those whose names contain the text
 	@tools/test.sh all '$(ONLY)'
+
+test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
+	MANIAC_PACKAGES=dist/packages $(PYTHON) -m unittest discover -v -s tools -p test_packages.py
 
 verify: setup check test ## check format, clippy, licences and advisories, then run all tests
 

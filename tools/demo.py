@@ -6,8 +6,10 @@ and is recreated each time.
 
 import contextlib
 import pathlib
+import shlex
 import shutil
 import statistics
+import subprocess
 import sys
 import threading
 import time
@@ -202,6 +204,27 @@ def branch(writer, analyst):
     say(f"   the mirror of main still has its {in_lake:,} flights")
 
 
+def follow_plain_file(writer, analyst):
+    writer.run("SELECT maniac_export('app.db');")
+    application = Shell("sqlite3", "-batch", "-init", "/dev/null", "app.db", cwd=PLACE)
+    application.run("PRAGMA journal_mode = WAL;")
+    rows = number(application, "SELECT count(*) FROM flights;")
+    with step(f"CALL maniac_attach('app.db'): a store and a mirror of {rows:,} rows"):
+        analyst.run("CALL maniac_attach('app.db');")
+    mistake = "DELETE FROM flights WHERE carrier = 'HA';"
+    say(f"   sqlite3 without any extension> {mistake}")
+    committed = commit(application, mistake)
+    delay = seconds_until(analyst, committed, "SELECT count(*) FROM app.flights WHERE carrier = 'HA';", 0)
+    say(f"   DuckDB showed it {delay * 1000:.0f} ms after the commit, and the history still has the rows:")
+    for arguments in ["log", "app.db", "-n", "1"], ["sql", "app.db", "--at", "1", "SELECT count(*) FROM flights"]:
+        say(f"   $ maniac {shlex.join(arguments)}")
+        printed = subprocess.run([ROOT / "dist/bin/maniac", *arguments], cwd=PLACE, check=True, stdout=subprocess.PIPE, text=True).stdout
+        indented(printed)
+    if printed.split()[-1] != str(rows):
+        raise Failed(f"version 1 does not have the file's {rows} rows")
+    application.close()
+
+
 def demo():
     start = time.perf_counter()
     shutil.rmtree(PLACE, ignore_errors=True)
@@ -218,6 +241,8 @@ def demo():
     change(writer, analyst)
     heading("A branch")
     branch(writer, analyst)
+    heading("A plain SQLite file, followed without changing its application")
+    follow_plain_file(writer, analyst)
     analyst.close()
     writer.close()
     say()

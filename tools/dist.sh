@@ -1,15 +1,15 @@
 #!/bin/sh
 # Usage: dist.sh BUILD_DIRECTORY DIST_DIRECTORY
 #
-# Copies the three libraries without their symbols. The symbols go to DIST_DIRECTORY/.debug/, where
+# Copies the three libraries and the command without their symbols. The symbols go to DIST_DIRECTORY/.debug/, where
 # gdb, perf and Rust's backtraces find them through the .gnu_debuglink section.
 set -eu
 root=$(dirname "$0")/.. build=$1 dist=$2
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
-mkdir -p "$dist/.debug"
+mkdir -p "$dist/.debug/bin" "$dist/bin"
 
 copy() {
-    symbols=$dist/.debug/$2.debug new=$dist/.$2.$$
+    symbols=$dist/.debug/$2.debug new=$dist/.new.$$
     objcopy --only-keep-debug "$build/$1" "$new"
     mv "$new" "$symbols"
     objcopy --strip-all --add-gnu-debuglink="$symbols" "$build/$1" "$new"
@@ -21,3 +21,4 @@ copy() {
 copy libmaniac.so maniac.so
 copy libmaniac_duckdb.so maniac.duckdb_extension
 copy libmaniac_client.so libmaniac_client.so
+copy maniac bin/maniac

@@ -6,6 +6,9 @@
 #   demo       sqlite3, Python, DuckDB, DuckLake and the demo's data
 #   test-fast  cargo-nextest and openssl
 #   test       the other hosts and servers
+#   test-dist  Zig, mdBook and dbt
+#
+# `dist` and `manual` are the level `demo`, with Zig or mdBook.
 #
 # System packages come from apt. Everything else goes to .venv/. With DRY_RUN=1, the script only
 # prints the list.
@@ -13,15 +16,16 @@ set -eu
 cd "$(dirname "$0")/.."
 
 NEXTEST_VERSION=0.9.143
+MDBOOK_VERSION=0.5.4
 # The newest DuckDB that the extension must refuse, the one that has a DuckLake, and the newest two.
 DUCKDB_VERSIONS="1.4.4 1.5.5 1.5.6 2.0.1"
 
 case ${1:-} in
 build) level=1 ;;
-demo) level=2 ;;
+demo | dist | manual) level=2 ;;
 test-fast) level=3 ;;
-test) level=4 ;;
-*) echo "usage: tools/setup.sh build|demo|test-fast|test" >&2 && exit 2 ;;
+test | test-dist) level=4 ;;
+*) echo "usage: tools/setup.sh build|demo|test-fast|test|dist|manual|test-dist" >&2 && exit 2 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
@@ -40,6 +44,7 @@ package() {
 pins() {
     case $1 in
     nextest) echo "$NEXTEST_VERSION" ;;
+    mdbook) echo "$MDBOOK_VERSION" ;;
     duckdb) echo "$DUCKDB_VERSIONS" ;;
     node) cat tools/requirements-node.txt sql-tests/hosts/node/package-lock.json ;;
     *) cat "tools/requirements-$1.txt" ;;
@@ -74,6 +79,15 @@ install_nextest() {
         --no-default-features "cargo-nextest@$NEXTEST_VERSION"
 }
 
+install_mdbook() {
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --quiet --debug --root .venv/cargo \
+        --no-default-features --features search "mdbook@$MDBOOK_VERSION"
+}
+
+install_dist() { pip -r tools/requirements-dist.txt; }
+install_dbt() { pip_host dbt -r tools/requirements-dbt.txt; }
+install_pytest() { pip_host pytest -r tools/requirements-pytest.txt; }
+
 install_test() {
     pip -r tools/requirements-test.txt
     .venv/bin/python tools/link_tools.py .venv/tools
@@ -81,6 +95,7 @@ install_test() {
 
 install_duckdb() { for version in $DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
+install_pocketbase() { pip_host pocketbase -r tools/requirements-pocketbase.txt; }
 install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
 
 # better-sqlite3 is compiled here, because its install script would download a binary. The tests
@@ -121,15 +136,22 @@ if [ $level -ge 4 ]; then
     package golang-go command -v go
     package golang-github-mattn-go-sqlite3-dev test -d /usr/share/gocode/src/github.com/mattn/go-sqlite3
     package curl command -v curl
+    package fossil command -v fossil
     package faketime command -v faketime
     package iproute2 command -v ip
     package procps env kill -l
     component test "apsw and four DuckDB extensions"
     component duckdb "DuckDB for Python ($DUCKDB_VERSIONS)"
     component orms "Django, SQLAlchemy and Alembic"
+    component pocketbase "PocketBase, an application with SQLite built in"
     component s3 "moto, an S3 server"
+    component pytest "pytest and pytest-xdist"
     component node "Node, better-sqlite3 and DuckDB for Node"
 fi
+case $1 in dist) package openssl command -v openssl ;; esac
+case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac
+case $1 in manual | test-dist) component mdbook "mdBook $MDBOOK_VERSION (compiled from source)" ;; esac
+case $1 in test-dist) component dbt "dbt and dbt-duckdb" ;; esac
 
 if [ -z "$packages$components" ]; then
     [ -z "${DRY_RUN:-}" ] || echo "setup: nothing needs to be installed."

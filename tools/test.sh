@@ -38,12 +38,13 @@ suite() (
     case $1 in
     tools) exec .venv/bin/python -m unittest discover -q -s tools -p 'test_*.py' ;;
     oracle) cd oracle ;;
+    clients) cd clients && export MANIAC_LIB_DIR="$root/dist" ;;
     # The tests preload a library that they do not link.
     torture) cd torture && cargo build --locked -p maniac-faults ;;
     esac && nextest ${only:+--no-tests=pass -- "$only"}
 )
 
-suites="root oracle torture"
+suites="root clients oracle torture"
 [ -n "$only" ] || suites="tools $suites"
 for name in $suites; do
     echo "== $name"

@@ -95,6 +95,10 @@ class Docs(unittest.TestCase):
         index = (folder / "README.md").read_text()
         self.assertEqual([note.name for note in folder.glob("[0-9]*.md") if f"({note.name})" not in index], [])
 
+    def test_every_page_is_in_the_manual(self):
+        summary = (ROOT / "docs" / "SUMMARY.md").read_text()
+        self.assertEqual([page.name for page in ROOT.glob("docs/[a-z]*.md") if f"({page.name})" not in summary], [])
+
     def test_numbers_of_design_notes_are_unique(self):
         numbers = [note.name[:3] for note in (ROOT / "docs" / "design").glob("[0-9]*.md")]
         self.assertEqual(sorted(numbers), sorted(set(numbers)))

@@ -20,6 +20,11 @@ class Manifests(unittest.TestCase):
                 declared = re.findall(r"^mod (\w+);", (tests / "main.rs").read_text(), re.MULTILINE)
                 self.assertEqual(modules - {"main"}, set(declared), f"declare each file in {tests}/main.rs")
 
+    def test_the_clients_have_the_version_of_the_extensions(self):
+        versions = [re.findall(r'^version = "(.*)"', (ROOT / name).read_text(), re.MULTILINE) for name in ("Cargo.toml", "clients/Cargo.toml")]
+        self.assertEqual(versions[0], versions[1])
+        self.assertIn(f"sqlite-maniac-{versions[0][0]}.tgz", (ROOT / "docs/install.md").read_text())
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -86,6 +86,7 @@ SUITES = {
     "schema_merges": sql("schema_merges::", CASES=60),
     "merge_graphs": sql("merge_graphs::", CASES=30),
     "virtual_merges": sql("virtual_merges::", CASES=40),
+    "followed_files": sql("followed_files::random_"),
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.

@@ -4,6 +4,7 @@
 //! maniac-bench sqlite   commits, bulk insert, reads: a store against stock SQLite in WAL mode
 //! maniac-bench shapes   what applications do, from Python: speed and disk space against SQLite
 //! maniac-bench speedtest1  SQLite's own benchmark, on a store and in WAL mode
+//! maniac-bench follow   what following a plain file costs its application, against Litestream
 //! maniac-bench store    many writers, branches, opening, mixed work
 //! maniac-bench life     a million small commits, commits beside checkpoints, opening 1 MB to 10 GB
 //! maniac-bench writers  many processes that write to one branch, against one plain file
@@ -111,6 +112,7 @@ fn main() -> ExitCode {
     let outcome = match which.map(String::as_str) {
         Some("sqlite") => sqlite::run(),
         Some("shapes") => script("shapes.py"),
+        Some("follow") => script("follow.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),
@@ -138,7 +140,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|shapes|speedtest1|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
+            let names = "sqlite|shapes|speedtest1|follow|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };

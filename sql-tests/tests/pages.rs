@@ -4,7 +4,8 @@
 //! Blocks that begin with ```` ```sql sqlite ```` or ```` ```sql duckdb ```` go to a session each,
 //! started as the pages say. A page with more sessions names them: ```` ```sql sqlite two ````. A
 //! ```` ```text ```` block right after one is what that one prints at its end, and ```` ```text
-//! error ```` what it prints to standard error, which is nothing otherwise.
+//! error ```` what it prints to standard error, which is nothing otherwise. A ```` ```sh run ````
+//! block goes to a shell that has the `maniac` command.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -91,13 +92,21 @@ fn run(page: &str) -> usize {
     let mut compared = 0;
     for (at, block) in blocks.iter().enumerate() {
         let location = format!("{page}:{}", block.line);
-        let Some(name) = block.label.strip_prefix("sql ") else { continue };
-        let session = sessions.entry(name).or_insert_with(|| match name.split(' ').next() {
-            Some("sqlite") => start(&tools.sqlite3, &["-batch", "-init", "/dev/null"]),
-            Some("duckdb") => start(&tools.duckdb, &["-batch", "-unsigned", "-init", "/dev/null"]),
-            _ => panic!("{location}: no program is called {name}"),
-        });
-        let printed = paste(session, &location, block);
+        let printed = if let Some(name) = block.label.strip_prefix("sql ") {
+            let session = sessions.entry(name).or_insert_with(|| match name.split(' ').next() {
+                Some("sqlite") => start(&tools.sqlite3, &["-batch", "-init", "/dev/null"]),
+                Some("duckdb") => start(&tools.duckdb, &["-batch", "-unsigned", "-init", "/dev/null"]),
+                _ => panic!("{location}: no program is called {name}"),
+            });
+            paste(session, &location, block)
+        } else if block.label == "sh run" {
+            let script = format!("PATH=$PWD/dist/bin:$PATH\n{}", block.text);
+            let (status, printed) = start("sh".as_ref(), &["-ec", &script]).finish(TIMEOUT).unwrap();
+            assert!(status.success(), "{location}: {}", printed.stderr);
+            printed
+        } else {
+            continue;
+        };
         let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
         let error = shown("text error").map_or("", |error| &error.text);
         assert_eq!(without_lines(&printed.stderr), error, "{location}: errors (left), and what is shown of them");
@@ -124,7 +133,27 @@ fn run(page: &str) -> usize {
 
 #[test]
 fn readme() {
-    assert!(run("README.md") >= 5, "the tour shows results");
+    assert_eq!(run("README.md"), 2);
+}
+
+#[test]
+fn tour() {
+    assert!(run("docs/tour.md") >= 5, "the tour shows results");
+}
+
+#[test]
+fn follow() {
+    assert_eq!(run("docs/follow.md"), 3);
+}
+
+#[test]
+fn command() {
+    assert_eq!(run("docs/command.md"), 2);
+}
+
+#[test]
+fn recipes() {
+    assert_eq!(run("docs/recipes.md"), 1);
 }
 
 #[test]
@@ -203,6 +232,10 @@ fn every_page_is_run() {
         "tiers.md",
         "remote.md",
         "cluster.md",
+        "tour.md",
+        "follow.md",
+        "command.md",
+        "recipes.md",
     ];
     for page in std::fs::read_dir(workspace_root().join("docs")).unwrap() {
         let page = page.unwrap();
@@ -210,7 +243,7 @@ fn every_page_is_run() {
         if name.ends_with(".md") && !tested.contains(&name.as_str()) {
             let text = std::fs::read_to_string(page.path()).unwrap();
             assert!(
-                blocks(&text).iter().all(|block| !block.label.starts_with("sql ")),
+                blocks(&text).iter().all(|block| !block.label.starts_with("sql ") && block.label != "sh run"),
                 "{name} has SQL that nothing runs"
             );
         }

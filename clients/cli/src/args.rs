@@ -1,0 +1,344 @@
+//! The command line. The doc comments are its help text.
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+
+const AFTER_HELP: &str = "\
+A STORE is the directory of a store, or a plain SQLite file that has been followed.
+A VERSION is a number, an ISO 8601 time such as 2026-05-01T12:00:00Z, or a tag.
+
+Examples:
+  maniac follow app.db --remote s3://backups/app
+  maniac log app.db
+  maniac export app.db before.db --at 2026-05-01T12:00:00Z
+
+Exit codes:
+  0 success, 1 failure, 2 wrong usage, 3 conflicts or problems were found, 4 not found,
+  5 busy (try again), 130 interrupted";
+
+fn examples(lines: &[&str]) -> String {
+    lines.iter().fold("Examples:".to_owned(), |text, line| text + "\n  maniac " + line)
+}
+
+/// History, branches and backups for SQLite
+#[derive(Parser)]
+#[command(name = "maniac", version, after_help = AFTER_HELP)]
+pub struct Args {
+    /// Print results and errors as JSON
+    #[arg(long, global = true)]
+    pub json: bool,
+    /// The key that opens an encrypted store, or encrypts a new one [default: $MANIAC_KEYFILE]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub keyfile: Option<PathBuf>,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Record each commit to a plain SQLite file as a version, until interrupted
+    #[command(after_help = examples(&["follow app.db", "follow app.db --remote s3://backups/app --retention \"30 days\""]))]
+    Follow(Follow),
+    /// Follow files, upload stores and run cluster nodes as a TOML file says, until interrupted
+    #[command(after_help = examples(&["serve /etc/maniac.toml", "serve maniac.toml --check"]))]
+    Serve(Serve),
+    /// Copy a plain SQLite file into a store, which is created if necessary
+    #[command(after_help = examples(&["import shop.db shop.maniac"]))]
+    Import(Import),
+    /// Write one version of a branch to a new plain SQLite file
+    #[command(after_help = examples(&["export shop.maniac shop.db", "export app.db before.db --at 2026-05-01T12:00:00Z"]))]
+    Export(Export),
+    /// Run SQL statements on a branch or an earlier version
+    #[command(after_help = examples(&["sql shop.maniac \"SELECT count(*) FROM orders\" --at 41", "sql shop.maniac --branch dev < migration.sql"]))]
+    Sql(Sql),
+    /// Show a store's version, size, follower and bucket
+    #[command(after_help = examples(&["status app.db", "status shop.maniac --json"]))]
+    Status(Store),
+    /// List the versions of a branch, newest first
+    #[command(after_help = examples(&["log app.db -n 5"]))]
+    Log(Log),
+    /// List the rows that differ between two branches or versions
+    #[command(after_help = examples(&["diff shop.maniac main dev", "diff app.db 41 42 --table orders"]))]
+    Diff(Diff),
+    /// List, create, rename or delete branches
+    #[command(after_help = examples(&["branch shop.maniac", "branch app.db experiment", "branch shop.maniac --delete dev"]))]
+    Branch(Branch),
+    /// List, create or delete tags, which keep a version beyond the retention
+    #[command(after_help = examples(&["tag app.db before-upgrade", "tag shop.maniac v1 41"]))]
+    Tag(Tag),
+    /// Merge one branch into another
+    #[command(after_help = examples(&["merge shop.maniac dev", "merge shop.maniac dev --on-conflict theirs"]))]
+    Merge(Merge),
+    /// Copy a store with its history to a new directory, or upload it to a bucket
+    #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
+    Backup(Backup),
+    /// Restore a store or a plain SQLite file from a bucket or a backup
+    #[command(after_help = examples(&["restore s3://backups/app app.db --if-missing", "restore s3://backups/shop shop.maniac --at 2026-05-01T12:00:00Z"]))]
+    Restore(Restore),
+    /// Check all files of a store for corruption
+    #[command(after_help = examples(&["fsck shop.maniac"]))]
+    Fsck(Store),
+    /// Delete the files or objects that the retention no longer needs
+    #[command(after_help = examples(&["gc shop.maniac --dry-run", "gc shop.maniac --remote"]))]
+    Gc(Gc),
+    /// Run the nodes of a cluster, and change its membership
+    #[command(subcommand)]
+    #[command(after_help = examples(&["cluster create one.maniac --id 1 --listen 127.0.0.1:5001", "cluster start two.maniac --id 2 --listen 127.0.0.1:5002 --join 127.0.0.1:5001", "cluster add one.maniac 2 127.0.0.1:5002"]))]
+    Cluster(Cluster),
+    /// Print the completion script for a shell
+    #[command(after_help = examples(&["completions bash > ~/.local/share/bash-completion/completions/maniac"]))]
+    Completions { shell: clap_complete::Shell },
+}
+
+#[derive(clap::Args)]
+pub struct Store {
+    pub store: PathBuf,
+}
+
+/// Selects a branch and a version.
+#[derive(clap::Args, Default)]
+pub struct Selection {
+    /// The branch [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+    /// An earlier version, which is read-only
+    #[arg(long, value_name = "VERSION")]
+    pub at: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct Follow {
+    /// The application's database
+    pub file: PathBuf,
+    /// The store's directory [default: FILE.maniac]
+    #[arg(long, value_name = "DIRECTORY")]
+    pub store: Option<PathBuf>,
+    /// Accept a store whose main branch has other content, which stays in the history
+    #[arg(long)]
+    pub replace: bool,
+    /// Also upload the store to this bucket
+    #[arg(long, value_name = "URL")]
+    pub remote: Option<String>,
+    /// The bucket's options, as for maniac_remote
+    #[arg(long, value_name = "JSON", requires = "remote", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+    /// How much history to keep; the store remembers it [default: 7 days]
+    #[arg(long, value_name = "DURATION")]
+    pub retention: Option<String>,
+    /// Record the file's current state, and exit
+    #[arg(long)]
+    pub once: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Serve {
+    /// The configuration file. Relative paths in it start at its directory
+    pub config: PathBuf,
+    /// Only check the file's syntax and settings
+    #[arg(long)]
+    pub check: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Import {
+    pub file: PathBuf,
+    pub store: PathBuf,
+    /// The existing branch whose content is replaced [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct Export {
+    pub store: PathBuf,
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub selection: Selection,
+}
+
+#[derive(clap::Args)]
+pub struct Sql {
+    pub store: PathBuf,
+    /// The statements [default: standard input]
+    pub sql: Option<String>,
+    #[command(flatten)]
+    pub selection: Selection,
+    /// Create the store if it does not exist
+    #[arg(long, conflicts_with_all = ["branch", "at"])]
+    pub create: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Log {
+    pub store: PathBuf,
+    /// The number of versions
+    #[arg(short = 'n', long, default_value_t = 20)]
+    pub max_count: u32,
+    #[command(flatten)]
+    pub selection: Selection,
+}
+
+#[derive(clap::Args)]
+pub struct Diff {
+    pub store: PathBuf,
+    /// A branch or a version
+    pub from: String,
+    /// A branch or a version [default: the head of the branch]
+    pub to: Option<String>,
+    /// The branch that versions and times refer to [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+    /// Compare only this table
+    #[arg(short, long)]
+    pub table: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct Branch {
+    pub store: PathBuf,
+    /// The branch to create, rename or delete
+    pub name: Option<String>,
+    /// The parent of the new branch
+    #[arg(long, value_name = "BRANCH", default_value = "main", requires = "name")]
+    pub from: String,
+    /// The parent's version at which the new branch starts [default: its head]
+    #[arg(long, value_name = "VERSION", requires = "name")]
+    pub at: Option<String>,
+    /// Rename the branch
+    #[arg(short = 'm', long, value_name = "NEW_NAME", requires = "name", conflicts_with_all = ["from", "at"])]
+    pub rename: Option<String>,
+    /// Delete the branch
+    #[arg(short, long, requires = "name", conflicts_with_all = ["from", "at", "rename"])]
+    pub delete: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Tag {
+    pub store: PathBuf,
+    /// The tag to create or delete
+    pub name: Option<String>,
+    /// The version to tag [default: the head of the branch]
+    #[arg(value_name = "VERSION")]
+    pub at: Option<String>,
+    /// The branch of that version [default: main]
+    #[arg(short, long, requires = "name")]
+    pub branch: Option<String>,
+    /// Delete the tag
+    #[arg(short, long, requires = "name", conflicts_with_all = ["at", "branch"])]
+    pub delete: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Merge {
+    pub store: PathBuf,
+    /// The branch whose changes are merged
+    pub source: String,
+    /// The branch that receives them [default: main]
+    #[arg(long, value_name = "BRANCH")]
+    pub into: Option<String>,
+    /// What to do with rows that both branches have changed
+    #[arg(long, default_value = "abort", value_parser = ["abort", "ours", "theirs"])]
+    pub on_conflict: String,
+}
+
+#[derive(clap::Args)]
+pub struct Backup {
+    pub store: PathBuf,
+    /// A new directory, or the URL of a bucket. The store keeps uploading to a bucket while it is open
+    pub destination: String,
+    /// The bucket's options, as for maniac_remote
+    #[arg(long, value_name = "JSON", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+}
+
+#[derive(clap::Args)]
+pub struct Restore {
+    /// The URL of a bucket, or the directory of a backup
+    pub source: String,
+    /// A new store if the name ends in .maniac, and otherwise a new plain SQLite file
+    pub target: PathBuf,
+    /// An earlier version
+    #[arg(long, value_name = "VERSION")]
+    pub at: Option<String>,
+    /// Do nothing if the target exists
+    #[arg(long)]
+    pub if_missing: bool,
+    /// The journal mode of a plain file
+    #[arg(long, default_value = "wal", value_parser = ["wal", "delete"])]
+    pub journal_mode: String,
+    /// The bucket's options, as for maniac_restore
+    #[arg(long, value_name = "JSON", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+}
+
+#[derive(clap::Args)]
+pub struct Gc {
+    pub store: PathBuf,
+    /// Only list what would be deleted
+    #[arg(short = 'n', long)]
+    pub dry_run: bool,
+    /// Delete objects from the store's bucket, instead of local files
+    #[arg(long)]
+    pub remote: bool,
+}
+
+#[derive(Subcommand)]
+pub enum Cluster {
+    /// List the nodes as this one sees them
+    Status(Store),
+    /// Create a cluster with this store as its only node, and run the node until interrupted
+    Create(Node),
+    /// Run a node until interrupted. A new, empty one needs --join
+    Start {
+        #[command(flatten)]
+        node: Node,
+        /// The address of any member
+        #[arg(long, value_name = "ADDRESS")]
+        join: Option<String>,
+    },
+    /// Add a node that has started. STORE must be the leader's
+    Add {
+        #[command(flatten)]
+        member: Member,
+        address: String,
+        /// Replicate to the node, but give it no vote
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Remove a node. STORE must be the leader's
+    Remove(Member),
+    /// Make a learner a voter. STORE must be the leader's
+    Promote(Member),
+    /// Make another voter the leader. STORE must be the leader's
+    TransferLeader(Member),
+    /// Write the whole log of a stopped node to a standalone store, after its cluster is lost
+    Recover { store: PathBuf, target: PathBuf },
+}
+
+#[derive(clap::Args)]
+pub struct Node {
+    pub store: PathBuf,
+    /// The node's number
+    #[arg(long)]
+    pub id: u32,
+    /// The address and port to listen on
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: String,
+    /// Further settings, such as tls_cert, as for maniac_cluster_start
+    #[arg(long, value_name = "JSON", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+}
+
+#[derive(clap::Args)]
+pub struct Member {
+    pub store: PathBuf,
+    /// The number of the node
+    pub id: u32,
+}
+
+pub type JsonObject = serde_json::Map<String, serde_json::Value>;
+
+fn json_object(text: &str) -> serde_json::Result<JsonObject> {
+    serde_json::from_str(text)
+}

@@ -1,0 +1,267 @@
+//! Opens the store that an argument names, and runs statements on it.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use sqlite_maniac::rusqlite::types::ValueRef;
+use sqlite_maniac::rusqlite::{self, Connection, ErrorCode, Params, Row, Statement};
+use sqlite_maniac::{Branch, Database};
+
+use crate::args::{JsonObject, Selection};
+use crate::failure::{Failure, Result, at_path};
+use crate::output::{Output, object};
+use crate::signals;
+
+/// The columns of Maniac's tables that contain JSON.
+const JSON_COLUMNS: [&str; 5] = ["tables", "key", "old", "new", "current"];
+
+/// The options that all subcommands share.
+#[derive(Clone)]
+pub struct Context {
+    pub output: Output,
+    pub keyfile: Option<PathBuf>,
+}
+
+pub fn is_url(text: &str) -> bool {
+    text.contains("://")
+}
+
+pub fn utf8(path: &Path) -> Result<&str> {
+    path.to_str().ok_or_else(|| Failure::new("input", format!("the path {} is not UTF-8", path.display())))
+}
+
+/// Returns the directory in which a plain file's store is by default.
+pub fn default_store(file: &Path) -> PathBuf {
+    let mut name = file.canonicalize().unwrap_or_else(|_| file.to_owned()).into_os_string();
+    name.push(".maniac");
+    name.into()
+}
+
+/// Fails if root is about to create files in a store whose owner could not write to them.
+pub fn check_owner(store: &Path) -> Result {
+    let owner = |path: &Path| fs::metadata(path).map(|metadata| metadata.uid()).ok();
+    match (owner("/proc/self".as_ref()), owner(store)) {
+        (Some(0), Some(owner @ 1..)) => {
+            let message = format!("{} belongs to another user: run this with sudo -u '#{owner}'", store.display());
+            Err(Failure::new("input", message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Closes a copy of a database to the group and to others.
+pub fn make_private(copy: &Path) -> Result {
+    let mode = fs::metadata(copy).map_err(at_path(copy))?.permissions().mode() & 0o700;
+    fs::set_permissions(copy, fs::Permissions::from_mode(mode)).map_err(at_path(copy))
+}
+
+impl Context {
+    pub fn database(&self, directory: &Path) -> Database {
+        Database::new(directory).with_keyfile(self.keyfile.clone())
+    }
+
+    /// Returns the store that `path` names. A followed file names its store even after it is lost.
+    pub fn locate(&self, path: &Path) -> Result<Database> {
+        let (store, shown) = (default_store(path), path.display());
+        match (path.is_file(), !path.is_dir() && store.is_dir()) {
+            (_, true) => Ok(self.database(&store)),
+            (true, false) => {
+                let message = format!("{shown} has no store beside it: create one with `maniac follow {shown}`");
+                Err(Failure::new("not found", message))
+            }
+            (false, false) if path.exists() || is_url(utf8(path)?) => Ok(self.database(path)),
+            (false, false) => Err(Failure::new("not found", format!("there is no store or file {shown}"))),
+        }
+    }
+
+    /// Like `locate`, but a plain file's store first gets the file's newest commits.
+    pub fn locate_current(&self, path: &Path) -> Result<Database> {
+        let database = self.locate(path)?;
+        check_owner(database.path())?;
+        if path.is_file() {
+            let advice = |error: Failure| Failure {
+                message: format!("{}. To use the store as it is, name {}", error.message, database.path().display()),
+                ..error
+            };
+            let session = Session::new(database.branch("main")?);
+            if session.records("SELECT 1 FROM maniac_follower", [])?.is_empty() {
+                return Err(advice(Failure::new("input", format!("{} is no longer followed", path.display()))));
+            }
+            session.value("SELECT maniac_follow(?)", [utf8(path)?]).map_err(advice)?;
+        }
+        Ok(database)
+    }
+
+    /// Opens the store for following `file`. A new store is as private as the file.
+    pub fn create_for(&self, file: &Path, directory: &Path) -> Result<Session> {
+        let mode = fs::metadata(file).map_err(at_path(file))?.permissions().mode() & 0o066;
+        check_owner(directory)?;
+        if !directory.exists() {
+            DirBuilder::new().mode(0o700 | mode | (mode & 0o044) >> 2).create(directory).map_err(at_path(directory))?;
+        }
+        Ok(Session::new(self.database(directory).create()?))
+    }
+
+    /// Opens a branch for writing.
+    pub fn write(&self, path: &Path, branch: Option<&str>) -> Result<Session> {
+        Ok(Session::new(self.locate_current(path)?.branch(branch.unwrap_or("main"))?))
+    }
+
+    /// Opens a branch. It is read-only at an earlier version, and in a bucket.
+    pub fn open(&self, path: &Path, Selection { branch, at }: &Selection) -> Result<Session> {
+        match at.is_some() || is_url(utf8(path)?) {
+            true => Ok(Session::new(self.locate_current(path)?.read(branch.as_deref(), at.as_deref())?)),
+            false => self.write(path, branch.as_deref()),
+        }
+    }
+}
+
+/// A connection whose statements a signal interrupts, and whose errors have the store's reason.
+pub struct Session {
+    connection: Connection,
+}
+
+impl Session {
+    pub fn new(branch: Branch) -> Session {
+        signals::watch(&branch);
+        Session { connection: branch.into_connection() }
+    }
+
+    /// Returns a connection for the functions that need no open store.
+    pub fn without_store(context: &Context) -> Result<Session> {
+        sqlite_maniac::load()?;
+        let connection = Connection::open_in_memory()?;
+        signals::watch(&connection);
+        let session = Session { connection };
+        if let Some(path) = &context.keyfile {
+            session.value("SELECT maniac_key(?)", [fs::read(path).map_err(at_path(path))?])?;
+        }
+        Ok(session)
+    }
+
+    /// Returns a connection from which a store can be copied, even if the store is read-only.
+    pub fn for_copying(database: &Database, Selection { branch, at }: &Selection) -> Result<Session> {
+        sqlite_maniac::load()?;
+        let session = Session { connection: Connection::open_in_memory()? };
+        signals::watch(&session.connection);
+        let uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
+        session.connection.execute("ATTACH ? AS source", [uri]).map_err(|error| session.explain(error))?;
+        Ok(session)
+    }
+
+    pub fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Converts an error. SQLite's own message does not say why a file operation has failed.
+    pub fn explain(&self, error: rusqlite::Error) -> Failure {
+        use ErrorCode::{CannotOpen, DatabaseBusy, DiskFull, ReadOnly, SystemIoFailure};
+        let is_of_store = matches!(
+            error.sqlite_error_code(),
+            Some(CannotOpen | DatabaseBusy | DiskFull | ReadOnly | SystemIoFailure)
+        );
+        let reason = is_of_store
+            .then(|| self.connection.query_row("SELECT maniac_last_error()", [], |row| row.get::<_, String>(0)));
+        let reason = reason.and_then(|reason| Failure::from_label(&reason.ok()?));
+        signals::check().err().or(reason).unwrap_or_else(|| error.into())
+    }
+
+    /// Returns the first value of a query.
+    pub fn value(&self, sql: &str, parameters: impl Params) -> Result<Value> {
+        signals::check()?;
+        self.connection
+            .query_row(sql, parameters, |row| row.get_ref(0).map(json_of))
+            .map_err(|error| self.explain(error))
+    }
+
+    /// Returns the result of a function that returns JSON text.
+    pub fn json(&self, sql: &str, parameters: impl Params) -> Result<Value> {
+        self.value(sql, parameters).map(parsed)
+    }
+
+    /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep failing.
+    pub fn wait_for_upload(&self) -> Result<Value> {
+        const MAX_FAILED_WAITS: u32 = 30;
+        let mut failed_waits = 0;
+        loop {
+            match self.value("SELECT maniac_wait_remote(NULL, '1 second')", []) {
+                Err(failure) if failure.kind == "busy" => {
+                    let is_failing = self.value("SELECT last_error IS NOT NULL FROM maniac_remote", [])? == 1;
+                    failed_waits = if is_failing { failed_waits + 1 } else { 0 };
+                    if failed_waits == MAX_FAILED_WAITS {
+                        return Err(failure);
+                    }
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Closes the connection, and removes its store if that has no version. The caller has just
+    /// created the store, and reports why it stayed empty.
+    pub fn discard_if_empty(self, directory: &Path) {
+        // After a signal, the statement may be interrupted.
+        let head = (0..10)
+            .find_map(|_| self.connection.query_row("SELECT maniac_head()", [], |row| row.get::<_, i64>(0)).ok());
+        drop(self);
+        if head == Some(0) {
+            let _ = fs::remove_dir_all(directory);
+        }
+    }
+
+    /// Returns all rows of a query.
+    pub fn records(&self, sql: &str, parameters: impl Params) -> Result<Vec<JsonObject>> {
+        let mut statement = self.connection.prepare(sql).map_err(|error| self.explain(error))?;
+        let columns = names(&statement);
+        let rows = statement.query_map(parameters, |row| Ok(object(&columns, values(row))))?;
+        rows.map(|row| row.map_err(|error| self.explain(error))).collect()
+    }
+
+    /// Prints the rows of one of Maniac's tables.
+    pub fn print(&self, output: Output, sql: &str, parameters: impl Params) -> Result {
+        let mut statement = self.connection.prepare(sql).map_err(|error| self.explain(error))?;
+        let columns = names(&statement);
+        let nest = |(name, value): (&String, Value)| {
+            if output.json && JSON_COLUMNS.contains(&name.as_str()) { parsed(value) } else { value }
+        };
+        let rows = statement.query_map(parameters, |row| Ok(columns.iter().zip(values(row)).map(nest).collect()))?;
+        output.rows(&columns, rows.map(|row| row.map_err(|error| self.explain(error))))
+    }
+
+    /// Runs a statement of the user, and prints its rows if it has columns.
+    pub fn run(&self, output: Output, mut statement: Statement<'_>) -> Result {
+        signals::check()?;
+        let columns = names(&statement);
+        let mut rows =
+            statement.query_map([], |row| Ok(values(row)))?.map(|row| row.map_err(|error| self.explain(error)));
+        if columns.is_empty() { rows.try_for_each(|row| row.map(drop)) } else { output.rows(&columns, rows) }
+    }
+}
+
+fn names(statement: &Statement<'_>) -> Vec<String> {
+    statement.column_names().into_iter().map(String::from).collect()
+}
+
+fn values(row: &Row<'_>) -> Vec<Value> {
+    (0..row.as_ref().column_count()).map(|index| json_of(row.get_ref_unwrap(index))).collect()
+}
+
+fn parsed(value: Value) -> Value {
+    value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or(value)
+}
+
+/// JSON has no blobs and no infinity, so they become text as in SQL.
+fn json_of(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(number) => number.into(),
+        ValueRef::Real(number) if number.is_finite() => number.into(),
+        ValueRef::Real(number) => if number > 0.0 { "Inf" } else { "-Inf" }.into(),
+        ValueRef::Text(text) => String::from_utf8_lossy(text).into(),
+        ValueRef::Blob(bytes) => {
+            format!("x'{}'", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()).into()
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The subcommands that read and change branches: `sql`, `log`, `diff`, `branch`, `tag`, `merge`.
+
+use serde_json::json;
+use sqlite_maniac::rusqlite::Batch;
+use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
+use sqlite_maniac::rusqlite::types::Value;
+
+use crate::args::{Branch, Diff, Log, Merge, Selection, Sql, Tag};
+use crate::context::{Context, Session};
+use crate::failure::{Failure, Result};
+
+pub fn sql(context: &Context, args: Sql) -> Result {
+    let script = args.sql.map_or_else(|| std::io::read_to_string(std::io::stdin()), Ok)?;
+    let session = match args.create && !args.store.exists() {
+        true => Session::new(context.database(&args.store).create()?),
+        false => context.open(&args.store, &args.selection)?,
+    };
+    // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
+    // dropping a table deletes the rows of other tables.
+    session.connection().pragma_update(None, "foreign_keys", false)?;
+    let mut statements = Batch::new(session.connection(), &script);
+    while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
+        session.run(context.output, statement)?;
+    }
+    match session.connection().is_autocommit() {
+        true => Ok(()),
+        false => Err(Failure::new("input", "the script ends inside a transaction, which was rolled back: add COMMIT")),
+    }
+}
+
+pub fn log(context: &Context, args: &Log) -> Result {
+    const COUNT: &str = "SELECT count(*) FROM maniac_log WHERE version > ?1 AND version <= ?2";
+    let session = context.open(&args.store, &args.selection)?;
+    let head = session.value("SELECT maniac_head()", [])?.as_i64().unwrap_or(0);
+    // The log is read from its oldest version, and other branches have versions in between.
+    let (wanted, mut span) = (i64::from(args.max_count), i64::from(args.max_count));
+    while span < head && session.value(COUNT, [head - span, head])?.as_i64() < Some(wanted) {
+        span *= 8;
+    }
+    let sql = "SELECT version, time, kind, rows, tables FROM maniac_log WHERE version > ?1 AND version <= ?2 \
+               ORDER BY version DESC LIMIT ?3";
+    session.print(context.output, sql, [(head - span).max(0), head, wanted])
+}
+
+pub fn diff(context: &Context, args: &Diff) -> Result {
+    let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
+    let sql = "SELECT table_name, op, key, old, new FROM maniac_diff(?, ifnull(?, maniac_branch()), ?)";
+    // A number is a version, even if a branch has that name.
+    let point = |text: &String| text.parse().map_or_else(|_| Value::Text(text.clone()), Value::Integer);
+    session.print(context.output, sql, (point(&args.from), args.to.as_ref().map(point), &args.table))
+}
+
+pub fn branch(context: &Context, args: &Branch) -> Result {
+    let session = context.open(&args.store, &Selection::default())?;
+    let Some(name) = &args.name else {
+        let sql = "SELECT name, parent, fork_version, head_version, created_at FROM maniac_branches";
+        return session.print(context.output, sql, []);
+    };
+    if args.delete {
+        session.value("SELECT maniac_branch_drop(?)", [name])?;
+        context.output.done(&format!("Deleted branch {name}."), &json!({"branch": name}))
+    } else if let Some(new_name) = &args.rename {
+        session.value("SELECT maniac_branch_rename(?, ?)", [name, new_name])?;
+        context.output.done(&format!("Renamed branch {name} to {new_name}."), &json!({"branch": new_name}))
+    } else {
+        let version = session.value("SELECT maniac_branch_create(?, ?, ?)", (name, &args.from, &args.at))?;
+        let text = format!("Created branch {name} from version {version} of {}.", args.from);
+        context.output.done(&text, &json!({"branch": name, "version": version}))
+    }
+}
+
+pub fn tag(context: &Context, args: &Tag) -> Result {
+    let session = context.open(&args.store, &Selection { branch: args.branch.clone(), at: None })?;
+    let Some(name) = &args.name else { return session.print(context.output, "SELECT * FROM maniac_tags", []) };
+    if args.delete {
+        session.value("SELECT maniac_untag(?)", [name])?;
+        return context.output.done(&format!("Deleted tag {name}."), &json!({"tag": name}));
+    }
+    let version = session.value("SELECT maniac_tag(?, ?)", (name, &args.at))?;
+    context.output.done(&format!("Tagged version {version} as {name}."), &json!({"tag": name, "version": version}))
+}
+
+pub fn merge(context: &Context, args: &Merge) -> Result {
+    let session = context.write(&args.store, args.into.as_deref())?;
+    match session.json("SELECT maniac_merge(?, ?)", [&args.source, &args.on_conflict]) {
+        Ok(summary) => {
+            let [version, rows, conflicts] = ["version", "rows", "conflicts"].map(|name| &summary[name]);
+            let text =
+                format!("Merged {}: version {version}, {rows} rows, {conflicts} conflicts resolved.", args.source);
+            context.output.done(&text, &summary)
+        }
+        Err(failure) if session.records("SELECT 1 FROM maniac_conflicts LIMIT 1", [])?.is_empty() => Err(failure),
+        Err(_) => {
+            let sql = "SELECT table_name, kind, key, old, new, current, reason FROM maniac_conflicts";
+            session.print(context.output, sql, [])?;
+            let message = "nothing was merged. Change these rows, or choose a side with --on-conflict ours or theirs";
+            Err(Failure::new("conflict", message))
+        }
+    }
+}

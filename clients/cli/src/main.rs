@@ -1,0 +1,58 @@
+//! The `maniac` command. Each subcommand calls the SQL functions of the SQLite extension.
+
+mod args;
+mod cluster;
+mod context;
+mod failure;
+mod history;
+mod maintenance;
+mod output;
+mod restore;
+mod service;
+mod signals;
+mod transfer;
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser};
+
+use crate::args::{Args, Command};
+use crate::context::Context;
+use crate::failure::Result;
+use crate::output::Output;
+
+fn main() -> ExitCode {
+    let Args { json, keyfile, command } = Args::parse();
+    let context = Context { output: Output { json }, keyfile };
+    match signals::install().and_then(|()| run(&context, command)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(json),
+    }
+}
+
+fn run(context: &Context, command: Command) -> Result {
+    match command {
+        Command::Follow(args) => service::follow(context, args),
+        Command::Serve(args) => service::serve(context, &args),
+        Command::Import(args) => transfer::import(context, &args),
+        Command::Export(args) => transfer::export(context, &args),
+        Command::Backup(args) => transfer::backup(context, &args),
+        Command::Restore(args) => restore::run(context, &args),
+        Command::Sql(args) => history::sql(context, args),
+        Command::Log(args) => history::log(context, &args),
+        Command::Diff(args) => history::diff(context, &args),
+        Command::Branch(args) => history::branch(context, &args),
+        Command::Tag(args) => history::tag(context, &args),
+        Command::Merge(args) => history::merge(context, &args),
+        Command::Status(args) => maintenance::status(context, &args),
+        Command::Fsck(args) => maintenance::fsck(context, &args),
+        Command::Gc(args) => maintenance::gc(context, &args),
+        Command::Cluster(command) => cluster::run(context, command),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Args::command(), "maniac", &mut script);
+            Ok(std::io::stdout().write_all(&script)?)
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The subcommands that examine and clean a store: `status`, `fsck` and `gc`.
+
+use serde_json::{Value, json};
+
+use crate::args::{Gc, Store};
+use crate::context::{Context, Session, check_owner, utf8};
+use crate::failure::{Failure, Result};
+use crate::output::text;
+
+/// Returns the rows of the tables that describe a store. A missing row is null.
+pub fn describe(session: &Session) -> Result<Value> {
+    let row = |table: &str| Ok::<_, Failure>(session.records(&format!("SELECT * FROM {table}"), [])?.pop());
+    Ok(json!({
+        "store": row("maniac_store")?,
+        "follower": row("maniac_follower")?,
+        "remote": row("maniac_remote")?,
+    }))
+}
+
+/// Returns the current errors in the result of `describe`.
+pub fn problems(status: &Value) -> Vec<String> {
+    let stopped = (status["follower"]["state"] == "stopped")
+        .then(|| format!("no process is following {}", text(&status["follower"]["file"])));
+    let follower = (status["follower"]["state"] == "error").then(|| &status["follower"]["last_error"]);
+    let errors = [&status["store"]["checkpoint_error"], &status["remote"]["last_error"]].into_iter().chain(follower);
+    errors.filter(|error| !error.is_null()).map(text).chain(stopped).collect()
+}
+
+pub fn status(context: &Context, args: &Store) -> Result {
+    let status = describe(&Session::new(context.locate(&args.store)?.read(None, None)?))?;
+    let field = |table: &str, column: &str| text(&status[table][column]);
+    let megabytes = |columns: &[&str]| {
+        let bytes: f64 = columns.iter().filter_map(|column| status["store"][column].as_f64()).sum();
+        format!("{:.1} MB", bytes / 1e6)
+    };
+    let (oldest, since) = (field("store", "oldest_version"), field("store", "oldest_time"));
+    let mut lines = vec![
+        format!("Store:      {}", field("store", "path")),
+        format!("Version:    {} on main", field("store", "version")),
+        format!(
+            "Size:       {}, of which history {}",
+            megabytes(&["log_bytes", "pack_bytes"]),
+            megabytes(&["history_bytes"])
+        ),
+        format!("History:    from version {oldest} at {since}; the retention is {}", field("store", "retention")),
+    ];
+    if !status["follower"].is_null() {
+        let [file, state, mode] = ["file", "state", "journal_mode"].map(|column| field("follower", column));
+        lines.push(format!("Follows:    {file} ({state}, journal mode {mode})"));
+    }
+    if !status["remote"].is_null() {
+        let [url, version, lag] = ["url", "version", "lag_versions"].map(|column| field("remote", column));
+        lines.push(format!("Bucket:     {url} has version {version}, {lag} behind"));
+    }
+    context.output.done(&lines.join("\n"), &status)?;
+    if status["follower"].is_null() && args.store.is_file() {
+        let file = args.store.display();
+        return Err(Failure::new(
+            "problem",
+            format!("the store does not follow {file}: see `maniac follow --replace`"),
+        ));
+    }
+    Some(problems(&status).join("; "))
+        .filter(|all| !all.is_empty())
+        .map_or(Ok(()), |all| Err(Failure::new("problem", all)))
+}
+
+pub fn fsck(context: &Context, args: &Store) -> Result {
+    let database = context.locate(&args.store)?;
+    let issues = Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(database.path())?])?;
+    let Some(first) = issues.first() else { return context.output.done("No corruption was found.", &json!([])) };
+    let columns: Vec<String> = first.keys().cloned().collect();
+    context.output.rows(&columns, issues.iter().map(|issue| Ok(issue.values().cloned().collect())))?;
+    Err(Failure::new("problem", "the store is corrupt: try SELECT maniac_rebuild(), or restore a backup"))
+}
+
+pub fn gc(context: &Context, args: &Gc) -> Result {
+    check_owner(context.locate(&args.store)?.path())?;
+    let (function, list) = if args.remote { ("maniac_gc_remote", "objects") } else { ("maniac_gc", "files") };
+    let (argument, verb) = if args.dry_run { ("'dry run'", "Would delete") } else { ("", "Deleted") };
+    let garbage = Session::new(context.locate(&args.store)?.branch("main")?)
+        .json(&format!("SELECT {function}({argument})"), [])?;
+    let names: Vec<String> = garbage[list].as_array().into_iter().flatten().map(|name| text(name) + "\n").collect();
+    context
+        .output
+        .done(&format!("{}{verb} {} {list}, {} bytes.", names.concat(), names.len(), garbage["bytes"]), &garbage)
+}

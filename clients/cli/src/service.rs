@@ -1,0 +1,237 @@
+//! The subcommands that keep stores open until a signal: `follow` and `serve`.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, thread};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::args::{Follow, JsonObject, Serve};
+use crate::context::{Context, Session, check_owner, default_store, utf8};
+use crate::failure::{Failure, Result, at_path};
+use crate::maintenance::{describe, problems};
+use crate::signals;
+use crate::transfer::options_text;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Config {
+    database: Vec<Service>,
+}
+
+/// One `[[database]]` of the configuration file. `docs/command.md` describes the settings.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Service {
+    pub file: Option<PathBuf>,
+    pub store: Option<PathBuf>,
+    pub keyfile: Option<PathBuf>,
+    pub retention: Option<String>,
+    pub max_size: Option<String>,
+    pub remote: Option<String>,
+    pub remote_options: Option<JsonObject>,
+    pub cluster: Option<JsonObject>,
+    #[serde(skip)]
+    pub replaces: bool,
+    #[serde(skip)]
+    pub creates_cluster: bool,
+}
+
+pub fn follow(context: &Context, args: Follow) -> Result {
+    let Follow { file, store, replace, remote, options, retention, once } = args;
+    let service = Service {
+        file: Some(file),
+        store,
+        retention,
+        remote,
+        remote_options: options,
+        replaces: replace,
+        ..Service::default()
+    };
+    if !once {
+        return service.run(context);
+    }
+    let session = service.start(context)?;
+    if !describe(&session)?["remote"].is_null() {
+        session.wait_for_upload()?;
+    }
+    let version = session.value("SELECT maniac_head()", [])?;
+    context
+        .output
+        .done(&format!("{} has version {version}.", service.directory().display()), &json!({"version": version}))
+}
+
+pub fn serve(context: &Context, args: &Serve) -> Result {
+    let services = read_config(&args.config)?;
+    if args.check {
+        return context
+            .output
+            .done(&format!("{} is valid.", args.config.display()), &json!({"databases": services.len()}));
+    }
+    // A signal must end the retries in order, even before any store is open.
+    drop(Session::without_store(context)?);
+    thread::scope(|scope| {
+        let threads = services.iter().map(|service| {
+            let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
+            scope.spawn(move || service.run_with_retries(&context))
+        });
+        threads.collect::<Vec<_>>().into_iter().try_for_each(|thread| thread.join().expect("a service has panicked"))
+    })
+}
+
+fn read_config(path: &Path) -> Result<Vec<Service>> {
+    let invalid = |reason: &dyn std::fmt::Display| Failure::new("input", format!("{}: {reason}", path.display()));
+    let config: Config =
+        toml::from_str(&fs::read_to_string(path).map_err(at_path(path))?).map_err(|error| invalid(&error))?;
+    let (mut services, mut directories) = (config.database, HashSet::new());
+    for (number, service) in (1..).zip(&mut services) {
+        for relative in [&mut service.file, &mut service.store, &mut service.keyfile].into_iter().flatten() {
+            *relative = path.with_file_name("").join(&*relative);
+        }
+        for (_, pem) in service.cluster.iter_mut().flatten().filter(|(name, _)| name.starts_with("tls_")) {
+            *pem = pem
+                .as_str()
+                .map_or(pem.clone(), |relative| path.with_file_name("").join(relative).to_string_lossy().into());
+        }
+        let problem = match service {
+            Service { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
+            Service { file: Some(_), cluster: Some(_), .. } => "cannot both follow a `file` and belong to a `cluster`",
+            Service { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
+            _ if !directories.insert(service.directory()) => "has the same store as an earlier one",
+            _ => continue,
+        };
+        return Err(invalid(&format!("[[database]] number {number} {problem}")));
+    }
+    Ok(services)
+}
+
+impl Service {
+    fn directory(&self) -> PathBuf {
+        self.store.clone().or(self.file.as_deref().map(default_store)).unwrap_or_default()
+    }
+
+    /// Runs until a signal. Fails if the store cannot be started.
+    pub fn run(&self, context: &Context) -> Result {
+        let session = self.start(context)?;
+        match self.watch(context, &session) {
+            _ if signals::check().is_err() => self.record_last_commits(context),
+            outcome => outcome,
+        }
+    }
+
+    /// Waits for the follower on a connection that the signal does not interrupt.
+    fn record_last_commits(&self, context: &Context) -> Result {
+        let Some(file) = &self.file else { return Ok(()) };
+        Ok(context.database(&self.directory()).branch("main")?.follow(file).map(drop)?)
+    }
+
+    /// Runs until a signal, and logs failures. A file is followed even while its bucket is unusable.
+    fn run_with_retries(&self, context: &Context) -> Result {
+        let (mut session, mut logged) = (None, String::new());
+        loop {
+            let mut attempt = || -> Result {
+                let opened = match &session {
+                    Some(opened) => opened,
+                    None => session.insert(self.open(context)?),
+                };
+                self.configure(opened)?;
+                logged.clear();
+                let outcome = self.watch(context, opened);
+                if signals::check().is_ok() {
+                    session = None;
+                }
+                outcome
+            };
+            let message = attempt().err().map(|failure| failure.to_string()).unwrap_or_default();
+            if signals::check().is_ok() && message != logged {
+                self.log(context, "error", &format!("{message}; retrying"));
+            }
+            logged = message;
+            if signals::sleep(RETRY_DELAY).is_err() {
+                return if session.is_some() { self.record_last_commits(context) } else { Ok(()) };
+            }
+        }
+    }
+
+    fn start(&self, context: &Context) -> Result<Session> {
+        let (is_new, session) = (!self.directory().exists(), self.open(context)?);
+        match self.configure(&session) {
+            Ok(()) => Ok(session),
+            Err(failure) => {
+                if is_new {
+                    session.discard_if_empty(&self.directory());
+                }
+                Err(failure)
+            }
+        }
+    }
+
+    fn open(&self, context: &Context) -> Result<Session> {
+        let database = context.database(&self.directory());
+        check_owner(database.path())?;
+        match &self.file {
+            Some(file) => context.create_for(file, database.path()),
+            None if self.creates_cluster || self.cluster.as_ref().is_some_and(|node| node.contains_key("join")) => {
+                Ok(Session::new(database.create()?))
+            }
+            None => Ok(Session::new(context.locate(database.path())?.branch("main")?)),
+        }
+    }
+
+    /// Applies the settings. Repeating it has no further effect.
+    fn configure(&self, session: &Session) -> Result {
+        if let Some(file) = &self.file {
+            let sql = if self.replaces { "SELECT maniac_follow(?, 'replace')" } else { "SELECT maniac_follow(?)" };
+            session.value(sql, [utf8(file)?])?;
+        }
+        if let Some(node) = options_text(self.cluster.as_ref()) {
+            let sql =
+                if self.creates_cluster { "SELECT maniac_cluster_create(?)" } else { "SELECT maniac_cluster_start(?)" };
+            session.value(sql, [node])?;
+        }
+        if self.retention.is_some() || self.max_size.is_some() {
+            session.value("SELECT maniac_retain(?, ?)", (&self.retention, &self.max_size))?;
+        }
+        if let Some(url) = &self.remote {
+            session.value("SELECT maniac_remote(?, ?)", (url, options_text(self.remote_options.as_ref())))?;
+        }
+        Ok(())
+    }
+
+    /// Logs problems when they begin and end. Returns after a signal, or if the store is gone.
+    fn watch(&self, context: &Context, session: &Session) -> Result {
+        let version = session.value("SELECT maniac_head()", [])?;
+        let what = self.file.as_ref().map_or("running".to_owned(), |file| format!("following {}", file.display()));
+        self.log(context, "info", &format!("{what} at version {version}"));
+        let mut known = Vec::new();
+        loop {
+            signals::sleep(CHECK_INTERVAL)?;
+            let status: Value = describe(session)?;
+            if self.file.is_some() && status["follower"].is_null() {
+                return Err(Failure::new("not found", "the store was deleted, or has stopped following its file"));
+            }
+            let current = problems(&status);
+            current
+                .iter()
+                .filter(|problem| !known.contains(*problem))
+                .for_each(|problem| self.log(context, "error", problem));
+            if current.is_empty() && !known.is_empty() {
+                self.log(context, "info", "recovered");
+            }
+            known = current;
+        }
+    }
+
+    fn log(&self, context: &Context, level: &str, message: &str) {
+        let store = self.directory().display().to_string();
+        match context.output.json {
+            true => eprintln!("{}", json!({"level": level, "store": store, "message": message})),
+            false => eprintln!("maniac: {level}: {store}: {message}"),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Turns SIGINT, SIGTERM and SIGHUP into interrupts of the running statements.
+//!
+//! The command then closes its stores in order. A second signal ends the process at once, which is
+//! as safe for a store as a crash.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use sqlite_maniac::rusqlite::{Connection, InterruptHandle};
+
+use crate::failure::{Failure, INTERRUPTED, Result};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Earlier signals repeat the first one, as when `timeout` signals a process and then its group.
+const REPEAT_DELAY: Duration = Duration::from_millis(500);
+
+static FIRST_SIGNAL: OnceLock<Instant> = OnceLock::new();
+static CONNECTIONS: Mutex<Vec<InterruptHandle>> = Mutex::new(Vec::new());
+
+#[allow(clippy::disallowed_methods, reason = "the command owns its process")]
+pub fn install() -> Result {
+    let on_signal = || {
+        let has_connections = !CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        if FIRST_SIGNAL.get_or_init(Instant::now).elapsed() > REPEAT_DELAY || !has_connections {
+            std::process::exit(INTERRUPTED.into());
+        }
+        // An interrupt affects only a running statement, so it is repeated.
+        thread::spawn(|| {
+            loop {
+                CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(InterruptHandle::interrupt);
+                thread::sleep(POLL_INTERVAL);
+            }
+        });
+    };
+    ctrlc::set_handler(on_signal).map_err(|error| Failure::new("unavailable", error))
+}
+
+/// Makes a signal interrupt the connection's statements.
+pub fn watch(connection: &Connection) {
+    CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).push(connection.get_interrupt_handle());
+}
+
+/// Fails after a signal.
+pub fn check() -> Result {
+    if FIRST_SIGNAL.get().is_some() { Err(Failure::new("interrupted", "stopped by a signal")) } else { Ok(()) }
+}
+
+/// Sleeps, and fails as soon as a signal arrives.
+pub fn sleep(duration: Duration) -> Result {
+    let deadline = Instant::now() + duration;
+    while check().is_ok() && Instant::now() < deadline {
+        thread::sleep(POLL_INTERVAL * 2);
+    }
+    check()
+}

@@ -1,0 +1,68 @@
+//! The subcommands that copy data into and out of a store: `import`, `export` and `backup`.
+
+use serde_json::{Value, json};
+
+use crate::args::{Backup, Export, Import, JsonObject};
+use crate::context::{Context, Session, default_store, is_url, make_private, utf8};
+use crate::failure::{Failure, Result};
+
+/// Returns options as the text that SQL functions take.
+pub fn options_text(options: Option<&JsonObject>) -> Option<String> {
+    options.map(|options| Value::from(options.clone()).to_string())
+}
+
+pub fn import(context: &Context, args: &Import) -> Result {
+    let is_new = !args.store.exists() && args.branch.is_none();
+    let session = match is_new {
+        true => context.create_for(&args.file, &args.store)?,
+        false => context.write(&args.store, args.branch.as_deref())?,
+    };
+    let version = session.value("SELECT maniac_import(?)", [utf8(&args.file)?]);
+    if is_new && version.is_err() {
+        session.discard_if_empty(&args.store);
+    }
+    let version = version?;
+    context
+        .output
+        .done(&format!("Imported {} as version {version}.", args.file.display()), &json!({"version": version}))
+}
+
+pub fn export(context: &Context, args: &Export) -> Result {
+    let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
+    let bytes = source.value("SELECT maniac_export(?)", [utf8(&args.file)?])?;
+    make_private(&args.file)?;
+    context.output.done(&format!("Wrote {bytes} bytes to {}.", args.file.display()), &json!({"bytes": bytes}))
+}
+
+pub fn backup(context: &Context, args: &Backup) -> Result {
+    if args.options.is_some() && !is_url(&args.destination) {
+        return Err(Failure::new("input", "--options is for a bucket, and the destination is a directory"));
+    }
+    if args.store.is_file() && !default_store(&args.store).exists() {
+        context
+            .create_for(&args.store, &default_store(&args.store))?
+            .value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
+    }
+    let session = context.write(&args.store, None)?;
+    let version = match is_url(&args.destination) {
+        true => upload(&session, &args.destination, args.options.as_ref())?,
+        false => session.value("SELECT maniac_backup(?)", [&args.destination])?,
+    };
+    if !is_url(&args.destination) {
+        make_private(args.destination.as_ref())?;
+    }
+    context.output.done(&format!("{} has version {version}.", args.destination), &json!({"version": version}))
+}
+
+/// Uploads the store, unless that would silently end its uploads to another bucket.
+fn upload(session: &Session, url: &str, options: Option<&JsonObject>) -> Result<Value> {
+    let other =
+        session.value("SELECT (SELECT url FROM maniac_remote WHERE rtrim(url, '/') <> rtrim(?, '/'))", [url])?;
+    if let Some(other) = other.as_str() {
+        let message =
+            format!("the store is uploaded to {other}, and can have one bucket: to change it, call maniac_remote");
+        return Err(Failure::new("exists", message));
+    }
+    session.value("SELECT maniac_remote(?, ?)", (url, options_text(options)))?;
+    session.wait_for_upload()
+}

@@ -1,0 +1,38 @@
+/** The path of the SQLite extension. */
+export const loadablePath: string
+/** The path of the DuckDB extension. */
+export const duckdbPath: string
+
+export interface StoreOptions {
+  /** The branch; `main` by default. */
+  branch?: string
+  /** A version number, a tag or a time. The connection is then read-only. */
+  at?: number | bigint | string | Date
+  /** The file with the key of an encrypted store. */
+  keyfile?: string
+}
+
+/**
+ * Opens a store, and creates it if its name ends in `.maniac`. Throws the reason of a failure.
+ *
+ * `Database` is the class of better-sqlite3, or `DatabaseSync` of node:sqlite; a process can use
+ * only one of them. `path` may also be a plain file that has been followed. Options that are not
+ * Maniac's go to the constructor.
+ */
+export function connect<Connection, Options>(
+  Database: new (path: string, options?: Options) => Connection,
+  path: string,
+  options?: StoreOptions & Options,
+): Connection
+
+/**
+ * Loads the SQLite extension. From then on, every name that ends in `.maniac` opens a store, also
+ * through an ORM. node:sqlite needs a connection with `allowExtension`.
+ */
+export function load(database: { loadExtension(path: string): unknown; exec(sql: string): unknown }): void
+
+/** Loads the DuckDB extension. Rejects unless the instance allows unsigned extensions. */
+export function loadDuckDB(connection: {
+  run(sql: string): Promise<unknown>
+  runAndReadAll(sql: string): Promise<unknown>
+}): Promise<void>

@@ -1,0 +1,171 @@
+"""Branches, history and backups for SQLite, with live analytics in DuckDB.
+
+>>> import sqlite_maniac
+>>> db = sqlite_maniac.connect("shop.maniac")  # doctest: +SKIP
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import datetime
+import functools
+import json
+import os
+import pathlib
+import sqlite3
+import time
+import urllib.parse
+from collections.abc import Iterator
+from typing import Any, Union
+
+__all__ = ["Change", "changes", "connect", "duckdb_path", "load", "load_duckdb", "loadable_path", "uri"]
+
+StrPath = Union[str, "os.PathLike[str]"]
+#: A version number, a tag, or a time. A time without a zone is in UTC.
+Version = Union[int, str, datetime.datetime]
+
+_LIB = pathlib.Path(__file__).parent / "lib"
+_POLL_SECONDS = 0.02
+
+
+def loadable_path() -> str:
+    """Returns the path of the SQLite extension."""
+    return str(_LIB / "maniac.so")
+
+
+def duckdb_path() -> str:
+    """Returns the path of the DuckDB extension."""
+    return str(_LIB / "maniac.duckdb_extension")
+
+
+def load(connection: Any) -> None:
+    """Loads the SQLite extension into a connection of `sqlite3`, `pysqlite3` or `apsw`.
+
+    All later connections of the process have it too. Raises `sqlite3.NotSupportedError` if Python
+    was built without loadable extensions.
+    """
+    if not hasattr(connection, "enable_load_extension"):
+        raise sqlite3.NotSupportedError(
+            "The sqlite3 module of this Python cannot load extensions. Use the Python of your distribution, "
+            "conda-forge or uv, or build it with --enable-loadable-sqlite-extensions. Or install apsw, and pass "
+            "its connection to sqlite_maniac.load(). The maniac command and load_duckdb() work in any Python."
+        )
+    connection.enable_load_extension(True)
+    try:
+        connection.load_extension(loadable_path())
+    finally:
+        connection.enable_load_extension(False)
+
+
+def load_duckdb(connection: Any) -> None:
+    """Loads the DuckDB extension into a connection of `duckdb`.
+
+    Raises `ValueError` unless the database was opened with `allow_unsigned_extensions`.
+    """
+    if not connection.execute("SELECT current_setting('allow_unsigned_extensions')").fetchall()[0][0]:
+        raise ValueError(
+            "DuckDB loads only extensions that its makers have signed. Open the database with "
+            "duckdb.connect(path, config={'allow_unsigned_extensions': 'true'})."
+        )
+    connection.load_extension(duckdb_path())
+
+
+@functools.cache
+def _load_once() -> None:
+    with contextlib.closing(sqlite3.connect(":memory:")) as connection:
+        load(connection)
+
+
+@contextlib.contextmanager
+def _opening() -> Iterator[None]:
+    """Loads the extension, and replaces SQLite's "unable to open database file" by the reason."""
+    _load_once()
+    try:
+        yield
+    except sqlite3.DatabaseError as error:
+        with contextlib.closing(sqlite3.connect(":memory:")) as connection:
+            (reason,) = connection.execute("SELECT maniac_last_error()").fetchone()
+        if reason and not str(error).startswith("maniac:"):
+            error.args = (reason,)
+        raise
+
+
+def _store_of(path: StrPath) -> str:
+    """Returns the store beside a followed file, or else the path itself."""
+    beside = os.path.realpath(path) + ".maniac"
+    return beside if not os.path.isdir(path) and os.path.isdir(beside) else os.fspath(path)
+
+
+def uri(
+    path: StrPath,
+    *,
+    branch: str | None = None,
+    at: Version | None = None,
+    keyfile: StrPath | None = None,
+    mode: str | None = None,
+) -> str:
+    """Returns the URI of a store, for `ATTACH` or another driver. The arguments are those of `connect`."""
+    version = at.isoformat() if isinstance(at, datetime.datetime) else at
+    given = {"vfs": "maniac", "quiet": 1, "branch": branch, "at": version, "keyfile": keyfile, "mode": mode}
+    query = urllib.parse.urlencode({k: v for k, v in given.items() if v is not None}, quote_via=urllib.parse.quote)
+    return f"file:{urllib.parse.quote(os.fsencode(_store_of(path)), safe='')}?{query}"
+
+
+def connect(
+    path: StrPath,
+    *,
+    branch: str | None = None,
+    at: Version | None = None,
+    keyfile: StrPath | None = None,
+    mode: str | None = None,
+    **options: Any,
+) -> sqlite3.Connection:
+    """Opens a store, and creates it if it does not exist.
+
+    `path` is a store's directory, or a plain file that has been followed, whose newest commits
+    are recorded first. `branch` defaults to `main`, and `at` opens an earlier version read-only.
+    `keyfile` has the key of an encrypted store. `mode` is `ro`, `rw` (do not create) or `rwc`. Other
+    options go to `sqlite3.connect`. Raises `sqlite3.OperationalError` with the reason of a failure.
+    """
+    with _opening():
+        if os.path.isfile(path) and _store_of(path) != os.fspath(path):
+            with contextlib.closing(sqlite3.connect(uri(path, keyfile=keyfile), uri=True)) as store:
+                store.execute("SELECT maniac_follow(?)", [os.fspath(path)]).fetchall()
+        return sqlite3.connect(uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options)
+
+
+@dataclasses.dataclass(frozen=True)
+class Change:
+    """A row of `maniac_changes`. Keys and values are by column name; a blob is text like `x'00ff'`."""
+
+    version: int
+    time: datetime.datetime
+    table: str | None
+    #: INSERT, UPDATE or DELETE, or another `op` of `maniac_changes`.
+    op: str
+    key: dict[str, Any] | None
+    old: dict[str, Any] | None
+    new: dict[str, Any] | None
+
+
+def changes(connection: sqlite3.Connection, after: int | None = None, *, follow: bool = False) -> Iterator[Change]:
+    """Yields the changed rows of the connection's branch in commit order.
+
+    They start after the version `after`, or else with the oldest retained one. With `follow`, the
+    iterator waits for further commits, which the connection sees only outside a transaction.
+    Raises `sqlite3.OperationalError` if the history after `after` is no longer retained.
+    """
+    cursor = connection.cursor()
+    cursor.row_factory = None
+    while True:
+        ((head,),) = cursor.execute("SELECT maniac_head()").fetchall()
+        if after is None or head > after:
+            query = "SELECT version, time, table_name, op, key, old, new FROM maniac_changes(?, ?)"
+            for version, when, table, op, *values in cursor.execute(query, [after, head]):
+                key, old, new = (None if text is None else json.loads(text) for text in values)
+                yield Change(version, datetime.datetime.fromisoformat(when.replace("Z", "+00:00")), table, op, key, old, new)
+            after = head
+        if not follow:
+            return
+        time.sleep(_POLL_SECONDS)

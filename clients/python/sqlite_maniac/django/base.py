@@ -1,0 +1,92 @@
+"""Django's SQLite backend on a store. OPTIONS also takes `branch`, `at`, `keyfile` and `mode`."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.base.creation import BaseDatabaseCreation
+from django.db.backends.sqlite3 import base, client, creation
+
+import sqlite_maniac
+
+_STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
+
+
+def _uri(settings: dict[str, Any]) -> str:
+    options = {name: value for name, value in settings["OPTIONS"].items() if name in _STORE_OPTIONS}
+    return sqlite_maniac.uri(settings["NAME"], **options)
+
+
+class DatabaseCreation(creation.DatabaseCreation):
+    """Tests run on a store of their own beside the real one, and parallel workers on copies of it."""
+
+    def _get_test_db_name(self) -> str:
+        settings = self.connection.settings_dict
+        directory, name = os.path.split(os.path.normpath(settings["NAME"]))
+        return os.fspath(settings["TEST"]["NAME"] or os.path.join(directory, f"test_{name}"))
+
+    def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
+        name = self._get_test_db_name()
+        self._forget_branch()
+        if not keepdb and os.path.exists(name):
+            question = f"Type 'yes' to delete the test database '{name}', or 'no' to cancel: "
+            if not autoclobber and input(question) != "yes":
+                sys.exit("Tests cancelled.")
+            self._destroy_test_db(name, verbosity)
+        return name
+
+    def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:
+        name = self.get_test_db_clone_settings(suffix)["NAME"]
+        # A clone that was kept may lack the newest migrations.
+        self._destroy_test_db(name, verbosity)
+        with self.connection.cursor() as cursor:
+            cursor.execute("SELECT maniac_backup(%s)", [name])
+        self.connection.close()
+
+    def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:
+        if os.path.exists(test_database_name):
+            if not os.path.isdir(os.path.join(test_database_name, "log")):
+                raise ImproperlyConfigured(f"The test database {test_database_name} is not a store, so it is not deleted.")
+            shutil.rmtree(test_database_name)
+
+    def setup_worker_connection(self, _worker_id: int) -> None:
+        self._forget_branch()
+        BaseDatabaseCreation.setup_worker_connection(self, _worker_id)
+
+    def _forget_branch(self) -> None:
+        """A test store has only the branch main."""
+        for name in "branch", "at", "mode":
+            self.connection.settings_dict["OPTIONS"].pop(name, None)
+
+
+class DatabaseClient(client.DatabaseClient):
+    """`manage.py dbshell` starts sqlite3 with the extension."""
+
+    @classmethod
+    def settings_to_cmd_args_env(cls, settings_dict: dict[str, Any], parameters: list[str]) -> Any:
+        load = '.load "{}"'.format(sqlite_maniac.loadable_path().replace("\\", "\\\\").replace('"', '\\"'))
+        uri = _uri(settings_dict).replace("&quiet=1", "")
+        return [cls.executable_name, "-cmd", load, "-cmd", f".open {uri}", ":memory:", *parameters], None
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    display_name = "SQLite with Maniac"
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+
+    def get_connection_params(self) -> dict[str, Any]:
+        parameters = super().get_connection_params()
+        if self.is_in_memory_db() or str(parameters["database"]).startswith("file:"):
+            raise ImproperlyConfigured("NAME must be the path of a store, such as BASE_DIR / 'db.maniac'.")
+        # A transaction that reads before it writes could otherwise fail despite the busy timeout.
+        self.transaction_mode = getattr(self, "transaction_mode", None) or "IMMEDIATE"
+        parameters = {name: value for name, value in parameters.items() if name not in _STORE_OPTIONS}
+        return {**parameters, "database": _uri(self.settings_dict)}
+
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        with sqlite_maniac._opening():
+            return super().get_new_connection(conn_params)

@@ -1,0 +1,35 @@
+"""The SQLAlchemy dialect for URLs such as `sqlite+maniac:///shop.maniac?branch=dev`."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from typing import Any
+
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.engine import URL
+from sqlalchemy.exc import ArgumentError
+
+import sqlite_maniac
+
+_STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
+_DRIVER_OPTIONS = ("timeout", "isolation_level", "detect_types", "check_same_thread", "cached_statements")
+
+
+class ManiacDialect(SQLiteDialect_pysqlite):
+    """The pysqlite dialect, with connections from `sqlite_maniac.connect`."""
+
+    driver = "maniac"
+    supports_statement_cache = True
+
+    def create_connect_args(self, url: URL) -> Any:
+        if url.database in (None, "", ":memory:"):
+            raise ArgumentError("A store is a directory: use a URL such as sqlite+maniac:///shop.maniac")
+        if unknown := set(url.query).difference(_STORE_OPTIONS, _DRIVER_OPTIONS):
+            raise ArgumentError(f"Unknown options {sorted(unknown)}; use {', '.join(_STORE_OPTIONS + _DRIVER_OPTIONS)}")
+        _, options = super().create_connect_args(url.difference_update_query(_STORE_OPTIONS))
+        path = url.database if "://" in url.database else os.path.abspath(url.database)
+        return [path], {**options, **{name: url.query[name] for name in _STORE_OPTIONS if name in url.query}}
+
+    def connect(self, *arguments: Any, **options: Any) -> sqlite3.Connection:
+        return sqlite_maniac.connect(*arguments, **options)

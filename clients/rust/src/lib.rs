@@ -1,0 +1,34 @@
+//! Opens Maniac stores with `rusqlite`, and mirrors them with `duckdb`.
+//!
+//! The crate loads the extensions at run time. It finds them in the directory that
+//! `MANIAC_LIB_DIR` names, or else beside the program, in `../lib`, or in `..`.
+//!
+//! ```no_run
+//! use sqlite_maniac::{DatabaseManager, OnConflict};
+//!
+//! let db = DatabaseManager::new("data").create_database("myapp")?;
+//! let main = db.branch("main")?;
+//! main.execute("CREATE TABLE users(id INTEGER PRIMARY KEY)", [])?;
+//!
+//! let feature = main.fork("feature-auth")?;
+//! feature.execute("ALTER TABLE users ADD COLUMN status TEXT", [])?;
+//! main.merge(&feature, OnConflict::Abort)?;
+//! # Ok::<(), sqlite_maniac::Error>(())
+//! ```
+
+#![warn(missing_docs)]
+
+mod database;
+mod error;
+mod library;
+#[cfg(feature = "duckdb")]
+mod replica;
+
+pub use database::{Branch, Change, Database, DatabaseManager, OnConflict};
+#[cfg(feature = "duckdb")]
+pub use duckdb;
+pub use error::{Error, Result};
+pub use library::load;
+#[cfg(feature = "duckdb")]
+pub use replica::{DucklakeReplica, QueryResult, ReplicaConfig, ReplicationStatus, SchemaEvolution};
+pub use rusqlite;

@@ -1,0 +1,195 @@
+"""The maniac command, as a person and a script use it."""
+
+import contextlib
+import os
+import pathlib
+import pty
+import signal
+import socket
+import subprocess
+import time
+
+from following import *
+
+BUCKET = f"file://{os.getcwd()}/bucket"
+
+
+def rows(path, sql, *arguments):
+    return [tuple(row.values()) for row in maniac_json("sql", path, sql, *arguments)]
+
+
+def branches_and_history():
+    with contextlib.closing(create(name="shop.db")) as db:
+        db.execute("INSERT INTO t VALUES (1, 'one'), (2, x'00ff')")
+    assert maniac("import", "shop.db", "shop.maniac") == "Imported shop.db as version 1.\n"
+    assert maniac("sql", "shop.maniac", "SELECT * FROM t") == "id  v\n1   one\n2   x'00ff'\n"
+    maniac("tag", "shop.maniac", "start")
+    maniac("branch", "shop.maniac", "dev")
+    maniac("sql", "shop.maniac", "-b", "dev", stdin="UPDATE t SET v = 'dev' WHERE id = 1; INSERT INTO t VALUES (3, 3.5)")
+    assert maniac_json("diff", "shop.maniac", "main", "dev")[0] == {
+        "table_name": "t", "op": "UPDATE", "key": {"id": 1}, "old": {"v": "one"}, "new": {"v": "dev"}
+    }
+    maniac("sql", "shop.maniac", "UPDATE t SET v = 'main' WHERE id = 1")
+    assert [row["current"] for row in maniac_json("merge", "shop.maniac", "dev", code=3)] == [{"v": "main"}]
+    merged = maniac_json("merge", "shop.maniac", "dev", "--on-conflict", "theirs")["version"]
+    assert len(maniac_json("diff", "shop.maniac", "start")) == 2
+    maniac("sql", "shop.maniac", "-b", "dev", "UPDATE t SET v = v + 1 WHERE id = 3;" * 40)
+    last = maniac_json("log", "shop.maniac", "-n", 2)
+    assert [row["version"] for row in last] == [merged, merged - 1] and last[0]["tables"] == {"t": 2}
+    assert maniac_json("log", "shop.maniac", "-b", "dev", "-n", 100)[-1]["version"] == 1
+    maniac("branch", "shop.maniac", "dev", "-m", "done")
+    assert [row["name"] for row in maniac_json("branch", "shop.maniac")] == ["main", "done"]
+    maniac("export", "shop.maniac", "old.db", "--at", "start")
+    assert value(connect("old.db"), "SELECT v FROM t") == "one"
+    maniac("branch", "shop.maniac", "-d", "done")
+    maniac("tag", "shop.maniac", "-d", "start")
+    assert maniac_json("tag", "shop.maniac") == []
+    assert maniac_json("gc", "shop.maniac", "--dry-run") == maniac_json("gc", "shop.maniac")
+    assert "Version:" in maniac("status", "shop.maniac")
+
+
+def errors():
+    assert "there is no store or file none" in maniac("log", "none", code=4)
+    maniac("sql", "s.maniac", "--create", "CREATE TABLE t(x); CREATE TABLE u(x REFERENCES t ON DELETE CASCADE)")
+    error = maniac_json("sql", "s.maniac", "-b", "none", "SELECT 1", code=4)["error"]
+    assert error["kind"] == "not found" and error["message"].endswith("its branches are: main")
+    assert maniac("sql", "s.maniac", "SELECT y FROM t", code=1) == "maniac: sql: no such column: y\n"
+    assert "add COMMIT" in maniac("sql", "s.maniac", "BEGIN; INSERT INTO t VALUES (1)", code=1)
+    assert rows("s.maniac", "PRAGMA foreign_keys") == [(0,)]
+    maniac("branch", "s.maniac", "--delete", code=2)
+    pathlib.Path("text").write_text("not a database")
+    maniac("import", "text", "new.maniac", code=1)
+    assert not os.path.exists("new.maniac")
+    assert "maniac follow text" in maniac("log", "text", code=4)
+    many = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s) SELECT i FROM s"
+    piped = subprocess.run(["bash", "-o", "pipefail", "-c", f"'{MANIAC}' sql s.maniac '{many}' | head -1"], capture_output=True)
+    assert (piped.returncode, piped.stdout, piped.stderr) == (0, b"i\n", b"")
+    maniac("sql", "s.maniac", "INSERT INTO t VALUES (randomblob(100000)); SELECT maniac_checkpoint()")
+    assert maniac_json("fsck", "s.maniac") == []
+    with open(next(pathlib.Path("s.maniac/chunks").glob("*.pack")), "r+b") as pack:
+        pack.seek(50_000)
+        pack.write(b"corrupt")
+    assert maniac_json("fsck", "s.maniac", code=3)[0]["file"].startswith("chunks/")
+
+
+def help_and_completions():
+    listed = maniac("--help").split("Commands:\n")[1].split("\n\n")[0]
+    names = [line.split()[0] for line in listed.splitlines() if line.split()[0] != "help"]
+    assert len(names) == 17
+    script, page = maniac("completions", "bash"), (ROOT / "docs/command.md").read_text()
+    subprocess.run(["bash", "-n"], input=script, text=True, check=True)
+    for name in names:
+        assert f"Examples:\n  maniac {name} " in maniac(name, "--help") and name in script and f"`maniac {name}" in page, name
+
+
+def a_lost_machine():
+    pathlib.Path("key").write_bytes(os.urandom(32))
+    for key in [], ["--keyfile", "key"]:
+        db = create()
+        with Service("follow", "app.db", "--remote", BUCKET, *key):
+            for n in range(5):
+                db.execute("INSERT INTO t VALUES (?, 'secret')", [n])
+            assert "follows" in maniac("sql", "app.db", "DELETE FROM t", *key, code=1)
+        db.close()
+        assert any(b"secret" in file.read_bytes() for file in pathlib.Path("bucket").rglob("*") if file.is_file()) != bool(key)
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+        pathlib.Path("app.db-wal").touch()
+        assert "would corrupt" in maniac("restore", BUCKET, "app.db", *key, code=1)
+        os.remove("app.db-wal")
+        assert maniac_json("restore", BUCKET, "app.db", "--if-missing", *key) == {"version": 6}
+        assert maniac_json("restore", BUCKET, "app.db", "--if-missing", *key) == {"version": None}
+        maniac("restore", BUCKET, "app.db", *key, code=1)
+        with contextlib.closing(connect()) as db:
+            assert (value(db, "PRAGMA journal_mode"), value(db, "SELECT count(*) FROM t")) == ("wal", 5)
+            db.execute("DELETE FROM t WHERE id > 0")
+        maniac("follow", "app.db", "--remote", BUCKET, "--once", *key)
+        maniac("restore", BUCKET, "new.maniac", *key)
+        assert rows("new.maniac", "SELECT count(*) FROM t", *key) == [(1,)]
+        maniac("restore", BUCKET, "old.db", "--at", 3, *key)
+        assert value(connect("old.db"), "SELECT count(*) FROM t") == 2
+        assert not list(pathlib.Path().glob(".maniac-restore-*"))
+        subprocess.run("rm -r app.db* old.db* new.maniac bucket", shell=True, check=True)
+    maniac("restore", BUCKET, "app.db", "--if-missing", code=4)
+
+
+def backups():
+    db = create()
+    db.execute("INSERT INTO t VALUES (1, 1)")
+    maniac("backup", "app.db", BUCKET)
+    db.execute("INSERT INTO t VALUES (2, 2)")
+    maniac("backup", "app.db", "copy.maniac")
+    assert "can have one bucket" in maniac("backup", "app.db", BUCKET + "2", code=1)
+    for number, source in enumerate([BUCKET, "copy.maniac"]):
+        maniac("restore", source, f"{number}.db", "--journal-mode", "delete")
+        assert value(connect(f"{number}.db"), "SELECT count(*) FROM t") == 2, "a backup has the file's newest commit"
+    assert not any(os.stat(copy).st_mode & 0o077 for copy in ("copy.maniac", "0.db", "1.db"))
+    maniac("restore", "copy.maniac", "again.maniac")
+    maniac("sql", "again.maniac", "DELETE FROM t")
+    assert "no process is following" in subprocess.run([MANIAC, "status", "app.db"], capture_output=True, text=True).stderr
+
+
+def serve():
+    os.mkdir("etc")
+    config = pathlib.Path("etc/maniac.toml")
+    for text, error in ('fiel = "x"', "unknown field `fiel`"), ("", "number 1 needs `file`"):
+        config.write_text(f"[[database]]\n{text}")
+        assert error in maniac("serve", config, code=1)
+    maniac("serve", ROOT / "clients/cli/maniac.toml", "--check")
+    config.write_text(
+        f'[[database]]\nfile = "../app.db"\nretention = "30 days"\nremote = "{BUCKET}"\nremote_options = {{ upload_interval = "10ms" }}\n'
+        '[[database]]\nfile = "../late.db"\n'
+    )
+    db = create()
+    with Service("serve", config):
+        eventually(lambda: os.path.exists("bucket/root"))
+        create(name="late.db").close()
+        eventually(lambda: os.path.exists("late.db.maniac/SOURCE"))
+        db.execute("INSERT INTO t VALUES (1, 1)")
+    assert maniac_json("status", "app.db", code=3)["store"]["retention"] == "30 days"
+    assert rows(BUCKET, "SELECT count(*) FROM t") == [(1,)], "the service has uploaded its last commit"
+
+
+def cluster():
+    with contextlib.ExitStack() as probes:
+        one, two = ["127.0.0.1:%d" % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2)]
+    roles = lambda name: [node["role"] for node in maniac_json("cluster", "status", name)]
+    slow = ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}']
+    maniac("sql", "one.maniac", "--create", "CREATE TABLE t(x)")
+    assert "no process runs" in maniac("cluster", "add", "one.maniac", 2, two, code=1)
+    with Service("cluster", "create", "one.maniac", "--id", "1", "--listen", one, *slow):
+        with Service("cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow):
+            maniac("cluster", "add", "one.maniac", 2, two, "--learner")
+            assert roles("one.maniac") == ["leader", "learner"]
+            maniac("cluster", "promote", "one.maniac", 2)
+            assert "has no node 7" in maniac("cluster", "remove", "one.maniac", 7, code=1)
+            maniac("sql", "two.maniac", "INSERT INTO t VALUES (1)")
+            maniac("cluster", "transfer-leader", "one.maniac", 2)
+            eventually(lambda: roles("two.maniac") == ["follower", "leader"])
+            maniac("cluster", "remove", "two.maniac", 1)
+    maniac("cluster", "recover", "two.maniac", "alone.maniac")
+    assert rows("alone.maniac", "SELECT x FROM t") == [(1,)]
+
+
+def progress_and_signals():
+    """The command is suspended while it copies, so that it takes long enough to show its bar."""
+    with contextlib.closing(create(name="large.db", journal_mode="off")) as db:
+        db.execute("WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO t SELECT i, zeroblob(1e6) FROM s")
+    maniac("import", "large.db", "large.maniac")
+    for number in signal.SIGINT, signal.SIGTERM:
+        terminal, attached = pty.openpty()
+        export = subprocess.Popen([MANIAC, "export", "large.maniac", "copy.db"], stderr=attached, env={**os.environ, "TERM": "xterm"})
+        os.close(attached)
+        eventually(lambda: os.path.exists("copy.db") and os.path.getsize("copy.db"))
+        export.send_signal(signal.SIGSTOP)
+        time.sleep(1.1)
+        export.send_signal(signal.SIGCONT)
+        shown = b""
+        while b" left" not in shown:
+            shown += os.read(terminal, 1000)
+        export.send_signal(number)
+        assert b"% exported [" in shown and b"B/s" in shown, shown
+        assert export.wait() == 130 and not os.path.exists("copy.db")
+
+
+run_case(globals())

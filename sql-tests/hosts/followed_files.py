@@ -1,0 +1,385 @@
+"""The ways in which a follower could miss a commit, invent one, or harm the application."""
+
+import contextlib
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+
+from following import *
+
+WAL, SHM = pathlib.Path("app.db-wal"), pathlib.Path("app.db-shm")
+FRAME = 24 + 4096
+
+
+def fill(rows, size=900):
+    return (
+        f"WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) "
+        f"INSERT INTO t(v) SELECT randomblob({size}) FROM s"
+    )
+
+
+def elsewhere(program):
+    """Runs Python in another process, because closing a file here would release SQLite's locks."""
+    preamble = "import os, sqlite3, struct; db = lambda: sqlite3.connect('app.db', isolation_level=None, timeout=0)\n"
+    return subprocess.run([sys.executable, "-c", preamble + program], capture_output=True)
+
+
+def read(path):
+    return subprocess.run(["cat", path], capture_output=True, check=True).stdout
+
+
+def overwrite(path, data, offset=0):
+    subprocess.run(["dd", f"of={path}", "bs=1", f"seek={offset}", "conv=notrunc", "status=none"], input=data, check=True)
+
+
+def checkpoints():
+    db = create()
+    with Service():
+        for mode in ["PASSIVE", "FULL", "RESTART", "TRUNCATE"] * 5:
+            db.execute(fill(1))
+            db.execute(fill(1))
+            assert db.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()[0] == 0, mode
+        assert kinds(1) == ["transaction"] * 40
+        assert_equal_to_file()
+
+
+def the_wal_restarts():
+    db = create()
+    db.execute("PRAGMA busy_timeout = 0")
+    with Service(), contextlib.closing(store()) as waiter:
+        for _ in range(400):
+            db.execute(fill(10, 3000))
+            value(waiter, "SELECT maniac_follow('app.db')")
+        assert WAL.stat().st_size < 1100 * FRAME, "4,000 pages were written"
+        assert kinds(1) == ["transaction"] * 400
+
+
+def a_long_reader():
+    db, reader = create(), connect()
+    with Service():
+        reader.execute("BEGIN")
+        value(reader, "SELECT count(*) FROM t")
+        for _ in range(30):
+            db.execute(fill(50, 3000))
+        reader.execute("COMMIT")
+        assert db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0] == 0
+        db.execute(fill(1))
+        assert kinds(1) == ["transaction"] * 31
+        assert_equal_to_file()
+
+
+def a_connection_per_request():
+    create().close()
+    with Service():
+        assert not WAL.exists() and not SHM.exists(), "the follower creates none of the application's files"
+        for n in range(300):
+            with contextlib.closing(connect()) as db:
+                db.execute(fill(10, 3000))
+            if n % 10 == 0:
+                catch_up()
+        assert kinds(1) == ["transaction"] * 300
+        assert WAL.stat().st_size < 1500 * FRAME, "3,000 pages were written"
+        assert_equal_to_file()
+
+
+def a_commit_whose_fsync_failed():
+    """Such a commit leaves valid frames that the index does not list."""
+    db = create()
+    with Service() as follower:
+        with follower.suspended():
+            header = read(SHM)[:96]
+            elsewhere("db().execute(\"INSERT INTO t VALUES (1, 'failed')\")")
+            overwrite(SHM, header)
+        assert kinds(1) == []
+        db.execute("INSERT INTO t VALUES (2, 'committed')")
+        assert kinds(1) == ["transaction"]
+        assert store().execute("SELECT v FROM t").fetchall() == [("committed",)]
+
+
+def spills_and_savepoints():
+    db = create("cache_size = 20")
+    with Service():
+        db.executescript(f"BEGIN; {fill(500)}; UPDATE t SET v = randomblob(900)")
+        assert WAL.stat().st_size > 100 * FRAME and kinds(1) == [], "spilled frames are not committed"
+        db.execute("ROLLBACK")
+        db.executescript(
+            f"BEGIN; {fill(2500)}; SAVEPOINT s; {fill(300)}; UPDATE t SET v = randomblob(900) WHERE id > 2600; "
+            "ROLLBACK TO s; UPDATE t SET v = 1 WHERE id = 1; COMMIT"
+        )
+        assert kinds(1) == ["transaction"]
+        assert value(store(), "SELECT count(*) FROM t") == 2500
+        assert_equal_to_file()
+
+
+def frames_without_a_checksum():
+    """SQLite before 3.50.2 can commit frames whose salt and checksum are zero."""
+    db = create()
+    with Service() as follower:
+        with follower.suspended():
+            end = WAL.stat().st_size
+            db.execute(fill(10))
+            overwrite(WAL, bytes(16), end + 8)
+        assert kinds(1) == ["transaction"]
+        assert_equal_to_file()
+
+
+def a_shrinking_file():
+    db = create("auto_vacuum = 1")
+    other = create("auto_vacuum = 1", name="other.db")
+    other.execute("CREATE TABLE u AS SELECT 'restored' AS v")
+    with Service():
+        for sql in [fill(500), "DELETE FROM t WHERE id > 3", f"BEGIN; {fill(300)}; DELETE FROM t; COMMIT", fill(50), "VACUUM"]:
+            db.executescript(sql)
+            assert_equal_to_file()
+        other.backup(db)
+        assert_equal_to_file()
+        assert "resync" not in kinds()
+
+
+def commits_that_change_nothing():
+    create().close()
+    db = connect("app.db?psow=0")
+    db.executescript("PRAGMA synchronous = FULL; INSERT INTO t VALUES (1, 1)")
+    with Service():
+        size = WAL.stat().st_size
+        db.execute("INSERT INTO t VALUES (2, 2)")
+        assert WAL.stat().st_size - size > FRAME, "the commit frame is repeated"
+        db.executescript("UPDATE t SET v = v; BEGIN; SAVEPOINT s; UPDATE t SET v = 7; ROLLBACK TO s; COMMIT")
+        assert kinds(1) == ["transaction"]
+
+
+def page_sizes():
+    for size in 512, 65536:
+        with contextlib.closing(create(f"page_size = {size}")) as db, Service():
+            db.execute(fill(100))
+            assert_equal_to_file()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def commits_while_the_follower_is_down():
+    db = create()
+    with Service() as follower:
+        follower.kill()
+    db.executescript("INSERT INTO t VALUES (1, 1); PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO t VALUES (2, 2)")
+    with Service():
+        assert kinds() == ["schema", "resync"]
+        assert store().execute("SELECT op, key FROM maniac_changes(1)").fetchall() == [("INSERT", '{"id":1}'), ("INSERT", '{"id":2}')]
+    db.close()
+    with Service():
+        assert kinds() == ["schema", "resync"], "an unchanged file makes no version"
+
+
+def a_suspended_follower():
+    for journal_mode, expected in ("wal", ["transaction"] * 150), ("delete", ["resync"]):
+        with contextlib.closing(create(journal_mode=journal_mode)) as db, Service() as follower:
+            db.execute("PRAGMA busy_timeout = 0")
+            with follower.suspended():
+                for _ in range(150):
+                    db.execute(fill(10, 3000))
+            assert kinds(1) == expected
+            assert_equal_to_file()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def a_replaced_file():
+    """Each file has the same schema cookie, so an open reader must get another one from the store."""
+
+    def prepare(table):
+        with contextlib.closing(connect("new.db")) as db:
+            db.executescript(f"PRAGMA journal_mode = wal; CREATE TABLE {table} AS SELECT '{table}' AS v")
+
+    create().close()
+    with Service() as follower, contextlib.closing(store()) as reader:
+        assert value(reader, "SELECT count(*) FROM t") == 0
+        for table, replace in ("renamed", os.rename), ("overwritten", shutil.move), ("in_place", None):
+            prepare(table)
+            with follower.suspended():
+                if replace:
+                    subprocess.run("rm -f app.db-wal app.db-shm", shell=True, check=True)
+                subprocess.run("mv new.db app.db" if replace is os.rename else "cp new.db app.db; rm new.db", shell=True, check=True)
+            assert kinds()[-1] == "resync"
+            assert value(reader, f"SELECT v FROM {table}") == table
+            assert_equal_to_file()
+        with contextlib.closing(connect()) as db:
+            db.execute("CREATE TABLE later AS SELECT 1 AS v")
+        assert kinds()[-1] == "schema" and value(reader, "SELECT v FROM later") == 1
+
+
+def an_overwrite_after_a_checkpoint():
+    with contextlib.closing(create()) as db:
+        db.execute("INSERT INTO t VALUES (1, 'old')")
+    shutil.copy("app.db", "old.db")
+    with Service():
+        for _ in range(5):
+            with contextlib.closing(connect()) as db:
+                db.execute("UPDATE t SET v = 'new'")
+                catch_up()
+                assert db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0] == 0
+            shutil.copyfile("old.db", "app.db")
+            assert_equal_to_file()
+            assert value(store(), "SELECT v FROM t") == "old"
+
+
+def an_unfinished_copy():
+    with contextlib.closing(create(name="whole.db")) as db:
+        db.execute(fill(100))
+    pathlib.Path("app.db").write_bytes(pathlib.Path("whole.db").read_bytes()[: 5 * 4096])
+    assert "shorter than its header says" in maniac("follow", "app.db", code=5)
+    assert not os.path.exists(STORE)
+
+
+def a_crashed_application():
+    """The files have no user, and the index is older than the WAL, as after a power loss."""
+    create().close()
+    elsewhere(
+        "c = db(); c.execute('INSERT INTO t VALUES (1, 1)'); os.system('cp app.db-shm old')\n"
+        "c.execute('INSERT INTO t VALUES (2, 2)'); c.execute('PRAGMA cache_size = 5'); c.execute('BEGIN')\n"
+        f"c.execute('{fill(500)}'); os._exit(0)"
+    )
+    os.rename("old", SHM)
+    with Service():
+        assert value(store(), "SELECT count(*) FROM t") == 2
+        db = connect()
+        assert value(db, "SELECT count(*) FROM t") == 2, "the follower must not make SQLite trust the old index"
+        db.execute(fill(1))
+        assert kinds(1) == ["transaction"]
+        assert_equal_to_file()
+
+
+def a_torn_index_header():
+    """A writer has died between the two copies of the header, so the next connection recovers."""
+    db = create()
+    with Service() as follower:
+        with follower.suspended():
+            db.execute(fill(1))
+            header = read(SHM)[:48]
+            elsewhere(f"db().execute('{fill(1)}')")
+            overwrite(SHM, header)
+        assert kinds(1) == ["transaction"]
+        db.execute(fill(1))
+        assert kinds(1) == ["transaction"] * 3
+        assert_equal_to_file()
+
+
+def a_recovery_that_takes_commits_back():
+    db = create()
+    with Service() as follower:
+        end = WAL.stat().st_size
+        db.execute("INSERT INTO t VALUES (1, 'lost')")
+        catch_up()
+        with follower.suspended():
+            overwrite(WAL, bytes(16), end + 8)
+            overwrite(SHM, bytes(96))
+            elsewhere("c = db(); c.execute('INSERT INTO t VALUES (2, 2)'); c.execute('INSERT INTO t VALUES (3, 3)')")
+        assert kinds(1) == ["transaction", "resync"]
+        assert store().execute("SELECT id FROM t").fetchall() == [(2,), (3,)]
+
+
+def the_same_process_has_the_file_open():
+    for journal_mode in "wal", "delete":
+        db = create(journal_mode=journal_mode)
+        db.executescript("BEGIN IMMEDIATE; INSERT INTO t VALUES (1, 1)")
+        for _ in range(20):
+            with contextlib.closing(connect(f"{STORE}?vfs=maniac")) as follower:
+                value(follower, "SELECT maniac_follow('app.db')")
+        assert b"locked" in elsewhere("db().execute('BEGIN IMMEDIATE')").stderr, "this process has kept its locks"
+        links = [os.path.realpath(link) for link in pathlib.Path("/proc/self/fd").iterdir()]
+        assert links.count(os.path.realpath("app.db")) <= 3, "descriptors are reused"
+        db.execute("COMMIT")
+        db.close()
+        assert not WAL.exists(), "a follower that has stopped holds no lock"
+        assert_equal_to_file()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def nothing_is_written():
+    db = create()
+    db.execute(fill(100))
+    os.chmod("app.db", 0o640)
+    before = [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
+    with Service() as follower:
+        catch_up()
+        for descriptor in pathlib.Path(f"/proc/{follower.process.pid}/fd").iterdir():
+            if os.path.basename(os.path.realpath(descriptor)) in ("app.db", WAL.name, SHM.name):
+                assert not descriptor.lstat().st_mode & 0o200, "the file is open for writing"
+    assert before == [(read(name), os.stat(name).st_mtime_ns) for name in ("app.db", WAL, SHM)]
+    assert os.stat(STORE).st_mode & 0o027 == 0, "the store is as private as the file"
+
+
+def a_rollback_journal():
+    db = create("cache_size = 20", journal_mode="delete")
+    with Service():
+        for _ in range(3):
+            db.execute(fill(1))
+            catch_up()
+        db.executescript(f"BEGIN; {fill(500)}; UPDATE t SET v = 0")
+        fails(catch_up, "keeps it locked exclusively")
+        db.execute("ROLLBACK")
+        elsewhere(f"c = db(); c.executescript('PRAGMA cache_size = 20; BEGIN; UPDATE t SET v = 0; {fill(500)}'); os._exit(0)")
+        fails(catch_up, "hot journal")
+        assert value(db, "SELECT count(*) FROM t") == 3
+        assert kinds(1) == ["transaction"] * 3
+        db.executescript(f"PRAGMA journal_mode = wal; {fill(1)}")
+        assert_equal_to_file()
+        assert value(store(), "SELECT journal_mode FROM maniac_follower") == "wal"
+
+
+def refusals():
+    def refused(text, code=1):
+        assert text in maniac("follow", "app.db", code=code), text
+        assert not os.path.exists(STORE)
+        subprocess.run("rm -f app.db*", shell=True, check=True)
+
+    refused("No such file", code=4)
+    pathlib.Path("app.db").write_text("not a database")
+    refused("not an SQLite database")
+    create().close()
+    pathlib.Path("app.db-tshm").touch()
+    refused("Turso")
+    create().close()
+    overwrite("app.db", bytes([255, 255]), 18)
+    refused("MVCC")
+    db = create("locking_mode = EXCLUSIVE")
+    refused("locked exclusively", code=5)
+    db.close()
+
+
+def another_page_size():
+    db = create(journal_mode="delete")
+    with Service():
+        db.executescript("PRAGMA page_size = 8192; VACUUM")
+        fails(catch_up, "Follow it into a new store")
+        assert maniac_json("status", "app.db", code=3)["follower"]["state"] == "error"
+        db.executescript(f"PRAGMA page_size = 4096; VACUUM; {fill(1)}")
+        assert_equal_to_file()
+        assert maniac_json("status", "app.db")["follower"]["state"] == "following"
+
+
+def an_unrecorded_last_commit():
+    db = create(journal_mode="delete")
+    with Service() as follower:
+        db.executescript("PRAGMA page_size = 8192; VACUUM")
+        follower.process.terminate()
+        assert follower.process.wait() == 1
+
+
+def a_standby_takes_over():
+    db = create()
+    with Service() as first, Service():
+        first.kill()
+        db.execute(fill(1))
+        eventually(lambda: value(store(), "SELECT count(*) FROM t") == 1)
+
+
+def a_deleted_store():
+    db = create()
+    with Service() as follower:
+        shutil.rmtree(STORE)
+        assert follower.process.wait() != 0
+    db.close()
+    assert not WAL.exists()
+
+
+run_case(globals())

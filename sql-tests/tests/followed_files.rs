@@ -1,0 +1,89 @@
+//! A plain SQLite file is followed while applications write to it. The cases are in
+//! `hosts/followed_*.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn checkpoints_proceed_and_lose_nothing() {
+    run_cases("followed_files.py", &["checkpoints", "the_wal_restarts", "a_long_reader", "a_connection_per_request"]);
+}
+
+#[test]
+fn only_the_index_says_what_is_committed() {
+    run_cases(
+        "followed_files.py",
+        &[
+            "a_commit_whose_fsync_failed",
+            "spills_and_savepoints",
+            "frames_without_a_checksum",
+            "commits_that_change_nothing",
+        ],
+    );
+}
+
+#[test]
+fn files_change_their_size() {
+    run_cases("followed_files.py", &["a_shrinking_file", "page_sizes", "another_page_size"]);
+}
+
+#[test]
+fn a_gap_is_one_marked_version() {
+    run_cases(
+        "followed_files.py",
+        &[
+            "commits_while_the_follower_is_down",
+            "a_replaced_file",
+            "an_overwrite_after_a_checkpoint",
+            "a_recovery_that_takes_commits_back",
+            "a_standby_takes_over",
+        ],
+    );
+}
+
+#[test]
+fn crashes_of_the_application_are_followed() {
+    run_cases("followed_files.py", &["a_crashed_application", "a_torn_index_header"]);
+}
+
+#[test]
+fn the_application_is_not_harmed() {
+    run_cases(
+        "followed_files.py",
+        &["a_suspended_follower", "the_same_process_has_the_file_open", "nothing_is_written", "a_deleted_store"],
+    );
+}
+
+#[test]
+fn a_rollback_journal_is_followed_by_comparing() {
+    run_cases("followed_files.py", &["a_rollback_journal"]);
+}
+
+#[test]
+fn unsuitable_files_are_refused() {
+    run_cases("followed_files.py", &["refusals", "an_unfinished_copy", "an_unrecorded_last_commit"]);
+}
+
+#[test]
+fn random_writers_are_killed() {
+    run_cases("followed_writers.py", &["killed_writers"]);
+}
+
+#[test]
+fn random_followers_are_killed() {
+    run_cases("followed_writers.py", &["killed_followers"]);
+}
+
+#[test]
+fn random_writers_have_a_rollback_journal() {
+    run_cases("followed_writers.py", &["rollback_journal"]);
+}
+
+#[test]
+fn fossil_is_mirrored() {
+    run_cases("followed_programs.py", &["fossil"]);
+}
+
+#[test]
+fn pocketbase_is_mirrored() {
+    run_cases("followed_programs.py", &["pocketbase"]);
+}
