@@ -241,7 +241,7 @@ impl Session {
 }
 
 fn names(statement: &Statement<'_>) -> Vec<String> {
-    statement.column_names().into_iter().map(String::from).collect()
+    statement.column_names().map(String::from).collect()
 }
 
 fn values(row: &Row<'_>) -> Vec<Value> {
