@@ -187,9 +187,18 @@ fn a_branch_is_written_to_whose_past_is_gone() {
     assert_eq!(number(&mut node.session, "SELECT count(*) FROM t"), Ok(3));
 }
 
-/// Whether the node runs in this session's process.
+/// Returns true if the node runs in this session's process, which then listens on a Unix socket.
 fn runs_here(node: &mut Node) -> bool {
-    !node.refuses("SELECT maniac_cluster_remove(99)", "no node").contains("this process runs")
+    // The columns are those of proc_pid_net(5), and this flag means that a socket listens.
+    const LISTENING: &str = "00010000";
+    let process = node.session.process_id().expect("the session has started");
+    let sockets = std::fs::read_to_string("/proc/net/unix").unwrap();
+    let rows = sockets.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let listeners: Vec<_> =
+        rows.filter(|row| row.get(3) == Some(&LISTENING)).map(|row| format!("socket:[{}]", row[6])).collect();
+    let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().flatten();
+    let mut targets = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
+    targets.any(|target| listeners.iter().any(|listener| target.as_os_str() == listener.as_str()))
 }
 
 #[test]
