@@ -45,9 +45,8 @@ release: setup-build ## build the same files with full optimisation, for product
 
 # The C header does not depend on the profile, so the ordinary build supplies it.
 dist: setup-dist build ## build the packages for pip, npm, Cargo and DuckDB, and a tarball, into dist/packages/
-	@# libsqlite3-sys asks the linker for SQLite even in an extension, so it gets an empty library.
-	@mkdir -p $(TARGET)/no-sqlite && printf '!<arch>\n' >$(TARGET)/no-sqlite/libsqlite3.a
-	SQLITE3_STATIC=1 SQLITE3_LIB_DIR=$(abspath $(TARGET))/no-sqlite $(ZIGBUILD) -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib
+	@# An extension must not link SQLite (findings/libsqlite3-sys-extension-links-sqlite.sh).
+	SQLITE3_NO_PKG_CONFIG=1 $(ZIGBUILD) -p maniac-sqlite -p maniac-duckdb -p maniac-client --lib
 	$(ZIGBUILD) --manifest-path clients/Cargo.toml
 	@tools/dist.sh $(TARGET)/$(PORTABLE)/release $(TARGET)/portable
 	@cp dist/maniac.h $(TARGET)/portable/

@@ -56,7 +56,14 @@ def errors():
     assert maniac("sql", "s.maniac", "SELECT y FROM t", code=1) == "maniac: sql: no such column: y\n"
     assert "add COMMIT" in maniac("sql", "s.maniac", "BEGIN; INSERT INTO t VALUES (1)", code=1)
     assert rows("s.maniac", "PRAGMA foreign_keys") == [(0,)]
-    maniac("branch", "s.maniac", "--delete", code=2)
+    assert maniac_json("branch", "s.maniac", "--delete", code=2)["error"]["kind"] == "usage"
+    assert maniac_json("diff", "s.maniac", "none", code=4)["error"], "a failed query prints no part of an array"
+    maniac("branch", "s.maniac", "1")
+    assert maniac_json("diff", "s.maniac", 1, 2), "a number is a version, and not a branch"
+    if os.geteuid() == 0:
+        os.chown("s.maniac", 65534, -1)
+        assert "sudo -u '#65534'" in maniac("gc", "s.maniac", code=1)
+        os.chown("s.maniac", 0, -1)
     pathlib.Path("text").write_text("not a database")
     maniac("import", "text", "new.maniac", code=1)
     assert not os.path.exists("new.maniac")

@@ -365,6 +365,15 @@ def an_unrecorded_last_commit():
         assert follower.process.wait() == 1
 
 
+def an_unresponsive_follower():
+    create().close()
+    with Service() as follower, contextlib.closing(store()) as db:
+        with follower.suspended():
+            eventually(lambda: value(db, "SELECT state FROM maniac_follower") == "unresponsive")
+            maniac("status", "app.db", code=3)
+        eventually(lambda: value(db, "SELECT state FROM maniac_follower") == "following")
+
+
 def a_standby_takes_over():
     db = create()
     with Service() as first, Service():

@@ -59,6 +59,11 @@ fn a_rollback_journal_is_followed_by_comparing() {
 }
 
 #[test]
+fn a_suspended_follower_is_reported() {
+    run_cases("followed_files.py", &["an_unresponsive_follower"]);
+}
+
+#[test]
 fn unsuitable_files_are_refused() {
     run_cases("followed_files.py", &["refusals", "an_unfinished_copy", "an_unrecorded_last_commit"]);
 }

@@ -107,10 +107,14 @@ fn both_hosts_return_the_same_rows() {
         // The columns that only DuckDB has come last.
         let own = if *relation == "maniac_tables" { all.len() - 4 } else { all.len() };
         assert_eq!(shared.len(), own, "{relation}: {shared:?} {all:?}");
-        let reported = rows(&mut sqlite, &format!("SELECT * FROM {call}"));
+        let queries = [format!("SELECT * FROM {call}"), format!("SELECT {} FROM {from}", columns.join(", "))];
+        let mut read = || (rows(&mut sqlite, &queries[0]), rows(&mut duckdb, &queries[1]));
+        // Other processes change the disk's free space between two reads of maniac_store.
+        let rereads = if *relation == "maniac_store" { 1000 } else { 0 };
+        let (reported, mirrored) = (0..rereads).map(|_| read()).find(|(one, other)| one == other).unwrap_or_else(read);
         // An intact store without a bucket has no rows in these relations.
         assert_eq!(reported.is_empty(), ["maniac_fsck", "maniac_remote"].contains(relation), "{call}");
-        assert_eq!(reported, rows(&mut duckdb, &format!("SELECT {} FROM {from}", columns.join(", "))), "{call}");
+        assert_eq!(reported, mirrored, "{call}");
     }
     let all = format!("{:?}", rows(&mut sqlite, "SELECT * FROM maniac_changes"));
     for seen in ["UNREADABLE", "x'00FF10'", "-9223372036854775808", "Infinity", "_rowid_", "docs_content", "1e300"] {

@@ -115,15 +115,15 @@ pub fn id_of(connection: &rusqlite::Connection) -> ConnectionId {
     ConnectionId(unsafe { connection.handle() }.addr())
 }
 
-/// Runs the extension's own SQL, and replaces SQLite's "disk I/O error" with the VFS's message. In
-/// a cluster, that message says whether the commit is in doubt and how to resolve it.
+/// Runs the extension's own SQL, and replaces SQLite's I/O and read-only errors with the VFS's
+/// message. In a cluster, that message says whether the commit is in doubt and how to resolve it.
 pub fn with_vfs_message<T>(connection: ConnectionId, run: impl FnOnce() -> rusqlite::Result<T>) -> rusqlite::Result<T> {
     let began = Instant::now();
     run().map_err(|error| {
         let error_slot = CONNECTIONS.lock().get(&connection.0).cloned().unwrap_or_else(ErrorSlot::of_thread);
         match (error, error_slot.get().filter(|failure| failure.at >= began)) {
             (rusqlite::Error::SqliteFailure(code, _), Some(Failure { message, .. }))
-                if code.code == ffi::ErrorCode::SystemIoFailure =>
+                if matches!(code.code, ffi::ErrorCode::SystemIoFailure | ffi::ErrorCode::ReadOnly) =>
             {
                 rusqlite::Error::SqliteFailure(code, Some(message))
             }

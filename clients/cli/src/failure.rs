@@ -10,7 +10,7 @@ use sqlite_maniac::rusqlite::{self, ErrorCode};
 pub const INTERRUPTED: u8 = 130;
 
 /// An error with a kind of `docs/errors.md`, or with one of the command's own kinds: `conflict`,
-/// `problem` and `broken pipe`.
+/// `problem`, `sql`, `usage` and `broken pipe`.
 pub struct Failure {
     pub kind: String,
     pub message: String,
@@ -34,6 +34,7 @@ impl Failure {
         let code = match self.kind.as_str() {
             // The reader, such as `head`, has all that it wants.
             "broken pipe" => return ExitCode::SUCCESS,
+            "usage" => 2,
             "conflict" | "problem" => 3,
             "not found" => 4,
             "busy" | "stale" => 5,

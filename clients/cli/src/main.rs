@@ -19,11 +19,17 @@ use clap::{CommandFactory, Parser};
 
 use crate::args::{Args, Command};
 use crate::context::Context;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::output::Output;
 
 fn main() -> ExitCode {
-    let Args { json, keyfile, command } = Args::parse();
+    let Args { json, keyfile, command } = match Args::try_parse() {
+        Ok(args) => args,
+        Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
+            return Failure::new("usage", error).report(true);
+        }
+        Err(error) => error.exit(),
+    };
     let context = Context { output: Output { json }, keyfile };
     match signals::install().and_then(|()| run(&context, command)) {
         Ok(()) => ExitCode::SUCCESS,

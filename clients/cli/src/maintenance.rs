@@ -19,8 +19,12 @@ pub fn describe(session: &Session) -> Result<Value> {
 
 /// Returns the current errors in the result of `describe`.
 pub fn problems(status: &Value) -> Vec<String> {
-    let stopped = (status["follower"]["state"] == "stopped")
-        .then(|| format!("no process is following {}", text(&status["follower"]["file"])));
+    let file = text(&status["follower"]["file"]);
+    let stopped = match status["follower"]["state"].as_str() {
+        Some("stopped") => Some(format!("no process is following {file}")),
+        Some("unresponsive") => Some(format!("the process that follows {file} is suspended or blocked")),
+        _ => None,
+    };
     let follower = (status["follower"]["state"] == "error").then(|| &status["follower"]["last_error"]);
     let errors = [&status["store"]["checkpoint_error"], &status["remote"]["last_error"]].into_iter().chain(follower);
     errors.filter(|error| !error.is_null()).map(text).chain(stopped).collect()

@@ -8,6 +8,9 @@ use crate::error::FollowError;
 use crate::follower::is_running;
 use crate::status_file::StatusFile;
 
+/// A follower without a heartbeat for this long is suspended, or blocked by its disk.
+const HEARTBEAT_TIMEOUT_MS: i64 = 15_000;
+
 /// The declaration of `maniac_follower`.
 pub const FOLLOWER: Relation = Relation {
     name: "maniac_follower",
@@ -25,6 +28,7 @@ pub fn follower(store: &Store) -> Result<Rows, FollowError> {
     let state = match &status.error {
         _ if !is_running(store)? => "stopped",
         Some(_) => "error",
+        None if store.now_ms() - status.heartbeat_ms > HEARTBEAT_TIMEOUT_MS => "unresponsive",
         None if status.progress.0 < status.progress.1 => "comparing",
         None => "following",
     };

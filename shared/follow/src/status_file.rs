@@ -19,15 +19,18 @@ mod at {
     pub const ANSWER: usize = 8;
     pub const COMPARED_BYTES: usize = 16;
     pub const TOTAL_BYTES: usize = 24;
-    pub const IS_WAL: usize = 32;
+    pub const HEARTBEAT: usize = 32;
+    pub const IS_WAL: usize = 40;
     /// UTF-8, up to a zero byte.
-    pub const ERROR: usize = 33;
+    pub const ERROR: usize = 41;
 }
 
 pub struct Status {
     pub answer: u64,
     /// The completed and the total bytes of the newest comparison.
     pub progress: (u64, u64),
+    /// When the follower was last active, in milliseconds since the Unix epoch.
+    pub heartbeat_ms: i64,
     pub is_wal: bool,
     pub error: Option<FollowError>,
 }
@@ -68,6 +71,10 @@ impl StatusFile {
         self.write([done.to_le_bytes(), total.to_le_bytes()].as_flattened(), at::COMPARED_BYTES)
     }
 
+    pub fn heartbeat(&self, store: &Store) -> Result<()> {
+        self.write(&store.now_ms().to_le_bytes(), at::HEARTBEAT)
+    }
+
     pub fn set_wal(&self, is_wal: bool) -> Result<()> {
         self.write(&[u8::from(is_wal)], at::IS_WAL)
     }
@@ -85,6 +92,7 @@ impl StatusFile {
         Ok(Status {
             answer: number(at::ANSWER),
             progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
+            heartbeat_ms: number(at::HEARTBEAT) as i64,
             is_wal: bytes[at::IS_WAL] == 1,
             error: error.map(String::from_utf8_lossy).map(|error| {
                 let (kind, message) = Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));

@@ -22,7 +22,7 @@ const IDLE_TIME_PER_INTERVAL: u32 = 100;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval for checking the store's location and its upload settings.
+/// The interval for checking the store's location and its upload settings, and for the heartbeat.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A file that cannot be read for this long is reported as an error.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,6 +131,7 @@ impl Worker {
                     self.session = None;
                     return Ok(());
                 }
+                self.status.heartbeat(&self.store)?;
                 if let Err(error) = maniac_remote::resume(&self.store) {
                     tracing::warn!(%error, "cannot start the uploader");
                 }
@@ -155,10 +156,10 @@ impl Worker {
 
     /// Polls once, and applies one chunk. Returns the time to pause.
     fn step(&mut self, request: u64) -> Result<Duration> {
-        let (status, is_stopping) = (&self.status, &self.is_stopping);
+        let (store, status, is_stopping) = (&self.store, &self.status, &self.is_stopping);
         let progress = |done, total| match is_stopping.load(Ordering::Acquire) {
             true => Err(FollowError::Interrupted),
-            false => status.set_progress(done, total),
+            false => status.set_progress(done, total).and_then(|()| status.heartbeat(store)),
         };
         let session = match &mut self.session {
             Some(session) => session,

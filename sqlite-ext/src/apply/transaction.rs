@@ -24,7 +24,7 @@ impl<'c> Atomic<'c> {
             (false, false) => "BEGIN",
             (false, true) => "BEGIN IMMEDIATE",
         };
-        db.execute_batch(begin).map_err(VfsError::sql)?;
+        with_vfs_message(id_of(db), || db.execute_batch(begin)).map_err(VfsError::sql)?;
         Ok(Atomic { db, savepoint, done: false, temp_triggers: None })
     }
 
