@@ -84,8 +84,9 @@ class Environment(unittest.TestCase):
         self.variables["PATH"] = f"{directory}:{self.variables['PATH']}"
 
     def unpack(self, pattern):
+        """The files get the current time, or Cargo would reuse the build of an older crate."""
         with tarfile.open(next(PACKAGES.glob(pattern))) as archive:
-            self.sh(f"tar -xzf '{archive.name}'")
+            self.sh(f"tar -xmzf '{archive.name}'")
             return self.home / archive.next().name.split("/")[0]
 
     def check_command(self):

@@ -24,7 +24,7 @@ pub struct ReplicaConfig {
 /// The main columns of `maniac_status()`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationStatus {
-    /// The state, such as `streaming`, `paused` or `error`.
+    /// The state, such as `Streaming`, `Paused` or `Error`.
     pub state: String,
     /// The version that queries see.
     pub applied_version: Option<i64>,

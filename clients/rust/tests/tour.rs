@@ -59,7 +59,7 @@ fn a_replica_follows_a_store() {
 
     replica.pause().unwrap();
     main.execute("UPDATE t SET n = 20", []).unwrap();
-    assert_eq!(replica.status().unwrap().state, "paused");
+    assert_eq!(replica.status().unwrap().state, "Paused");
     replica.resume().unwrap();
     replica.wait().unwrap();
     assert_eq!(replica.query("SELECT n FROM shop.t").unwrap().rows, [[Value::BigInt(20)]]);

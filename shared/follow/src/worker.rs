@@ -20,7 +20,7 @@ use crate::wal_reader::WalReader;
 /// of the time since the last commit, within the two limits.
 const IDLE_TIME_PER_INTERVAL: u32 = 100;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for checking the store's location and its upload settings, and for the heartbeat.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
