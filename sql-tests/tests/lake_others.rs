@@ -89,6 +89,24 @@ fn tables_are_made_while_ducklake_forgets_what_it_has_read() {
     assert_same(&mut writer, &mut duckdb, "shop");
 }
 
+/// The mirror has to find out whether a failed batch has committed, from the snapshots that remain.
+#[test]
+fn a_failed_batch_is_retried_after_the_snapshots_of_others_expired() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut writer = writer(directory.path(), "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER)");
+    let mut duckdb = duckdb(directory.path());
+    duckdb.run("CREATE TABLE lake.own (i INTEGER); CALL maniac_attach('shop.maniac', lake := 'lake')").unwrap();
+    writer.run(&churn(0)).unwrap();
+    duckdb.run("CALL maniac_wait('shop'); CALL maniac_pause('shop'); INSERT INTO lake.own VALUES (1)").unwrap();
+    let own = integer(&mut duckdb, "SELECT max(snapshot_id) FROM lake.snapshots()");
+    duckdb
+        .run(&format!("DROP TABLE lake.shop.t; CALL ducklake_expire_snapshots('lake', versions => [{own}])"))
+        .unwrap();
+    writer.run(&churn(1)).unwrap();
+    duckdb.run("CALL maniac_resume('shop'); CALL maniac_wait('shop')").unwrap();
+    compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap();
+}
+
 /// A compaction whose commit has to start over because of another one makes the database unusable.
 #[test]
 fn one_mirror_is_maintained_while_another_follows() {

@@ -237,6 +237,11 @@ pub trait Sink: Transactional {
     /// of a transaction is unknown.
     fn invalidate(&mut self) {}
 
+    /// Returns a lake snapshot that is not newer than the start of the last transaction, if known.
+    fn base_snapshot(&self) -> Option<i64> {
+        None
+    }
+
     /// Creates the mirror's schema and returns true if that needs a separate transaction.
     /// Otherwise returns false, and the caller creates the schema with the initial load.
     fn create_schema(&mut self) -> Result<bool> {

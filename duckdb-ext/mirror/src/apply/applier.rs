@@ -47,6 +47,8 @@ pub struct Applier {
     options: StoredOptions,
     state: MirrorState,
     in_doubt: InDoubt,
+    /// The lake snapshot at which the first in-doubt transaction began. It shows the state's version.
+    in_doubt_after: Option<i64>,
     rejects: Rejects,
     source_views: SourceViews,
     /// Schedules the next attempt to restart stopped tables.
@@ -61,6 +63,7 @@ impl Applier {
             options,
             state: MirrorState::default(),
             in_doubt: InDoubt::Nothing,
+            in_doubt_after: None,
             rejects: Rejects::default(),
             source_views: SourceViews::default(),
             restart: Backoff::default(),
@@ -235,6 +238,9 @@ impl Applier {
 
     /// Records that a failed transaction may have committed.
     pub(crate) fn mark_in_doubt(&mut self) {
+        if self.in_doubt == InDoubt::Nothing {
+            self.in_doubt_after = self.sink.base_snapshot();
+        }
         self.in_doubt = self.in_doubt.max(InDoubt::Version);
     }
 
@@ -249,9 +255,13 @@ impl Applier {
         self.sink.invalidate();
         self.sink.connection().locators.clear();
         let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
-        let stored = state::read(session, target)?;
+        let mut stored = state::read(session, target)?;
         if stored.owner != owner.token() {
             return Err(state::fenced(target));
+        }
+        // Earlier snapshots are not needed, so it does not matter if another client expired them.
+        if stored.open_since.is_some() && stored.open_since < self.in_doubt_after {
+            (stored.open_since, stored.version) = (self.in_doubt_after, self.state.version);
         }
         let version = applied_version(session, target, branch, &stored)?.ok_or_else(|| {
             Error::Expired(format!(
@@ -270,7 +280,7 @@ impl Applier {
             self.state.apply_mappings(connection)?;
             self.state.read_views(connection)?;
         }
-        self.in_doubt = InDoubt::Nothing;
+        (self.in_doubt, self.in_doubt_after) = (InDoubt::Nothing, None);
         Ok(())
     }
 

@@ -365,6 +365,10 @@ impl Sink for DuckLakeSink {
         self.lake.direct.invalidate();
     }
 
+    fn base_snapshot(&self) -> Option<i64> {
+        Some(self.lake.applied.base())
+    }
+
     /// Uses a separate transaction, because DuckLake cannot set options on an uncommitted schema.
     fn create_schema(&mut self) -> Result<bool> {
         let Connection { session, target, .. } = &self.lake.connection;

@@ -10,7 +10,7 @@
 //! Every batch records its version in its snapshot's `extra_info`. If the state row is *closed*, it
 //! holds the applied version. If it is *open*, the applied version is the maximum over the row and
 //! all later snapshots. If one of those has expired, the version is unknown and the tables must be
-//! reloaded.
+//! reloaded. A running applier needs only the snapshots since its failed transaction began.
 //!
 //! The first batch opens the row, and later batches refresh it periodically so that few snapshots
 //! are needed. The row is closed when the mirror is idle, detaches, or expires snapshots.
@@ -98,6 +98,11 @@ impl Watermark {
         self.last
     }
 
+    /// Returns the snapshot at which `begin` was last called, or zero.
+    pub fn base(&self) -> i64 {
+        self.base
+    }
+
     fn is_recent(&self) -> bool {
         matches!(self.row, RowState::Open(since) if since.elapsed() <= ROW_PERIOD)
     }
@@ -157,7 +162,7 @@ pub fn applied_version(
     let Some(since) = state.open_since else { return Ok(Some(state.version)) };
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let rows = session.query(&sql!(
-        "SELECT (count(*) = max(snapshot_id) - {since})::VARCHAR, \
+        "SELECT (count(*) = coalesce(max(snapshot_id) - {since}, 0))::VARCHAR, \
          (max(TRY_CAST(({info}->>'version') AS BIGINT)) FILTER ({}))::VARCHAR \
          FROM {} WHERE snapshot_id > {since}",
         own_snapshot_filter(target, identity, info),
