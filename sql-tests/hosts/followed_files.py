@@ -1,5 +1,6 @@
 """The ways in which a follower could miss a commit, invent one, or harm the application."""
 
+import concurrent.futures
 import contextlib
 import os
 import pathlib
@@ -220,6 +221,49 @@ def an_overwrite_after_a_checkpoint():
             shutil.copyfile("old.db", "app.db")
             assert_equal_to_file()
             assert value(store(), "SELECT v FROM t") == "old"
+
+
+def an_overwrite_beside_a_checkpointed_wal():
+    """The follower sees the checkpoint and the overwrite as one change of the file."""
+    with contextlib.closing(create()) as db:
+        db.executescript("INSERT INTO t VALUES (1, 'old'); CREATE TABLE u(v)")
+    shutil.copy("app.db", "old.db")
+    db = connect()
+    with Service() as follower:
+        for writes_again in (False, True, False):
+            elsewhere("db().execute('UPDATE t SET v = random()')")
+            assert value(db, "SELECT v FROM t") != "old"
+            catch_up()
+            with follower.suspended():
+                _, frames, checkpointed = db.execute("PRAGMA wal_checkpoint").fetchone()
+                assert frames == checkpointed > 0
+                subprocess.run(["cp", "old.db", "app.db"], check=True)
+                if writes_again:
+                    elsewhere("db().execute('INSERT INTO u VALUES (1)')")
+            assert_equal_to_file()
+            assert value(store(), "SELECT v FROM t") == "old"
+
+
+def overlapping_writers():
+    """Three writers never pause at the same time. The WAL must restart anyway."""
+    create().close()
+    generations = set()
+
+    def restarts():
+        generations.add(subprocess.run(["head", "-c", "24", WAL], capture_output=True).stdout)
+        return len(generations) - 1
+
+    program = "c = db(); c.executescript('PRAGMA busy_timeout = 100000; PRAGMA synchronous = NORMAL')\nwhile not os.path.exists('stop'): "
+    program += "c.execute('REPLACE INTO t VALUES (abs(random() % 50), randomblob(9000))')"
+    with Service(), concurrent.futures.ThreadPoolExecutor() as pool:
+        writers = [pool.submit(elsewhere, program) for _ in range(3)]
+        try:
+            eventually(lambda: restarts() >= 6 or WAL.exists() and WAL.stat().st_size > 1 << 30)
+        finally:
+            pathlib.Path("stop").touch()
+        assert [writer.result().stderr for writer in writers] == [b""] * 3
+        assert os.path.getsize(WAL) <= 1 << 30
+        assert_equal_to_file()
 
 
 def an_unfinished_copy():

@@ -34,6 +34,8 @@ fn a_gap_is_one_marked_version() {
             "commits_while_the_follower_is_down",
             "a_replaced_file",
             "an_overwrite_after_a_checkpoint",
+            "an_overwrite_beside_a_checkpointed_wal",
+            "overlapping_writers",
             "a_recovery_that_takes_commits_back",
             "a_standby_takes_over",
         ],

@@ -69,6 +69,11 @@ impl<'a> Frame<'a> {
     pub fn commit_size(self) -> Option<u32> {
         Some(u32_at(self.0, 4)).filter(|pages| *pages > 0)
     }
+
+    /// Returns true if the frame commits a database that ends before `page`.
+    pub fn truncates(self, page: PageNo) -> bool {
+        self.commit_size().is_some_and(|pages| pages < page.0)
+    }
 }
 
 pub struct WalFile {

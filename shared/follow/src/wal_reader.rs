@@ -1,5 +1,6 @@
 //! Follows a file in WAL mode: compares it once, and then reads each committed frame.
 
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use crate::comparison::{Progress, compare};
 use crate::database_file::{AppFile, DatabaseFile};
 use crate::error::Result;
 use crate::frame_queue::{FrameQueue, Poll};
-use crate::wal_file::{FrameHeader, Frames, Salt, WalFile};
+use crate::wal_file::{Frame, FrameHeader, Frames, Salt, WalFile};
 use crate::wal_index::{Hold, IndexHeader, WalIndex};
 
 /// File times may have this granularity. A change is detectable once the previous one is older.
@@ -19,10 +20,17 @@ const CLOCK_TICK: Duration = Duration::from_millis(20);
 const SPIN_TIME: Duration = Duration::from_millis(1);
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_micros(50);
 const MAX_CHECKPOINT_WAIT: Duration = Duration::from_millis(50);
-/// Beyond both limits, the reader stops preventing restarts, and verifies that it missed nothing.
-const MAX_WAL_FRAMES: u32 = 16_000;
-const MAX_CHECKPOINTS: u32 = 200;
+/// Beyond this limit, the reader stops preventing restarts, and verifies that it missed nothing.
+const WAL_LIMIT: WalLimit = WalLimit { frames: 16_000, checkpoints: 200 };
+/// The limit while the reader lags. A restart then overwrites unread frames, and causes a resync.
+const LAGGING_WAL_LIMIT: WalLimit = WalLimit { frames: 64_000, checkpoints: 20 };
 const CHANGING: &str = "another program is rewriting it";
+
+/// A WAL exceeds a limit if it has more frames, although more checkpoints have been seen.
+struct WalLimit {
+    frames: u32,
+    checkpoints: u32,
+}
 
 /// The frames that have been read.
 #[derive(Clone, Copy, Default)]
@@ -36,12 +44,19 @@ struct Position {
     /// The number of checkpoints that were seen in this generation, and the newest one's progress.
     checkpoints: u32,
     backfilled: u32,
+    /// The number of checkpointed frames when the last of them was found in the database file.
+    verified: u32,
 }
 
 impl Position {
     fn advance(&mut self, frames: &Frames) {
         self.frames += frames.len();
         self.last_frame = frames.iter().next_back().map(|frame| frame.header());
+    }
+
+    fn count_checkpoint(&mut self, header: &IndexHeader) {
+        self.checkpoints += u32::from(header.backfilled > self.backfilled);
+        self.backfilled = header.backfilled;
     }
 
     fn is_at(&self, header: &IndexHeader) -> bool {
@@ -89,9 +104,9 @@ impl WalReader {
             thread::sleep(CLOCK_TICK);
             compare(&reader.database, page_size, writer, progress)?;
             let committed = reader.open_wal()?.map(WalFile::recover).transpose()?.unwrap_or_default();
-            let page_count = reader.overlay(committed, writer, progress);
+            let page_count = reader.overlay(committed.0, 0..committed.1, writer, progress);
             if reader.database.file.stat()? == reader.examined.0 && !reader.try_join()? {
-                writer.commit_comparison(page_count?, true)?;
+                writer.commit_comparison(page_count?.map_or_else(|| reader.database.page_count(), Ok)?, true)?;
                 return Ok(reader);
             }
             writer.rollback()?;
@@ -102,22 +117,34 @@ impl WalReader {
     /// Compares a database that the application has open. Checkpoints may tear the pages that are
     /// read from the file, but the frames that they copy stay in the WAL, and replace those pages.
     fn compare_in_use(&mut self, writer: &mut PageWriter, progress: Progress<'_>) -> Result<()> {
-        if !self.try_join()? || self.locked_header()?.is_none() {
-            return Err(self.database.busy(CHANGING));
-        }
+        let before = if self.try_join()? { self.locked_header()? } else { None };
+        let before = before.ok_or_else(|| self.database.busy(CHANGING))?;
         self.is_rewritten()?;
         compare(&self.database, self.page_size, writer, progress)?;
+        let file_pages = self.database.page_count();
         let header = self.locked_header()?.ok_or_else(|| self.database.busy(CHANGING))?;
-        let page_count = self.overlay((header.salt, header.frames), writer, progress)?;
+        // SQLite ignores checkpointed frames too, which matters after the file was overwritten.
+        let first = if before.salt == header.salt { before.backfilled.min(header.frames) } else { 0 };
+        let page_count = self.overlay(header.salt, first..header.frames, writer, progress)?;
+        (self.position.commits, self.position.verified) = (header.commits, first);
         if self.has_foreign_changes()? {
             return Err(self.database.busy(CHANGING));
         }
-        Ok(writer.commit_comparison(page_count, true)?)
+        Ok(writer.commit_comparison(page_count.map_or(file_pages, Ok)?, true)?)
     }
 
-    /// Writes the first `end` frames over the file's pages, and returns the database's page count.
-    fn overlay(&mut self, (salt, end): (Salt, u32), writer: &mut PageWriter, progress: Progress<'_>) -> Result<u32> {
-        self.position = Position { salt, ..Position::default() };
+    /// Writes frames over the file's pages. Returns the database's page count, if there are any.
+    fn overlay(
+        &mut self,
+        salt: Salt,
+        Range { start, end }: Range<u32>,
+        writer: &mut PageWriter,
+        progress: Progress<'_>,
+    ) -> Result<Option<u32>> {
+        self.position = Position { salt, frames: start.saturating_sub(1), ..Position::default() };
+        if start > 0 {
+            self.read_frames(start)?;
+        }
         let (mut page_count, page_size) = (None, self.page_size as u64);
         while self.position.frames < end {
             let frames = self.read_frames(end)?;
@@ -125,7 +152,7 @@ impl WalReader {
             page_count = frames.iter().next_back().and_then(|frame| frame.commit_size());
             progress(u64::from(self.position.frames) * page_size, u64::from(end) * page_size)?;
         }
-        page_count.map_or_else(|| self.database.page_count(), Ok)
+        Ok(page_count)
     }
 
     /// Queues new frames. With `examines_files`, also detects changes that bypass the WAL.
@@ -168,15 +195,16 @@ impl WalReader {
         if !self.continues(&header, hold)? {
             return Ok(Poll::Gap);
         }
+        self.position.count_checkpoint(&header);
         while self.position.frames < header.frames {
             if queue.is_full() {
+                self.release_beyond(&header, LAGGING_WAL_LIMIT)?;
                 return Ok(Poll::Deferred);
             }
             queue.push(self.read_frames(header.frames)?);
         }
         self.position.commits = header.commits;
-        self.allow_restart(&header, if queue.is_empty() { MAX_CHECKPOINT_WAIT } else { Duration::ZERO })?;
-        Ok(Poll::Current)
+        self.allow_restart(&header, if queue.is_empty() { MAX_CHECKPOINT_WAIT } else { Duration::ZERO })
     }
 
     /// Returns true if the WAL continues at the position, which a restart resets. `hold` is the
@@ -198,34 +226,47 @@ impl WalReader {
         })
     }
 
+    /// Releases the read lock until the next poll, and returns true, if the WAL exceeds `limit`.
+    fn release_beyond(&mut self, header: &IndexHeader, limit: WalLimit) -> Result<bool> {
+        let is_too_long = header.frames > limit.frames && self.position.checkpoints > limit.checkpoints;
+        Ok(is_too_long && self.index().exchange(Hold::Nothing, |_| Ok(true))?.is_some())
+    }
+
     /// Lets the WAL restart if it is fully checkpointed, after waiting up to `timeout` for a running
     /// checkpoint. All frames of `header` must have been read.
-    fn allow_restart(&mut self, header: &IndexHeader, timeout: Duration) -> Result<()> {
-        let position = &mut self.position;
-        position.checkpoints += u32::from(header.backfilled > position.backfilled);
-        position.backfilled = header.backfilled;
-        let (position, start) = (*position, Instant::now());
-        if position.frames > MAX_WAL_FRAMES && position.checkpoints > MAX_CHECKPOINTS {
-            return self.index().exchange(Hold::Nothing, |_| Ok(true)).map(drop);
+    fn allow_restart(&mut self, header: &IndexHeader, timeout: Duration) -> Result<Poll> {
+        if self.release_beyond(header, WAL_LIMIT)? {
+            return Ok(Poll::Current);
         }
-        let WalReader { database, index: Some(index), examined, .. } = self else { return Ok(()) };
+        let (position, start) = (self.position, Instant::now());
+        let is_checkpointing = position.frames > 0 && header.attempted.max(header.backfilled) == position.frames;
+        if !is_checkpointing && !header.is_torn {
+            return Ok(Poll::Current);
+        }
+        // After the exchange, a restart may overwrite this frame.
+        let is_verified = header.is_torn || position.verified == position.frames;
+        let last = if is_verified { None } else { Some(self.frames(position.frames - 1, position.frames)?) };
+        let WalReader { database, index: Some(index), examined, .. } = self else { return Ok(Poll::Current) };
+        let mut is_checkpointed = false;
         // The recovery after a torn header needs all of the read locks 1 to 4 in old releases.
         let mut is_safe = |index: &WalIndex| {
-            let is_safe = |now: IndexHeader| position.is_at(&now) && (now.backfilled == now.frames || now.is_torn);
-            let is_safe = index.header()?.is_some_and(is_safe);
+            let now = index.header()?.filter(|now| position.is_at(now));
+            is_checkpointed = now.is_some_and(|now| now.backfilled == now.frames);
+            let is_safe = is_checkpointed || now.is_some_and(|now| now.is_torn);
             if is_safe {
                 *examined = (database.file.stat()?, None);
             }
             Ok(is_safe)
         };
-        let is_due =
-            header.is_torn || position.frames > 0 && header.attempted.max(header.backfilled) == position.frames;
-        while is_due && index.exchange(Hold::Checkpoints, &mut is_safe)?.is_none() && start.elapsed() < timeout {
+        while index.exchange(Hold::Checkpoints, &mut is_safe)?.is_none() && start.elapsed() < timeout {
             if start.elapsed() > SPIN_TIME {
                 thread::sleep(CHECKPOINT_POLL_INTERVAL);
             }
         }
-        Ok(())
+        match last.iter().flat_map(Frames::iter).next() {
+            Some(frame) if is_checkpointed && !self.is_in_file(frame)? => Ok(Poll::Gap),
+            _ => Ok(Poll::Current),
+        }
     }
 
     /// Prevents a restart, and then reads the index's header. Returns `None` if it is invalid.
@@ -268,16 +309,51 @@ impl WalReader {
         Ok(self.wal.as_ref())
     }
 
-    fn read_frames(&mut self, end: u32) -> Result<Frames> {
-        let first = self.position.frames;
+    /// Reads one chunk of the frames from `first` up to `end`.
+    fn frames(&mut self, first: u32, end: u32) -> Result<Frames> {
         let frames = self.open_wal()?.map(|wal| wal.read(first, end)).transpose()?;
-        let frames = frames.ok_or_else(|| self.database.busy("its WAL has been deleted while it is in use"))?;
+        frames.ok_or_else(|| self.database.busy("its WAL has been deleted while it is in use"))
+    }
+
+    fn read_frames(&mut self, end: u32) -> Result<Frames> {
+        let frames = self.frames(self.position.frames, end)?;
         self.position.advance(&frames);
         Ok(frames)
     }
 
     fn has_foreign_changes(&mut self) -> Result<bool> {
-        Ok(!self.is_in_place() || self.is_rewritten()?)
+        Ok(!self.is_in_place() || self.is_rewritten()? || self.is_checkpoint_undone()?)
+    }
+
+    fn is_in_file(&self, frame: Frame<'_>) -> Result<bool> {
+        let mut page = vec![0; self.page_size];
+        self.database.file.read(&mut page, u64::from(frame.page_no().0 - 1) * self.page_size as u64)?;
+        Ok(page == frame.page())
+    }
+
+    /// Returns true if the file lacks the page that a new checkpoint has copied last. The change
+    /// time cannot reveal an overwrite that follows a checkpoint closely.
+    fn is_checkpoint_undone(&mut self) -> Result<bool> {
+        let Position { salt, verified, .. } = self.position;
+        let header = self.index().header()?.filter(|header| header.salt == salt && header.backfilled > verified);
+        let (Some(header), Hold::Restart(_)) = (header, self.index().hold()) else { return Ok(false) };
+        let mut next = header.backfilled;
+        self.position.verified = next;
+        let last = self.frames(next - 1, next)?;
+        let last = last.iter().next().expect("a chunk has a frame");
+        if self.is_in_file(last)? {
+            return Ok(false);
+        }
+        // A checkpoint skips or replaces a page that has a later frame.
+        let end = self.index().header()?.map_or(0, |header| header.frames);
+        while next < end {
+            let later = self.frames(next, end)?;
+            if later.iter().any(|frame| frame.page_no() == last.page_no() || frame.truncates(last.page_no())) {
+                return Ok(false);
+            }
+            next += later.len();
+        }
+        Ok(true)
     }
 
     fn is_in_place(&self) -> bool {
