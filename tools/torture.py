@@ -87,6 +87,9 @@ SUITES = {
     "merge_graphs": sql("merge_graphs::", CASES=30),
     "virtual_merges": sql("virtual_merges::", CASES=40),
     "followed_files": sql("followed_files::random_"),
+    "fast_forwards": sql("merge_options::random_"),
+    "migrations": sql("migrations::random_"),
+    "clones": sql("clones::random_"),
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.

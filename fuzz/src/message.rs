@@ -46,6 +46,7 @@ fn entry(note: &[u8]) -> Vec<u8> {
         schema: &[],
         changeset: &[],
         derived: false,
+        fast_forward: false,
         note: Cow::Borrowed(note),
     };
     draft.copy(0).expect("nothing of it can fail").bytes().to_vec()

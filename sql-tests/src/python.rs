@@ -108,10 +108,15 @@ pub fn prints(output: &Output, expected: &str) {
 /// Runs a program of `hosts/` for each case, in a directory of its own, with the SQLite extension
 /// and the case as its arguments.
 pub fn run_cases(program: &str, cases: &[&str]) {
+    run_cases_with(program, cases, &[]);
+}
+
+/// Like [`run_cases`], with more environment variables.
+pub fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &std::ffi::OsStr)]) {
     let failure = |case: &&str| {
         let directory = tempfile::tempdir().unwrap();
         let mut python = Command::new(python());
-        python.arg(workspace_root().join("sql-tests/hosts").join(program));
+        python.arg(workspace_root().join("sql-tests/hosts").join(program)).envs(environment.iter().copied());
         let output = python.arg(Tools::find().dist.join("maniac")).arg(case).current_dir(&directory).output().unwrap();
         (!output.status.success()).then(|| format!("{case}: {}", String::from_utf8_lossy(&output.stderr)))
     };

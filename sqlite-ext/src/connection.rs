@@ -3,11 +3,13 @@
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, CString};
+use std::time::Duration;
 
+use maniac_connection::BranchWriter;
 use rusqlite::{Connection, ffi};
 
 use crate::errors::{VfsError, VfsResult};
-use crate::vfs::{Database, database_of};
+use crate::vfs::{Database, PROCESS, database_of};
 
 /// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
 /// one.
@@ -63,4 +65,35 @@ unsafe fn database_named<'a>(db: *mut ffi::sqlite3, schema: &CStr) -> Option<&'a
 
 fn schema_names(connection: &Connection) -> rusqlite::Result<Vec<String>> {
     connection.prepare("SELECT name FROM main.pragma_database_list")?.query_map((), |row| row.get(0))?.collect()
+}
+
+/// Runs `call` with the store of a connection that the current thread is using.
+pub fn with_database_of<T>(db: &Connection, call: impl FnOnce(&mut Database) -> VfsResult<T>) -> VfsResult<T> {
+    // SAFETY: a `Connection` is open and is not shared between threads. Callers run no statement
+    // inside `call`, so there is no other reference to the database.
+    unsafe { with_database(db.handle(), call) }
+}
+
+/// Fails unless the connection's `main` is a store, and has no open transaction.
+pub fn check_own_transaction(db: &Connection, function: &str) -> VfsResult<()> {
+    // SAFETY: the connection is open.
+    if unsafe { schema_of(db.handle()) }? != "main" {
+        return Err(VfsError::input(format!(
+            "{function} works on the connection's main database; open the branch itself"
+        )));
+    }
+    if !db.is_autocommit() || with_database_of(db, |database| Ok(database.has_write_transaction()))? {
+        return Err(VfsError::input(format!(
+            "{function} is a transaction of its own, and cannot run inside another one"
+        )));
+    }
+    Ok(())
+}
+
+/// Takes the write lock of the connection's branch, within the connection's busy timeout.
+pub fn lock_branch(db: &Connection, should_continue: &dyn Fn() -> bool) -> VfsResult<BranchWriter> {
+    let timeout =
+        Duration::from_millis(db.pragma_query_value(None, "busy_timeout", |row| row.get::<_, u32>(0))?.into());
+    let (store, branch) = with_database_of(db, |database| Ok((database.store().clone(), database.branch())))?;
+    Ok(BranchWriter::lock(&PROCESS, &store, branch, timeout, &|| !should_continue())?)
 }

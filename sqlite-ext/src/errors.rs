@@ -106,6 +106,18 @@ impl From<FollowError> for VfsError {
     }
 }
 
+impl From<maniac_sync::SyncError> for VfsError {
+    fn from(error: maniac_sync::SyncError) -> VfsError {
+        VfsError::new(error.kind(), &error)
+    }
+}
+
+impl From<rusqlite::Error> for VfsError {
+    fn from(error: rusqlite::Error) -> VfsError {
+        VfsError::sql(error)
+    }
+}
+
 impl From<HistoryError> for VfsError {
     fn from(error: HistoryError) -> VfsError {
         VfsError::new(error.kind(), &error)

@@ -6,11 +6,15 @@
 #![warn(missing_docs)]
 
 mod apply;
+mod background_thread;
 mod conflict_report;
 mod connection;
 mod entry_point;
 mod errors;
 mod functions;
 mod last_error;
+mod migration;
+mod private_connection;
+mod sync;
 mod tables;
 mod vfs;

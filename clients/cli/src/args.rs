@@ -70,6 +70,27 @@ pub enum Command {
     /// Merge one branch into another
     #[command(after_help = examples(&["merge shop.maniac dev", "merge shop.maniac dev --on-conflict theirs"]))]
     Merge(Merge),
+    /// Undo one transaction, in a new version
+    #[command(after_help = examples(&["revert shop.maniac 42", "revert shop.maniac 42 --dry-run"]))]
+    Revert(Revert),
+    /// Give a branch the content of an earlier version, in a new version
+    #[command(after_help = examples(&["reset shop.maniac before-upgrade"]))]
+    Reset(Reset),
+    /// Run a schema migration while the application keeps writing
+    #[command(after_help = examples(&["migrate shop.maniac 0007_prices.sql", "migrate shop.maniac --rollback 0007_prices"]))]
+    Migrate(Migrate),
+    /// Create a store from an origin in a bucket or a folder
+    #[command(after_help = examples(&["clone s3://sync/shop shop.maniac", "clone /mnt/share/shop shop.maniac"]))]
+    Clone(CloneArgs),
+    /// Merge the origin's new commits into main
+    #[command(after_help = examples(&["pull shop.maniac", "pull shop.maniac --on-conflict theirs"]))]
+    Pull(Pull),
+    /// Upload the changes of main to the origin
+    #[command(after_help = examples(&["push shop.maniac s3://sync/shop", "push shop.maniac"]))]
+    Push(Push),
+    /// Pull and push at an interval, until interrupted
+    #[command(after_help = examples(&["sync shop.maniac --interval \"5 seconds\" --on-conflict theirs"]))]
+    Sync(SyncArgs),
     /// Copy a store with its history to a new directory, or upload it to a bucket
     #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
     Backup(Backup),
@@ -237,9 +258,120 @@ pub struct Merge {
     /// The branch that receives them [default: main]
     #[arg(long, value_name = "BRANCH")]
     pub into: Option<String>,
-    /// What to do with rows that both branches have changed
+    #[command(flatten)]
+    pub policy: Policy,
+    /// Keep both rows if both branches inserted one id. The row of the receiving branch gets a new id
+    #[arg(long)]
+    pub renumber: bool,
+    /// Only report what would happen
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Policy {
+    /// What to do with a value that both sides have changed
     #[arg(long, default_value = "abort", value_parser = ["abort", "ours", "theirs"])]
     pub on_conflict: String,
+}
+
+impl Policy {
+    /// Returns the `on_conflict` argument of an SQL function, with the words whose flags are set.
+    pub fn with(&self, flags: &[(bool, &str)]) -> String {
+        flags.iter().filter(|(is_set, _)| *is_set).fold(self.on_conflict.clone(), |text, (_, word)| text + ", " + word)
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Revert {
+    pub store: PathBuf,
+    pub version: i64,
+    /// The branch [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+    #[command(flatten)]
+    pub policy: Policy,
+    /// Only report what would happen
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Reset {
+    pub store: PathBuf,
+    pub version: String,
+    /// The branch [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct Migrate {
+    pub store: PathBuf,
+    /// The SQL script. Running it again resumes an interrupted migration [default: list the migrations]
+    #[arg(group = "action")]
+    pub script: Option<PathBuf>,
+    /// The migration's name [default: the script's file name without its extension]
+    #[arg(long, requires = "script")]
+    pub name: Option<String>,
+    /// The branch to migrate [default: main]
+    #[arg(short, long)]
+    pub branch: Option<String>,
+    /// Stop when the migration is ready for its cutover
+    #[arg(long, requires = "script")]
+    pub no_cutover: bool,
+    /// Cancel this migration, or undo its cutover
+    #[arg(long, value_name = "NAME", group = "action")]
+    pub rollback: Option<String>,
+    /// Forget this migration, and free what a rollback would need
+    #[arg(long, value_name = "NAME", group = "action")]
+    pub drop: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct CloneArgs {
+    /// The origin: the URL of a bucket, or a folder
+    pub url: String,
+    pub store: PathBuf,
+    /// The bucket's options, as for maniac_remote
+    #[arg(long, value_name = "JSON", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+}
+
+#[derive(clap::Args)]
+pub struct Pull {
+    pub store: PathBuf,
+    #[command(flatten)]
+    pub policy: Policy,
+    /// Report a conflict if both sides inserted one id, instead of giving the local row a new id
+    #[arg(long)]
+    pub keep_ids: bool,
+    /// Fetch, but only report what the merge would do
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Push {
+    pub store: PathBuf,
+    /// The URL of a bucket, or a folder, which becomes the origin [default: the store's origin]
+    pub url: Option<String>,
+    /// The bucket's options, as for maniac_remote
+    #[arg(long, value_name = "JSON", requires = "url", value_parser = json_object)]
+    pub options: Option<JsonObject>,
+}
+
+#[derive(clap::Args)]
+pub struct SyncArgs {
+    pub store: PathBuf,
+    /// The pause between two syncs
+    #[arg(long, value_name = "DURATION", default_value = "1 second")]
+    pub interval: String,
+    #[command(flatten)]
+    pub policy: Policy,
+    /// Report a conflict if both sides inserted one id, instead of giving the local row a new id
+    #[arg(long)]
+    pub keep_ids: bool,
 }
 
 #[derive(clap::Args)]

@@ -1,11 +1,11 @@
-//! The subcommands that read and change branches: `sql`, `log`, `diff`, `branch`, `tag`, `merge`.
+//! The subcommands that read and change branches: `sql`, `log`, `diff`, `branch`, `tag`.
 
 use serde_json::json;
 use sqlite_maniac::rusqlite::Batch;
 use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
 use sqlite_maniac::rusqlite::types::Value;
 
-use crate::args::{Branch, Diff, Log, Merge, Selection, Sql, Tag};
+use crate::args::{Branch, Diff, Log, Selection, Sql, Tag};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 
@@ -78,23 +78,4 @@ pub fn tag(context: &Context, args: &Tag) -> Result {
     }
     let version = session.value("SELECT maniac_tag(?, ?)", (name, &args.at))?;
     context.output.done(&format!("Tagged version {version} as {name}."), &json!({"tag": name, "version": version}))
-}
-
-pub fn merge(context: &Context, args: &Merge) -> Result {
-    let session = context.write(&args.store, args.into.as_deref())?;
-    match session.json("SELECT maniac_merge(?, ?)", [&args.source, &args.on_conflict]) {
-        Ok(summary) => {
-            let [version, rows, conflicts] = ["version", "rows", "conflicts"].map(|name| &summary[name]);
-            let text =
-                format!("Merged {}: version {version}, {rows} rows, {conflicts} conflicts resolved.", args.source);
-            context.output.done(&text, &summary)
-        }
-        Err(failure) if session.records("SELECT 1 FROM maniac_conflicts LIMIT 1", [])?.is_empty() => Err(failure),
-        Err(_) => {
-            let sql = "SELECT table_name, kind, key, old, new, current, reason FROM maniac_conflicts";
-            session.print(context.output, sql, [])?;
-            let message = "nothing was merged. Change these rows, or choose a side with --on-conflict ours or theirs";
-            Err(Failure::new("conflict", message))
-        }
-    }
 }

@@ -6,10 +6,13 @@ mod context;
 mod failure;
 mod history;
 mod maintenance;
+mod merge;
+mod migrate;
 mod output;
 mod restore;
 mod service;
 mod signals;
+mod sync;
 mod transfer;
 
 use std::io::Write;
@@ -50,7 +53,14 @@ fn run(context: &Context, command: Command) -> Result {
         Command::Diff(args) => history::diff(context, &args),
         Command::Branch(args) => history::branch(context, &args),
         Command::Tag(args) => history::tag(context, &args),
-        Command::Merge(args) => history::merge(context, &args),
+        Command::Merge(args) => merge::merge(context, &args),
+        Command::Revert(args) => merge::revert(context, &args),
+        Command::Reset(args) => merge::reset(context, &args),
+        Command::Migrate(args) => migrate::run(context, &args),
+        Command::Clone(args) => sync::clone(context, args),
+        Command::Pull(args) => sync::pull(context, &args),
+        Command::Push(args) => sync::push(context, args),
+        Command::Sync(args) => sync::run(context, &args),
         Command::Status(args) => maintenance::status(context, &args),
         Command::Fsck(args) => maintenance::fsck(context, &args),
         Command::Gc(args) => maintenance::gc(context, &args),

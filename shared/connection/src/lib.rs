@@ -7,6 +7,7 @@
 //! The crate knows SQLite's lock levels and database header, but not its C API.
 
 #![warn(missing_docs)]
+mod branch_writer;
 mod bytes;
 mod capture;
 mod commit;
@@ -21,6 +22,7 @@ mod process;
 mod state;
 mod view;
 
+pub use branch_writer::{BranchWriter, Label, has_same_pages, label_of};
 pub use committer::{Committer, StoreCommitter};
 pub use database::{Database, Target};
 pub use error::ConnectionError;

@@ -7,6 +7,7 @@
 //! | 28 | 4 | pages in the database |
 //! | 40 | 4 | schema cookie |
 //! | 44 | 28 | settings, such as the encoding, the user version and the application id |
+//! | 72 | 16 | reserved by SQLite; the label of a tracking branch |
 //! | 92 | 4 | the change counter for which the page count is valid |
 
 use std::ops::Range;
@@ -20,6 +21,7 @@ use crate::error::ConnectionError;
 pub const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
 const SCHEMA_COOKIE: usize = 40;
+pub const LABEL: Range<usize> = 72..88;
 const VALID_FOR: usize = 92;
 
 fn u32_at(page: &[u8], at: usize) -> u32 {

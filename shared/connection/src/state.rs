@@ -118,6 +118,11 @@ impl State {
         }
     }
 
+    /// Returns the write lock of a transaction that has not written yet.
+    pub fn reserved_lock(&self) -> Option<&WriteLock> {
+        if let State::Reserved(reserved) = self { Some(&reserved.lock) } else { None }
+    }
+
     /// Returns the pages that reads see, or `None` if no snapshot is pinned.
     pub fn pages(&self) -> Result<Option<&dyn PageSource>, ConnectionError> {
         Ok(match self {

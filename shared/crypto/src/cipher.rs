@@ -34,6 +34,8 @@ pub enum Purpose {
     Message = 6,
     /// The blocks of a compressed log segment.
     CompressedSegment = 7,
+    /// The objects that clones push.
+    Sync = 8,
 }
 
 /// Authentication failed: the data was altered, or has another key, nonce or context.

@@ -56,6 +56,11 @@ impl MasterKey {
         Ok(MasterKey(key))
     }
 
+    /// Returns the key for files that several stores with this master key share.
+    pub fn shared_key(&self) -> DataKey {
+        DataKey::new(0, 0, *self.0)
+    }
+
     /// Returns the key's fingerprint.
     pub fn id(&self) -> KeyId {
         let mut id = [0; 8];

@@ -65,10 +65,13 @@ impl TableShape {
                 }
                 (old, new) => old == new,
             });
-        let rowid_first = table.key_form() == KeyForm::Rowid;
+        let key_form =
+            if selection == Selection::ByRowid && !table.without_rowid { KeyForm::Rowid } else { table.key_form() };
+        let rowid_first = key_form == KeyForm::Rowid;
         let mut key: Vec<u8> = table.selected_columns(selection).map(|(i, _)| table.key_position(i)).collect();
         let is_key = key.iter().enumerate().filter(|(_, position)| **position != 0).map(|(i, _)| i).collect();
         if rowid_first {
+            key.fill(0);
             key.insert(0, 1);
         }
         TableShape {
@@ -78,7 +81,7 @@ impl TableShape {
             new: new_layout,
             by_rowid: rowid_first || table.rowid_alias.is_some(),
             rowid_first,
-            nullable_key: if table.key_form() == (KeyForm::Declared { nullable: true }) { is_key } else { Vec::new() },
+            nullable_key: if key_form == (KeyForm::Declared { nullable: true }) { is_key } else { Vec::new() },
             order: table.without_rowid.then(|| KeyOrder::new(table, encoding(new), true)),
             raw_comparable,
         }

@@ -83,6 +83,14 @@ impl Tracker {
         Tracker::start(source, Selection::Stored)
     }
 
+    /// Creates a tracker whose changesets identify rows by their rowid, unless a table has none.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
+    pub fn by_rowid(source: &dyn PageSource) -> Result<Tracker, DiffError> {
+        Tracker::start(source, Selection::ByRowid)
+    }
+
     pub(crate) fn start(source: &dyn PageSource, selection: Selection) -> Result<Tracker, DiffError> {
         let tracker = match Database::open(source).map_err(DiffError::Old)? {
             Some(db) => Tracker::build(&db, selection).map_err(DiffError::Old)?,

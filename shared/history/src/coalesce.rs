@@ -63,6 +63,7 @@ impl Backlog {
             time_ms,
             kind: EntryKind::Transaction,
             is_resync: false,
+            fast_forward: false,
             bytes,
             pages,
             schema: compared.schema,

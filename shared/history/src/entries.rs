@@ -105,6 +105,7 @@ impl Entries {
             time_ms: self.store.last_time_ms(),
             kind: EntryKind::Transaction,
             is_resync: false,
+            fast_forward: false,
             bytes: 0,
             pages: before.differing_pages(&after)?,
             schema: Vec::new(),
@@ -168,6 +169,10 @@ impl Entries {
             return Ok(entry);
         }
         entry.derived = false;
+        if entry.fast_forward {
+            let snapshot = |at| self.store.snapshot(self.branch, at);
+            entry.pages = snapshot(entry.base)?.differing_pages(&snapshot(entry.version)?)?;
+        }
         let references = entry.references.take();
         if self.gaps.is_empty() {
             let snapshot = |at| self.store.snapshot(self.branch, at);

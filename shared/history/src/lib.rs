@@ -28,8 +28,9 @@ pub use gaps::unreadable_reason;
 pub use maniac_base::JsonObject;
 pub use maniac_sqlite_format::{Encoding, Schema, SchemaRow};
 pub use merge::{
-    Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, Rename, RowConflict, SchemaConflict, SchemaObject,
-    ShadowChanges, Statement, Translated, content_query, merge_plan, translate,
+    Constraints, ForeignKey, Index, IndexStep, KeyCollision, MergeOptions, MergePlan, Prefer, Refusal, Rename,
+    Renumbered, RowConflict, SchemaConflict, SchemaObject, ShadowChanges, Statement, Translated, content_query,
+    merge_plan, translate,
 };
 pub use rows::{TableRow, TableRows, columns, row};
 pub use schemas::{schema_of, sound_schema_of};

@@ -81,6 +81,7 @@ impl EntryCopy {
             schema: &schema,
             changeset: &changeset,
             derived: entry.header.derived,
+            fast_forward: entry.header.fast_forward,
             note: entry.note().map_err(corrupt)?,
         };
         draft.copy(entry.header.time_ms)
@@ -147,6 +148,7 @@ impl EntryCopy {
             schema,
             changeset,
             derived: header.derived,
+            fast_forward: header.fast_forward,
             note: Cow::Borrowed(note),
         }
     }

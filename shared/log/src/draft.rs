@@ -37,6 +37,8 @@ pub struct Draft<'a> {
     pub changeset: &'a [u8],
     /// See [`Header::derived`].
     pub derived: bool,
+    /// See [`Header::fast_forward`].
+    pub fast_forward: bool,
     /// Metadata whose meaning depends on `kind`.
     pub note: Cow<'a, [u8]>,
 }
@@ -74,6 +76,7 @@ impl Draft<'_> {
             schema_len: length(self.schema) as u32,
             note_len: length(&self.note) as u32,
             derived: self.derived,
+            fast_forward: self.fast_forward,
             more,
             unsynced: u16::try_from(version.0 - durable.0).unwrap_or(0),
         }

@@ -41,6 +41,7 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
             schema: &[],
             changeset: &[],
             derived: false,
+            fast_forward: false,
             note: Cow::Borrowed(&[]),
         };
         Ok(Proposal { drafts: vec![(draft, None)], time_ms: 0 })

@@ -58,6 +58,7 @@ pub fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
         schema: &[],
         changeset: &[],
         derived: false,
+        fast_forward: false,
         note: Cow::Borrowed(note),
     };
     draft.copy(0).expect("encoding an entry without pages cannot fail")

@@ -23,7 +23,9 @@ mod simulation_tests;
 mod upload;
 
 pub use cache::{Progress, fetch_rest, open_options, set_interrupt_check};
-pub use client::location::asks_for_integrity_check;
+pub use client::bucket::{Bucket, ObjectVersion, ShouldContinue};
+pub use client::location::{asks_for_integrity_check, folder_url};
+pub use client::probe::{has_backup, probe};
 pub use error::RemoteError;
 pub use restore::replica::{is_url, replica, replica_failure};
 pub use restore::staging::restore;

@@ -99,7 +99,9 @@ impl Store {
         let outcome = Appender::new(self).append(durability, requests, &mut |first, truncations| {
             appended(&versions(first), truncations);
             // An early release helps only if this commit waits for an fsync or for other nodes.
-            if durability == Durability::Full || self.log().is_replica() {
+            // The next writer cannot build on a fast-forward before it is visible.
+            let can_follow = commits.iter().all(|commit| !commit.payload.fast_forward);
+            if can_follow && (durability == Durability::Full || self.log().is_replica()) {
                 for ((commit, stored), version) in commits.iter().zip(&stored).zip(versions(first)) {
                     let prepare = |next: &Snapshot| next.cache_assembled((version, truncations), stored.assembled());
                     commit.lock.release_early(commit.transaction.base(), prepare);

@@ -25,6 +25,8 @@ pub struct Entry {
     pub kind: EntryKind,
     /// See [`TransactionNote::is_resync`].
     pub is_resync: bool,
+    /// See [`Header::fast_forward`]. More pages than `pages` then differ from the base.
+    pub fast_forward: bool,
     /// Its size in the log, in bytes.
     pub bytes: u64,
     /// Pages that it wrote, in ascending order.
@@ -235,6 +237,7 @@ impl Entries {
             is_resync: header.kind == Some(EntryKind::Transaction)
                 && header.note_len > 0
                 && TransactionNote::decode(&entry.note().map_err(corrupt)?).is_some_and(|note| note.is_resync),
+            fast_forward: header.fast_forward,
             bytes: header.length,
             pages: entry.frames().map(|frame| frame.page).collect(),
             schema: entry.schema().map_err(corrupt)?.into_owned(),

@@ -19,3 +19,8 @@ impl Default for Limits {
         Limits { entries: 4096, bytes: 64 << 20, age_ms: 60_000, segment_bytes: 1 << 20 }
     }
 }
+
+impl Limits {
+    /// No checkpoint becomes due.
+    pub const NEVER: Limits = Limits { entries: u64::MAX, bytes: u64::MAX, age_ms: u64::MAX, segment_bytes: u64::MAX };
+}

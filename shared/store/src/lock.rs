@@ -35,6 +35,10 @@ pub enum Task {
     Follow = 9,
     /// Recording the transactions of a plain SQLite file.
     FollowFile = 12,
+    /// Fetching from the origin, or pushing to it.
+    Sync = 13,
+    /// Starting, finishing or rolling back an online migration.
+    Migrate = 14,
 }
 
 /// The exclusive right to perform a [`Task`]. Dropping it releases the lock.
@@ -51,6 +55,20 @@ impl TaskLock {
     pub fn take(disk: &dyn Disk, store: &Path, task: Task) -> Result<Option<TaskLock>, LogError> {
         let file = LockFile::open(disk, store)?;
         Ok(file.try_lock(LockName::Other(task as u64))?.then_some(TaskLock { file, task }))
+    }
+
+    /// Waits for the lock while `should_continue` returns true.
+    ///
+    /// # Errors
+    /// `Interrupted`, or `Log` if the lock file cannot be opened or locked.
+    pub fn wait(log: &Log, task: Task, should_continue: &dyn Fn() -> bool) -> Result<TaskLock, StoreError> {
+        loop {
+            match TaskLock::take(&**log.disk(), log.path(), task)? {
+                Some(lock) => return Ok(lock),
+                None if should_continue() => log.disk().sleep(std::time::Duration::from_millis(5)),
+                None => return Err(StoreError::Interrupted { what: "the wait for another connection" }),
+            }
+        }
     }
 
     /// Returns true if any process holds the lock.

@@ -18,6 +18,8 @@ pub struct Applied {
     pub conflicts: Vec<Conflict>,
     /// True if a conflict caused all changes to be rolled back.
     pub rolled_back: bool,
+    /// The rows to which a merge has given new ids.
+    pub renumbered: Vec<maniac_history::Renumbered>,
 }
 
 impl Applied {
@@ -80,7 +82,7 @@ fn apply_guarded(
         rolled_back = !broken.is_empty();
         conflicts.extend(broken);
     }
-    Ok(Applied { rows, conflicts, rolled_back })
+    Ok(Applied { rows, conflicts, rolled_back, renumbered: Vec::new() })
 }
 
 /// Returns the names of the tables that a changeset changes.

@@ -4,8 +4,10 @@ use std::collections::HashSet;
 
 use maniac_base::Version;
 use maniac_changeset::Group;
-use maniac_history::{MergePlan, Prefer, Rename, RowConflict, SchemaConflict, Statement, merge_plan};
-use maniac_store::{MergeBases, Snapshot, VersionRef};
+use maniac_history::{
+    Constraints, MergeOptions, MergePlan, Prefer, Rename, RowConflict, SchemaConflict, Statement, merge_plan,
+};
+use maniac_store::{MergeBases, Snapshot};
 use rusqlite::Connection;
 
 use super::changeset::{Applied, changed_tables};
@@ -15,55 +17,80 @@ use super::foreign_keys::Violations;
 use super::guard::SettingsGuard;
 use super::key_collisions::{Side, misplaced_rows};
 use super::objects::{Objects, broken, is_refusal};
+use super::options::Options;
 use super::qualify::qualified;
 use super::transaction::{Atomic, Savepoint};
-use super::{settings, virtual_tables};
+use super::{constraints, settings, virtual_tables};
 use crate::conflict_report::{Conflict, Kind, Policy, Resolution, object_key};
-use crate::connection::with_database;
+use crate::connection::with_database_of;
 use crate::errors::{VfsError, VfsResult};
-use crate::vfs::encode_uri_part;
+use crate::private_connection::to_snapshot;
+
+/// The changes that a merge brings into the branch.
+#[derive(Clone, Copy)]
+pub enum Source<'s> {
+    /// Those of the branch with this name.
+    Branch(&'s str),
+    /// The inverse of the transaction between two snapshots. No merge is recorded.
+    Revert { before: &'s Snapshot, after: &'s Snapshot },
+}
+
+/// Runs in a merge's transaction, just before it commits.
+pub type BeforeCommit<'b> = &'b dyn Fn(&Snapshot, &[Conflict]) -> VfsResult<()>;
 
 /// The result of a merge.
+#[derive(Default)]
 pub struct Merged {
     pub applied: Applied,
     /// If the merge was rolled back, the values of `on_conflict` with which it would succeed.
     pub viable_policies: Vec<&'static str>,
     pub ancestor: Version,
     pub source: Version,
+    /// True if the branch has taken the source's pages, so that no rows were counted.
+    pub is_fast_forward: bool,
 }
 
-/// Merges a branch into the one that this connection has open as `main`.
-pub fn merge(db: &Connection, source: &str, policy: Policy, renames: &[Rename]) -> VfsResult<Merged> {
-    if !db.is_autocommit() {
-        let message = "maniac_merge is a transaction of its own, and cannot run inside another one";
-        return Err(VfsError::input(message));
-    }
+/// Merges changes row by row into the branch that this connection has open as `main`.
+pub fn merge(
+    db: &Connection,
+    source: Source<'_>,
+    options: &Options,
+    before_commit: BeforeCommit<'_>,
+) -> VfsResult<Merged> {
     let guard = SettingsGuard::new(db)?;
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let mut atomic = Atomic::begin(db, true)?;
     let (bases, ours, theirs) = snapshots(db, source)?;
-    let sides = Sides { bases: &bases, ours: &ours, theirs: &theirs, renames };
-    let mut merged = Merged {
-        applied: Applied::default(),
-        viable_policies: Vec::new(),
-        ancestor: bases.newest.version(),
-        source: theirs.version(),
-    };
+    let constraints = options.renumbers.then(|| constraints::read(db)).transpose()?;
+    let is_revert = matches!(source, Source::Revert { .. });
+    let sides =
+        Sides { bases: &bases, ours: &ours, theirs: &theirs, renames: &options.renames, constraints, is_revert };
+    let mut merged = Merged { ancestor: bases.newest.version(), source: theirs.version(), ..Merged::default() };
     let trial = Savepoint::begin(db)?;
-    let source_changed = attempt(db, &sides, policy, &guard, &mut atomic, &mut merged.applied)?;
+    let source_changed = attempt(db, &sides, options.policy, &guard, &mut atomic, &mut merged.applied)?;
     if merged.applied.rolled_back {
         drop(trial);
         merged.viable_policies = viable_policies(db, &sides, &guard, &mut atomic, &mut merged.applied)?;
-    } else if source_changed {
+    } else if source_changed && !options.is_dry_run {
         trial.keep()?;
-        let note = Some((theirs.branch(), theirs.version()));
-        set_merge_parent(db, note)?;
-        let committed = force_commit(db).and_then(|()| atomic.commit());
-        set_merge_parent(db, None)?;
-        committed?;
-        tracing::info!(source, rows = merged.applied.rows, "merge committed");
+        before_commit(&ours, &merged.applied.conflicts)?;
+        if is_revert { atomic.commit() } else { commit_merge(db, atomic, &theirs) }?;
+        tracing::info!(rows = merged.applied.rows, "merge committed");
     }
     Ok(merged)
+}
+
+/// Commits a transaction, and records that it merges `source`.
+pub fn commit_merge(db: &Connection, atomic: Atomic<'_>, source: &Snapshot) -> VfsResult<()> {
+    let set_parent = |parent| {
+        with_database_of(db, |database| {
+            database.set_merged(parent);
+            Ok(())
+        })
+    };
+    set_parent(Some((source.branch(), source.version())))?;
+    let committed = force_commit(db).and_then(|()| atomic.commit());
+    set_parent(None).and(committed)
 }
 
 /// The merge bases and the two branches.
@@ -72,6 +99,9 @@ struct Sides<'s> {
     ours: &'s Snapshot,
     theirs: &'s Snapshot,
     renames: &'s [Rename],
+    /// Present if colliding rows are renumbered.
+    constraints: Option<Constraints>,
+    is_revert: bool,
 }
 
 /// Runs the merge in the open transaction. Returns true if the source branch has changes.
@@ -85,7 +115,15 @@ fn attempt(
 ) -> VfsResult<bool> {
     let mut theirs_first = HashSet::new();
     loop {
-        let plan = merge_plan(sides.bases, sides.ours, sides.theirs, preference(policy), sides.renames, &theirs_first)?;
+        let (prefer, renumber) = (preference(policy), sides.constraints.as_ref());
+        let options = MergeOptions { prefer, renames: sides.renames, theirs_first: &theirs_first, renumber };
+        let mut plan = merge_plan(sides.bases, sides.ours, sides.theirs, options)?;
+        if sides.is_revert {
+            // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
+            let MergePlan { counters, statements, .. } = &mut plan;
+            counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
+        }
+        applied.renumbered = plan.renumbered.clone();
         applied.conflicts = conflicts(&plan, policy);
         applied.conflicts.extend(virtual_tables::refused(db, &plan));
         let unresolved = plan.schema_conflicts.iter().any(|conflict| !conflict.resolved);
@@ -111,29 +149,16 @@ fn misplaced(db: &Connection, theirs: &Snapshot, plan: &MergePlan, policy: Polic
     if plan.collisions.is_empty() || policy == Policy::Abort {
         return Ok(Vec::new());
     }
-    let source = connect(theirs)?;
+    let source = to_snapshot(theirs)?;
     let ours = Side { db, table: |collision| &collision.our_table };
     let theirs = Side { db: &source, table: |collision| &collision.their_table };
     let (loser, winner) = if policy == Policy::Omit { (theirs, ours) } else { (ours, theirs) };
     misplaced_rows(plan, &loser, &winner).map_err(VfsError::sql)
 }
 
-/// Opens a read-only connection to a snapshot.
-fn connect(snapshot: &Snapshot) -> VfsResult<Connection> {
-    let (path, branch) =
-        (snapshot.store().path().to_string_lossy(), snapshot.store().refs().branch_by_id(snapshot.branch())?.name);
-    let uri = format!(
-        "file:{}?vfs=maniac&keyfile=&branch={}&at={}",
-        encode_uri_part(&path),
-        encode_uri_part(&branch),
-        snapshot.version()
-    );
-    Connection::open(uri).map_err(VfsError::sql)
-}
-
 /// Returns true if the merged database violates more foreign keys than either branch did.
 fn adds_violations(db: &Connection, sides: &Sides<'_>) -> VfsResult<bool> {
-    let before = Violations::count(&connect(sides.ours)?)?.max(Violations::count(&connect(sides.theirs)?)?);
+    let before = Violations::count(&to_snapshot(sides.ours)?)?.max(Violations::count(&to_snapshot(sides.theirs)?)?);
     Ok(Violations::count(db)? > before)
 }
 
@@ -174,18 +199,6 @@ fn preference(policy: Policy) -> Prefer {
     }
 }
 
-/// Sets the merged branch and version that the next commit records.
-fn set_merge_parent(db: &Connection, note: Option<(maniac_base::BranchId, Version)>) -> VfsResult<()> {
-    // SAFETY: the connection is the one that is calling the function.
-    #[allow(unsafe_code)]
-    unsafe {
-        with_database(db.handle(), |database| {
-            database.set_merged(note);
-            Ok(())
-        })
-    }
-}
-
 /// Forces a commit. A merge must be recorded even if it changes nothing here, so that later merges
 /// do not report the same conflicts.
 fn force_commit(db: &Connection) -> VfsResult<()> {
@@ -193,21 +206,24 @@ fn force_commit(db: &Connection) -> VfsResult<()> {
     db.execute_batch(&format!("PRAGMA main.user_version = {version}")).map_err(VfsError::sql)
 }
 
-/// Returns the merge bases, this connection's snapshot, and the source branch's head.
-fn snapshots(db: &Connection, source: &str) -> VfsResult<(MergeBases, Snapshot, Snapshot)> {
-    // SAFETY: the connection is the one that is calling the function.
-    #[allow(unsafe_code)]
-    unsafe {
-        with_database(db.handle(), |database| {
-            let version = database.version()?;
-            let store = database.store();
-            let ours = store.snapshot(database.branch(), version)?;
-            let branch = store.refs().branch(source)?;
-            let head = store.refs().resolve(branch.id, VersionRef::Version(branch.head))?;
-            let theirs = store.snapshot(branch.id, head)?;
-            Ok((ours.merge_bases(&theirs)?, ours, theirs))
-        })
-    }
+/// Returns the merge bases, this connection's snapshot, and the source's snapshot.
+pub fn snapshots(db: &Connection, source: Source<'_>) -> VfsResult<(MergeBases, Snapshot, Snapshot)> {
+    with_database_of(db, |database| {
+        let version = database.version()?;
+        let store = database.store();
+        let ours = store.snapshot(database.branch(), version)?;
+        match source {
+            Source::Branch(name) => {
+                let (_, theirs) = store.newest_snapshot(store.refs().branch(name)?.id)?;
+                Ok((ours.merge_bases(&theirs)?, ours, theirs))
+            }
+            Source::Revert { before, after } => {
+                let bases =
+                    MergeBases { newest: after.clone(), others: Vec::new(), pruned: Vec::new(), is_up_to_date: true };
+                Ok((bases, ours, before.clone()))
+            }
+        }
+    })
 }
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
@@ -236,6 +252,14 @@ fn execute_plan(
     // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
     let earlier = if checks_keys { Violations::find(db, "main", &tables)? } else { Violations::default() };
+    let mut engine = Engine::new(db, "main", Policy::Abort);
+    engine.run(&plan.renumbering)?;
+    if !engine.conflicts.is_empty() {
+        applied.rolled_back = true;
+        applied.conflicts.append(&mut engine.conflicts);
+        return Ok(None);
+    }
+    drop(engine);
     let objects = Objects::new(db, plan, preference(policy))?;
     for Statement { sql, kind, name, fills, otherwise } in &plan.statements {
         let mut done = db.execute_batch(&qualified(sql, "main"));

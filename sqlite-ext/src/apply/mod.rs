@@ -2,13 +2,17 @@
 
 mod changeset;
 mod compile_check;
+mod constraints;
 mod engine;
+mod fast_forward;
 mod foreign_keys;
 mod guard;
 mod key_collisions;
 mod merge;
 mod objects;
+mod options;
 mod qualify;
+mod report;
 mod settings;
 mod table;
 mod temp_triggers;
@@ -16,4 +20,9 @@ mod transaction;
 mod virtual_tables;
 
 pub use changeset::{Applied, apply};
-pub use merge::{Merged, merge};
+pub use fast_forward::fast_forward;
+pub use merge::{Merged, Source, commit_merge, merge};
+pub use options::Options;
+pub use report::{Summary, report};
+pub use table::{base_value, sql_value};
+pub use transaction::Atomic;

@@ -11,7 +11,7 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result, ffi};
 
-use crate::connection::{schema_of, with_database};
+use crate::connection::{check_own_transaction, schema_of, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 use crate::last_error;
 use crate::vfs::{self, Database};
@@ -33,6 +33,24 @@ pub fn point(context: &Context<'_>, index: usize) -> Result<Point> {
         ValueRef::Integer(version) => Ok(Point::Version(version)),
         _ => context.get(index).map(Point::Text),
     }
+}
+
+/// Reads an optional text argument. Returns `None` if it is missing or NULL.
+pub fn optional(context: &Context<'_>, index: usize) -> Result<Option<String>> {
+    if index < context.len() { context.get(index) } else { Ok(None) }
+}
+
+/// Runs `call` with the calling connection and its `should_continue`. The connection's `main` must
+/// be a store without an open transaction.
+pub fn with_own_transaction<T>(
+    context: &Context<'_>,
+    function: &str,
+    call: impl FnOnce(&Connection, &dyn Fn() -> bool) -> VfsResult<T>,
+) -> Result<T> {
+    // SAFETY: the connection is the one that is calling the function.
+    let db = unsafe { context.get_connection() }?;
+    let should_continue = should_continue(context)?;
+    check_own_transaction(&db, function).and_then(|()| call(&db, &should_continue)).map_err(sql)
 }
 
 /// Returns the message of the calling connection's last error.

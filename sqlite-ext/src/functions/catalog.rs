@@ -4,7 +4,7 @@ use maniac_raft::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{apply, caller, cluster, follow, history, key, merge, remote, storage};
+use super::{apply, caller, cluster, follow, history, key, merge, migration, remote, storage, sync};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
@@ -97,7 +97,77 @@ pub static FUNCTIONS: &[Function] = &[
         description: "Merges a branch into this one, and returns a JSON summary.",
         parameters: &["source", "[on_conflict]", "[renames]"],
         access: Access::Write,
-        call: |context| merge::call(context).map(Value::from),
+        call: |context| merge::merge(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_revert",
+        description: "Undoes one transaction in a new version, and returns a JSON summary.",
+        parameters: &["version", "[on_conflict]"],
+        access: Access::Write,
+        call: |context| merge::revert(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_reset",
+        description: "Gives this branch the content that it had at a version, time or tag, and returns the new version.",
+        parameters: &["at"],
+        access: Access::Write,
+        call: |context| merge::reset(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_migration_start",
+        description: "Runs a script on a branch, and replays later commits until the cutover is quick. Returns the state.",
+        parameters: &["name", "sql"],
+        access: Access::Write,
+        call: |context| migration::start(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_migration_cutover",
+        description: "Switches the source branch to the migrated database, and returns the version of the switch.",
+        parameters: &["name"],
+        access: Access::Write,
+        call: |context| migration::cutover(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_migration_rollback",
+        description: "Cancels a migration or undoes its cutover, and returns the source branch's version.",
+        parameters: &["name"],
+        access: Access::Write,
+        call: |context| migration::rollback(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_migration_drop",
+        description: "Forgets a migration, frees what a rollback would need, and returns its name.",
+        parameters: &["name"],
+        access: Access::Write,
+        call: |context| migration::drop(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_clone",
+        description: "Creates a store from an origin, and returns its version.",
+        parameters: &["url", "path", "[options]"],
+        access: Access::WriteExternal,
+        call: |context| sync::clone(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_pull",
+        description: "Merges the origin's new commits into main, and returns a JSON summary.",
+        parameters: &["[on_conflict]"],
+        access: Access::Write,
+        call: |context| sync::pull(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_push",
+        description: "Uploads main's changes to the origin, which a URL sets, and returns a JSON summary.",
+        parameters: &["[url]", "[options]"],
+        access: Access::Write,
+        call: |context| sync::push(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_sync",
+        description: "Pulls and pushes at an interval while this connection is open. NULL stops it.",
+        parameters: &["interval", "[on_conflict]"],
+        access: Access::Write,
+        call: |context| sync::background(context).map(Value::from),
     },
     Function {
         name: "maniac_import",

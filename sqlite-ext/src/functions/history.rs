@@ -5,6 +5,17 @@ use rusqlite::Result;
 use rusqlite::functions::Context;
 
 use super::caller::{point, version_ref, with_store};
+use crate::errors::invalid_call;
+use crate::vfs::RESERVED_PREFIX;
+
+fn check_not_reserved(name: &str) -> Result<()> {
+    match name.starts_with(RESERVED_PREFIX) {
+        true => Err(invalid_call(format!(
+            "\"{name}\": names that begin with {RESERVED_PREFIX} are reserved for migrations and clones"
+        ))),
+        false => Ok(()),
+    }
+}
 
 pub fn head(context: &Context<'_>) -> Result<i64> {
     with_store(context, |database| Ok(database.version()?.0 as i64))
@@ -24,6 +35,7 @@ pub fn branch(context: &Context<'_>) -> Result<String> {
 
 pub fn branch_create(context: &Context<'_>) -> Result<i64> {
     let name: String = context.get(0)?;
+    check_not_reserved(&name)?;
     let from: Option<String> = if context.len() > 1 { context.get(1)? } else { None };
     let at = if context.len() > 2 { version_ref(context.get_raw(2)).transpose()? } else { None };
     with_store(context, |database| {
@@ -43,6 +55,7 @@ pub fn branch_drop(context: &Context<'_>) -> Result<String> {
 
 pub fn branch_rename(context: &Context<'_>) -> Result<String> {
     let (from, to): (String, String) = (context.get(0)?, context.get(1)?);
+    check_not_reserved(&from).and(check_not_reserved(&to))?;
     with_store(context, |database| Ok(database.store().refs().rename_branch(&from, &to)?))?;
     Ok(to)
 }

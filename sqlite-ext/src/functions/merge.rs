@@ -1,25 +1,30 @@
-//! Implements `maniac_merge`.
+//! Implements `maniac_merge`, `maniac_revert` and `maniac_reset`.
 
 use std::collections::BTreeMap;
 
-use maniac_base::Value;
-use maniac_history::{JsonObject, Rename};
+use maniac_base::{PageSource, Version};
+use maniac_history::Rename;
+use maniac_store::Snapshot;
+use rusqlite::Result;
 use rusqlite::functions::Context;
-use rusqlite::{Connection, Result};
 
-use crate::apply::{Merged, merge};
-use crate::conflict_report::{Conflict, Kind, Policy};
-use crate::connection::{schema_of, with_database};
-use crate::errors::{VfsError, VfsResult, sql};
+use super::caller::{optional, version_ref, with_own_transaction};
+use crate::apply::{self, Options, Source, fast_forward, report};
+use crate::connection::{lock_branch, with_database_of};
+use crate::errors::{VfsError, VfsResult, invalid_call};
+use crate::vfs::Database;
 
-pub fn call(context: &Context<'_>) -> Result<String> {
-    let source: String = context.get(0)?;
-    let policy: Option<String> = if context.len() > 1 { context.get(1)? } else { None };
-    let renames: Option<String> = if context.len() > 2 { context.get(2)? } else { None };
-    let renames = renames.map_or(Ok(Vec::new()), |json| parse_renames(&json)).map_err(sql)?;
-    // SAFETY: the connection is the one that is calling the function.
-    let db = unsafe { context.get_connection()? };
-    run(&db, &source, policy.as_deref(), &renames).map_err(sql)
+pub fn merge(context: &Context<'_>) -> Result<String> {
+    let (source, words, renames): (String, _, _) = (context.get(0)?, optional(context, 1)?, optional(context, 2)?);
+    with_own_transaction(context, "maniac_merge", |db, should_continue| {
+        let renames = renames.map_or(Ok(Vec::new()), |json| parse_renames(&json))?;
+        let options = Options { renames, ..Options::parse(words.as_deref(), false)? };
+        let merged = match fast_forward(db, &source, &options, should_continue)? {
+            Some(merged) => merged,
+            None => apply::merge(db, Source::Branch(&source), &options, &|_, _| Ok(()))?,
+        };
+        Ok(report(db, merged)?.to_json())
+    })
 }
 
 fn parse_renames(json: &str) -> VfsResult<Vec<Rename>> {
@@ -30,66 +35,39 @@ fn parse_renames(json: &str) -> VfsResult<Vec<Rename>> {
     Ok(renames.into_iter().map(|(from, to)| Rename { from, to }).collect())
 }
 
-fn run(db: &Connection, source: &str, policy: Option<&str>, renames: &[Rename]) -> VfsResult<String> {
-    let policy = match policy.map(str::to_ascii_lowercase).as_deref() {
-        None | Some("abort") => Policy::Abort,
-        Some("theirs") => Policy::Replace,
-        Some("ours") => Policy::Omit,
-        Some(other) => {
-            let message = format!("on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'");
-            return Err(VfsError::input(message));
-        }
-    };
-    // SAFETY: the connection is the one that is calling the function.
-    unsafe {
-        if schema_of(db.handle())? != "main" {
-            let message = "maniac_merge works on the connection's main database; open the branch itself";
-            return Err(VfsError::input(message));
-        }
-        let Merged { mut applied, viable_policies, ancestor, source } = merge(db, source, policy, renames)?;
-        let outcome = applied.outcome(&advice(&applied.conflicts, &viable_policies));
-        let conflicts = std::mem::take(&mut applied.conflicts);
-        let count = conflicts.len();
-        let version = with_database(db.handle(), |database| {
-            database.set_conflicts(conflicts);
-            database.version()
-        })?;
-        let rows = outcome?;
-        let mut summary = JsonObject::default();
-        for (name, value) in [
-            ("version", version.0),
-            ("ancestor", ancestor.0),
-            ("source", source.0),
-            ("rows", rows),
-            ("conflicts", count as u64),
-        ] {
-            summary.add(name, &Value::Integer(value as i64));
-        }
-        Ok(summary.finish())
-    }
+pub fn revert(context: &Context<'_>) -> Result<String> {
+    let (version, words): (i64, _) = (context.get(0)?, optional(context, 1)?);
+    with_own_transaction(context, "maniac_revert", |db, _| {
+        let options = Options::parse(words.as_deref(), false)?;
+        let (before, after) = &with_database_of(db, |database| transaction(database, version))?;
+        let merged = apply::merge(db, Source::Revert { before, after }, &options, &|_, _| Ok(()))?;
+        Ok(report(db, merged)?.to_json())
+    })
 }
 
-/// Returns advice for the error message. It suggests only policies that were tried successfully.
-fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
-    let reason = |kind: Kind| {
-        let of_kind = conflicts.iter().find(|conflict| conflict.kind == kind)?;
-        Some(of_kind.reason.as_deref().unwrap_or_default())
-    };
-    if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
-        return reason.to_owned();
+/// Returns the snapshots before and after a transaction of the connection's branch.
+fn transaction(database: &Database, version: i64) -> VfsResult<(Snapshot, Snapshot)> {
+    let (store, branch, at) = (database.store(), database.branch(), Version(version.max(0) as u64));
+    let after = store.snapshot(branch, at)?;
+    if version < 1 || after.version() != at {
+        return Err(VfsError::input(format!(
+            "version {version} is not a transaction of this branch; maniac_log lists them"
+        )));
     }
-    if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
-        return "first fix, on one branch, the rows whose parent row would be deleted or replaced".into();
-    }
-    let which = if conflicts.len() == 1 { "it" } else { "them" };
-    let named: Vec<String> = viable_policies.iter().map(|way| format!("'{way}'")).collect();
-    let resolves = match &named[..] {
-        [] => "change the schema of one branch first".to_owned(),
-        [one] => format!("on_conflict {one} resolves {which}, or change the schema of one branch first"),
-        _ => format!("on_conflict {} resolves {which}", named.join(" or ")),
-    };
-    match reason(Kind::Broken).or(reason(Kind::Schema)) {
-        Some(reason) => format!("{reason}; {resolves}"),
-        None => resolves,
-    }
+    Ok((store.snapshot(branch, Version(at.0 - 1))?, after))
+}
+
+pub fn reset(context: &Context<'_>) -> Result<i64> {
+    let at =
+        version_ref(context.get_raw(0)).ok_or_else(|| invalid_call("argument 1 of maniac_reset cannot be NULL"))??;
+    with_own_transaction(context, "maniac_reset", |db, should_continue| {
+        let target = with_database_of(db, |database| {
+            let (store, branch) = (database.store(), database.branch());
+            Ok(store.snapshot(branch, store.refs().resolve(branch, at)?)?)
+        })?;
+        if target.page_count() == 0 {
+            return Err(VfsError::input("the database did not exist yet at that point; choose a later one"));
+        }
+        Ok(lock_branch(db, should_continue)?.restore(&target)?.0 as i64)
+    })
 }

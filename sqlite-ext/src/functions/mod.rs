@@ -11,9 +11,11 @@ mod function;
 mod history;
 mod key;
 mod merge;
+mod migration;
 mod progress;
 mod remote;
 mod storage;
+mod sync;
 mod transfer;
 
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 /// Shorter calls show nothing.
 const DELAY: Duration = Duration::from_secs(1);
 const TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {decimal_bytes_per_sec}, {eta} left";
+const PERCENT_TEMPLATE: &str = "maniac: {percent:>3}% {msg} [{wide_bar}] {prefix}, {eta} left";
 
 /// A bar with the rate and the remaining time. Dropping it erases the bar.
 pub struct Progress {
@@ -22,11 +23,21 @@ impl Progress {
 
     /// Updates the bar. The amounts are in bytes.
     pub fn report(&mut self, completed: u64, total: u64) {
+        self.update(TEMPLATE, completed, total);
+    }
+
+    /// Updates a bar that has a phase instead of a rate.
+    pub fn report_percent(&mut self, phase: &'static str, percent: u8) {
+        self.update(PERCENT_TEMPLATE, percent.into(), 100);
+        self.bar.iter().filter(|bar| bar.prefix() != phase).for_each(|bar| bar.set_prefix(phase));
+    }
+
+    fn update(&mut self, template: &str, completed: u64, total: u64) {
         if total == 0 || self.start.elapsed() < DELAY {
             return;
         }
         let bar = self.bar.get_or_insert_with(|| {
-            let style = ProgressStyle::with_template(TEMPLATE).expect("the template is valid").progress_chars("=> ");
+            let style = ProgressStyle::with_template(template).expect("the template is valid").progress_chars("=> ");
             let bar = ProgressBar::new(total).with_style(style).with_message(self.verb).with_position(completed);
             // The work before the delay must not count towards the rate.
             bar.reset_eta();

@@ -12,7 +12,7 @@ pub struct Conflicts;
 impl TableFunction for Conflicts {
     const RELATION: Relation = Relation {
         name: "maniac_conflicts",
-        description: "Lists the conflicts of this connection's last maniac_apply or maniac_merge.",
+        description: "Lists the conflicts of this connection's last apply, merge, revert, pull or migration rollback.",
         columns: &[
             ("table_name", Type::Text),
             ("op", Type::Text),

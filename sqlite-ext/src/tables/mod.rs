@@ -9,6 +9,8 @@ mod diff;
 mod follower;
 mod fsck;
 mod log;
+mod migrations;
+mod origin;
 mod remote;
 mod store;
 mod table_function;
@@ -34,6 +36,8 @@ const TABLES: &[TableEntry] = &[
     TableEntry::of::<follower::Follower>(),
     TableEntry::of::<fsck::Fsck>(),
     TableEntry::of::<log::Log>(),
+    TableEntry::of::<migrations::Migrations>(),
+    TableEntry::of::<origin::Origin>(),
     TableEntry::of::<columns::Columns>(),
     TableEntry::of::<remote::Remote>(),
     TableEntry::of::<tags::Tags>(),

@@ -10,6 +10,7 @@ use maniac_store::{Durability, OpenOptions, QueueTicket, Store, VersionRef};
 use rusqlite::ffi;
 
 use super::uri::{self, Request};
+use crate::background_thread::BackgroundThread;
 use crate::conflict_report::Conflict;
 use crate::errors::{VfsError, VfsResult, warn};
 
@@ -61,6 +62,8 @@ pub struct Database {
     pub is_shared: bool,
     /// The follower that `maniac_follow` has started on this connection.
     pub follower: Option<FileFollower>,
+    /// The thread that `maniac_sync` has started on this connection.
+    pub background_sync: Option<BackgroundThread>,
 }
 
 impl Database {
@@ -110,6 +113,7 @@ impl Database {
             last_upload_poll: Instant::now(),
             is_shared: false,
             follower: None,
+            background_sync: None,
         })
     }
 
@@ -136,7 +140,7 @@ impl Database {
     /// Closes the database. The last connection of this process also finishes pending uploads.
     pub fn close(self) {
         let store = self.connection.store().clone();
-        drop((self.follower, self.connection));
+        drop((self.background_sync, self.follower, self.connection));
         // This process may exit next, and may have the only copy of commits that were acknowledged
         // early.
         if let Err(error) = store.cluster_node().wait_for_pending() {

@@ -25,9 +25,9 @@ mod register;
 mod uri;
 mod waiting;
 
-pub use database::{Database, finish_uploads};
+pub use database::{Database, PROCESS, finish_uploads};
 pub use file::database_of;
 pub use parent::{NAME, platform_name};
 pub use register::{become_default, register};
-pub use uri::encode_uri_part;
+pub use uri::{INTERNAL, RESERVED_PREFIX, encode_uri_part};
 pub use waiting::{find_is_interrupted, is_interrupted, is_reader_interrupted};

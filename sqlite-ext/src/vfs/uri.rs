@@ -10,6 +10,11 @@ use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult};
 
+/// The branches with this prefix belong to migrations and clones, and are read-only for users.
+pub const RESERVED_PREFIX: &str = "maniac/";
+/// The parameter with which the extension itself writes to such a branch.
+pub const INTERNAL: &str = "_maniac_internal";
+
 #[derive(Clone)]
 pub struct Request {
     pub path: PathBuf,
@@ -75,8 +80,11 @@ impl Request {
                 return Err(VfsError::input(message));
             }
         };
-        let read_only = at.is_some() || has_no_locks || only_reads || flags & ffi::SQLITE_OPEN_READONLY != 0;
         let branch = parameter("branch");
+        let is_reserved =
+            branch.as_ref().is_some_and(|name| name.starts_with(RESERVED_PREFIX)) && parameter(INTERNAL).is_none();
+        let read_only =
+            at.is_some() || has_no_locks || only_reads || is_reserved || flags & ffi::SQLITE_OPEN_READONLY != 0;
         // A new store has only `main` and no history, so a request for anything else must not
         // create one.
         let create = flags & ffi::SQLITE_OPEN_CREATE != 0

@@ -69,6 +69,7 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Chan
         add("pragma", name, number.to_le_bytes().to_vec());
     }
     let changesets = [
+        &plan.renumbering,
         &plan.changes,
         &plan.conflicting,
         &plan.replayed,

@@ -81,6 +81,10 @@ fn trace((base, base_schema): State<'_>, side: &Snapshot, merges: &mut usize) ->
         traced =
             merged.flatten().or_else(|| step(&traced, (base, base_schema), (&snapshot_at(side, version)?, &schema)))?;
     }
+    // The side of a revert precedes its base, and the log cannot be traced backwards.
+    if side.version() < since {
+        return None;
+    }
     let mut dropped = Vec::new();
     for entry in side.store().entries(side.branch(), since).ok()?.up_to(side.version()).transactions() {
         let entry = entry.ok()?;

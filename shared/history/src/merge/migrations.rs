@@ -3,6 +3,8 @@
 //! The log has no statements, so a merge cannot repeat a migration. It reports a conflict instead,
 //! and either policy accepts the rows as they are.
 
+use std::collections::BTreeSet;
+
 use maniac_sqlite_format::{Schema, Table};
 use maniac_store::Snapshot;
 
@@ -92,7 +94,7 @@ impl Ancestor<'_> {
     /// changed the schema and updated it in most rows.
     fn backfilled<'s>(&self, side: Side<'s>) -> Result<Vec<&'s str>, HistoryError> {
         let Some(origins) = &side.table.columns else { return Ok(Vec::new()) };
-        let has_migrated = schema_cookie(self.snapshot) != schema_cookie(side.snapshot);
+        let has_migrated = self.has_migrated(side);
         let mut names = Vec::new();
         for (index, column) in side.table.table.columns.iter().enumerate() {
             let updates = side.written.updates(side.table, index);
@@ -107,6 +109,17 @@ impl Ancestor<'_> {
             }
         }
         Ok(names)
+    }
+
+    /// Returns true if a side has changed the schema. Each branch counts its own changes, so an
+    /// ancestor on another branch is represented by the merge that has brought it here.
+    fn has_migrated(&self, side: Side<'_>) -> bool {
+        let (store, branch) = (side.snapshot.store(), side.snapshot.branch());
+        let merge = side.snapshot.merge_of(self.snapshot).and_then(|version| store.snapshot(branch, version).ok());
+        let objects = |schema: &Schema| BTreeSet::from_iter(schema.rows.iter().map(|row| row.sql.clone()));
+        let is_unchanged = |since: &Snapshot| schema_cookie(since) == schema_cookie(side.snapshot);
+        !(is_unchanged(self.snapshot)
+            || merge.as_ref().is_some_and(is_unchanged) && objects(self.schema) == objects(side.schema))
     }
 
     fn is_added(&self, side: Side<'_>, name: &str) -> bool {

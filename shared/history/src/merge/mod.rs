@@ -12,6 +12,7 @@
 //! - `tables` decides the outcome for each table, and `columns` merges two definitions.
 //! - `migrations` finds backfills and renames that have missed the other side's rows.
 //! - `schema` merges indexes, views and triggers, and generates the statements.
+//! - `renumbering` gives our rows new ids where both sides inserted under one automatic id.
 //! - `moves` finds keyless rows whose rowids differ from the ancestor's.
 //! - `rows` converts T to the merged layouts of `shape`. A row that O and T change differently is
 //!   a conflict.
@@ -25,6 +26,7 @@ mod migrations;
 mod moves;
 mod plan;
 mod renames;
+mod renumbering;
 mod rows;
 mod scan;
 mod schema;
@@ -44,35 +46,46 @@ use self::descent::descent;
 use self::lineages::Schemas;
 use self::migrations::{Ancestor, Side};
 pub use self::plan::{
-    Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, RowConflict, SchemaConflict, SchemaObject, Statement,
+    Index, IndexStep, KeyCollision, MergePlan, Prefer, Refusal, Renumbered, RowConflict, SchemaConflict, SchemaObject,
+    Statement,
 };
 pub use self::renames::Rename;
+use self::renumbering::Renumbering;
+pub use self::renumbering::{Constraints, ForeignKey};
 use self::tables::{Edited, edited};
 pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;
 use crate::{HistoryError, difference, schema_of};
 
+/// The choices that a merge is planned with.
+#[derive(Clone, Copy)]
+pub struct MergeOptions<'o> {
+    /// The side that wins a conflict.
+    pub prefer: Prefer,
+    /// The renames that the user asserts.
+    pub renames: &'o [Rename],
+    /// A rebuilt table is normally filled with our rows first. These tables start from their rows
+    /// instead, because our rows may violate the new constraints until their changes are applied.
+    pub theirs_first: &'o HashSet<String>,
+    /// Our constraints, if rows that collide under an automatic id are to be renumbered.
+    pub renumber: Option<&'o Constraints>,
+}
+
 /// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
 ///
-/// A rebuilt table is normally filled with our rows first. The tables in `theirs_first` start from
-/// their rows instead, because our rows may violate the new constraints until their changes are
-/// applied.
-///
 /// # Errors
-/// `BadRename` or `AmbiguousRename` if `renames` is wrong or incomplete; other errors if a snapshot
-/// is unreadable. Conflicts are not errors: the plan lists them.
+/// `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete; other errors if a
+/// snapshot is unreadable. Conflicts are not errors: the plan lists them.
 pub fn merge_plan(
     bases: &MergeBases,
     ours: &Snapshot,
     theirs: &Snapshot,
-    prefer: Prefer,
-    renames: &[Rename],
-    theirs_first: &HashSet<String>,
+    options: MergeOptions<'_>,
 ) -> Result<MergePlan, HistoryError> {
-    bases::plan(bases, prefer, |base| match plan_from(base, ours, theirs, prefer, renames, theirs_first) {
+    bases::plan(bases, options.prefer, |base| match plan_from(base, ours, theirs, options) {
         // Another base may already include the rename.
         Err(HistoryError::BadRename { .. }) if base.version() != bases.newest.version() => {
-            plan_from(base, ours, theirs, prefer, &[], theirs_first)
+            plan_from(base, ours, theirs, MergeOptions { renames: &[], ..options })
         }
         plan => plan,
     })
@@ -83,9 +96,7 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    prefer: Prefer,
-    renames: &[Rename],
-    theirs_first: &HashSet<String>,
+    MergeOptions { prefer, renames, theirs_first, renumber }: MergeOptions<'_>,
 ) -> Result<MergePlan, HistoryError> {
     let mut their_changes = difference(base, theirs)?;
     let mut plan = MergePlan::default();
@@ -164,6 +175,19 @@ fn plan_from(
     let whole = replaced.whole(&whole).map_err(changeset)?;
     let base_to_theirs = replaced.base_to_theirs(&their_changes.changeset).map_err(changeset)?;
     let base_to_ours = replaced.base_to_ours(&our_changes.changeset).map_err(changeset)?;
+    let mut renumbering = Renumbering::default();
+    if let Some(constraints) = renumber {
+        let inputs = renumbering::Inputs {
+            constraints,
+            lineages: &lineages,
+            schema: &schemas.ours,
+            snapshots: [base, ours, theirs],
+            settings: &settings,
+            base_to_ours: &base_to_ours,
+            base_to_theirs: &base_to_theirs,
+        };
+        renumbering = inputs.plan(&mut plan)?;
+    }
     let documents = |side: &Snapshot, schema: &Schema| {
         let content =
             |n: usize| Some((n, schema.table(&format!("{}_content", lineages[n].ours.as_ref()?.table.name))?));
@@ -172,7 +196,10 @@ fn plan_from(
         moves::Documents { may_have_moved: !content.is_empty() && side.merge_of(base).is_some(), content }
     };
     let (here, there) = (documents(ours, &schemas.ours), documents(theirs, &schemas.theirs));
-    let moves = moves::extract(&lineages, (ours, base_to_ours, &here), (theirs, base_to_theirs, &there))?;
+    let mut moves = moves::extract(&lineages, (ours, base_to_ours, &here), (theirs, base_to_theirs, &there))?;
+    if !plan.renumbered.is_empty() {
+        moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours).map_err(changeset)?.changes;
+    }
     for (_, lineage) in lineages.iter().enumerate().filter(|(n, _)| replaced.is_document(*n) && moves.has(*n)) {
         let reason = "a document has another rowid than in the merge base, as after an earlier merge (either \
                       policy matches documents by their content, and gives new ones unused rowids)";

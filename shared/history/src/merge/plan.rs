@@ -21,6 +21,10 @@ pub enum Prefer {
 pub struct MergePlan {
     /// True if the source branch differs from the ancestor.
     pub source_changed: bool,
+    /// The changeset that gives our rows their new ids. It is applied before `statements`.
+    pub renumbering: Vec<u8>,
+    /// The rows that `renumbering` moves.
+    pub renumbered: Vec<Renumbered>,
     /// The statements that drop, rebuild and create tables, and drop other objects.
     pub statements: Vec<Statement>,
     /// The old and the new name of each table that the merge renames.
@@ -71,6 +75,17 @@ pub struct MergePlan {
     pub indexes: Vec<Index>,
     /// The virtual tables that can't be merged.
     pub refusals: Vec<Refusal>,
+}
+
+/// Our row that gets a new id, because both sides inserted a row under its old one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renumbered {
+    /// The name of the table on our side.
+    pub table: String,
+    /// The id that their row keeps.
+    pub old: i64,
+    /// The id of our row after the merge.
+    pub new: i64,
 }
 
 /// A step on the way to the merged schema.

@@ -35,7 +35,7 @@ fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
     below.iter().zip(above).map(|(below, above)| if above.is_defined() { *above } else { *below }).collect()
 }
 
-fn each<'c>(changeset: &'c [u8], call: &mut dyn FnMut(TableHeader<'c>, Change<'c>)) -> Result<(), ChangesetError> {
+pub fn each<'c>(changeset: &'c [u8], call: &mut dyn FnMut(TableHeader<'c>, Change<'c>)) -> Result<(), ChangesetError> {
     let mut table = None;
     for item in Reader::new(changeset) {
         match (item?, table) {
@@ -275,12 +275,18 @@ impl<'m> Rows<'m> {
                 let old = overlaid(&before, &our_new);
                 let shared = |n: usize| shape.ours[n].is_some() && shape.theirs[n].is_some();
                 let touched = |fields: &[Field<'_>]| (0..fields.len()).any(|n| shared(n) && fields[n].is_defined());
-                let conflicting = touched(&their_new) && touched(&our_new);
+                let disagree = |n: usize| {
+                    shared(n) && their_new[n].is_defined() && our_new[n].is_defined() && their_new[n] != our_new[n]
+                };
+                let conflicting = match shape.merges_by_column {
+                    true => (0..old.len()).any(disagree),
+                    false => touched(&their_new) && touched(&our_new),
+                };
                 // A column that only one side has takes that side's value.
                 let with_theirs: Vec<Field<'_>> = (0..old.len())
                     .map(|n| if !shared(n) && their_new[n].is_defined() { their_new[n] } else { old[n] })
                     .collect();
-                // If both sides changed shared columns, all shared columns take their values.
+                // In a conflict, all shared columns take their values.
                 // Otherwise only the columns that they changed do.
                 let theirs_at = |n: usize| match (shared(n) && conflicting, their_new[n].is_defined()) {
                     (true, false) => before[n],

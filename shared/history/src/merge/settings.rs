@@ -4,7 +4,7 @@ use maniac_sqlite_format::{Table, has_keyword};
 use maniac_store::Snapshot;
 
 use super::lineages::{Lineage, SideTable};
-use super::plan::{MergePlan, RowConflict};
+use super::plan::{MergePlan, Renumbered, RowConflict};
 use super::tables::Decision;
 use crate::HistoryError;
 use crate::settings::{Settings, number, number_value};
@@ -23,6 +23,11 @@ impl Sides {
     /// Returns true if their side has changed a counter or a header field.
     pub fn changed_there(&self) -> bool {
         self.base != self.theirs
+    }
+
+    /// Returns the largest counter that a table of this name has on any side.
+    pub fn max_counter(&self, table: &str) -> Option<i64> {
+        [&self.base, &self.ours, &self.theirs].into_iter().filter_map(|side| side.sequences.get(table)).copied().max()
     }
 
     /// Merges the header fields. Different changes of the same field conflict.
@@ -70,7 +75,9 @@ impl Sides {
                 (true, false) => there,
                 (false, false) => here.max(there),
             };
-            plan.counters.push((merged.table.name.clone(), merged_counter));
+            let is_here = |row: &&Renumbered| lineage.ours.as_ref().is_some_and(|ours| ours.table.name == row.table);
+            let newest_id = plan.renumbered.iter().filter(is_here).map(|row| row.new).max();
+            plan.counters.push((merged.table.name.clone(), merged_counter.max(newest_id)));
         }
     }
 }

@@ -23,6 +23,8 @@ pub struct Shape {
     pub theirs: Vec<Option<usize>>,
     /// True if rows are identified only by their rowids.
     pub by_rowid: bool,
+    /// False for the entries of an R-Tree, whose coordinates depend on each other.
+    pub merges_by_column: bool,
 }
 
 impl Shape {
@@ -57,6 +59,7 @@ impl Shape {
             ours: sources(lineage.ours.as_ref().map(|ours| &*ours.table), &merged.from_ours),
             theirs: sources(lineage.theirs.as_ref().map(|theirs| &*theirs.table), &merged.from_theirs),
             by_rowid,
+            merges_by_column: by_rowid || !lineage.is_virtual(),
         }
     }
 

@@ -20,6 +20,8 @@ const MORE: u8 = 2;
 const FORMS: u8 = 4;
 /// Flag: pages and parts are encrypted, and the header also has a nonce and a tag.
 const ENCRYPTED: u8 = 8;
+/// Flag: the pages that the entry lacks are those of the version that it merges.
+const FAST_FORWARD: u8 = 16;
 /// The form of an encrypted part.
 const ENCRYPTED_PART: u8 = 1;
 /// Up to this size, the buffer for the whole entry is allocated at once.
@@ -88,6 +90,8 @@ pub struct Header {
     /// True if the changesets are omitted, to avoid storing a large transaction twice. Readers
     /// derive them from the snapshots before and after. The row changeset may hold row references.
     pub derived: bool,
+    /// True if the transaction's pages apply to the version that it merges, and not to its base.
+    pub fast_forward: bool,
     /// True if the next entry belongs to the same atomic group.
     pub more: bool,
     /// The number of versions, including this one, that were not yet durable when the entry was
@@ -235,7 +239,12 @@ impl Header {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(at::MAGIC, &MAGIC.to_le_bytes());
         put(at::KIND, &[self.kind.map_or(0, |kind| kind as u8)]);
-        let flags = [(self.derived, DERIVED), (self.more, MORE), (self.encrypted, ENCRYPTED)];
+        let flags = [
+            (self.derived, DERIVED),
+            (self.more, MORE),
+            (self.encrypted, ENCRYPTED),
+            (self.fast_forward, FAST_FORWARD),
+        ];
         put(at::FLAGS, &[flags.iter().filter(|(set, _)| *set).fold(FORMS, |flags, (_, flag)| flags | flag)]);
         put(at::UNSYNCED, &self.unsynced.to_le_bytes());
         put(at::LENGTH, &self.length.to_le_bytes());
@@ -302,6 +311,7 @@ impl Header {
             note_len: u32_at(at::NOTE),
             frame_bytes: u64_at(at::FRAME_BYTES),
             derived: flags & DERIVED != 0,
+            fast_forward: flags & FAST_FORWARD != 0,
             more: flags & MORE != 0,
             unsynced: u16::from_le_bytes(bytes[at::UNSYNCED..][..2].try_into().expect("two bytes")),
         };
@@ -326,7 +336,7 @@ impl Header {
             Ok(None) => return Ok(()),
             Ok(Some(_)) => (),
         }
-        let flags = bytes[at::FLAGS] & !(DERIVED | MORE | FORMS | ENCRYPTED);
+        let flags = bytes[at::FLAGS] & !(DERIVED | MORE | FORMS | ENCRYPTED | FAST_FORWARD);
         if flags != 0 {
             return Err(Defect::Newer("an entry with flags", flags));
         }

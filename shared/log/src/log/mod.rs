@@ -71,6 +71,7 @@ const PURGE_BATCH: usize = 16;
 ///     schema: &[],
 ///     changeset: &[],
 ///     derived: true,
+///     fast_forward: false,
 ///     note: Cow::Borrowed(&[]),
 /// };
 /// let proposal = Proposal { drafts: vec![(draft, None)], time_ms: log.disk().now_ms() };

@@ -46,6 +46,9 @@ pub fn referenced_version(entry: &EntryCopy) -> Option<(BranchId, Version)> {
     match entry.header().kind? {
         EntryKind::BranchCreated => BranchNote::decode(entry.note()).map(|note| (note.parent, note.fork)),
         EntryKind::Tagged => TagNote::decode(entry.note()).map(|note| (entry.header().branch, note.version)),
+        EntryKind::Transaction if entry.header().fast_forward => {
+            maniac_log::TransactionNote::decode(entry.note())?.merged
+        }
         _ => None,
     }
 }

@@ -367,6 +367,7 @@ mod tests {
                 schema: &bytes,
                 changeset: &bytes,
                 derived: false,
+                fast_forward: false,
                 note: Default::default(),
             };
             let request = append_request(draft.copy(0).unwrap());

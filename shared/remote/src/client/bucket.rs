@@ -32,6 +32,8 @@ const MAX_PARTS: u64 = 9_000;
 
 /// A connection between the local machine and one store's prefix in object storage. Object names
 /// are relative to the prefix. A cancelled or failed write may still take effect.
+///
+/// Methods fail with `Storage` if a request fails, and with `Interrupted` if it is cancelled.
 pub struct Bucket {
     url: String,
     location: RemoteLocation,
@@ -60,12 +62,13 @@ pub struct ListedObject {
 pub struct ObjectVersion(Option<UpdateVersion>);
 
 impl Bucket {
+    /// Prepares a connection, without a request. `options` is a JSON object, or empty.
     pub fn open(url: &str, options: &str) -> Result<Bucket, RemoteError> {
         Bucket::open_on(host_disk(), url, options)
     }
 
     /// Like `open`, with another local disk and clock.
-    pub fn open_on(disk: Arc<dyn Disk>, url: &str, options: &str) -> Result<Bucket, RemoteError> {
+    pub(crate) fn open_on(disk: Arc<dyn Disk>, url: &str, options: &str) -> Result<Bucket, RemoteError> {
         let url = url.trim_end_matches('/').to_owned();
         let location = location::parse(&url, options)?;
         Ok(Bucket { location, disk, url, requests: AtomicU64::new(0), sent: AtomicU64::new(0) })
@@ -77,24 +80,25 @@ impl Bucket {
     }
 
     /// Returns the same disk as `disk`, for a caller that keeps it.
-    pub fn shared_disk(&self) -> &Arc<dyn Disk> {
+    pub(crate) fn shared_disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
+    /// Returns the URL, without a trailing slash.
     pub fn url(&self) -> &str {
         &self.url
     }
 
     /// Returns a string that also distinguishes buckets of the same name on different servers.
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         format!("{}{}", self.location.server, self.url)
     }
 
-    pub fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         self.location.interval
     }
 
-    pub fn fetch_mode(&self) -> FetchMode {
+    pub(crate) fn fetch_mode(&self) -> FetchMode {
         self.location.fetch_mode
     }
 
@@ -104,15 +108,15 @@ impl Bucket {
     }
 
     /// Returns the number of requests and of uploaded bytes since the bucket was opened.
-    pub fn totals(&self) -> (u64, u64) {
+    pub(crate) fn totals(&self) -> (u64, u64) {
         (self.requests.load(Relaxed), self.sent.load(Relaxed))
     }
 
-    pub fn path(&self, name: &str) -> Path {
+    pub(crate) fn path(&self, name: &str) -> Path {
         self.location.prefix.parts().chain(Path::from(name).parts()).collect()
     }
 
-    pub fn storage(&self) -> Arc<dyn ObjectStore> {
+    pub(crate) fn storage(&self) -> Arc<dyn ObjectStore> {
         self.location.storage.clone()
     }
 
@@ -126,7 +130,7 @@ impl Bucket {
     }
 
     /// Counts a request, and blocks until it completes or is cancelled.
-    pub fn wait<T: Send + 'static>(
+    pub(crate) fn wait<T: Send + 'static>(
         &self,
         what: &'static str,
         future: impl Future<Output = T> + Send + 'static,
@@ -153,7 +157,7 @@ impl Bucket {
     }
 
     /// Like `get`, but also returns `None` if the object still has the version `seen`.
-    pub fn get_if_changed(
+    pub(crate) fn get_if_changed(
         &self,
         name: &str,
         seen: &ObjectVersion,
@@ -190,12 +194,12 @@ impl Bucket {
     }
 
     /// Returns true if a request is in flight, and none has made progress for `timeout`.
-    pub fn is_silent_for(&self, timeout: Duration) -> bool {
+    pub(crate) fn is_silent_for(&self, timeout: Duration) -> bool {
         self.location.activity.is_silent_for(timeout)
     }
 
     /// Returns true if bytes of a successful response have arrived in the last `period`.
-    pub fn has_received_within(&self, period: Duration) -> bool {
+    pub(crate) fn has_received_within(&self, period: Duration) -> bool {
         self.location.activity.has_received_within(period)
     }
 
@@ -230,7 +234,7 @@ impl Bucket {
     }
 
     /// Uploads `length` bytes from `read`. A large object is skipped if it already exists.
-    pub fn put_file(
+    pub(crate) fn put_file(
         &self,
         name: &str,
         length: u64,
@@ -247,7 +251,7 @@ impl Bucket {
     }
 
     /// Like `put_file`, but replaces an existing object.
-    pub fn overwrite_file(
+    pub(crate) fn overwrite_file(
         &self,
         name: &str,
         length: u64,
@@ -288,7 +292,7 @@ impl Bucket {
     }
 
     /// Returns the directory of a `file://` bucket.
-    pub fn folder(&self) -> Option<&std::path::Path> {
+    pub(crate) fn folder(&self) -> Option<&std::path::Path> {
         self.location.folder.as_deref()
     }
 
@@ -323,7 +327,7 @@ impl Bucket {
     }
 
     /// Lists all objects under the prefix.
-    pub fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
+    pub(crate) fn list(&self, should_continue: ShouldContinue<'_>) -> Result<Vec<ListedObject>, RemoteError> {
         let (storage, prefix) = (self.storage(), self.location.prefix.clone());
         let list = async move { storage.list(Some(&prefix)).try_collect::<Vec<_>>().await };
         let listed = self.wait("listing object storage", list, should_continue)?;

@@ -140,6 +140,13 @@ pub fn parse(text: &str, options: &str) -> Result<RemoteLocation, RemoteError> {
     Ok(RemoteLocation { storage, activity, prefix, folder, server, interval, fetch_mode, public_options })
 }
 
+/// Returns the `file://` URL of an absolute path.
+pub fn folder_url(path: &std::path::Path) -> String {
+    // Parsing resolves `..`, which `object_store` rejects.
+    let url = Url::from_file_path(path).ok().and_then(|url| Url::parse(url.as_str()).ok());
+    url.map_or_else(|| path.display().to_string(), String::from)
+}
+
 /// Rejects settings that would make `object_store` panic when it signs a request.
 fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
     use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, Token};

@@ -44,3 +44,8 @@ fn find_defect(
     let range = bucket.get_range(name, 1..4, should_continue)?;
     Ok((range != b"eco"[..]).then_some("returns wrong bytes for a range"))
 }
+
+/// Returns true if the prefix has the continuous backup of a store.
+pub fn has_backup(bucket: &Bucket, should_continue: ShouldContinue<'_>) -> Result<bool, RemoteError> {
+    Ok(bucket.get(crate::format::ROOT_NAME, should_continue)?.is_some())
+}

@@ -94,13 +94,15 @@ pub enum Selection {
     Changeset,
     /// The columns of a record: all except virtual generated columns.
     Stored,
+    /// The columns of a changeset, after the rowid, which is the key of every table that has one.
+    ByRowid,
 }
 
 impl Selection {
     /// Returns true if the selection includes the column.
     pub fn has(self, column: &Column) -> bool {
         match self {
-            Selection::Changeset => column.generated == Generated::No,
+            Selection::Changeset | Selection::ByRowid => column.generated == Generated::No,
             Selection::Stored => column.generated != Generated::Virtual,
         }
     }

@@ -1,13 +1,15 @@
 //! Tokenizes schema statements, and quotes and unquotes identifiers.
 
+/// The lexical class of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum Kind {
     /// A bare word: a keyword or a name.
     Word,
     /// A name in double quotes, backticks or brackets.
     Name,
     /// Text in single quotes.
     String,
+    /// An integer or a real number.
     Number,
     /// `x'..'`
     Blob,
@@ -15,9 +17,12 @@ pub(super) enum Kind {
     Other,
 }
 
+/// A token of an SQL text.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Token<'t> {
+pub struct Token<'t> {
+    /// The lexical class.
     pub kind: Kind,
+    /// The text, with any quotes.
     pub text: &'t str,
     /// The token's byte offset in the statement.
     pub start: usize,
@@ -29,14 +34,17 @@ impl<'t> Token<'t> {
         self.kind == Kind::Word && self.text.eq_ignore_ascii_case(keyword)
     }
 
+    /// Returns true if the token is one of these keywords, unquoted.
     pub fn is_any(&self, keywords: &[&str]) -> bool {
         keywords.iter().any(|keyword| self.is(keyword))
     }
 
+    /// Returns true if the token is this punctuation character.
     pub fn is_sign(&self, sign: &str) -> bool {
         self.kind == Kind::Other && self.text == sign
     }
 
+    /// Returns the byte offset after the token.
     pub fn end(&self) -> usize {
         self.start + self.text.len()
     }
@@ -78,7 +86,7 @@ pub(super) fn unquote(text: &str) -> String {
 }
 
 /// Tokenizes SQL, dropping white space and comments. Returns `None` if a quote is not closed.
-pub(super) fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
+pub fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
     let bytes = text.as_bytes();
     let mut tokens = Vec::new();
     let mut at = 0;

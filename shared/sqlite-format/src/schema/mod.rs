@@ -18,7 +18,7 @@ pub use changes::{Changed, SchemaChanges};
 pub use column::{Collation, Column, Generated, KeyPart, Selection};
 pub use compare::{has_keyword, merged_statement, same_statement};
 pub use elements::{ColumnText, TableText};
-pub use lexer::quote_identifier;
+pub use lexer::{Kind as TokenKind, Token, quote_identifier, tokens};
 pub use module::{ModuleArgument, ModuleCall};
 pub use read::Schema;
 pub use row::{InvalidSchemaRow, SchemaRow};

@@ -35,6 +35,8 @@ use crate::store::Store;
 
 /// A checkpoint writes one pack each for a dictionary, changed pages and compaction.
 const MAX_NEW_PACKS: u32 = 3;
+/// This many fast-forwards make a checkpoint due, which shortens page lookups again.
+const MAX_FAST_FORWARDS: usize = 64;
 /// How long a connection that closes waits for a checkpoint under way.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -190,6 +192,7 @@ impl<'a> Checkpointer<'a> {
         let index = now.index.read();
         let (entries, bytes) = index.length();
         let due = entries >= self.store.limits().entries
+            || index.fast_forward_count() >= MAX_FAST_FORWARDS
             || bytes >= self.store.limits().bytes.min(self.size_step(&index))
             || self.store.checkpoint_scheduler().is_short_of_space(bytes, || self.free_bytes())
             || index.spans_step(self.store.limits().age_ms);
@@ -358,10 +361,10 @@ impl<'a> Checkpointer<'a> {
         let mut roots: Vec<(Version, Root)> = Vec::new();
         let branches = epoch.index.read().next_branch();
         for id in (0..branches.0).map(BranchId) {
-            let (dropped, root, parent, head) = {
+            let (dropped, root, parent, head, is_forwarded) = {
                 let index = epoch.index.read();
                 let state = index.branch_or_dropped(id).expect("branches have numbers in order");
-                (state.dropped, state.root(), state.parent, state.head())
+                (state.dropped, state.root(), state.parent, state.head(), state.fast_forward_count() > 0)
             };
             if dropped {
                 roots.push((head, Root::EMPTY));
@@ -369,6 +372,12 @@ impl<'a> Checkpointer<'a> {
             }
             let snapshot = Snapshot::from_epoch(self.store, epoch, id, version)?;
             let (old, changed) = match (root, parent) {
+                // After a fast-forward, the branch shares the chunks of its source.
+                _ if is_forwarded && let Some(source) = snapshot.checkpoint_root() => (source, snapshot.touched()),
+                (Some(root), _) if is_forwarded => {
+                    let start = epoch.index.read().start();
+                    (root, Snapshot::from_epoch(self.store, epoch, id, start)?.differing_pages(&snapshot)?)
+                }
                 (Some(root), _) => (root, snapshot.touched()),
                 (None, Some(parent)) => {
                     let beside = Snapshot::from_epoch(self.store, epoch, parent, version)?;

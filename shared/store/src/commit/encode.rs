@@ -12,8 +12,10 @@ use crate::commit::tail_reader::Tail;
 use crate::commit::transaction::{LARGE_TRANSACTION_PAGES, Transaction};
 use crate::commit::write_lock::WriteLock;
 use crate::conflict;
+use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::index::Index;
+use crate::manifests::catalog;
 
 /// Larger transactions do not cache their page images, which would evict other pages.
 const MAX_CACHED_IMAGES: usize = 16;
@@ -30,6 +32,9 @@ pub struct Payload {
     pub derived: bool,
     /// The branch and version that this transaction merges, if any.
     pub merged: Option<(BranchId, Version)>,
+    /// True if the branch takes all pages of `merged`, without a copy. The changed pages are written
+    /// over those, and the changesets must be derived.
+    pub fast_forward: bool,
     /// See [`TransactionNote::is_resync`].
     pub is_resync: bool,
 }
@@ -86,6 +91,7 @@ impl<'a> EncodedTransaction<'a> {
             schema: &self.payload.schema,
             changeset: &self.payload.changeset,
             derived: self.payload.derived,
+            fast_forward: self.payload.fast_forward,
             note: Cow::Owned(TransactionNote { merged, is_resync, identity: None }.encode()),
         }
     }
@@ -119,7 +125,10 @@ impl<'a> EncodedTransaction<'a> {
         if have != 0 && have != asked {
             return Err(StoreError::PageSize { store: have, asked });
         }
-        Ok(())
+        match self.payload.merged {
+            Some(source) if self.payload.fast_forward => check_stored(base.store().epochs(), index, source),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the pages that are worth caching, because reading them back is expensive.
@@ -144,5 +153,24 @@ impl<'a> EncodedTransaction<'a> {
                 assembled.put(index.location(newest), image);
             }
         }
+    }
+}
+
+/// Checks that the source of a fast-forward still exists. Pruning takes the append lock too.
+fn check_stored(epochs: &EpochSet, index: &Index, (branch, at): (BranchId, Version)) -> Result<(), StoreError> {
+    epochs.known_branch(index, branch)?;
+    let log = epochs.log();
+    let checkpoints = catalog::list(&**log.disk(), log.path())?;
+    let is_pruned = match checkpoints.first() {
+        // This process has not switched to the remaining checkpoints, which pin only heads and tags.
+        Some(oldest) if *oldest > index.start() => {
+            let is_tagged = index.tags().any(|tag| (tag.branch, tag.version) == (branch, at));
+            at < *oldest && !is_tagged && index.version_at(branch, *oldest) > at
+        }
+        _ => epochs.pruned_dependency(index, &checkpoints, branch, at)?.is_some(),
+    };
+    match is_pruned && log.start()? > Version(0) {
+        true => Err(epochs.pruned_error(format!("version {at}"), checkpoints[0])),
+        false => Ok(()),
     }
 }

@@ -55,6 +55,7 @@ impl ControlEntry {
             schema: &[],
             changeset: &[],
             derived: false,
+            fast_forward: false,
             note: Cow::Owned(self.note),
         }
     }

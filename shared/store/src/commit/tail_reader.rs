@@ -47,7 +47,7 @@ pub(crate) struct TailItem<'a> {
     pub epoch: &'a Epoch,
     /// It is a transaction that has an effect.
     pub commits: bool,
-    /// It changes a branch, a tag or a setting, so the index is out of date for those.
+    /// It changes a branch, a tag or a setting, or is a fast-forward, so the index is out of date.
     pub changes_branches: bool,
 }
 
@@ -125,7 +125,8 @@ impl<'a> TailReader<'a> {
                 page_size = header.page_size;
             }
             let changes_nothing = [EntryKind::Transaction, EntryKind::Membership, EntryKind::Blank];
-            let changes_branches = header.kind.is_some_and(|kind| !changes_nothing.contains(&kind));
+            let changes_branches =
+                header.fast_forward || header.kind.is_some_and(|kind| !changes_nothing.contains(&kind));
             (cursor, last) = (entry.end(), header.version);
             if !visit(&TailItem { entry, epoch, commits, changes_branches })? {
                 break;

@@ -18,6 +18,8 @@ pub struct BranchState {
     pub(super) commits: Vec<Version>,
     /// The version of each merge commit, with the branch and version that it merged.
     pub(super) merges: Vec<(Version, BranchId, Version)>,
+    /// The merges since the index's checkpoint that have replaced all pages by those of their source.
+    pub(super) fast_forwards: Vec<(Version, BranchId, Version)>,
     pub(super) heads: Heads,
 }
 
@@ -38,6 +40,7 @@ impl BranchState {
             at_checkpoint: None,
             commits: Vec::new(),
             merges: Vec::new(),
+            fast_forwards: Vec::new(),
             heads: Heads::default(),
         }
     }
@@ -70,6 +73,16 @@ impl BranchState {
     /// Returns the version of each merge commit, with the branch and version that it merged.
     pub fn merges(&self) -> &[(Version, BranchId, Version)] {
         &self.merges
+    }
+
+    /// Returns the number of fast-forwards since the index's checkpoint.
+    pub fn fast_forward_count(&self) -> usize {
+        self.fast_forwards.len()
+    }
+
+    /// Returns the newest indexed fast-forward at or before `at`, with its source.
+    pub(super) fn fast_forward_at(&self, at: Version) -> Option<(Version, BranchId, Version)> {
+        self.fast_forwards.iter().rfind(|(version, ..)| *version <= at).copied()
     }
 
     /// Returns the branch's own newest indexed commit at or before `at`.

@@ -1,4 +1,7 @@
 //! Queries on lineages. A lineage is a branch and its ancestors, each up to a version.
+//!
+//! A page lineage lists where a snapshot's pages are. At a fast-forward, it continues with the
+//! source of that merge instead of the parent, so it can name a branch several times.
 
 use maniac_base::{BranchId, PageNo, Version};
 use maniac_chunk::Root;
@@ -42,6 +45,15 @@ impl Index {
         lineage
     }
 
+    pub fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
+        let step = |&(id, limit): &(BranchId, Version)| {
+            let state = &self.branches[id.0 as usize];
+            let source = state.fast_forward_at(limit).map(|(_, source, version)| (source, version));
+            source.or_else(|| Some((state.parent?, limit.min(state.fork))))
+        };
+        std::iter::successors(Some((branch, at)), step).collect()
+    }
+
     /// Returns the first commit of a lineage whose merge brought `ancestor` into it.
     pub fn merge_of(&self, lineage: &Lineage, ancestor: (BranchId, Version)) -> Option<Version> {
         if has(lineage, ancestor) {
@@ -65,9 +77,12 @@ impl Index {
         })
     }
 
-    /// Returns how many branches of a lineage a page lookup must search, and where it continues.
+    /// Returns how many steps of a page lineage a lookup must search, and where it continues.
     pub fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
+            if self.branches[branch.0 as usize].fast_forward_at(*limit).is_some() {
+                continue;
+            }
             if *limit < self.start
                 && let Some((version, root)) = self.pin(*branch, *limit)
             {
@@ -85,19 +100,26 @@ impl Index {
         (lineage.len(), Origin::Nothing(self.branches[last.0 as usize].fork))
     }
 
-    /// Returns the pages whose frames differ between two lineages, in ascending order. It examines
-    /// only the frames written after their shared versions, and ignores pages from before the
-    /// index.
+    /// Returns the pages whose frames differ between two page lineages, in ascending order. It
+    /// examines only the frames written after their shared versions, and ignores pages from before
+    /// the index.
     pub fn differing(&self, a: &Lineage, b: &Lineage) -> Vec<PageNo> {
-        let limit = |lineage, id| limit(lineage, id).unwrap_or(Version(0));
+        let common = a.iter().rev().zip(b.iter().rev()).take_while(|(one, other)| one == other).count();
+        let own = [&a[..a.len() - common], &b[..b.len() - common]];
+        let mut branches: SmallVec<[BranchId; 4]> = own.into_iter().flatten().map(|(branch, _)| *branch).collect();
+        branches.sort_unstable();
+        branches.dedup();
         let mut pages: Vec<PageNo> = Vec::new();
-        for &(branch, _) in a.iter().chain(b) {
-            let (one, other) = (limit(a, branch), limit(b, branch));
-            if one != other {
-                let shared = one.min(other);
-                let first = self.frames.first_after(self.entries_to(shared));
-                pages.extend(self.branches[branch.0 as usize].heads.since(first));
-            }
+        for branch in branches {
+            let state = &self.branches[branch.0 as usize];
+            let [one, other] = own.map(|steps| -> SmallVec<[Version; 2]> {
+                steps.iter().filter(|(id, _)| *id == branch).map(|(_, limit)| *limit).collect()
+            });
+            let shared = match (&one[..], &other[..]) {
+                ([one], [other]) if state.fast_forward_at(*one) == state.fast_forward_at(*other) => *one.min(other),
+                _ => Version(0),
+            };
+            pages.extend(state.heads.since(self.frames.first_after(self.entries_to(shared))));
         }
         pages.sort_unstable();
         pages.dedup();
@@ -138,7 +160,7 @@ impl Index {
 
     /// Returns the branch and version that a snapshot would have to read from an earlier epoch.
     pub fn earlier_dependency(&self, branch: BranchId, at: Version) -> Option<(BranchId, Version)> {
-        let lineage = self.lineage(branch, at);
+        let lineage = self.page_lineage(branch, at);
         match self.origin(&lineage) {
             (depth, Origin::Before) => Some(lineage[depth - 1]),
             _ => None,
@@ -148,7 +170,7 @@ impl Index {
     /// Returns the page count at a branch's head, or `None` if that needs an earlier epoch.
     pub fn pages_at_head(&self, branch: BranchId) -> Option<u32> {
         let head = self.branches[branch.0 as usize].head();
-        match (self.entry(head), self.origin(&self.lineage(branch, head)).1) {
+        match (self.entry(head), self.origin(&self.page_lineage(branch, head)).1) {
             (Some(entry), _) => Some(entry.page_count),
             (None, Origin::Checkpoint(_, root)) => Some(root.pages),
             (None, Origin::Nothing(_)) => Some(0),

@@ -76,6 +76,7 @@ pub struct Index {
     last_pack: u32,
     /// Bytes of its entries in the log.
     bytes: u64,
+    fast_forwards: usize,
 }
 
 impl Index {
@@ -98,6 +99,7 @@ impl Index {
             live_bytes: 0,
             last_pack: 0,
             bytes: 0,
+            fast_forwards: 0,
         }
     }
 
@@ -119,6 +121,7 @@ impl Index {
             live_bytes: manifest.live_bytes,
             last_pack: manifest.last_pack,
             bytes: 0,
+            fast_forwards: 0,
         }
     }
 
@@ -161,6 +164,11 @@ impl Index {
     /// Returns the number of indexed entries and their size in bytes.
     pub fn length(&self) -> (u64, u64) {
         (self.entries.len() as u64, self.bytes)
+    }
+
+    /// Returns the number of indexed fast-forwards. Each may add a step to a page lookup.
+    pub fn fast_forward_count(&self) -> usize {
+        self.fast_forwards
     }
 
     /// Returns true if the entries span a retention step, which is at least `min_ms`.
@@ -383,6 +391,12 @@ impl Index {
         if merged.is_some_and(|(branch, version)| branch >= self.next_branch() || version > self.last()) {
             return Err("a merge refers to a branch or version that does not exist".into());
         }
+        match merged {
+            None if header.fast_forward => return Err("a fast-forward has no source".into()),
+            // Another node may have dropped the source, whose pages a checkpoint then discards.
+            Some((source, _)) if header.fast_forward && self.branch(source).is_none() => return Ok(false),
+            _ => self.fast_forwards += usize::from(header.fast_forward),
+        }
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
         let Index { frames, branches, .. } = self;
         let branch = &mut branches[header.branch.0 as usize];
@@ -407,6 +421,7 @@ impl Index {
         branch.commits.push(header.version);
         if let Some((from, version)) = merged {
             branch.merges.push((header.version, from, version));
+            branch.fast_forwards.extend(header.fast_forward.then_some((header.version, from, version)));
         }
         self.page_size = header.page_size;
         Ok(true)
@@ -417,11 +432,15 @@ impl Index {
         self.has_checkpoint.then_some(self.start_ms)
     }
 
-    /// Returns the newest frame of a page in a lineage or its prefix, if the index has one.
+    /// Returns the newest frame of a page in a page lineage or its prefix, if the index has one.
     pub fn find(&self, lineage: &[(BranchId, Version)], page: PageNo) -> Option<FrameId> {
         lineage.iter().find_map(|(branch, at)| {
-            let head = self.branches[branch.0 as usize].heads.get(page)?;
-            self.frames.newest(head, self.entries_to(*at))
+            let state = &self.branches[branch.0 as usize];
+            let frame = self.frames.newest(state.heads.get(page)?, self.entries_to(*at))?;
+            match state.fast_forward_at(*at) {
+                Some((since, ..)) if u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since) => None,
+                _ => Some(frame),
+            }
         })
     }
 

@@ -33,7 +33,8 @@ pub struct SnapshotState {
     page_size: u32,
     page_count: u32,
     lineage: Lineage,
-    /// The number of branches of `lineage` that a lookup searches before it uses `origin`.
+    page_lineage: Lineage,
+    /// The number of steps of `page_lineage` that a lookup searches before it uses `origin`.
     depth: usize,
     origin: Backing,
     /// The commits that are written but not visible yet. Only a writer's snapshot has them.
@@ -125,11 +126,11 @@ impl Snapshot {
         branch: BranchId,
         lineage: &[(BranchId, Version)],
     ) -> Result<Snapshot, StoreError> {
-        let (lineage, depth, origin, newest, page_size) = {
+        let (history, lineage, depth, origin, newest, page_size) = {
             let index = epoch.index.read();
             let known = lineage.iter().find(|(branch, _)| *branch < index.next_branch());
             let (known, at) = *known.expect("main is there from the start");
-            let lineage = index.lineage(known, at);
+            let lineage = index.page_lineage(known, at);
             let (depth, origin) = index.origin(&lineage);
             let newest = index.newest_commit(&lineage[..depth]);
             let newest = newest.map(|version| (version, index.entry(version).map_or(0, |entry| entry.page_count)));
@@ -139,7 +140,7 @@ impl Snapshot {
                 let first = format!("{}, and catalog/ has no checkpoint that can be read", index.start().next());
                 return Err(before_history(&state.name, format!("version {at}"), first));
             }
-            (lineage, depth, origin, newest, index.page_size())
+            (index.lineage(known, at), lineage, depth, origin, newest, index.page_size())
         };
         let (visible, origin) = match origin {
             Origin::Nothing(version) => ((version, 0), Backing::Nothing),
@@ -173,7 +174,8 @@ impl Snapshot {
             version,
             page_size,
             page_count,
-            lineage,
+            lineage: history,
+            page_lineage: lineage,
             depth,
             origin,
             overlay: None,
@@ -250,7 +252,7 @@ impl Snapshot {
                 differing => differing,
             };
         }
-        let mut pages = self.epoch.index.read().differing(&self.lineage, &newer.lineage);
+        let mut pages = self.epoch.index.read().differing(&self.page_lineage, &newer.page_lineage);
         let overlay = [&self.overlay, &newer.overlay].into_iter().flatten();
         pages.extend(overlay.flat_map(|overlay| overlay.pages()));
         pages.extend(self.differing_origins(newer)?);
@@ -326,9 +328,14 @@ impl Snapshot {
         }
     }
 
+    /// Returns the page tree in the epoch's checkpoint on which the snapshot is based, if any.
+    pub(crate) fn checkpoint_root(&self) -> Option<Root> {
+        if let Backing::Checkpoint(root) = self.origin { Some(root) } else { None }
+    }
+
     /// Returns the pages that the branch or its ancestors wrote in this epoch, in ascending order.
     pub(crate) fn touched(&self) -> Vec<PageNo> {
-        let mut pages = self.epoch.index.read().touched(&self.lineage[..self.depth]);
+        let mut pages = self.epoch.index.read().touched(&self.page_lineage[..self.depth]);
         pages.sort_unstable();
         pages.dedup();
         pages

@@ -111,7 +111,7 @@ const MAX_DIFFERENCES: usize = 16;
 
 impl Snapshot {
     fn frame(&self, index: &Index, no: PageNo) -> Option<FrameId> {
-        index.find(&self.lineage[..self.depth], no)
+        index.find(&self.page_lineage[..self.depth], no)
     }
 
     /// Reads a full page, decrypting or decompressing directly into `out` where possible.

@@ -24,8 +24,9 @@ use maniac_sqlite_format::{
 use maniac_store::Snapshot;
 
 pub use self::apply::{ShadowChanges, Translated, translate};
+pub use self::content::Content;
+use self::content::VirtualTable;
 pub use self::content::content_query;
-use self::content::{Content, VirtualTable};
 pub use self::replaced::Replacements;
 use self::replaced::ShadowRule;
 use super::columns::MergedTable;
@@ -398,7 +399,7 @@ impl Merge<'_> {
 }
 
 /// Returns true if a trigger's SQL text may write to the named table.
-fn mentions(sql: &str, name: &str) -> bool {
+pub fn mentions(sql: &str, name: &str) -> bool {
     let (sql, name) = (sql.to_ascii_lowercase(), name.to_ascii_lowercase());
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
     if !name.chars().all(is_word) {

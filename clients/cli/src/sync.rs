@@ -1,0 +1,65 @@
+//! The subcommands for clones: `clone`, `pull`, `push` and `sync`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::args::{CloneArgs, JsonObject, Pull, Push, SyncArgs};
+use crate::context::{Context, Session, utf8};
+use crate::failure::Result;
+use crate::{merge, signals};
+
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+fn text_of(options: Option<JsonObject>) -> Option<String> {
+    options.map(|options| Value::Object(options).to_string())
+}
+
+/// Opens `main`. A pull must not leave rows without their parents.
+fn open(context: &Context, store: &Path) -> Result<Session> {
+    let session = context.write(store, None)?;
+    session.connection().pragma_update(None, "foreign_keys", true)?;
+    Ok(session)
+}
+
+pub fn clone(context: &Context, args: CloneArgs) -> Result {
+    let arguments = (&args.url, utf8(&args.store)?, text_of(args.options));
+    let version = Session::without_store(context)?.value("SELECT maniac_clone(?, ?, ?)", arguments)?;
+    context.output.done(&format!("Cloned {} into {}.", args.url, args.store.display()), &json!({"version": version}))
+}
+
+pub fn pull(context: &Context, args: &Pull) -> Result {
+    let session = open(context, &args.store)?;
+    let options = args.policy.with(&[(args.keep_ids, "keep ids"), (args.dry_run, "dry run")]);
+    merge::report(context, &session, "Pulled", args.dry_run, session.json("SELECT maniac_pull(?)", [options]))
+}
+
+pub fn push(context: &Context, args: Push) -> Result {
+    let summary = open(context, &args.store)?.json("SELECT maniac_push(?, ?)", (&args.url, text_of(args.options)))?;
+    let text = if summary["pushed"] == true {
+        format!("Pushed {} bytes.", summary["bytes"])
+    } else {
+        "There is nothing to push.".into()
+    };
+    context.output.done(&text, &summary)
+}
+
+/// Syncs until a signal arrives, and reports each new error on standard error.
+pub fn run(context: &Context, args: &SyncArgs) -> Result {
+    let session = open(context, &args.store)?;
+    session.value("SELECT maniac_sync(?, ?)", [&args.interval, &args.policy.with(&[(args.keep_ids, "keep ids")])])?;
+    eprintln!("maniac: info: syncing {} every {}", args.store.display(), args.interval);
+    let mut reported = Value::Null;
+    while signals::sleep(STATUS_INTERVAL).is_ok() {
+        let error = match session.value("SELECT last_error FROM maniac_origin", []) {
+            Err(_) if signals::check().is_err() => break,
+            error => error?,
+        };
+        if error != reported {
+            eprintln!("{}", error.as_str().unwrap_or("maniac: info: syncing again"));
+            reported = error;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! Replaces the pages of a branch without a host: fast-forwards, resets and fetched commits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{BranchId, PageNo, PageSource, Version};
+use maniac_sqlite_format::Schema;
+use maniac_store::{Commit, Durability, Payload, Snapshot, Store, Transaction};
+
+use crate::committer::StoreCommitter;
+use crate::database::{Database, Target};
+use crate::error::ConnectionError;
+use crate::page_one::{self, LABEL};
+use crate::process::Process;
+
+/// Bytes that are committed with a branch's pages, in a part of the header that SQLite ignores.
+pub type Label = [u8; 16];
+
+const FIRST: PageNo = PageNo(1);
+
+/// Holds a branch's write lock for one commit.
+///
+/// The commit advances the branch's own change counter, and its schema cookie if the schema
+/// changes, so that open connections discard their caches.
+pub struct BranchWriter {
+    database: Database,
+    head: Snapshot,
+    label: Label,
+}
+
+impl BranchWriter {
+    /// Waits for the write lock in the queue of the branch's writers.
+    ///
+    /// # Errors
+    /// `Busy` if `timeout` passes or `stop` returns true first. `Followed` if the branch follows a
+    /// plain file.
+    pub fn lock(
+        process: &Arc<Process>,
+        store: &Arc<Store>,
+        branch: BranchId,
+        timeout: Duration,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<BranchWriter, ConnectionError> {
+        let target = Target { branch, at: None, read_only: false };
+        let mut database = Database::open(process, Arc::new(StoreCommitter), store.clone(), target);
+        database.begin(timeout, stop)?;
+        let head = store.snapshot(branch, database.version()?)?;
+        Ok(BranchWriter { database, head, label: Label::default() })
+    }
+
+    /// Returns the head of the branch.
+    pub fn head(&self) -> &Snapshot {
+        &self.head
+    }
+
+    /// Sets the label of the commit, which is otherwise all zeroes.
+    pub fn set_label(&mut self, label: Label) {
+        self.label = label;
+    }
+
+    /// Gives the branch the content of `source`, which must not be empty, and records a merge of it.
+    /// The log entry has one page, whatever the size of the difference.
+    ///
+    /// # Errors
+    /// Fails as [`Store::commit`] does, or if the source has been dropped or pruned.
+    pub fn fast_forward(self, source: &Snapshot) -> Result<Version, ConnectionError> {
+        let mut transaction = Transaction::new(self.head.clone());
+        transaction.write(FIRST, &self.first_page(source)?)?;
+        transaction.truncate(source.page_count());
+        let merged = Some((source.branch(), source.version()));
+        let payload = Payload { derived: true, merged, fast_forward: true, ..Payload::default() };
+        self.append(&transaction, &[FIRST], &payload, Durability::Full)
+    }
+
+    /// Gives the branch the content of `source`, which must not be empty, by copying the pages that
+    /// differ. Makes no version if there are none.
+    ///
+    /// # Errors
+    /// Fails as [`Store::commit`] does, or if a page cannot be read.
+    pub fn restore(self, source: &Snapshot) -> Result<Version, ConnectionError> {
+        if has_same_pages(&self.head, source)? {
+            return Ok(self.head.version());
+        }
+        let mut transaction = Transaction::new(self.head.clone());
+        for no in self.head.differing_pages(source)? {
+            transaction.write(no, &source.page(no)?)?;
+        }
+        transaction.truncate(source.page_count());
+        self.commit(transaction, Durability::Full)
+    }
+
+    /// Commits a transaction on [`BranchWriter::head`], whose pages must be a whole database.
+    ///
+    /// # Errors
+    /// Fails as [`Store::commit`] does.
+    pub fn commit(self, mut transaction: Transaction, durability: Durability) -> Result<Version, ConnectionError> {
+        transaction.write(FIRST, &self.first_page(&transaction)?)?;
+        let changed = transaction.changed()?;
+        self.append(&transaction, &changed, &Payload { derived: true, ..Payload::default() }, durability)
+    }
+
+    /// Returns page 1 of `content` with the branch's counters and the label.
+    fn first_page(&self, content: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
+        let mut first = content.page(FIRST)?.into_owned();
+        let mut cookie = page_one::cookie_of(&first);
+        if self.head.page_count() > 0 {
+            page_one::copy_counters(&self.head.page(FIRST)?, &mut first);
+            let rows = |pages: &dyn PageSource| Schema::read(pages).ok().map(|schema| schema.rows);
+            let is_same = rows(content).is_some_and(|new| rows(&self.head) == Some(new));
+            // A merge takes a step of one as proof that a single statement has changed the schema.
+            cookie = cookie.max(page_one::cookie_of(&first).wrapping_add(if is_same { 0 } else { 2 }));
+        }
+        page_one::stamp(&mut first, content.page_count(), cookie);
+        first[LABEL].copy_from_slice(&self.label);
+        Ok(first)
+    }
+
+    fn append(
+        &self,
+        transaction: &Transaction,
+        changed: &[PageNo],
+        payload: &Payload,
+        durability: Durability,
+    ) -> Result<Version, ConnectionError> {
+        let (store, lock) = (self.head.store(), self.database.state.reserved_lock().ok_or(ConnectionError::Broken)?);
+        let durability = if store.is_replica() { Durability::Full } else { durability };
+        Ok(store.commit(&[Commit { transaction, lock, changed, payload }], durability, &mut |_, _| ())?[0])
+    }
+}
+
+impl Drop for BranchWriter {
+    fn drop(&mut self) {
+        self.database.unlock();
+    }
+}
+
+/// Returns the label of a snapshot, which is all zeroes if it has none.
+///
+/// # Errors
+/// `Page` if page 1 cannot be read.
+pub fn label_of(snapshot: &Snapshot) -> Result<Label, ConnectionError> {
+    let mut label = Label::default();
+    if snapshot.page_count() > 0 {
+        snapshot.read(FIRST, LABEL.start, &mut label)?;
+    }
+    Ok(label)
+}
+
+/// Returns true if two snapshots of a store are equal, apart from the header's counters and label.
+///
+/// # Errors
+/// `Store` or `Page` if a page cannot be read.
+pub fn has_same_pages(one: &Snapshot, other: &Snapshot) -> Result<bool, ConnectionError> {
+    if one.page_count() != other.page_count() {
+        return Ok(false);
+    }
+    for no in one.differing_pages(other)? {
+        let (page, mut other) = (one.page(no)?, other.page(no)?);
+        if no == FIRST {
+            page_one::copy_counters(&page, other.to_mut());
+            other.to_mut()[LABEL].copy_from_slice(&page[LABEL]);
+        }
+        if page != other {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

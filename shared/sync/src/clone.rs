@@ -1,0 +1,78 @@
+//! Creates a store from an origin.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{BranchId, Version};
+use maniac_connection::{BranchWriter, Process};
+use maniac_crypto::{GivenKey, KeyChoice};
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
+use maniac_remote::ShouldContinue;
+use maniac_store::{OpenOptions, Store, Task, TaskLock};
+
+use crate::error::{Result, SyncError};
+use crate::location::Location;
+use crate::origin::{Origin, Progress, check_key, read_header};
+
+/// The extension of the directory in which a clone is made.
+const UNFINISHED: &str = "cloning";
+
+/// Creates a store at `path` with the origin's content, and returns the version of `main`. The store
+/// appears only when it is complete. It is encrypted if the origin is.
+///
+/// # Errors
+/// `Exists`, `Empty`, `Mismatch` for a wrong key, or an error of [`Origin::fetch`].
+pub fn clone(
+    process: &Arc<Process>,
+    location: Location,
+    path: &Path,
+    should_continue: ShouldContinue<'_>,
+    progress: Progress<'_>,
+) -> Result<Version> {
+    let path = &std::path::absolute(path.components().as_path()).map_err(SyncError::io(path, "resolve"))?;
+    let exists = || SyncError::Exists { path: path.clone() };
+    if path.exists() {
+        return Err(exists());
+    }
+    let Some(first) = read_header(&location, 1, should_continue)? else {
+        return Err(match maniac_remote::has_backup(&location.bucket, should_continue)? {
+            true => SyncError::mismatch(location.url(), "has a backup, and not an origin: use maniac_restore"),
+            false => SyncError::Empty { url: location.url().to_owned() },
+        });
+    };
+    let key = location.key(&KeyChoice::Ambient)?;
+    check_key(location.url(), &first, key.as_ref().map(|given| &given.key))?;
+    let unfinished = path.with_added_extension(UNFINISHED);
+    if unfinished.exists() {
+        if TaskLock::is_taken(&Os, &unfinished, Task::Sync).unwrap_or(false) {
+            return Err(exists());
+        }
+        std::fs::remove_dir_all(&unfinished).map_err(SyncError::io(&unfinished, "remove"))?;
+    }
+    let filled = fill(process, location, &unfinished, key.as_ref(), should_continue, progress);
+    let version = filled.inspect_err(|_| drop(std::fs::remove_dir_all(&unfinished)))?;
+    Os.rename(&unfinished, path)
+        .and_then(|()| Os.sync_directory(path.parent().unwrap_or(path)))
+        .map_err(SyncError::io(path, "create"))?;
+    Ok(version)
+}
+
+fn fill(
+    process: &Arc<Process>,
+    location: Location,
+    path: &Path,
+    key: Option<&GivenKey>,
+    should_continue: ShouldContinue<'_>,
+    progress: Progress<'_>,
+) -> Result<Version> {
+    // No background work may outlive the directory's name.
+    let options = OpenOptions { create: true, limits: maniac_store::Limits::NEVER, ..OpenOptions::default() };
+    let store = Store::open_with(path, options, key.map_or(&KeyChoice::None, |given| &given.choice))?;
+    let origin = Origin::open(process, &store, location, should_continue, progress)?;
+    origin.start_tracking(true)?;
+    let tracking = origin.fetch()?;
+    Ok(BranchWriter::lock(process, &store, BranchId::MAIN, Duration::ZERO, &|| false)?
+        .fast_forward(&tracking.snapshot)?)
+}

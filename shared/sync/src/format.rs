@@ -1,0 +1,166 @@
+//! The objects of an origin. docs/format.md has the same tables.
+//!
+//! ```text
+//! object = header (52) | zstd(pages), or nonce (12) | that, encrypted | tag (16) | checksum (8)
+//! page   = number (4) | checksum of the new page (8) | the new page XOR the parent commit's
+//! ```
+//!
+//! A commit with many pages has earlier parts, which are objects of the same form.
+
+use maniac_base::{PageNo, checksum};
+use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};
+
+pub const FORMAT: u32 = 1;
+pub const HEADER: usize = 52;
+const MAGIC: &[u8; 4] = b"MNSY";
+const PAGE_PREFIX: usize = 12;
+const CHECKSUM: usize = 8;
+/// A part ends with the page that reaches this size, before compression.
+pub const PART_BYTES: usize = 8 << 20;
+const MAX_PAGE_SIZE: usize = 1 << 16;
+const ZSTD_LEVEL: i32 = 3;
+
+pub fn commit_name(sequence: u64) -> String {
+    format!("commits/{sequence:016x}")
+}
+
+pub fn part_name(id: u64, part: u32) -> String {
+    format!("parts/{id:016x}-{part:08x}")
+}
+
+/// Identifies a commit. The origin's first commit has the sequence number 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    pub sequence: u64,
+    /// A random number.
+    pub id: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    pub position: Position,
+    pub parent_id: u64,
+    /// The id of the master key, or 0 without encryption.
+    pub key_id: u64,
+    pub page_size: u32,
+    pub page_count: u32,
+    /// The number of the commit's parts before this object.
+    pub part: u32,
+}
+
+pub enum Defect {
+    Corrupt(&'static str),
+    Newer(u32),
+}
+
+impl Header {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = [*MAGIC, FORMAT.to_le_bytes()].concat();
+        out.extend(
+            [self.position.sequence, self.position.id, self.parent_id, self.key_id].map(u64::to_le_bytes).concat(),
+        );
+        out.extend([self.page_size, self.page_count, self.part].map(u32::to_le_bytes).concat());
+        out
+    }
+
+    /// Decodes the start of an object, without verifying its checksum.
+    pub fn decode(object: &[u8]) -> Result<Header, Defect> {
+        let bytes = object.first_chunk::<HEADER>().filter(|bytes| bytes.starts_with(MAGIC));
+        let bytes = bytes.ok_or(Defect::Corrupt("it does not start with a header"))?;
+        let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let page_size = u32_at(40);
+        if u32_at(4) > FORMAT {
+            return Err(Defect::Newer(u32_at(4)));
+        } else if !page_size.is_power_of_two() || !(512..=MAX_PAGE_SIZE).contains(&(page_size as usize)) {
+            return Err(Defect::Corrupt("its page size is invalid"));
+        }
+        let position = Position { sequence: u64_at(8), id: u64_at(16) };
+        Ok(Header {
+            position,
+            parent_id: u64_at(24),
+            key_id: u64_at(32),
+            page_size,
+            page_count: u32_at(44),
+            part: u32_at(48),
+        })
+    }
+
+    /// Decodes the header of a whole object, and verifies its checksum.
+    pub fn verify(object: &[u8]) -> Result<Header, Defect> {
+        match object.split_last_chunk::<CHECKSUM>() {
+            Some((content, sum)) if checksum(content).to_le_bytes() == *sum => Header::decode(content),
+            _ => Err(Defect::Corrupt("it does not match its checksum")),
+        }
+    }
+}
+
+/// The uncompressed pages of one object.
+#[derive(Default)]
+pub struct Pages(Vec<u8>);
+
+impl Pages {
+    pub fn byte_count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Adds a page as its difference from `old`, which is empty if there is no base.
+    pub fn push(&mut self, no: PageNo, old: &[u8], new: &[u8]) {
+        self.0.extend(no.0.to_le_bytes());
+        self.0.extend(checksum(new).to_le_bytes());
+        let start = self.0.len();
+        self.0.extend(new);
+        xor(&mut self.0[start..], old);
+    }
+
+    pub fn iter(&self, page_size: u32) -> impl Iterator<Item = PageChange<'_>> {
+        self.0.chunks_exact(PAGE_PREFIX + page_size as usize).map(PageChange)
+    }
+
+    pub fn encode(&self, header: &Header, key: Option<(&MasterKey, Nonce)>) -> Vec<u8> {
+        let mut body = Vec::with_capacity(zstd_safe::compress_bound(self.0.len()));
+        zstd_safe::compress(&mut body, &self.0, ZSTD_LEVEL).expect("the buffer has the maximum size");
+        let mut object = header.encode();
+        if let Some((key, nonce)) = key {
+            let tag = key.shared_key().cipher(Purpose::Sync, &nonce).encrypt(nonce, &object, &mut body);
+            object.extend(nonce);
+            body.extend(tag);
+        }
+        object.extend(body);
+        object.extend(checksum(&object).to_le_bytes());
+        object
+    }
+
+    /// Decodes an object that [`Header::verify`] has accepted.
+    pub fn decode(object: &[u8], key: Option<&MasterKey>) -> Result<Pages, Defect> {
+        let (header, body) = object[..object.len() - CHECKSUM].split_at(HEADER);
+        let decrypt = |key: &MasterKey| {
+            let (nonce, encrypted) = body.split_first_chunk::<NONCE>()?;
+            key.shared_key().cipher(Purpose::Sync, nonce).decrypt(*nonce, header, encrypted).ok()
+        };
+        let decrypted = key.map(|key| decrypt(key).ok_or(Defect::Corrupt("it has been altered"))).transpose()?;
+        let mut pages = Vec::with_capacity(PART_BYTES + PAGE_PREFIX + MAX_PAGE_SIZE);
+        zstd_safe::decompress(&mut pages, decrypted.as_deref().unwrap_or(body))
+            .map_err(|_| Defect::Corrupt("it cannot be decompressed"))?;
+        Ok(Pages(pages))
+    }
+}
+
+pub struct PageChange<'p>(&'p [u8]);
+
+impl PageChange<'_> {
+    pub fn page_no(&self) -> PageNo {
+        PageNo(u32::from_le_bytes(*self.0.first_chunk().expect("a page has a prefix")))
+    }
+
+    /// Returns the new page, or `None` if `old` is not the page that the change was made from.
+    pub fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
+        let mut page = self.0[PAGE_PREFIX..].to_vec();
+        xor(&mut page, old);
+        (checksum(&page).to_le_bytes() == self.0[4..PAGE_PREFIX]).then_some(page)
+    }
+}
+
+fn xor(page: &mut [u8], other: &[u8]) {
+    page.iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
+}

@@ -1,0 +1,27 @@
+//! Clones, fetches and pushes the main branch through a bucket or a folder, without a server.
+//!
+//! ```text
+//!   origin (a bucket)     commits/1   commits/2   commits/3      each created once, conditionally
+//!                             │ fetch     │           ↑ push
+//!   maniac/origin          ───●───────────●───────────●──        the same pages on every clone
+//!                              \\           \\ merge   / fast-forward
+//!   main                    ────●────○──────●────○──●────        ○: local commits
+//! ```
+//!
+//! This crate moves pages. Merging the tracking branch into `main` needs SQL, and is the host's
+//! task. See docs/design/090-clones.md.
+
+#![warn(missing_docs)]
+
+mod clone;
+mod error;
+mod format;
+mod location;
+mod origin;
+mod tracking;
+
+pub use clone::clone;
+pub use error::SyncError;
+pub use location::Location;
+pub use origin::{Origin, Progress, Transfer};
+pub use tracking::{Divergence, TRACKING_BRANCH, Tracking};

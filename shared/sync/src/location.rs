@@ -1,0 +1,100 @@
+//! The URL and options of an origin, and the file `SYNC` in which a store keeps them.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind::NotFound;
+
+use maniac_crypto::{GivenKey, KeyChoice};
+use maniac_disk::{read_whole, replace_whole};
+use maniac_remote::{Bucket, RemoteError};
+use maniac_store::Store;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use crate::error::{Result, SyncError};
+
+const NAME: &str = "SYNC";
+const KEYFILE: &str = "keyfile";
+const MAX_BYTES: u64 = 1 << 20;
+
+/// The options that this process was last given for a URL. Their secrets are never stored.
+static GIVEN_OPTIONS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+
+/// A bucket, and the source of the key for its objects.
+pub struct Location {
+    pub(crate) bucket: Bucket,
+    keyfile: Option<String>,
+}
+
+impl Location {
+    /// Parses a URL, or the path of a folder. `options` is empty or a JSON object, with the options
+    /// of a bucket and `keyfile`. Nothing is requested yet.
+    ///
+    /// # Errors
+    /// `Remote` if the URL or an option is invalid.
+    pub fn new(url: &str, options: &str) -> Result<Location> {
+        let absolute = |path: &str| std::path::absolute(path).map_err(SyncError::io(path.as_ref(), "resolve"));
+        let url = match url.contains("://") {
+            true => url.to_owned(),
+            false => maniac_remote::folder_url(&absolute(url)?),
+        };
+        // The bucket reports options that are not an object.
+        let mut object: Option<Map<String, Value>> = serde_json::from_str(options).ok();
+        let keyfile = match object.as_mut().and_then(|object| object.remove(KEYFILE)) {
+            Some(Value::String(path)) if matches!(KeyChoice::of_parameter(Some(&path)), KeyChoice::File(_)) => {
+                Some(absolute(&path)?.to_string_lossy().into_owned())
+            }
+            Some(_) => {
+                return Err(RemoteError::BadOptions { url, reason: "keyfile must be the path of a file".into() }.into());
+            }
+            None => None,
+        };
+        let options = object.map_or_else(|| options.to_owned(), |object| Value::Object(object).to_string());
+        let bucket = Bucket::open(&url, &options)?;
+        if !options.is_empty() {
+            GIVEN_OPTIONS.lock().insert(bucket.url().to_owned(), options);
+        }
+        Ok(Location { bucket, keyfile })
+    }
+
+    /// Returns the origin that a store remembers.
+    ///
+    /// # Errors
+    /// `NoOrigin` if there is none, and `Local` if the setting cannot be read.
+    pub fn of(store: &Store) -> Result<Location> {
+        let path = store.path().join(NAME);
+        let setting = match read_whole(&**store.disk(), &path, MAX_BYTES) {
+            Err(error) if error.kind() == NotFound => {
+                return Err(SyncError::NoOrigin { path: store.path().to_owned() });
+            }
+            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice::<Value>(&bytes)?)),
+        };
+        let setting = setting.map_err(SyncError::io(&path, "read"))?;
+        let [url, options, keyfile] = ["url", "options", KEYFILE].map(|name| setting[name].as_str());
+        let url = url.unwrap_or_default();
+        let given = GIVEN_OPTIONS.lock().get(url).cloned();
+        let bucket = Bucket::open(url, given.as_deref().or(options).unwrap_or_default())?;
+        Ok(Location { bucket, keyfile: keyfile.map(str::to_owned) })
+    }
+
+    /// Returns the URL.
+    pub fn url(&self) -> &str {
+        self.bucket.url()
+    }
+
+    pub(crate) fn save(&self, store: &Store) -> Result<()> {
+        let setting = json!({"url": self.url(), "options": self.bucket.public_options(), KEYFILE: self.keyfile});
+        let (disk, path) = (&**store.disk(), store.path().join(NAME));
+        replace_whole(disk, &path, |file| {
+            file.write_all_at(setting.to_string().as_bytes(), 0).and_then(|()| file.sync_data())
+        })
+        .and_then(|()| disk.sync_directory(store.path()))
+        .map_err(SyncError::io(&path, "write"))
+    }
+
+    /// Returns the key in `keyfile`, or else that of `default`.
+    pub(crate) fn key(&self, default: &KeyChoice) -> Result<Option<GivenKey>> {
+        let choice =
+            self.keyfile.as_deref().map_or_else(|| default.clone(), |path| KeyChoice::of_parameter(Some(path)));
+        choice.find().map_err(|reason| SyncError::mismatch(self.url(), format!("needs a key, but {reason}")))
+    }
+}

@@ -1,0 +1,70 @@
+//! The branch that holds the origin's pages. Its label is the origin's commit that it equals.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, PageSource};
+use maniac_connection::{Label, has_same_pages, label_of};
+use maniac_store::{Snapshot, Store, StoreError};
+
+use crate::error::Result;
+use crate::format::Position;
+
+/// The name of the tracking branch.
+pub const TRACKING_BRANCH: &str = "maniac/origin";
+
+/// The head of the tracking branch.
+pub struct Tracking {
+    /// The origin's content as it was last fetched or pushed.
+    pub snapshot: Snapshot,
+    pub(crate) position: Position,
+}
+
+/// The sides that have changed since `main` and the tracking branch last agreed.
+#[derive(Clone, Copy, Debug)]
+pub struct Divergence {
+    /// True if fetched changes have not been merged.
+    pub has_incoming: bool,
+    /// True if local changes have not been pushed.
+    pub has_outgoing: bool,
+}
+
+impl Tracking {
+    /// Reads the head of the tracking branch, if the store has one.
+    ///
+    /// # Errors
+    /// `Local` if the store cannot be read.
+    pub fn read(store: &Arc<Store>) -> Result<Option<Tracking>> {
+        let branch = match store.refs().branch(TRACKING_BRANCH) {
+            Err(StoreError::NoSuchBranch { .. }) => return Ok(None),
+            branch => branch?,
+        };
+        let (_, snapshot) = store.newest_snapshot(branch.id)?;
+        let label = if branch.commits == 0 { 0 } else { u128::from_le_bytes(label_of(&snapshot)?) };
+        Ok(Some(Tracking { snapshot, position: Position { sequence: label as u64, id: (label >> 64) as u64 } }))
+    }
+
+    /// Returns the number of the origin's commits that the branch includes.
+    pub fn commits(&self) -> u64 {
+        self.position.sequence
+    }
+
+    /// Compares the branch with a snapshot of `main`.
+    ///
+    /// # Errors
+    /// `Local` if the store cannot be read.
+    pub fn divergence(&self, main: &Snapshot) -> Result<Divergence> {
+        debug_assert_eq!(main.branch(), BranchId::MAIN);
+        if self.commits() == 0 {
+            return Ok(Divergence { has_incoming: false, has_outgoing: main.page_count() > 0 });
+        }
+        let base = main.merge_bases(&self.snapshot)?.newest;
+        Ok(Divergence {
+            has_incoming: !has_same_pages(&base, &self.snapshot)?,
+            has_outgoing: !has_same_pages(&base, main)?,
+        })
+    }
+}
+
+pub(crate) fn label(position: Position) -> Label {
+    (u128::from(position.id) << 64 | u128::from(position.sequence)).to_le_bytes()
+}

@@ -1,0 +1,215 @@
+"""Clones push and pull through a folder, or through the bucket that MANIAC_ORIGIN names."""
+
+import threading
+
+from branching import *
+
+ORIGIN = os.environ.get("MANIAC_ORIGIN", "origin")
+SETUP = """CREATE TABLE notes(id INTEGER PRIMARY KEY AUTOINCREMENT, token TEXT, a, b);
+CREATE TABLE replies(id INTEGER PRIMARY KEY, note INTEGER REFERENCES notes, token TEXT);
+INSERT INTO notes(token) VALUES ('one'), ('two'), ('three');"""
+
+
+def publish(setup=SETUP):
+    db = open_store("hub")
+    db.executescript(setup)
+    assert call(db, "push", ORIGIN)["pushed"]
+    return db
+
+
+def clone(name):
+    call(sqlite3.connect(":memory:"), "clone", ORIGIN, f"{name}.maniac")
+    return open_store(name)
+
+
+def commits():
+    return sorted(pathlib.Path(ORIGIN, "commits").glob("?" * 16))
+
+
+def push_without_response(name):
+    """Kills a push after its commit has reached the origin. Returns that commit, if there is one."""
+    before = commits()
+    with contextlib.closing(open_store(name, "maniac/origin", "&_maniac_internal=1")) as blocker:
+        blocker.execute("BEGIN IMMEDIATE")
+        process = subprocess.Popen([MANIAC, "push", f"{name}.maniac"], stdout=subprocess.DEVNULL)
+        eventually(lambda: process.poll() is not None or commits() != before)
+        process.kill()
+        process.wait()
+    return commits()[-1] if commits() != before else None
+
+
+def round_trip():
+    hub, laptop = publish(SETUP + f"CREATE TABLE large AS SELECT i, randomblob(1000) v FROM {numbers(12000)}"), clone("laptop")
+    assert_same(laptop, hub)
+    assert not call(laptop, "push")["pushed"] and call(laptop, "pull")["fetched"] == 0
+    run = duckdb("CALL maniac_attach('hub.maniac', schema := 'm')")
+    hub.executescript("UPDATE notes SET a = 1; INSERT INTO notes(token) VALUES ('hub'); UPDATE large SET i = -i WHERE i % 120 = 0")
+    laptop.executescript("UPDATE notes SET b = 2; INSERT INTO notes(token) VALUES ('laptop'); INSERT INTO replies VALUES (1, 4, 'laptop')")
+    assert call(hub, "push")["bytes"] < 50_000
+    fails(lambda: call(laptop, "push"), "pull first")
+    assert rows(laptop, "SELECT commits, has_unpushed, has_unmerged FROM maniac_origin") == [(2, 1, 1)]
+    fails(lambda: call(laptop, "pull", "keep ids"), "conflict")
+    assert call(laptop, "pull")["renumbered"] == {"notes": {"4": 5}}
+    call(laptop, "push")
+    assert call(hub, "pull")["rows"] is None
+    assert_same(hub, laptop)
+    assert rows(hub, "SELECT n.token FROM notes n JOIN replies r ON r.note = n.id") == [("laptop",)]
+    assert rows(hub, "SELECT a, b FROM notes WHERE id = 1") == [(1, 2)]
+    assert_mirrored(run, hub, "notes", "id")
+    assert_same(clone("late"), hub)
+    assert rows(hub, "SELECT commits, has_unpushed, has_unmerged FROM maniac_origin") == [(3, 0, 0)]
+
+
+def errors():
+    hub, stranger = publish(), open_store("stranger")
+    stranger.execute("CREATE TABLE t(x)")
+    fails(lambda: call(stranger, "pull"), "has no origin")
+    fails(lambda: call(stranger, "push", ORIGIN), "another database")
+    fails(lambda: call(hub, "clone", "nowhere", "x.maniac"), "nothing has been pushed")
+    fails(lambda: call(hub, "clone", ORIGIN, "stranger.maniac"), "exists")
+    call(stranger, "remote", f"file://{os.getcwd()}/backup")
+    call(stranger, "wait_remote")
+    fails(lambda: call(hub, "clone", "backup", "x.maniac"), "maniac_restore")
+    fails(lambda: open_store("hub", "maniac/origin").execute("DELETE FROM notes"), "readonly")
+    laptop = clone("laptop")
+    hub.executescript("DELETE FROM notes; SELECT maniac_push()")
+    intact = commits()[1].read_bytes()
+    commits()[1].write_bytes(intact[:-20] + bytes(20))
+    fails(lambda: call(laptop, "pull"), "corrupt")
+    fails(lambda: clone("x"), "corrupt")
+    assert not list(pathlib.Path().glob("x.*"))
+    commits()[1].write_bytes(intact)
+    os.rename(ORIGIN, "moved")
+    fails(lambda: call(hub, "push"), "lacks commit 2")
+    laptop.execute("SELECT maniac_push('moved')")
+    call(laptop, "pull")
+    assert_same(laptop, hub)
+
+
+def encryption():
+    for name in "key", "other":
+        pathlib.Path(name).write_bytes(os.urandom(32))
+    maniac("sql", "hub.maniac", "--create", "--keyfile", "key", "CREATE TABLE t AS SELECT 'secret' v")
+    maniac("push", "hub.maniac", ORIGIN, "--keyfile", "key")
+    for key in [], ["--keyfile", "other"]:
+        assert "is encrypted with key" in maniac("clone", ORIGIN, "laptop.maniac", *key, code=1)
+    maniac("clone", ORIGIN, "laptop.maniac", "--keyfile", "key")
+    assert "key" in maniac("sql", "laptop.maniac", "SELECT * FROM t", code=1)
+    maniac("sql", "laptop.maniac", "--keyfile", "key", f"INSERT INTO t VALUES ('secret'); SELECT maniac_rekey(x'{pathlib.Path('other').read_bytes().hex()}')")
+    assert "keyfile" in maniac("push", "laptop.maniac", "--keyfile", "other", code=1)
+    maniac("push", "laptop.maniac", ORIGIN, "--keyfile", "other", "--options", '{"keyfile": "key"}')
+    maniac("pull", "hub.maniac", "--keyfile", "key")
+    assert maniac_json("sql", "hub.maniac", "--keyfile", "key", "SELECT count(*) n FROM t") == [{"n": 2}]
+    zstd_frame = bytes.fromhex("28b52ffd")
+    assert not any(b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file())
+    assert not any(file.read_bytes()[52:56] == zstd_frame for file in commits())
+
+
+def background():
+    hub, laptop = publish(), clone("laptop")
+    hub.executescript("UPDATE notes SET a = 'hub' WHERE id = 1; SELECT maniac_push()")
+    laptop.execute("UPDATE notes SET a = 'laptop' WHERE id = 1")
+    call(laptop, "sync", "20 ms")
+    assert "1 conflict" in eventually(lambda: value(laptop, "SELECT last_error FROM maniac_origin"))
+    assert "nothing was merged" not in maniac("pull", "laptop.maniac", "--on-conflict", "ours", "--dry-run")
+    call(laptop, "sync", "20 ms", "theirs")
+    with Service("sync", "hub.maniac", "--interval", "20 ms"):
+        for n in range(30):
+            (hub, laptop)[n % 2].execute("INSERT INTO notes(token) VALUES (?)", [n])
+            time.sleep(0.01)
+        eventually(lambda: dump(hub) == dump(laptop))
+    assert value(hub, "SELECT count(*) FROM notes") == 33
+    assert rows(hub, "SELECT key, origin, local FROM maniac_resolved_conflicts") == [('{"id":1}', '{"a":"hub"}', '{"a":"laptop"}')]
+    laptop.close()
+
+
+def concurrent_pushes():
+    hub = publish()
+    names = [clone(f"d{n}").close() or f"d{n}" for n in range(4)]
+
+    def device(name):
+        db = open_store(name)
+        for n in range(8):
+            db.execute("INSERT INTO notes(token) VALUES (?)", [f"{name}-{n}"])
+            while True:
+                try:
+                    call(db, "pull") and call(db, "push")
+                    break
+                except sqlite3.Error as error:
+                    assert "pull first" in str(error), error
+
+    threads = [threading.Thread(target=device, args=[name]) for name in names]
+    for step in "start", "join":
+        for thread in threads:
+            getattr(thread, step)()
+    call(hub, "pull")
+    assert rows(hub, "SELECT count(*), count(DISTINCT token) FROM notes") == [(35, 35)]
+
+
+def simulation():
+    """Ten devices write unique tokens. Each is in the result once, or a listed conflict has it."""
+    for seed in range(SEED * 100, SEED * 100 + SCALE):
+        os.mkdir(str(seed))
+        os.chdir(str(seed))
+        simulate(random.Random(seed))
+        os.chdir("..")
+
+
+def simulate(rng):
+    publish()
+    devices = {f"d{n}": clone(f"d{n}") for n in range(10)}
+    inserted, updated, delayed = set(), set(), None
+    for db in list(devices.values())[::2]:
+        call(db, "retain", 0)
+    for step in range(500):
+        name = rng.choice(sorted(devices))
+        db, action, token = devices[name], rng.random(), f"<{step}>"
+        policy = rng.choice(["ours", "theirs"])
+        if action < 0.25:
+            note = db.execute("INSERT INTO notes(token) VALUES (?)", [token]).lastrowid
+            db.execute("INSERT INTO replies(note, token) VALUES (?, ?)", [note, token])
+            inserted.add(token)
+        elif action < 0.45:
+            # Appending keeps the earlier tokens that the device has seen.
+            column = rng.choice("ab")
+            db.execute(f"UPDATE notes SET {column} = ifnull({column}, '') || ? WHERE id = ?", [token, rng.randint(1, 3)])
+            updated.add(token)
+        elif action < 0.49:
+            db.execute(rng.choice([f"ALTER TABLE notes ADD c{step} DEFAULT 0", f"CREATE TABLE t{step}(x)", f"CREATE INDEX i{step} ON replies(note)", "VACUUM"]))
+        elif action < 0.55:
+            call(db, "gc")
+        elif action < 0.65:
+            call(db, "pull", policy)
+        elif action < 0.75:
+            call(db, "pull", policy)
+            commit = push_without_response(name)
+            if commit and rng.random() < 0.5:
+                # The request is still on its way, and may arrive later or never.
+                delayed = commit, commit.read_bytes()
+                commit.unlink()
+        elif action < 0.78 and delayed and not delayed[0].exists():
+            delayed[0].write_bytes(delayed[1])
+        elif action < 0.85:
+            offset = rng.choice(["-400d", "+400d", "-1h"])
+            for command in ["pull", "--on-conflict", policy], ["push"]:
+                subprocess.run(["faketime", "-f", offset, MANIAC, *command, f"{name}.maniac"], check=True, stdout=subprocess.DEVNULL)
+        else:
+            call(db, "pull", policy)
+            call(db, "push")
+    for db in list(devices.values()) * 2:
+        call(db, "pull", "theirs")
+        call(db, "push")
+    result = clone("result")
+    for db in devices.values():
+        assert_same(db, result)
+        assert_sound(db)
+        assert rows(db, "SELECT name FROM maniac_tags") == []
+    assert sorted(token for token, in rows(result, "SELECT token FROM notes WHERE id > 3")) == sorted(inserted)
+    assert value(result, "SELECT count(*) FROM replies r JOIN notes n ON n.id = r.note AND n.token = r.token") == len(inserted)
+    assert value(result, "SELECT count(*) FROM replies") == len(inserted)
+    kept = value(result, "SELECT group_concat(ifnull(a, '') || ifnull(b, '')) FROM notes")
+    listed = value(result, "SELECT group_concat(iif(resolution = 'replaced', local, origin)) FROM maniac_resolved_conflicts")
+    assert all(kept.count(token) == 1 or token not in kept and token in listed for token in updated)
+
+
+run_case(globals())

@@ -1,0 +1,171 @@
+"""Merges by column, renumbering, dry runs, fast-forwards, reverts and resets."""
+
+from branching import *
+
+SHOP = """
+CREATE TABLE orders(id INTEGER PRIMARY KEY AUTOINCREMENT, note TEXT, parent INTEGER REFERENCES orders);
+CREATE TABLE items(id INTEGER PRIMARY KEY, order_id INTEGER REFERENCES orders(id), what TEXT);
+CREATE TABLE invoices(order_id INTEGER PRIMARY KEY REFERENCES orders, total);
+CREATE TABLE payments(invoice TEXT REFERENCES invoices, amount);
+CREATE TABLE labels(order_id REFERENCES orders, label, PRIMARY KEY (order_id, label)) WITHOUT ROWID;
+CREATE TABLE colors(id INTEGER PRIMARY KEY, name UNIQUE);
+CREATE VIRTUAL TABLE outer_text USING fts5(note, content = 'orders', content_rowid = 'id');
+CREATE VIRTUAL TABLE own_text USING fts5(note);
+CREATE TRIGGER index_order AFTER INSERT ON orders BEGIN
+    INSERT INTO outer_text(rowid, note) VALUES (new.id, new.note);
+    INSERT INTO own_text(rowid, note) VALUES (new.id, new.note);
+END;
+INSERT INTO orders(note) VALUES ('first');
+"""
+
+
+def fork(setup):
+    main = open_store()
+    main.executescript(setup + "; SELECT maniac_branch_create('dev')")
+    return main, open_store(branch="dev")
+
+
+def columns():
+    main, dev = fork("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO t VALUES (1, 1, 10, 0), (2, 1, 10, 0)")
+    main.executescript("UPDATE t SET a = 2, c = 5 WHERE id = 1; UPDATE t SET a = 8 WHERE id = 2")
+    dev.executescript("UPDATE t SET b = 20, c = 5 WHERE id = 1; UPDATE t SET b = 3 WHERE id = 2")
+    for db, source in (main, "dev"), (dev, "main"):
+        fails(lambda: call(db, "merge", source), "1 conflict")
+        assert rows(db, "SELECT kind, key FROM maniac_conflicts") == [("constraint", '{"id":2}')]
+    dev.execute("UPDATE t SET b = 9 WHERE id = 2")
+    head = call(main, "head")
+    assert call(main, "merge", "dev", "dry run")["rows"] == 2 and call(main, "head") == head
+    assert call(main, "merge", "dev")["conflicts"] == 0
+    assert rows(main, "SELECT * FROM t") == [(1, 2, 20, 5), (2, 8, 9, 0)]
+    fails(lambda: call(main, "merge", "dev", "ours, theirs"), "only one")
+
+
+def renumbering():
+    main, dev = fork(SHOP)
+    for db, name in (main, "ada"), (dev, "bob"):
+        db.executescript(f"""PRAGMA foreign_keys = ON;
+            INSERT INTO orders(note) VALUES ('{name}'); INSERT INTO orders(note, parent) VALUES ('same', 2);
+            INSERT INTO items(order_id, what) VALUES (2, 'tea'); INSERT INTO invoices VALUES (2, '{name}');
+            INSERT INTO payments VALUES (2, '{name}'); INSERT INTO labels VALUES (2, '{name}');
+            INSERT INTO colors(name) VALUES ('red')""")
+    dev.execute("UPDATE orders SET parent = 2 WHERE id = 1")
+    fails(lambda: call(dev, "merge", "main"), "conflict")
+    before, expected = dump(dev), {"items": {"1": 2}, "orders": {"2": 4, "3": 5}}
+    assert call(dev, "merge", "main", "renumber, dry run")["renumbered"] == expected
+    assert_same(dev, before)
+    assert call(dev, "merge", "main", "renumber")["renumbered"] == expected
+    assert rows(dev, "SELECT * FROM orders") == [(1, "first", 4), (2, "ada", None), (3, "same", 2), (4, "bob", None), (5, "same", 4)]
+    assert rows(dev, "SELECT * FROM items") == [(1, 2, "tea"), (2, 4, "tea")]
+    for table, two, four in ("invoices", 2, 4), ("labels", 2, 4), ("payments", "2", "4"):
+        assert sorted(rows(dev, f"SELECT * FROM {table}")) == [(two, "ada"), (four, "bob")], table
+    assert rows(dev, "SELECT * FROM colors") == [(1, "red")] and value(dev, "SELECT seq FROM sqlite_sequence") == 5
+    for index in "outer_text", "own_text":
+        assert [value(dev, f"SELECT rowid FROM {index}(?)", name) for name in ("ada", "bob")] == [2, 4]
+        dev.execute(f"INSERT INTO {index}({index}, rank) VALUES ('integrity-check', 1)")
+    # A later change of the row that has kept its id reaches that row.
+    main.execute("UPDATE items SET what = 'green tea'")
+    call(main, "merge", "dev")
+    assert rows(main, "SELECT * FROM items") == [(1, 2, "green tea"), (2, 4, "tea")]
+    assert rows(main, "PRAGMA foreign_key_check") == []
+
+
+def fast_forward():
+    main, dev = fork("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (0, 0)")
+    run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
+    for round in range(3):
+        reader, old = open_store(), dump(main)
+        reader.executescript("BEGIN; SELECT * FROM t")
+        dev.executescript(f"ALTER TABLE t ADD c{round}; INSERT INTO t(v) SELECT hex(randomblob(300)) FROM {numbers(2000)}")
+        result = call(main, "merge", "dev")
+        assert result["rows"] is None and value(main, "SELECT bytes FROM maniac_log WHERE version = ?", result["version"]) < 5000
+        assert_same(main, dev)
+        assert_same(reader, old)
+        assert_mirrored(run, main, "t", "id")
+        # A small merge in between does not count as a change of main.
+        dev.execute("UPDATE t SET v = ? WHERE id = 0", [round + 1])
+        assert call(main, "merge", "dev")["rows"] == 1
+    call(main, "branch_drop", "dev")
+    assert_sound(main)
+
+
+def random_fast_forwards():
+    """Branches take each other's pages, between checkpoints, pruning and reopening."""
+    for seed in range(SEED * 100, SEED * 100 + 4 * SCALE):
+        rng, name = random.Random(seed), f"s{seed}"
+        main = open_store(name)
+        main.executescript(f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t SELECT i, zeroblob(2000) FROM {numbers(400)}")
+        keeps_history = seed % 2
+        call(main, "retain", "7 days" if keeps_history else 0)
+        content = lambda db: rows(db, "SELECT id, substr(v, 1, 8) FROM t")
+        expected, past = {"main": content(main)}, []
+        for step in range(60):
+            branch, action = rng.choice(sorted(expected)), rng.random()
+            db = open_store(name, branch)
+            if action < 0.5:
+                if len(expected) < 2 or rng.random() < 0.3:
+                    call(db, "branch_create", source := f"b{step}")
+                else:
+                    source = rng.choice(sorted(expected.keys() - {branch}))
+                other = open_store(name, source)
+                call(other, "merge", branch, "theirs")
+                other.execute(f"REPLACE INTO t SELECT i, randomblob(2000) FROM {numbers(rng.randrange(300, 600))} WHERE i % 5 != {step % 5}")
+                if rng.random() < 0.3:
+                    other.executescript("DELETE FROM t WHERE id > 400; VACUUM")
+                if rng.random() < 0.3:
+                    call(other, "checkpoint")
+                assert call(db, "merge", source)["rows"] is None, (seed, step)
+                expected[branch] = expected[source] = content(other)
+                other.close()
+                if source != "main" and rng.random() < 0.4 and not rows(db, "SELECT 1 FROM maniac_branches WHERE parent = ?", source):
+                    call(db, "branch_drop", source)
+                    del expected[source]
+            elif action < 0.85:
+                for _ in range(3):
+                    db.execute("UPDATE t SET v = random() % 100 WHERE id = ?", [rng.choice([1, 2, 5, 399])])
+                expected[branch] = content(db)
+            else:
+                call(db, rng.choice(["checkpoint", "gc"]))
+            past.append((branch, call(db, "head"), expected[branch]))
+            db.close()
+            for branch in expected:
+                with contextlib.closing(open_store(name, branch)) as db:
+                    assert content(db) == expected[branch], (seed, step, branch)
+        count = "SELECT count(*) || ' ' || sum(id * length(v)) FROM t"
+        for branch, version, then in past[::4] if keeps_history else []:
+            if branch in expected:
+                db = open_store(name, branch, f"&at={version}")
+                assert content(db) == then and value(db, "PRAGMA integrity_check") == "ok", (seed, version)
+                assert value(db, count) in maniac("sql", f"{name}.maniac", count, "--branch", branch, "--at", version)
+        assert_sound(main)
+
+
+def revert_and_reset():
+    db = open_store()
+    db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a INT, b INT)")
+    commit = lambda sql: db.executescript(sql) and call(db, "head")
+    first, start = commit("INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)"), dump(db)
+    bad = commit("BEGIN; UPDATE t SET a = 0; INSERT INTO t VALUES (3, 3, 3); COMMIT")
+    commit("UPDATE t SET b = 7 WHERE id = 1")
+    assert call(db, "revert", bad)["rows"] == 3
+    assert rows(db, "SELECT * FROM t") == [(1, 1, 7), (2, 2, 2)] and value(db, "SELECT seq FROM sqlite_sequence") == 3
+    fails(lambda: call(db, "revert", first), "1 conflict")
+    for statement in "ALTER TABLE t ADD c", "ALTER TABLE t RENAME a TO z", "ALTER TABLE t DROP b", "ALTER TABLE t RENAME TO u", "DROP TABLE t":
+        before = rows(db, "SELECT * FROM t"), rows(db, "SELECT name FROM pragma_table_info('t')"), rows(db, "SELECT * FROM sqlite_sequence")
+        call(db, "revert", commit(statement))
+        assert before == (rows(db, "SELECT * FROM t"), rows(db, "SELECT name FROM pragma_table_info('t')"), rows(db, "SELECT * FROM sqlite_sequence")), statement
+    call(db, "tag", "now")
+    fails(lambda: call(db, "revert", call(db, "head") + 1), "not a transaction")
+    run, now = duckdb("CALL maniac_attach('s.maniac', schema := 'm')"), dump(db)
+    version = call(db, "reset", first)
+    assert_same(db, start)
+    assert_mirrored(run, db, "t", "b")
+    assert call(db, "reset", first) == version
+    assert maniac_json("reset", "s.maniac", "now")["version"] > version
+    assert_same(db, now)
+    assert "Dry run" in maniac("revert", "s.maniac", call(db, "head"), "--dry-run")
+    fails(lambda: call(db, "reset", 0), "did not exist")
+    db.execute("BEGIN")
+    fails(lambda: call(db, "reset", first), "transaction of its own")
+
+
+run_case(globals())

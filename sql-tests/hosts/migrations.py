@@ -1,0 +1,322 @@
+"""An online migration gives what its script gives on a plain copy of the source at the cutover."""
+
+import itertools
+import socket
+import threading
+
+from branching import *
+
+SETUP = f"""
+CREATE TABLE users(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, price, score INTEGER);
+CREATE TABLE notes(key TEXT PRIMARY KEY, name TEXT COLLATE NOCASE, price, score INTEGER);
+CREATE TABLE events(name TEXT, price, score INTEGER);
+CREATE TABLE pairs(name TEXT, price, score INTEGER, PRIMARY KEY (score, name)) WITHOUT ROWID;
+CREATE TABLE versions(id INTEGER PRIMARY KEY, name TEXT);
+CREATE VIRTUAL TABLE search USING fts5(name);
+CREATE INDEX users_score ON users(score);
+INSERT INTO users(name, price, score) SELECT 'n' || i % 40, i * 0.5, i FROM {numbers(300)};
+INSERT INTO notes SELECT 'k' || id, name, price, score FROM users;
+INSERT INTO events SELECT name, score % 3, score % 5 FROM users;
+INSERT INTO pairs SELECT name, price, score FROM users;
+"""
+KEYS = {"users": "id INTEGER PRIMARY KEY AUTOINCREMENT", "notes": "key TEXT PRIMARY KEY", "events": None, "pairs": None}
+REBUILD = """CREATE TABLE new(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL, cents INTEGER, score INTEGER UNIQUE);
+INSERT INTO new SELECT id, name, price * 100, score FROM users; DROP TABLE users; ALTER TABLE new RENAME TO users;"""
+
+
+def create(name="s", parameters=""):
+    db = open_store(name, parameters=parameters)
+    db.executescript(SETUP)
+    return db
+
+
+def random_script(rng):
+    steps = []
+    for n, table in enumerate(rng.sample(sorted(KEYS), rng.randint(1, 4))):
+        key = KEYS[table]
+        declared, copied = (f"{key}, ", f"{key.split()[0]}, ") if key else ("", "")
+        expression = rng.choice(["price", "CAST(price AS TEXT)", "coalesce(price, 0) * 100", "iif(score % 2, NULL, upper(name))"])
+        where = rng.choice(["", " WHERE score % 7 != 0", " ORDER BY name"])
+        choices = [
+            f"CREATE TABLE new({declared}name TEXT, price {rng.choice(['TEXT', 'INTEGER', ''])}, score, twice AS (score * 2));"
+            f"INSERT INTO new SELECT {copied}name, {expression}, score FROM {table}{where}; DROP TABLE {table}; ALTER TABLE new RENAME TO {table}",
+            f"ALTER TABLE {table} ADD extra DEFAULT 7; UPDATE {table} SET extra = {expression} WHERE score % 3",
+            f"UPDATE {table} SET price = length(name) + score",
+            f"CREATE INDEX i{n} ON {table}(lower(name), price)",
+            f"CREATE TABLE archive{n} AS SELECT name, score FROM {table} WHERE score < 100",
+            f"CREATE VIEW v{n} AS SELECT count(*) FROM versions; CREATE TRIGGER t{n} AFTER DELETE ON versions BEGIN SELECT 1; END",
+            f"INSERT INTO versions(name) VALUES ('m{n}'); PRAGMA user_version = {n + 1}",
+        ]
+        steps += rng.choice([[], [f"DELETE FROM {table} WHERE score % 11 = 0"]]) + rng.sample(choices, rng.randint(1, 3))
+        steps += rng.choice([[], [], [f"ALTER TABLE {table} RENAME name TO title"], [f"ALTER TABLE {table} RENAME TO renamed{n}"], [f"DROP TABLE {table}"]])
+    return ";\n".join(steps)
+
+
+def write(db, rng):
+    table, score = rng.choice(sorted(KEYS)), rng.randrange(330)
+    name, price = rng.choice(["n1", "N1", f"x{score}"]), rng.choice([None, 1, 1.0, "1", 2.5, b"\0" * 5000, score])
+    key = ("key, ", f"'k{score}', ") if table == "notes" else ("", "")
+    sql, *parameters = rng.choice(
+        4 * [(f"REPLACE INTO {table}({key[0]}name, price, score) VALUES ({key[1]}?, ?, ?)", name, price, score)]
+        + 4 * [(f"UPDATE OR REPLACE {table} SET name = ?, price = ? WHERE score = ?", name, price, score % rng.choice([5, 330]))]
+        + 3 * [(f"DELETE FROM {table} WHERE score = ?", score)]
+        + [
+            ("DELETE FROM users WHERE id = (SELECT max(id) FROM users)",),
+            ("UPDATE OR REPLACE users SET id = ? WHERE score = ?", score + 400, score),
+            ("INSERT INTO search VALUES (?)", name),
+            ("INSERT INTO versions(name) VALUES (?)", name),
+            (rng.choice(["VACUUM", "ANALYZE", f"PRAGMA user_version = {score}", "SELECT maniac_checkpoint()"]),),
+        ]
+    )
+    db.execute(sql, parameters).fetchall()
+
+
+def assert_equals_offline(db, name, script, store="s"):
+    """Compares the version of the cutover with the script on a plain copy of the version before."""
+    version = value(db, "SELECT cutover_version FROM maniac_migrations WHERE name = ?", name)
+    plain = sqlite3.connect(":memory:", isolation_level=None)
+    with contextlib.closing(open_store(store, parameters=f"&at=maniac/migration/{name}")) as before:
+        assert rows(db, "SELECT version FROM maniac_log WHERE version > ? AND version < ?", call(before, "head"), version) == []
+        before.backup(plain)
+    plain.executescript(script)
+    with contextlib.closing(open_store(store, parameters=f"&at={version}")) as after:
+        assert_same(after, plain, script)
+
+
+@contextlib.contextmanager
+def writer(step, name="s"):
+    """Calls `step` in a thread until the block ends. It may fail once the schema has changed."""
+    stop, errors = threading.Event(), []
+
+    def run():
+        db, rng = open_store(name), random.Random(SEED)
+        while not stop.wait(0.002):
+            try:
+                step(db, rng)
+            except sqlite3.Error as error:
+                if not rows(db, "SELECT 1 FROM maniac_migrations WHERE state = 'Completed'"):
+                    errors.append(error)
+                return
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+    assert not errors, errors
+
+
+def random_scripts():
+    for seed in range(SEED * 1000, SEED * 1000 + 30 * SCALE):
+        rng, store = random.Random(seed), f"s{seed}"
+        db, script = create(store), random_script(rng)
+        try:
+            with writer(write, store):
+                assert call(db, "migration_start", "m", script) == "ReadyForCutover"
+                for _ in range(2):
+                    for _ in range(40):
+                        write(db, rng)
+                    call(db, "migration_start", "m", script)
+                call(db, "migration_cutover", "m")
+        except sqlite3.Error as error:
+            raise AssertionError(f"seed {seed}: {script}") from error
+        assert_equals_offline(db, "m", script, store)
+        assert_sound(db)
+        db.close()
+
+
+def many_changes_without_history():
+    db = create()
+    call(db, "retain", 0)
+    script = REBUILD.replace(" UNIQUE", "")
+    call(db, "migration_start", "m", script)
+    for sql in f"INSERT INTO users(name, price) SELECT 'n', i FROM {numbers(12000)}", "UPDATE users SET price = price + 1":
+        db.executescript(f"{sql}; SELECT maniac_gc()")
+        call(db, "migration_start", "m", script)
+        call(db, "gc")
+    before = dump(db)
+    call(db, "migration_cutover", "m")
+    assert_equals_offline(db, "m", script)
+    call(db, "gc")
+    call(db, "migration_rollback", "m")
+    assert_same(db, before)
+
+
+def kills():
+    """The command is killed in each state. The migration then resumes, or is rolled back."""
+    script, seen = REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)", set()
+    pathlib.Path("m.sql").write_text(script)
+    states = ["Created", "ApplyingDDL", "ReplayingChangesets", "ReadyForCutover", "Cutover", "Completed"]
+    for n, (state, resumes) in enumerate(list(itertools.product(states, [True, False])) * SCALE):
+        db, store = create(f"s{n}"), f"s{n}"
+        db.execute(f"INSERT INTO users(name, price) SELECT 'n', i FROM {numbers(30000)}")
+        schema, now = dump(db)["schema"], lambda: [state for state, in rows(db, "SELECT state FROM maniac_migrations")]
+        with writer(lambda db, rng: db.execute("INSERT INTO events VALUES (1, 2, 3)"), store):
+            process = subprocess.Popen([MANIAC, "migrate", f"{store}.maniac", "m.sql"], stdout=subprocess.DEVNULL)
+            while process.poll() is None and not set(now()) & set(states[states.index(state) :]):
+                pass
+            process.kill()
+            process.wait()
+            seen.update(now())
+            if resumes:
+                maniac("migrate", f"{store}.maniac", "m.sql")
+        if resumes:
+            assert_equals_offline(db, "m", script, store)
+        else:
+            events = value(db, "SELECT count(*) FROM events")
+            maniac("migrate", f"{store}.maniac", "--rollback", "m")
+            assert (dump(db)["schema"], value(db, "SELECT count(*) FROM events")) == (schema, events)
+            assert rows(db, "SELECT name FROM maniac_branches") == [("main",)] and not rows(db, "SELECT * FROM maniac_tags")
+        assert_sound(db)
+    assert "ApplyingDDL" in seen and "Completed" in seen, seen
+
+
+def refusals():
+    db = create()
+    db.executescript(f"""CREATE TRIGGER audit AFTER UPDATE ON notes BEGIN INSERT INTO events VALUES (1, 1, 1); END;
+        CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); CREATE TABLE large AS SELECT i FROM {numbers(10001)}""")
+    head = value(db, "SELECT version FROM maniac_store")
+    for script, reason in {
+        "UPDATE users SET score = (SELECT max(score) FROM users)": "subquery",
+        "UPDATE users SET score = n.score FROM notes n WHERE n.name = users.name": "subquery",
+        "DELETE FROM users WHERE name IN search": "subquery",
+        "CREATE TABLE x AS SELECT 1 FROM users, notes": "subquery",
+        "CREATE TABLE x AS SELECT DISTINCT name FROM users": "combines",
+        "CREATE TABLE x AS SELECT count(*) FROM users": "aggregate",
+        "CREATE TABLE x AS SELECT sum(score) FROM users": "aggregate",
+        "UPDATE users SET score = random()": "random",
+        "UPDATE users SET name = datetime('now')": "current time",
+        "CREATE TABLE x(a, at DEFAULT CURRENT_TIMESTAMP); INSERT INTO x(a) SELECT name FROM users": "statement 2",
+        "CREATE TABLE x(a UNIQUE); INSERT OR IGNORE INTO x SELECT name FROM users": "IGNORE",
+        "CREATE TABLE x(a UNIQUE ON CONFLICT REPLACE); INSERT INTO x SELECT name FROM users": "IGNORE",
+        "CREATE TABLE x(id INTEGER PRIMARY KEY, a); INSERT INTO x(a) SELECT name FROM users": "new ids",
+        "CREATE TABLE x(id INTEGER PRIMARY KEY); INSERT INTO x SELECT score FROM users": "new ids",
+        "CREATE TABLE x AS SELECT name FROM users; UPDATE x SET name = rowid": "rowids",
+        "UPDATE notes SET score = 1": "trigger",
+        "PRAGMA foreign_keys = ON; DROP TABLE users": "foreign keys",
+        "INSERT INTO large VALUES (0)": "10000 rows",
+        "DELETE FROM search": "virtual",
+        "VACUUM": "can only have",
+        "ALTER TABLE missing ADD x": "no such table",
+        "-- nothing": "no statement",
+    }.items():
+        fails(lambda: call(db, "migration_start", "m", script), reason)
+    assert value(db, "SELECT version FROM maniac_store") == head
+
+
+def holds_and_failures():
+    db, state = create(), lambda: rows(db, "SELECT state, lag_versions FROM maniac_migrations")
+    call(db, "migration_start", "m", REBUILD)
+    fails(lambda: open_store(branch="maniac/migration/m").execute("DELETE FROM users"), "readonly")
+    fails(lambda: call(db, "migration_start", "m", "DROP TABLE users"), "another script")
+    for values, constraint in ("NULL, 1, 1000", "NOT NULL"), ("'x', 1, 7", "UNIQUE"):
+        db.executescript(f"UPDATE users SET price = 2; REPLACE INTO users VALUES (900, {values})")
+        fails(lambda: call(db, "migration_cutover", "m"), "held", '{"id":900}', constraint)
+    assert state() == [("ReplayingChangesets", 4)] and "900" in value(db, "SELECT error FROM maniac_migrations")
+    db.execute("DELETE FROM users WHERE id = 900")
+    assert call(db, "migration_cutover", "m") == call(db, "migration_cutover", "m")
+    assert_equals_offline(db, "m", REBUILD)
+    call(db, "migration_drop", "m")
+
+    call(db, "migration_start", "m", "ALTER TABLE users ADD x")
+    db.execute("CREATE TABLE other(x)")
+    before = dump(db)
+    fails(lambda: call(db, "migration_cutover", "m"), "schema of the source has changed")
+    fails(lambda: call(db, "migration_start", "m", "CREATE UNIQUE INDEX u ON users(name)"), "has failed", "UNIQUE")
+    assert state() == [("Failed", None)]
+    call(db, "migration_rollback", "m")
+    assert_same(db, before)
+    assert state() == []
+
+
+def rollbacks():
+    db, other = create(), open_store()
+    schema = dump(db)["schema"]
+    call(db, "migration_start", "m", "ALTER TABLE users ADD x DEFAULT 1; ALTER TABLE users RENAME name TO title; ALTER TABLE notes DROP price")
+    call(db, "migration_cutover", "m")
+    call(db, "migration_rollback", "m")
+    assert dump(other)["schema"] == schema
+    call(db, "migration_start", "m", "ALTER TABLE users ADD x DEFAULT 1; ALTER TABLE events RENAME name TO title; ALTER TABLE notes DROP price")
+    call(db, "migration_cutover", "m")
+    other.executescript("""INSERT INTO users(id, name) VALUES (500, 'kept'); DELETE FROM users WHERE id = 2; DELETE FROM pairs;
+        UPDATE notes SET score = -1 WHERE key = 'k3'; INSERT INTO events VALUES ('kept', 1, 1); UPDATE users SET x = 2 WHERE id = 9""")
+    fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
+    assert rows(db, "SELECT table_name, key FROM maniac_conflicts") == [("users", '{"id":9}')]
+    other.execute("UPDATE users SET x = 1")
+    call(db, "migration_rollback", "m")
+    assert dump(other)["schema"] == schema and rows(other, "SELECT * FROM pairs") == []
+    assert rows(other, "SELECT id, name FROM users WHERE id IN (2, 500)") == [(500, "kept")]
+    assert rows(other, "SELECT price, score FROM notes WHERE key = 'k3'") == [(1.5, -1)]
+    assert value(other, "SELECT count(*) FROM events WHERE name = 'kept'") == 1
+
+
+def history_mirrors_and_buckets():
+    pathlib.Path("key").write_bytes(os.urandom(32))
+    os.environ["MANIAC_KEYFILE"] = "key"
+    db, bucket = create(), f"file://{os.getcwd()}/bucket"
+    call(db, "remote", bucket)
+    run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
+    old, version, script = dump(db), call(db, "head"), REBUILD.replace(" UNIQUE", "") + "UPDATE users SET name = 'secret'"
+    with writer(lambda db, rng: db.execute("INSERT INTO users(name) VALUES ('x')")):
+        call(db, "migration_start", "m", script)
+        call(db, "checkpoint")
+        call(db, "migration_cutover", "m")
+    assert_equals_offline(db, "m", script)
+    assert_mirrored(run, db, "users", "cents")
+    assert_same(open_store(parameters=f"&at={version}"), old)
+    for copy in "one", "two":
+        call(db, "wait_remote")
+        call(db, "restore", bucket, f"{copy}.maniac")
+        call(db, "backup", f"{copy}-backup.maniac")
+        assert_same(open_store(copy), db)
+        assert_same(open_store(f"{copy}-backup"), db)
+        if copy == "one":
+            db.executescript("SELECT maniac_migration_drop('m'); SELECT maniac_checkpoint(); SELECT maniac_gc()")
+    assert not any(b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file())
+
+
+def cluster():
+    with contextlib.ExitStack() as probes:
+        one, two = ["127.0.0.1:%d" % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2)]
+    slow, script = ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}'], REBUILD.replace(" UNIQUE", "")
+    create("one").close()
+    with Service("cluster", "create", "one.maniac", "--id", "1", "--listen", one, *slow):
+        with Service("cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow):
+            maniac("cluster", "add", "one.maniac", 2, two)
+            leader, follower = open_store("one"), open_store("two")
+            for db in leader, follower:
+                db.execute("PRAGMA maniac_read = linearizable")
+            with writer(lambda db, rng: db.execute("INSERT INTO users(name) VALUES ('x')"), "one"):
+                call(leader, "migration_start", "m", script)
+                assert value(follower, "SELECT count(*) FROM users") >= 300
+                call(follower, "migration_cutover", "m")
+            assert_same(leader, follower)
+            assert_equals_offline(leader, "m", script, "one")
+
+
+def scripts_of_frameworks():
+    """Django, Alembic and Rails each create a table, and then emit a migration of it."""
+    here = pathlib.Path(__file__).parent
+    environment = {**os.environ, "PYTHONPATH": ROOT / ".venv/hosts/orms"}
+    for name, command in {
+        "django": [sys.executable, here / "emit_migration.py", "django"],
+        "alembic": [sys.executable, here / "emit_migration.py", "alembic"],
+        "rails": ["/usr/bin/ruby", here / "emit_migration.rb"],
+    }.items():
+        setup, script = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout.split("-- next\n")
+        assert "DROP TABLE" in script and "UPDATE" in script and "INDEX" in script, script
+        db = open_store(name)
+        db.executescript(setup + f"INSERT INTO books(title, price) SELECT 't' || i, nullif(i % 9, 0) FROM {numbers(2000)}")
+        changes = ["INSERT INTO books(title, price) VALUES (random(), NULL)", "UPDATE books SET price = '3' WHERE id = {}", "DELETE FROM books WHERE id = {}"]
+        change = lambda db, rng: db.execute(rng.choice(changes).format(rng.randrange(2000)))
+        with writer(change, name):
+            call(db, "migration_start", "m", script)
+            for seed in range(50):
+                change(db, random.Random(seed))
+            call(db, "migration_cutover", "m")
+        assert_equals_offline(db, "m", script, name)
+
+
+run_case(globals())

@@ -1,0 +1,32 @@
+//! Clones, pulls and pushes. The cases are in `hosts/clones.py`.
+
+use maniac_sql_tests::python::{run_cases, run_cases_with};
+
+#[test]
+fn changes_travel_in_both_directions() {
+    run_cases("clones.py", &["round_trip", "concurrent_pushes"]);
+}
+
+#[test]
+fn wrong_origins_and_keys_are_refused() {
+    run_cases("clones.py", &["errors", "encryption"]);
+}
+
+#[test]
+fn a_background_sync_keeps_what_lost() {
+    run_cases("clones.py", &["background"]);
+}
+
+#[test]
+fn random_devices_converge() {
+    run_cases("clones.py", &["simulation"]);
+}
+
+#[test]
+fn an_origin_can_be_in_s3() {
+    let bucket = maniac_sql_tests::bucket::Bucket::new("origin");
+    for case in ["round_trip", "concurrent_pushes"] {
+        let url = format!("{}/{case}", bucket.url);
+        run_cases_with("clones.py", &[case], &[("HOME", bucket.home().as_os_str()), ("MANIAC_ORIGIN", url.as_ref())]);
+    }
+}

@@ -1,0 +1,38 @@
+//! Online migrations. The cases are in `hosts/migrations.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn random_scripts_equal_offline_migrations() {
+    run_cases("migrations.py", &["random_scripts"]);
+}
+
+#[test]
+fn scripts_of_django_alembic_and_rails_equal_offline_migrations() {
+    run_cases("migrations.py", &["scripts_of_frameworks"]);
+}
+
+#[test]
+fn large_backlogs_are_replayed_without_history() {
+    run_cases("migrations.py", &["many_changes_without_history"]);
+}
+
+#[test]
+fn a_killed_migration_resumes_or_rolls_back() {
+    run_cases("migrations.py", &["kills"]);
+}
+
+#[test]
+fn unsafe_scripts_and_rows_are_named() {
+    run_cases("migrations.py", &["refusals", "holds_and_failures"]);
+}
+
+#[test]
+fn a_rollback_keeps_later_writes_or_lists_them() {
+    run_cases("migrations.py", &["rollbacks"]);
+}
+
+#[test]
+fn other_features_go_through_a_cutover() {
+    run_cases("migrations.py", &["history_mirrors_and_buckets", "cluster"]);
+}

@@ -1,0 +1,42 @@
+//! The options of a merge, a revert or a pull.
+
+use maniac_history::Rename;
+
+use crate::conflict_report::Policy;
+use crate::errors::{VfsError, VfsResult};
+
+#[derive(Clone)]
+pub struct Options {
+    pub policy: Policy,
+    /// True to give our row a new id if both sides inserted a row under one automatic id.
+    pub renumbers: bool,
+    pub is_dry_run: bool,
+    pub renames: Vec<Rename>,
+}
+
+impl Options {
+    /// Parses `on_conflict`, a list of words such as 'theirs, dry run'. `renumbers` is the default.
+    pub fn parse(text: Option<&str>, mut renumbers: bool) -> VfsResult<Options> {
+        let (mut policies, mut is_dry_run) = (Vec::new(), false);
+        for word in text.into_iter().flat_map(|text| text.split(',')) {
+            match word.trim().to_ascii_lowercase().as_str() {
+                "abort" => policies.push(Policy::Abort),
+                "theirs" => policies.push(Policy::Replace),
+                "ours" => policies.push(Policy::Omit),
+                "renumber" => renumbers = true,
+                "keep ids" => renumbers = false,
+                "dry run" => is_dry_run = true,
+                other => {
+                    return Err(VfsError::input(format!(
+                        "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber', \
+                         'keep ids' and 'dry run', with commas"
+                    )));
+                }
+            }
+        }
+        if policies.len() > 1 {
+            return Err(VfsError::input("on_conflict can have only one of 'abort', 'ours' and 'theirs'"));
+        }
+        Ok(Options { policy: policies.pop().unwrap_or(Policy::Abort), renumbers, is_dry_run, renames: Vec::new() })
+    }
+}

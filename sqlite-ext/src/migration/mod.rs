@@ -1,0 +1,28 @@
+//! Online migrations: a script runs on a branch, while the source branch keeps taking writes.
+//!
+//! ```text
+//!   source   ──●──○──○──○──○──○──○──○──◆──○──       ○: the application's commits
+//!               \        ↓ replay  ↓  ↗ fast-forward
+//!   work         ●━━━━━━━━●━━━━━━━━●──●            ━: the script
+//! ```
+//!
+//! - `script` splits and classifies the statements, and `plan` proves that they work row by row.
+//! - `scratch` runs the script on a few rows in memory, and `replay` moves the result to the branch.
+//! - `undo` carries writes back across a cutover.
+//! - `record` stores the state, and `driver` advances it.
+//!
+//! See docs/design/089-online-migrations.md.
+
+mod changes;
+mod driver;
+mod layout;
+mod plan;
+mod record;
+mod replay;
+mod scratch;
+mod script;
+mod undo;
+mod watchdog;
+
+pub use driver::{Migration, Observer};
+pub use record::{Record, State};
