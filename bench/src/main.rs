@@ -113,6 +113,8 @@ fn main() -> ExitCode {
         Some("sqlite") => sqlite::run(),
         Some("shapes") => script("shapes.py"),
         Some("follow") => script("follow.py"),
+        Some("migrations") => script("migrations.py"),
+        Some("clones") => script("clones.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),

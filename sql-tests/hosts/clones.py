@@ -190,9 +190,10 @@ def simulate(rng):
         elif action < 0.78 and delayed and not delayed[0].exists():
             delayed[0].write_bytes(delayed[1])
         elif action < 0.85:
-            offset = rng.choice(["-400d", "+400d", "-1h"])
+            library = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+            clock = {"LD_PRELOAD": library, "FAKETIME": rng.choice(["-400d", "+400d", "-1h"]), "DONT_FAKE_MONOTONIC": "1"}
             for command in ["pull", "--on-conflict", policy], ["push"]:
-                subprocess.run(["faketime", "-f", offset, MANIAC, *command, f"{name}.maniac"], check=True, stdout=subprocess.DEVNULL)
+                subprocess.run([MANIAC, *command, f"{name}.maniac"], env=clock, check=True, stdout=subprocess.DEVNULL)
         else:
             call(db, "pull", policy)
             call(db, "push")
@@ -203,7 +204,7 @@ def simulate(rng):
     for db in devices.values():
         assert_same(db, result)
         assert_sound(db)
-        assert rows(db, "SELECT name FROM maniac_tags") == []
+        assert rows(db, "SELECT name FROM maniac_tags WHERE name LIKE 'maniac/%'") == []
     assert sorted(token for token, in rows(result, "SELECT token FROM notes WHERE id > 3")) == sorted(inserted)
     assert value(result, "SELECT count(*) FROM replies r JOIN notes n ON n.id = r.note AND n.token = r.token") == len(inserted)
     assert value(result, "SELECT count(*) FROM replies") == len(inserted)

@@ -167,6 +167,16 @@ fn merges() {
 }
 
 #[test]
+fn the_page_on_migrations() {
+    assert!(run("docs/migrations.md") >= 3);
+}
+
+#[test]
+fn the_page_on_clones() {
+    assert_eq!(run("docs/clones.md"), 1);
+}
+
+#[test]
 fn duckdb() {
     assert!(run("docs/duckdb.md") >= 5);
 }
@@ -222,6 +232,8 @@ fn every_page_is_run() {
     let tested = [
         "sqlite.md",
         "merges.md",
+        "migrations.md",
+        "clones.md",
         "duckdb.md",
         "types.md",
         "views.md",

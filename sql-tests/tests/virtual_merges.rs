@@ -186,6 +186,20 @@ enum Policy {
     Theirs,
 }
 
+/// Combines two updates of a row, unless they change a column differently.
+fn by_column(
+    old: Option<&Vec<String>>,
+    here: Option<&Vec<String>>,
+    there: Option<&Vec<String>>,
+) -> Option<Vec<String>> {
+    let columns = old?.iter().zip(here?).zip(there?);
+    columns
+        .map(|((old, here), there)| {
+            if here == old { Some(there) } else { (there == old || there == here).then_some(here) }.cloned()
+        })
+        .collect()
+}
+
 /// What a merge has to give: the state and the number of conflicts, or nothing where it is refused.
 fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option<Model>, u64) {
     let (mut result, mut conflicts) = (ours.clone(), 0);
@@ -206,6 +220,10 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
             if here != old {
                 if let (true, None, Some(_), Some(new)) = (table.appends && !added_twice(id), old, here, new) {
                     appended.push(new.clone());
+                    continue;
+                }
+                if let Some(row) = by_column(old, here, new).filter(|_| table.name != "boxes") {
+                    result.tables[n].insert(id, row);
                     continue;
                 }
                 conflicts += 1;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
 use maniac_store::{Snapshot, Store, VersionRef};
-use maniac_sync::{Location, Origin, SyncError, TRACKING_BRANCH};
+use maniac_sync::{Location, Origin, SyncError};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
@@ -54,10 +54,7 @@ pub fn pull(
             return report(db, Merged { ancestor, source, is_fast_forward: true, ..Merged::default() });
         }
     }
-    report(
-        db,
-        merge(db, Source::Branch(TRACKING_BRANCH), options, &|ours, conflicts| keep_for_review(db, ours, conflicts))?,
-    )
+    report(db, merge(db, Source::Origin, options, &|ours, conflicts| keep_for_review(db, ours, conflicts))?)
 }
 
 /// Records resolved conflicts with both sides' values. Other conflicts than those of one row can

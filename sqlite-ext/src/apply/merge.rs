@@ -31,6 +31,8 @@ use crate::private_connection::to_snapshot;
 pub enum Source<'s> {
     /// Those of the branch with this name.
     Branch(&'s str),
+    /// Those of the origin. Its column order is kept, so that other clones see only appended columns.
+    Origin,
     /// The inverse of the transaction between two snapshots. No merge is recorded.
     Revert { before: &'s Snapshot, after: &'s Snapshot },
 }
@@ -63,8 +65,7 @@ pub fn merge(
     let (bases, ours, theirs) = snapshots(db, source)?;
     let constraints = options.renumbers.then(|| constraints::read(db)).transpose()?;
     let is_revert = matches!(source, Source::Revert { .. });
-    let sides =
-        Sides { bases: &bases, ours: &ours, theirs: &theirs, renames: &options.renames, constraints, is_revert };
+    let sides = Sides { bases: &bases, ours: &ours, theirs: &theirs, renames: &options.renames, constraints, source };
     let mut merged = Merged { ancestor: bases.newest.version(), source: theirs.version(), ..Merged::default() };
     let trial = Savepoint::begin(db)?;
     let source_changed = attempt(db, &sides, options.policy, &guard, &mut atomic, &mut merged.applied)?;
@@ -101,7 +102,7 @@ struct Sides<'s> {
     renames: &'s [Rename],
     /// Present if colliding rows are renumbered.
     constraints: Option<Constraints>,
-    is_revert: bool,
+    source: Source<'s>,
 }
 
 /// Runs the merge in the open transaction. Returns true if the source branch has changes.
@@ -116,9 +117,15 @@ fn attempt(
     let mut theirs_first = HashSet::new();
     loop {
         let (prefer, renumber) = (preference(policy), sides.constraints.as_ref());
-        let options = MergeOptions { prefer, renames: sides.renames, theirs_first: &theirs_first, renumber };
+        let options = MergeOptions {
+            prefer,
+            renames: sides.renames,
+            theirs_first: &theirs_first,
+            has_their_order: matches!(sides.source, Source::Origin),
+            renumber,
+        };
         let mut plan = merge_plan(sides.bases, sides.ours, sides.theirs, options)?;
-        if sides.is_revert {
+        if matches!(sides.source, Source::Revert { .. }) {
             // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
             let MergePlan { counters, statements, .. } = &mut plan;
             counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
@@ -212,17 +219,17 @@ pub fn snapshots(db: &Connection, source: Source<'_>) -> VfsResult<(MergeBases, 
         let version = database.version()?;
         let store = database.store();
         let ours = store.snapshot(database.branch(), version)?;
-        match source {
-            Source::Branch(name) => {
-                let (_, theirs) = store.newest_snapshot(store.refs().branch(name)?.id)?;
-                Ok((ours.merge_bases(&theirs)?, ours, theirs))
-            }
+        let name = match source {
+            Source::Branch(name) => name,
+            Source::Origin => maniac_sync::TRACKING_BRANCH,
             Source::Revert { before, after } => {
                 let bases =
                     MergeBases { newest: after.clone(), others: Vec::new(), pruned: Vec::new(), is_up_to_date: true };
-                Ok((bases, ours, before.clone()))
+                return Ok((bases, ours, before.clone()));
             }
-        }
+        };
+        let (_, theirs) = store.newest_snapshot(store.refs().branch(name)?.id)?;
+        Ok((ours.merge_bases(&theirs)?, ours, theirs))
     })
 }
 

@@ -1,5 +1,7 @@
 //! The options of a merge, a revert or a pull.
 
+use std::collections::BTreeMap;
+
 use maniac_history::Rename;
 
 use crate::conflict_report::Policy;
@@ -38,5 +40,13 @@ impl Options {
             return Err(VfsError::input("on_conflict can have only one of 'abort', 'ours' and 'theirs'"));
         }
         Ok(Options { policy: policies.pop().unwrap_or(Policy::Abort), renumbers, is_dry_run, renames: Vec::new() })
+    }
+
+    /// Adds the renames of a JSON object.
+    pub fn with_renames(self, json: Option<&str>) -> VfsResult<Options> {
+        let renames: BTreeMap<String, String> = serde_json::from_str(json.unwrap_or("{}")).map_err(|error| {
+            VfsError::input(format!(r#"renames must be a JSON object such as {{"users.city": "town"}}: {error}"#))
+        })?;
+        Ok(Options { renames: renames.into_iter().map(|(from, to)| Rename { from, to }).collect(), ..self })
     }
 }

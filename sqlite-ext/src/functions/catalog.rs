@@ -151,7 +151,7 @@ pub static FUNCTIONS: &[Function] = &[
     Function {
         name: "maniac_pull",
         description: "Merges the origin's new commits into main, and returns a JSON summary.",
-        parameters: &["[on_conflict]"],
+        parameters: &["[on_conflict]", "[renames]"],
         access: Access::Write,
         call: |context| sync::pull(context).map(Value::from),
     },

@@ -1,9 +1,6 @@
 //! Implements `maniac_merge`, `maniac_revert` and `maniac_reset`.
 
-use std::collections::BTreeMap;
-
 use maniac_base::{PageSource, Version};
-use maniac_history::Rename;
 use maniac_store::Snapshot;
 use rusqlite::Result;
 use rusqlite::functions::Context;
@@ -17,22 +14,13 @@ use crate::vfs::Database;
 pub fn merge(context: &Context<'_>) -> Result<String> {
     let (source, words, renames): (String, _, _) = (context.get(0)?, optional(context, 1)?, optional(context, 2)?);
     with_own_transaction(context, "maniac_merge", |db, should_continue| {
-        let renames = renames.map_or(Ok(Vec::new()), |json| parse_renames(&json))?;
-        let options = Options { renames, ..Options::parse(words.as_deref(), false)? };
+        let options = Options::parse(words.as_deref(), false)?.with_renames(renames.as_deref())?;
         let merged = match fast_forward(db, &source, &options, should_continue)? {
             Some(merged) => merged,
             None => apply::merge(db, Source::Branch(&source), &options, &|_, _| Ok(()))?,
         };
         Ok(report(db, merged)?.to_json())
     })
-}
-
-fn parse_renames(json: &str) -> VfsResult<Vec<Rename>> {
-    let renames: BTreeMap<String, String> = serde_json::from_str(json).map_err(|error| {
-        let message = format!(r#"renames must be a JSON object such as {{"users.city": "town"}}: {error}"#);
-        VfsError::input(message)
-    })?;
-    Ok(renames.into_iter().map(|(from, to)| Rename { from, to }).collect())
 }
 
 pub fn revert(context: &Context<'_>) -> Result<String> {

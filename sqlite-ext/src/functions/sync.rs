@@ -34,10 +34,13 @@ pub fn clone(context: &Context<'_>) -> Result<i64> {
 }
 
 pub fn pull(context: &Context<'_>) -> Result<String> {
-    let words = optional(context, 0)?;
+    let (words, renames) = (optional(context, 0)?, optional(context, 1)?);
     with_own_transaction(context, "maniac_pull", |db, should_continue| {
-        let (options, store, progress) =
-            (Options::parse(words.as_deref(), true)?, sync::store_of(db)?, progress("pulled"));
+        let (options, store, progress) = (
+            Options::parse(words.as_deref(), true)?.with_renames(renames.as_deref())?,
+            sync::store_of(db)?,
+            progress("pulled"),
+        );
         let origin = Origin::open(&PROCESS, &store, Location::of(&store)?, should_continue, &progress)?;
         let mut summary = sync::pull(db, &origin, &options, should_continue)?;
         let Transfer { commits, bytes } = origin.transfer();

@@ -67,6 +67,8 @@ pub struct MergeOptions<'o> {
     /// A rebuilt table is normally filled with our rows first. These tables start from their rows
     /// instead, because our rows may violate the new constraints until their changes are applied.
     pub theirs_first: &'o HashSet<String>,
+    /// True if columns that both sides added come in their order, with ours last.
+    pub has_their_order: bool,
     /// Our constraints, if rows that collide under an automatic id are to be renumbered.
     pub renumber: Option<&'o Constraints>,
 }
@@ -96,7 +98,7 @@ fn plan_from(
     base: &Snapshot,
     ours: &Snapshot,
     theirs: &Snapshot,
-    MergeOptions { prefer, renames, theirs_first, renumber }: MergeOptions<'_>,
+    MergeOptions { prefer, renames, theirs_first, has_their_order, renumber }: MergeOptions<'_>,
 ) -> Result<MergePlan, HistoryError> {
     let mut their_changes = difference(base, theirs)?;
     let mut plan = MergePlan::default();
@@ -129,8 +131,14 @@ fn plan_from(
         there: edited(&their_changes.changeset, &schemas.theirs, theirs)?,
     };
     let mut lineages = lineages::lineages(&schemas.base, our_tables, their_tables);
-    let mut decisions =
-        tables::decide(&lineages, &edited, prefer, theirs_first, encoding(ours)?, &mut plan.schema_conflicts);
+    let mut decisions = tables::decide(
+        &lineages,
+        &edited,
+        (prefer, has_their_order),
+        theirs_first,
+        encoding(ours)?,
+        &mut plan.schema_conflicts,
+    );
     for (lineage, _) in lineages.iter().zip(&decisions).filter(|(_, decision)| !decision.resolved) {
         let (Some(table), Some(here), Some(there)) = (&lineage.base, &lineage.ours, &lineage.theirs) else { continue };
         let here = Side { snapshot: ours, schema: &schemas.ours, table: here, written: &edited.columns_here };

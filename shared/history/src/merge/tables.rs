@@ -139,7 +139,7 @@ fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>
 pub fn decide(
     lineages: &[Lineage],
     edited: &Edited,
-    prefer: Prefer,
+    (prefer, has_their_order): (Prefer, bool),
     theirs_first: &HashSet<String>,
     encoding: Encoding,
     conflicts: &mut Vec<SchemaConflict>,
@@ -154,9 +154,8 @@ pub fn decide(
         let decided = match (here, there) {
             (_, false) => Ok(Decision::ours(lineage)),
             (false, true) => Ok(taken_over(lineage)),
-            (true, true) => {
-                both(lineage, encoding).and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision))
-            }
+            (true, true) => both(lineage, encoding, has_their_order)
+                .and_then(|decision| check_dropped_columns(lineage, edited).map(|()| decision)),
         };
         decisions.push(decided.unwrap_or_else(|reason| {
             // A shadow table needs no report if the conflict of its virtual table covers it.
@@ -245,7 +244,7 @@ fn same_rows(lineage: &Lineage) -> bool {
 }
 
 /// Decides the outcome for a table that both sides changed. The error describes the conflict.
-fn both(lineage: &Lineage, encoding: Encoding) -> Result<Decision, String> {
+fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<Decision, String> {
     let (ours, theirs) = match (&lineage.ours, &lineage.theirs) {
         (None, None) => return Ok(Decision::ours(lineage)),
         (Some(ours), Some(theirs)) => (ours, theirs),
@@ -278,7 +277,11 @@ fn both(lineage: &Lineage, encoding: Encoding) -> Result<Decision, String> {
     if lineage.is_virtual() {
         return Err("changed differently on both branches".into());
     }
-    let merged = columns::merge(base, ours, theirs, encoding)?;
+    let mut merged = columns::merge(base, ours, theirs, encoding)?;
+    if has_their_order {
+        let MergedTable { table, from_ours, from_theirs } = columns::merge(base, theirs, ours, encoding)?;
+        merged = MergedTable { table, from_ours: from_theirs, from_theirs: from_ours };
+    }
     if same_statement(&merged.table.sql, here) {
         return Ok(Decision::both(MergedTable { table: ours.table.clone(), ..merged }, false));
     }
