@@ -86,6 +86,38 @@ def errors():
     assert_same(laptop, hub)
 
 
+def limits_of_renumbering():
+    hub = publish(SETUP + """CREATE TABLE sales(what); CREATE TABLE codes(id INTEGER PRIMARY KEY, code UNIQUE);
+        CREATE TABLE single(id INTEGER PRIMARY KEY CHECK (id = 1), v); CREATE TABLE parent(id INTEGER PRIMARY KEY, v);
+        CREATE TABLE child(json, parent AS (json ->> 'id') REFERENCES parent)""")
+    laptop = clone("laptop")
+
+    def diverge(sql):
+        call(laptop, "push") and call(hub, "pull")
+        hub.executescript(sql.format("'hub'") + "; SELECT maniac_push()")
+        laptop.executescript(sql.format("'laptop'"))
+
+    diverge("INSERT INTO sales VALUES ('tea'); INSERT INTO codes VALUES (NULL, NULL); CREATE TABLE seeds(id INTEGER PRIMARY KEY); INSERT INTO seeds VALUES (1)")
+    call(laptop, "pull")
+    assert [value(laptop, f"SELECT count(*) FROM {table}") for table in ("sales", "codes", "seeds")] == [2, 2, 1]
+    for table, advice in ("single", "keep ids"), ("parent", "'ours' or 'theirs'"):
+        diverge(f"INSERT INTO {table} VALUES (1, {{}})")
+        fails(lambda: call(laptop, "pull"), advice)
+        call(laptop, "pull", "theirs, keep ids")
+    diverge("INSERT INTO notes(token) VALUES ({})")
+    call(laptop, "branch_create", "draft")
+    fails(lambda: call(laptop, "pull"), '"draft" has it too')
+    call(laptop, "branch_drop", "draft")
+    call(laptop, "pull")
+
+    call(laptop, "backup", "restored.maniac")
+    call(laptop, "push")
+    restored = open_store("restored")
+    fails(lambda: call(restored, "push", ORIGIN), "pull first")
+    call(restored, "pull")
+    assert_same(restored, laptop)
+
+
 def encryption():
     for name in "key", "other":
         pathlib.Path(name).write_bytes(os.urandom(32))

@@ -252,6 +252,15 @@ def rollbacks():
     assert value(other, "SELECT count(*) FROM events WHERE name = 'kept'") == 1
 
 
+def a_rollback_after_vacuum():
+    db = open_store()
+    db.executescript("CREATE TABLE t(name, secret); INSERT INTO t VALUES ('a', 1), ('b', 2), ('c', 3); DELETE FROM t WHERE name = 'a'")
+    call(db, "migration_start", "m", "ALTER TABLE t DROP secret")
+    call(db, "migration_cutover", "m")
+    db.execute("VACUUM")
+    fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 2")
+
+
 def history_mirrors_and_buckets():
     pathlib.Path("key").write_bytes(os.urandom(32))
     os.environ["MANIAC_KEYFILE"] = "key"

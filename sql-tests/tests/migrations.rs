@@ -29,7 +29,7 @@ fn unsafe_scripts_and_rows_are_named() {
 
 #[test]
 fn a_rollback_keeps_later_writes_or_lists_them() {
-    run_cases("migrations.py", &["rollbacks"]);
+    run_cases("migrations.py", &["rollbacks", "a_rollback_after_vacuum"]);
 }
 
 #[test]

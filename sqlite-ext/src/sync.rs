@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
 use maniac_store::{Snapshot, Store, VersionRef};
-use maniac_sync::{Location, Origin, SyncError};
+use maniac_sync::{Location, Origin, SyncError, Tracking};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
@@ -40,7 +40,22 @@ pub fn pull(
     options: &Options,
     should_continue: &dyn Fn() -> bool,
 ) -> VfsResult<Summary> {
-    let (store, tracking) = (store_of(db)?, origin.fetch()?);
+    let tracking = origin.fetch()?;
+    let renumbers = options.insists_on_renumbering || options.renumbers && !origin.has_commits_of_copy()?;
+    let summary = merge_fetched(db, &tracking, &Options { renumbers, ..options.clone() }, should_continue)?;
+    if !options.is_dry_run {
+        origin.finish_pull()?;
+    }
+    Ok(summary)
+}
+
+fn merge_fetched(
+    db: &Connection,
+    tracking: &Tracking,
+    options: &Options,
+    should_continue: &dyn Fn() -> bool,
+) -> VfsResult<Summary> {
+    let store = store_of(db)?;
     let (_, main) = store.newest_snapshot(BranchId::MAIN)?;
     let (divergence, source) = (tracking.divergence(&main)?, tracking.snapshot.version());
     if !divergence.has_incoming {

@@ -32,7 +32,7 @@ pub fn part_name(id: u64, part: u32) -> String {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     pub sequence: u64,
-    /// A random number.
+    /// 32 bits of the pushing store's id, followed by 32 random bits.
     pub id: u64,
 }
 

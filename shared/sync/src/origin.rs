@@ -18,6 +18,8 @@ use crate::tracking::{TRACKING_BRANCH, Tracking, label};
 
 /// A tag with this prefix keeps a version until the outcome of its push is known.
 const PUSH_TAG: &str = "maniac/push/";
+/// See [`Origin::has_commits_of_copy`].
+const COPY_TAG: &str = "maniac/pushed-by-copy";
 /// The most commits that are requested at once.
 const MAX_BATCH: u64 = 16;
 
@@ -175,6 +177,9 @@ impl<'a> Origin<'a> {
         if parent.sequence == 0 && writer.head().page_count() > 0 {
             return Err(self.unrelated());
         }
+        if header.position.id >> 32 == self.id_prefix() && !self.has_commits_of_copy()? {
+            self.store.refs().create_tag(COPY_TAG, writer.head().branch(), None)?;
+        }
         let mut transaction = Transaction::new(writer.head().clone());
         for part in 0..header.part {
             let name = part_name(header.position.id, part);
@@ -222,7 +227,10 @@ impl<'a> Origin<'a> {
         } else if divergence.has_incoming {
             return Err(self.pull_first());
         }
-        let position = Position { sequence: tracking.commits() + 1, id: self.random()? as u64 };
+        let position = Position {
+            sequence: tracking.commits() + 1,
+            id: self.id_prefix() << 32 | u64::from(self.random()? as u32),
+        };
         self.store.refs().create_tag(&tag_name(position), BranchId::MAIN, Some(VersionRef::Version(main.version())))?;
         let (header, pages) = self.upload_parts(&tracking, &main, position)?;
         let (bucket, object) = (&self.location.bucket, self.encode(&header, &pages)?);
@@ -273,6 +281,28 @@ impl<'a> Origin<'a> {
         let object = pages.encode(header, self.key.as_ref().map(|key| (key, nonce)));
         self.count(0, object.len());
         Ok(object)
+    }
+
+    /// Returns the upper half of this store's commit ids, which its backups share.
+    fn id_prefix(&self) -> u64 {
+        u64::from(self.store.id().0 as u32)
+    }
+
+    /// Returns true if unmerged commits come from another copy of this store, as after a restore. They
+    /// may then have rows that `main` has too, and that must not be renumbered.
+    ///
+    /// # Errors
+    /// `Local` if the store cannot be read.
+    pub fn has_commits_of_copy(&self) -> Result<bool> {
+        Ok(self.store.refs().tags()?.iter().any(|tag| tag.name == COPY_TAG))
+    }
+
+    /// Records that all fetched commits have been merged.
+    ///
+    /// # Errors
+    /// `Local` if the store cannot be written.
+    pub fn finish_pull(&self) -> Result<()> {
+        Ok(if self.has_commits_of_copy()? { self.store.refs().drop_tag(COPY_TAG) } else { Ok(()) }?)
     }
 
     /// Returns the version of `main` from which this store has made a commit, if it has.

@@ -130,6 +130,7 @@ fn attempt(
             let MergePlan { counters, statements, .. } = &mut plan;
             counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
         }
+        constraints::check_not_shared(&plan.renumbered, sides.ours, sides.theirs)?;
         applied.renumbered = plan.renumbered.clone();
         applied.conflicts = conflicts(&plan, policy);
         applied.conflicts.extend(virtual_tables::refused(db, &plan));
@@ -263,7 +264,10 @@ fn execute_plan(
     engine.run(&plan.renumbering)?;
     if !engine.conflicts.is_empty() {
         applied.rolled_back = true;
-        applied.conflicts.append(&mut engine.conflicts);
+        let reason = Some("a row cannot take a new id; add 'keep ids' to on_conflict".to_owned());
+        applied
+            .conflicts
+            .extend(engine.conflicts.drain(..).map(|conflict| Conflict { reason: reason.clone(), ..conflict }));
         return Ok(None);
     }
     drop(engine);

@@ -12,6 +12,8 @@ pub struct Options {
     pub policy: Policy,
     /// True to give our row a new id if both sides inserted a row under one automatic id.
     pub renumbers: bool,
+    /// True if the caller has asked for that, and it is not just the default.
+    pub insists_on_renumbering: bool,
     pub is_dry_run: bool,
     pub renames: Vec<Rename>,
 }
@@ -19,14 +21,14 @@ pub struct Options {
 impl Options {
     /// Parses `on_conflict`, a list of words such as 'theirs, dry run'. `renumbers` is the default.
     pub fn parse(text: Option<&str>, mut renumbers: bool) -> VfsResult<Options> {
-        let (mut policies, mut is_dry_run) = (Vec::new(), false);
+        let (mut policies, mut is_dry_run, mut insists_on_renumbering) = (Vec::new(), false, false);
         for word in text.into_iter().flat_map(|text| text.split(',')) {
             match word.trim().to_ascii_lowercase().as_str() {
                 "abort" => policies.push(Policy::Abort),
                 "theirs" => policies.push(Policy::Replace),
                 "ours" => policies.push(Policy::Omit),
-                "renumber" => renumbers = true,
-                "keep ids" => renumbers = false,
+                "renumber" => (renumbers, insists_on_renumbering) = (true, true),
+                "keep ids" => (renumbers, insists_on_renumbering) = (false, false),
                 "dry run" => is_dry_run = true,
                 other => {
                     return Err(VfsError::input(format!(
@@ -39,7 +41,13 @@ impl Options {
         if policies.len() > 1 {
             return Err(VfsError::input("on_conflict can have only one of 'abort', 'ours' and 'theirs'"));
         }
-        Ok(Options { policy: policies.pop().unwrap_or(Policy::Abort), renumbers, is_dry_run, renames: Vec::new() })
+        Ok(Options {
+            policy: policies.pop().unwrap_or(Policy::Abort),
+            renumbers,
+            insists_on_renumbering,
+            is_dry_run,
+            renames: Vec::new(),
+        })
     }
 
     /// Adds the renames of a JSON object.

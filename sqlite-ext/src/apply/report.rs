@@ -51,6 +51,9 @@ fn advice(conflicts: &[Conflict], viable_policies: &[&str]) -> String {
     if let Some(reason) = reason(Kind::VirtualTable).filter(|_| viable_policies.is_empty()) {
         return reason.to_owned();
     }
+    if let Some(reason) = reason(Kind::Constraint).filter(|reason| !reason.is_empty()) {
+        return reason.to_owned();
+    }
     if reason(Kind::ForeignKey).is_some() && viable_policies.is_empty() {
         return "first fix, on one branch, the rows whose parent row would be deleted or replaced".into();
     }

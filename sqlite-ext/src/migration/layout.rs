@@ -59,6 +59,11 @@ impl Layout {
         self.copies_rowid || self.id.is_some() || self.rowid.is_none()
     }
 
+    /// Returns true if the key is a rowid that no column holds.
+    pub fn has_hidden_key(&self) -> bool {
+        self.copies_rowid
+    }
+
     pub fn quoted_name(&self) -> String {
         quote_identifier(&self.name)
     }

@@ -3,7 +3,7 @@
 //! A script has no inverse, so each row is converted by the names of its columns. The result counts
 //! only if the script, run on it, gives back exactly the row that the application wrote.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::push_value;
 use rusqlite::{Connection, OptionalExtension, Statement, params_from_iter};
@@ -65,6 +65,9 @@ impl Undo<'_> {
             Some((name.clone(), after.iter().find(|other| *other == name).or(renamed)?.clone()))
         };
         let (to, from): (Vec<String>, Vec<String>) = before.iter().enumerate().filter_map(counterpart).unzip();
+        if to.len() < before.len() {
+            failed.extend(self.possibly_moved(output, keys)?);
+        }
         let (table, key_count) = (input.layout.quoted_name(), input.layout.key().len());
         let marks = Vec::from_iter((1..=to.len()).map(|n| format!("?{}", key_count + n))).join(", ");
         let (to, columns) = (to.join(", "), [output.key(), from].concat().join(", "));
@@ -83,6 +86,21 @@ impl Undo<'_> {
         }
         failed.extend(self.inexact(input, output, &keys.new, self.head)?);
         Ok(failed)
+    }
+
+    /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of a
+    /// dropped column would stay with the rowid.
+    fn possibly_moved<'k>(&self, table: &Layout, keys: &'k ChangedKeys) -> VfsResult<Vec<&'k Key>> {
+        let (mut before, mut moved) = (HashMap::new(), Vec::new());
+        for key in keys.old.iter().filter(|_| table.has_hidden_key()) {
+            before.insert(encoded(key), table.describe_key(self.cutover, key)?);
+        }
+        let identities: HashSet<&String> = before.values().collect();
+        for key in keys.new.iter().filter(|_| table.has_hidden_key()) {
+            let now = table.describe_key(self.head, key)?;
+            moved.extend(before.get(&encoded(key)).map_or(identities.contains(&now), |old| *old != now).then_some(key));
+        }
+        Ok(moved)
     }
 
     /// Returns the keys whose rows in `target` do not migrate to exactly their rows in `expected`.

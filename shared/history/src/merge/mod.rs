@@ -220,6 +220,7 @@ fn plan_from(
         moves: &moves,
         whole: &whole,
         replaced: &replaced,
+        renumber,
     };
     rows::plan(&sides, &mut plan).map_err(changeset)?;
     settings.numbers(&mut plan);

@@ -3,7 +3,7 @@
 //! The new id reaches every column that refers to the old one. Such values occur only in rows that
 //! our side has written, so it suffices to rewrite our changeset.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use maniac_base::Value;
 use maniac_changeset::{Change, ChangesetError, Op, Record, TableHeader, Target, Writer, push_value};
@@ -30,8 +30,43 @@ pub struct ForeignKey {
 pub struct Constraints {
     /// The columns of all foreign keys.
     pub foreign_keys: Vec<ForeignKey>,
-    /// The lower-case names of the tables with a unique index. Equal rows of theirs are one row.
-    pub unique_tables: HashSet<String>,
+    /// The table and the columns of each unique index.
+    pub unique_keys: Vec<(String, Vec<String>)>,
+}
+
+impl Constraints {
+    /// Returns true if a unique index of `table` would not allow a second copy of `row`.
+    fn is_unique(&self, table: &Table, row: Record<'_>) -> bool {
+        let columns = table.changeset_columns().zip(row.fields());
+        let nulls = Vec::from_iter(
+            columns.filter(|(_, field)| field.is_null()).map(|((_, column), _)| column.name.to_ascii_lowercase()),
+        );
+        let mut keys = self.unique_keys.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+        keys.any(|(_, key)| !key.iter().any(|column| nulls.contains(column)))
+    }
+
+    /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
+    pub(super) fn keeps_equal_rows(&self, lineage: &Lineage) -> bool {
+        let is_inherited = [&lineage.ours, &lineage.theirs]
+            .iter()
+            .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()));
+        is_inherited
+            && !lineage.is_virtual()
+            && !lineage.is_shadow()
+            && !self.unique_keys.iter().any(|(name, _)| lineage.lowercase_name().as_ref() == Some(name))
+    }
+
+    /// Returns a column, and all columns that refer to it through any number of foreign keys.
+    fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
+        let (mut columns, mut next) = (vec![column], 0);
+        while let Some(parent) = columns.get(next).cloned() {
+            for key in self.foreign_keys.iter().filter(|key| key.parent == parent) {
+                columns.extend((!columns.contains(&key.child)).then(|| key.child.clone()));
+            }
+            next += 1;
+        }
+        columns
+    }
 }
 
 /// The name under which the rowid of a virtual table is mapped.
@@ -137,6 +172,8 @@ pub struct Inputs<'i> {
 /// The rows that both sides inserted into a table under the same ids.
 struct Collisions<'i> {
     table: &'i Table,
+    /// True if both sides have created the table.
+    is_new: bool,
     last_id: i64,
     /// The id, our row with its header, and their row.
     rows: Vec<(i64, (TableHeader<'i>, Record<'i>), Record<'i>)>,
@@ -154,10 +191,12 @@ impl<'i> Inputs<'i> {
         let mut renumbering = Renumbering::default();
         loop {
             let before = plan.renumbered.len();
-            for Collisions { table, last_id, rows, ids } in &mut tables {
-                let is_unique = self.constraints.unique_tables.contains(&table.name.to_ascii_lowercase());
+            for Collisions { table, is_new, last_id, rows, ids } in &mut tables {
                 rows.retain(|(old, (header, ours), theirs)| {
-                    let is_same = is_unique && ours == theirs && renumbering.record(header, *ours).is_none();
+                    // Equal rows in a table that both sides created are the initial rows of one migration.
+                    let is_same = (*is_new || self.constraints.is_unique(table, *ours))
+                        && ours == theirs
+                        && renumbering.record(header, *ours).is_none();
                     let Some(new) = last_id.checked_add(1).filter(|_| !is_same) else { return true };
                     *last_id = new;
                     ids.insert(*old, new);
@@ -193,6 +232,15 @@ impl<'i> Inputs<'i> {
         if is_recreated || lineage.is_shadow() || self.constraints.foreign_keys.iter().any(|key| key.child == id) {
             return Ok(None);
         }
+        // A generated column cannot be given the new id.
+        let is_generated = |(table, name): &(String, String)| {
+            self.schema.table(table).is_some_and(|table| {
+                !table.changeset_columns().any(|(_, column)| column.name.eq_ignore_ascii_case(name))
+            })
+        };
+        if self.constraints.referring(id).iter().any(is_generated) {
+            return Ok(None);
+        }
         let their_rows = self.inserts(self.base_to_theirs, &theirs.table)?;
         let rows = self.inserts(self.base_to_ours, &ours.table)?.into_iter();
         let rows: Vec<_> = rows.filter_map(|(id, row)| Some((id, row, their_rows.get(&id)?.1))).collect();
@@ -208,7 +256,7 @@ impl<'i> Inputs<'i> {
             let last = last.map_err(|source| HistoryError::Schema { version: snapshot.version(), source })?;
             last_id = last_id.max(last.max(self.settings.max_counter(&table.name)).unwrap_or(0));
         }
-        Ok(Some(Collisions { table: &ours.table, last_id, rows, ids: Ids::new() }))
+        Ok(Some(Collisions { table: &ours.table, is_new: lineage.base.is_none(), last_id, rows, ids: Ids::new() }))
     }
 
     /// Returns the rows that a changeset inserts into a table, by their ids.
@@ -231,13 +279,9 @@ impl<'i> Inputs<'i> {
     fn propagate(&self, tables: &[Collisions<'_>]) -> Renumbering {
         let (mut renumbering, indexes) = (Renumbering::default(), virtual_tables(self.schema));
         for Collisions { table, ids, .. } in tables.iter().filter(|table| !table.ids.is_empty()) {
-            let (mut pending, mut seen) = (Vec::from_iter(id_column(table)), HashSet::new());
+            let mut pending = id_column(table).map_or_else(Vec::new, |id| self.constraints.referring(id));
             while let Some(column) = pending.pop() {
-                let Some(table) = self.schema.table(&column.0).filter(|_| seen.insert(column.clone())) else {
-                    continue;
-                };
-                let children = self.constraints.foreign_keys.iter().filter(|key| key.parent == column);
-                pending.extend(children.map(|key| key.child.clone()));
+                let Some(table) = self.schema.table(&column.0) else { continue };
                 if id_column(table).as_ref() == Some(&column) {
                     pending.extend(
                         indexes

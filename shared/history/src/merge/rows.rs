@@ -9,6 +9,7 @@ use super::key::normalized_key;
 use super::lineages::{Lineage, Schemas};
 use super::moves::{AppliedTo, Moves, Part};
 use super::plan::{KeyCollision, MergePlan, RowConflict};
+use super::renumbering::Constraints;
 use super::shape::{ChangeWriter, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
 use super::virtual_tables::Replacements;
@@ -23,6 +24,8 @@ pub struct Sides<'m> {
     /// Inserts of all their rows, for the tables that are refilled from their side.
     pub whole: &'m [u8],
     pub replaced: &'m Replacements,
+    /// Present if rows that collide under an id are both kept.
+    pub renumber: Option<&'m Constraints>,
 }
 
 /// Identifies a row by its normalized key in the merged table.
@@ -261,7 +264,8 @@ impl<'m> Rows<'m> {
         let here = match (their_old, their_new, our_old, our_new) {
             (Some(_), None, Some(_), None) => return,
             (None, Some(new), None, Some(here)) => {
-                if here == new {
+                let keeps_both = |constraints: &Constraints| constraints.keeps_equal_rows(&self.sides.lineages[part.0]);
+                if here == new && !(shape.by_rowid && self.sides.renumber.is_some_and(keeps_both)) {
                     return;
                 }
                 if shape.by_rowid && !output.same_row(part, shape, self.sides.replaced, &new) {
