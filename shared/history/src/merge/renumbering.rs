@@ -12,7 +12,7 @@ use maniac_store::Snapshot;
 
 use super::lineages::Lineage;
 use super::plan::{Index, IndexStep, MergePlan, Renumbered};
-use super::rows::each;
+use super::scan::each;
 use super::settings;
 use super::virtual_tables::{Content, mentions, virtual_tables};
 use crate::HistoryError;

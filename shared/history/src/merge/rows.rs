@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use maniac_changeset::{Change, ChangesetError, Field, Item, Op, Reader, Record, TableHeader, Target};
+use maniac_changeset::{Change, ChangesetError, Field, Op, Record, TableHeader, Target};
 use maniac_sqlite_format::Table;
 
 use super::key::normalized_key;
@@ -10,6 +10,7 @@ use super::lineages::{Lineage, Schemas};
 use super::moves::{AppliedTo, Moves, Part};
 use super::plan::{KeyCollision, MergePlan, RowConflict};
 use super::renumbering::Constraints;
+use super::scan::each;
 use super::shape::{ChangeWriter, Shape, Step, bytes, take};
 use super::tables::{Decision, RowsFrom, is_virtual};
 use super::virtual_tables::Replacements;
@@ -36,18 +37,6 @@ type Keyed<'c> = HashMap<RowKey, Vec<(TableHeader<'c>, Change<'c>)>>;
 
 fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
     below.iter().zip(above).map(|(below, above)| if above.is_defined() { *above } else { *below }).collect()
-}
-
-pub fn each<'c>(changeset: &'c [u8], call: &mut dyn FnMut(TableHeader<'c>, Change<'c>)) -> Result<(), ChangesetError> {
-    let mut table = None;
-    for item in Reader::new(changeset) {
-        match (item?, table) {
-            (Item::Table(header), _) => table = Some(header),
-            (Item::Change(change), Some(header)) => call(header, change),
-            (Item::Change(_), None) => {}
-        }
-    }
-    Ok(())
 }
 
 fn collision(ours: &TableHeader<'_>, (theirs, insert): &(TableHeader<'_>, Change<'_>)) -> KeyCollision {

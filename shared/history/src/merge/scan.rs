@@ -1,6 +1,7 @@
-//! Reads a table of a snapshot.
+//! Reads a table of a snapshot, or the changes of a changeset.
 
 use maniac_base::Value;
+use maniac_changeset::{Change, ChangesetError, Item, Reader, TableHeader};
 use maniac_sqlite_format::{Database, FormatError, Rows, Selection, Table, TreeWalk};
 use maniac_store::Snapshot;
 
@@ -34,4 +35,17 @@ pub fn count_rows(snapshot: &Snapshot, table: &Table, limit: u64) -> Result<u64,
         Ok(count)
     };
     count().map_err(|source| HistoryError::Schema { version: snapshot.version(), source })
+}
+
+/// Passes the callback each change of a changeset, with the header of its table.
+pub fn each<'c>(changeset: &'c [u8], call: &mut dyn FnMut(TableHeader<'c>, Change<'c>)) -> Result<(), ChangesetError> {
+    let mut table = None;
+    for item in Reader::new(changeset) {
+        match (item?, table) {
+            (Item::Table(header), _) => table = Some(header),
+            (Item::Change(change), Some(header)) => call(header, change),
+            (Item::Change(_), None) => {}
+        }
+    }
+    Ok(())
 }
