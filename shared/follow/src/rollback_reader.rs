@@ -23,11 +23,13 @@ pub struct RollbackReader {
     /// The state of the file that the branch has.
     recorded: Option<(Stat, DatabaseHeader)>,
     next_comparison: Instant,
+    /// The page size that was checked against the store, unless the file was empty.
+    page_size: Option<usize>,
 }
 
 impl RollbackReader {
-    pub fn new(database: DatabaseFile) -> RollbackReader {
-        RollbackReader { database, recorded: None, next_comparison: Instant::now() }
+    pub fn new(database: DatabaseFile, page_size: Option<usize>) -> RollbackReader {
+        RollbackReader { database, recorded: None, next_comparison: Instant::now(), page_size }
     }
 
     /// Commits the file's state if it has changed. `is_awaited` skips the pause.
@@ -35,7 +37,7 @@ impl RollbackReader {
         let stat = self.database.file.stat()?;
         let header = match self.database.header()? {
             _ if !self.database.file.is_in_place() => return Ok(Poll::Gap),
-            Some(header) if header.is_wal => return Ok(Poll::Gap),
+            Some(header) if header.is_wal || Some(header.page_size) != self.page_size => return Ok(Poll::Gap),
             Some(header) if self.recorded != Some((stat, header)) => header,
             _ => return Ok(Poll::Current),
         };

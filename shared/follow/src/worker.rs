@@ -59,11 +59,12 @@ impl Session {
             );
             return Err(FollowError::refused(path, reason));
         }
+        let file_page_size = header.map(|header| header.page_size);
         let (header, mut writer) = (header.filter(|header| header.is_wal), PageWriter::new(store)?);
         status.set_wal(header.is_some())?;
         let reader = match header {
             Some(header) => Reader::Wal(Box::new(WalReader::open(database, header.page_size, &mut writer, progress)?)),
-            None => Reader::Rollback(RollbackReader::new(database)),
+            None => Reader::Rollback(RollbackReader::new(database, file_page_size)),
         };
         Ok(Session { reader, queue: FrameQueue::default(), writer, files_examined: Instant::now(), pending: None })
     }
