@@ -86,7 +86,7 @@ fn entries_of_an_unknown_kind_are_skipped_or_refused() {
         for kind in [130, 200, 255] {
             refused(&changed(&path, start, KIND, kind, with_head), &format!("an entry of kind {kind}"));
         }
-        refused(&changed(&path, start, FLAGS, 4 | 16, with_head), "an entry with flags 16");
+        refused(&changed(&path, start, FLAGS, 4 | 32, with_head), "an entry with flags 32");
         refused(&changed(&path, start, FRAME_FORM, 7, with_head), "a page of form 7");
         refused(&changed(&path, start, CHANGESET_FORM, 2, with_head), "a part of an entry of form 2");
     }
