@@ -375,7 +375,7 @@ impl<'a> Writer<'a> {
     }
 
     fn flush(&mut self) -> Result<(), ChunkError> {
-        self.file.write_all_at(&self.buffer, self.written).map_err(ChunkError::io(&self.path, "write"))?;
+        self.file.write_bulk_at(&self.buffer, self.written).map_err(ChunkError::io(&self.path, "write"))?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())

@@ -140,6 +140,11 @@ pub trait File: Send + Sync {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`, without syncing.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Like `write_all_at`, for a large file that is written in order and then synced. It keeps the
+    /// backlog of unwritten data small, because a concurrent commit's fsync waits behind it.
+    fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
+    }
     /// Makes the contents durable, like `fdatasync`.
     fn sync_data(&self) -> io::Result<()>;
     /// Makes the contents and all metadata durable, like `fsync`.

@@ -134,7 +134,7 @@ impl SegmentCompressor {
         let file = disk.open(path, Open::Replace).map_err(LogError::io(path, "create"))?;
         let write = |bytes: &[u8], offset| {
             proceed()?;
-            Ok::<_, E>(file.write_all_at(bytes, offset).map_err(LogError::io(path, "write"))?)
+            Ok::<_, E>(file.write_bulk_at(bytes, offset).map_err(LogError::io(path, "write"))?)
         };
         write(&header, 0)?;
         let mut blocks = BlockWriter::new(HEADER, key.map(|key| BlockCipher::new(key, &header, &footer)), &write);

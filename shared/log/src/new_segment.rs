@@ -34,7 +34,7 @@ impl NewSegment {
     }
 
     pub fn write(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
-        self.file.write_all_at(bytes, offset).map_err(LogError::io(&self.path, "write"))
+        self.file.write_bulk_at(bytes, offset).map_err(LogError::io(&self.path, "write"))
     }
 
     pub fn sync(&self) -> Result<(), LogError> {

@@ -15,6 +15,7 @@ use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
@@ -167,6 +168,9 @@ impl Disk for Os {
     }
 }
 
+/// A bulk write starts the writeback after each window of this size.
+const WRITEBACK_BYTES: u64 = 4 << 20;
+
 fn stat(meta: fs::Metadata) -> Stat {
     let changed_ns = i128::from(meta.ctime()) * 1_000_000_000 + i128::from(meta.ctime_nsec());
     Stat { length: meta.len(), is_directory: meta.is_dir(), identity: (meta.dev(), meta.ino()), changed_ns }
@@ -179,6 +183,24 @@ impl File for fs::File {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         FileExt::write_all_at(self, bytes, offset)
+    }
+
+    fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        FileExt::write_all_at(self, bytes, offset)?;
+        let windows = (offset + bytes.len() as u64) / WRITEBACK_BYTES;
+        if windows == offset / WRITEBACK_BYTES {
+            return Ok(());
+        }
+        // Wait for the previous window, and start this one. An error is reported only once, so the
+        // later fsync would miss it.
+        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
+        // SAFETY: the descriptor is open, and the call takes no pointers.
+        match unsafe { libc::sync_file_range(self.as_raw_fd(), 0, (windows * WRITEBACK_BYTES) as i64, flags) } {
+            0 => Ok(()),
+            _ => Some(io::Error::last_os_error())
+                .filter(|error| error.kind() != io::ErrorKind::Unsupported)
+                .map_or(Ok(()), Err),
+        }
     }
 
     fn sync_data(&self) -> io::Result<()> {
