@@ -144,25 +144,39 @@ def many_changes_without_history():
     assert_same(db, before)
 
 
+def kill_in(state, db, store):
+    """Runs the command in short slices between writes, and kills it in a state. Returns false if it missed that."""
+    process = subprocess.Popen([MANIAC, "migrate", f"{store}.maniac", "m.sql"], stdout=subprocess.DEVNULL)
+    is_reached = lambda: rows(db, "SELECT state FROM maniac_migrations") == [(state,)]
+    while process.poll() is None:
+        process.send_signal(signal.SIGSTOP)
+        # A reader waits for a commit that is being synced, so the slice ends on a timer.
+        timer = threading.Timer(0.005, process.send_signal, [signal.SIGCONT])
+        timer.start()
+        if is_reached():
+            process.kill()
+        timer.join()
+        db.execute("INSERT INTO events VALUES (1, 2, 3)")
+    return is_reached()
+
+
 def kills():
     """The command is killed in each state. The migration then resumes, or is rolled back."""
-    script, seen = REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)", set()
+    script, names = REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)", itertools.count()
     pathlib.Path("m.sql").write_text(script)
     states = ["Created", "ApplyingDDL", "ReplayingChangesets", "ReadyForCutover", "Cutover", "Completed"]
-    for n, (state, resumes) in enumerate(list(itertools.product(states, [True, False])) * SCALE):
-        db, store = create(f"s{n}"), f"s{n}"
-        db.execute(f"INSERT INTO users(name, price) SELECT 'n', i FROM {numbers(30000)}")
-        schema, now = dump(db)["schema"], lambda: [state for state, in rows(db, "SELECT state FROM maniac_migrations")]
-        with writer(lambda db, rng: db.execute("INSERT INTO events VALUES (1, 2, 3)"), store):
-            process = subprocess.Popen([MANIAC, "migrate", f"{store}.maniac", "m.sql"], stdout=subprocess.DEVNULL)
-            while process.poll() is None and not set(now()) & set(states[states.index(state) :]):
-                pass
-            process.kill()
-            process.wait()
-            seen.update(now())
-            if resumes:
-                maniac("migrate", f"{store}.maniac", "m.sql")
+    for state, resumes in list(itertools.product(states, [True, False])) * SCALE:
+        for _ in range(100):
+            db = create(store := f"s{next(names)}")
+            schema = dump(db)["schema"]
+            if kill_in(state, db, store):
+                break
+            db.close()
+        else:
+            raise AssertionError(f"the command was never seen in the state {state}")
         if resumes:
+            with writer(lambda db, rng: db.execute("INSERT INTO events VALUES (1, 2, 3)"), store):
+                maniac("migrate", f"{store}.maniac", "m.sql")
             assert_equals_offline(db, "m", script, store)
         else:
             events = value(db, "SELECT count(*) FROM events")
@@ -170,7 +184,6 @@ def kills():
             assert (dump(db)["schema"], value(db, "SELECT count(*) FROM events")) == (schema, events)
             assert rows(db, "SELECT name FROM maniac_branches") == [("main",)] and not rows(db, "SELECT * FROM maniac_tags")
         assert_sound(db)
-    assert "ApplyingDDL" in seen and "Completed" in seen, seen
 
 
 def refusals():
@@ -229,6 +242,18 @@ def holds_and_failures():
     call(db, "migration_rollback", "m")
     assert_same(db, before)
     assert state() == []
+
+
+def new_foreign_keys_and_statistics():
+    db, script = create(), "ALTER TABLE events ADD user REFERENCES users; UPDATE events SET user = nullif(score, 0)"
+    call(db, "migration_start", "m", script)
+    db.executescript("INSERT INTO events VALUES ('orphan', 1, 999); ANALYZE")
+    fails(lambda: call(db, "migration_cutover", "m"), "held", "orphan", "no row of users")
+    db.execute("INSERT INTO users(id) VALUES (999)")
+    statistics = sorted(rows(db, "SELECT tbl, ifnull(idx, ''), stat FROM sqlite_stat1"))
+    call(db, "migration_cutover", "m")
+    assert_equals_offline(db, "m", script)
+    assert sorted(rows(db, "SELECT tbl, ifnull(idx, ''), stat FROM sqlite_stat1")) == statistics
 
 
 def rollbacks():

@@ -24,7 +24,7 @@ fn a_killed_migration_resumes_or_rolls_back() {
 
 #[test]
 fn unsafe_scripts_and_rows_are_named() {
-    run_cases("migrations.py", &["refusals", "holds_and_failures"]);
+    run_cases("migrations.py", &["refusals", "holds_and_failures", "new_foreign_keys_and_statistics"]);
 }
 
 #[test]

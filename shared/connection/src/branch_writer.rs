@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_sqlite_format::Schema;
 use maniac_store::{Commit, Durability, Payload, Snapshot, Store, Transaction};
 
 use crate::committer::StoreCommitter;
@@ -58,8 +57,8 @@ impl BranchWriter {
         self.label = label;
     }
 
-    /// Gives the branch the content of `source`, which must not be empty, and records a merge of it.
-    /// The log entry has one page, whatever the size of the difference.
+    /// Gives the branch the content of `source`, which must not be empty, and records a merge of
+    /// it. The log entry has one page, whatever the size of the difference.
     ///
     /// # Errors
     /// Fails as [`Store::commit`] does, or if the source has been dropped or pruned.
@@ -105,8 +104,7 @@ impl BranchWriter {
         let mut cookie = page_one::cookie_of(&first);
         if self.head.page_count() > 0 {
             page_one::copy_counters(&self.head.page(FIRST)?, &mut first);
-            let rows = |pages: &dyn PageSource| Schema::read(pages).ok().map(|schema| schema.rows);
-            let is_same = rows(content).is_some_and(|new| rows(&self.head) == Some(new));
+            let is_same = page_one::has_same_schema(content, &self.head);
             // A merge takes a step of one as proof that a single statement has changed the schema.
             cookie = cookie.max(page_one::cookie_of(&first).wrapping_add(if is_same { 0 } else { 2 }));
         }

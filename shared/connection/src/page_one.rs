@@ -13,6 +13,7 @@
 use std::ops::Range;
 
 use maniac_base::{PageNo, PageSource};
+use maniac_sqlite_format::Schema;
 use maniac_store::{StoreError, Transaction};
 
 use crate::error::ConnectionError;
@@ -113,4 +114,11 @@ pub fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
         page[FORMAT_VERSIONS].fill(1);
         page
     })
+}
+
+/// Returns true if both databases have the same readable `sqlite_schema`, so that they may share a
+/// schema cookie.
+pub fn has_same_schema(one: &dyn PageSource, other: &dyn PageSource) -> bool {
+    let rows = |pages| Schema::read(pages).ok().map(|schema| schema.rows);
+    rows(one).is_some_and(|one| rows(other) == Some(one))
 }

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource};
-use maniac_sqlite_format::Schema;
 use maniac_store::{Commit, Durability, Store, Transaction, WriteLock};
 
 use crate::capture::{Capture, Captured, Captures};
@@ -86,9 +85,7 @@ impl PageWriter {
         let Some(cookie) = page_one::schema_cookie(base).map(u32::from_be_bytes) else {
             return self.commit_marked(false);
         };
-        let rows = |pages: &dyn PageSource| Schema::read(pages).ok().map(|schema| schema.rows);
-        let is_same =
-            self.transaction.is_undone()? || rows(base).is_some_and(|old| rows(&self.transaction) == Some(old));
+        let is_same = self.transaction.is_undone()? || page_one::has_same_schema(base, &self.transaction);
         self.cookie_offset = cookie.wrapping_add(u32::from(!is_same)).saturating_sub(self.source_cookie);
         base.release();
         self.commit_marked(is_resync)

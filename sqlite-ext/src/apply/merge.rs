@@ -31,7 +31,8 @@ use crate::private_connection::to_snapshot;
 pub enum Source<'s> {
     /// Those of the branch with this name.
     Branch(&'s str),
-    /// Those of the origin. Its column order is kept, so that other clones see only appended columns.
+    /// Those of the origin. Its column order is kept, so that other clones see only appended
+    /// columns.
     Origin,
     /// The inverse of the transaction between two snapshots. No merge is recorded.
     Revert { before: &'s Snapshot, after: &'s Snapshot },
@@ -126,7 +127,8 @@ fn attempt(
         };
         let mut plan = merge_plan(sides.bases, sides.ours, sides.theirs, options)?;
         if matches!(sides.source, Source::Revert { .. }) {
-            // The ids of reverted rows must not be assigned again. A rebuilt table needs its counter.
+            // The ids of reverted rows must not be assigned again. A rebuilt table needs its
+            // counter.
             let MergePlan { counters, statements, .. } = &mut plan;
             counters.retain(|(table, _)| statements.iter().any(|statement| statement.name == *table));
         }

@@ -25,7 +25,8 @@ use crate::vfs::PROCESS;
 /// The replay is close enough once a round has no more rows than this, or takes no longer.
 const CLOSE_ROWS: usize = 100;
 const CLOSE_TIME: Duration = Duration::from_millis(20);
-/// The replay gives up on getting closer after this many rounds that were no shorter than an earlier one.
+/// The replay gives up on getting closer after this many rounds that were no shorter than an
+/// earlier one.
 const MAX_SLOW_ROUNDS: u32 = 5;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,8 +114,8 @@ impl<'o> Migration<'o> {
         })
     }
 
-    /// Cancels the migration, or undoes its cutover. Returns the source's version, or the writes that
-    /// prevent the rollback.
+    /// Cancels the migration, or undoes its cutover. Returns the source's version, or the writes
+    /// that prevent the rollback.
     pub fn roll_back(self) -> VfsResult<Result<Version, Vec<Conflict>>> {
         let undo = self.record.head_of(&Record::undo_branch(&self.record.name))?;
         let is_undone = undo
@@ -135,7 +136,8 @@ impl<'o> Migration<'o> {
 
     /// Removes the migration's branches and its tag.
     pub fn remove(&self) -> VfsResult<()> {
-        // Without its state, nothing refers to the rest, which the next migration of this name removes.
+        // Without its state, nothing refers to the rest, which the next migration of this name
+        // removes.
         let name = &self.record.name;
         [Record::state_branch(name), Record::undo_branch(name), Record::work_branch(name)]
             .iter()

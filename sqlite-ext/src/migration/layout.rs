@@ -32,7 +32,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Reads the table that `name` refers to. `keeps_rowids` is false if its hidden rowids are arbitrary.
+    /// Reads the table that `name` refers to. `keeps_rowids` is false if its hidden rowids are
+    /// arbitrary.
     pub fn read(db: &Connection, name: &str, keeps_rowids: bool) -> VfsResult<Layout> {
         let mut query = db.prepare("SELECT name, \"notnull\", pk > 0, hidden FROM pragma_table_xinfo(?)")?;
         let all = query.query_map([name], |row| {
@@ -81,7 +82,8 @@ impl Layout {
         self.rowid.clone().map_or_else(|| declared.collect(), |rowid| vec![rowid])
     }
 
-    /// Returns a condition on the key. It also tells apart keys that only a column's collation equates.
+    /// Returns a condition on the key. It also tells apart keys that only a column's collation
+    /// equates.
     pub fn has_key(&self) -> String {
         is_exactly(&self.key())
     }

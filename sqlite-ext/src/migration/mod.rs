@@ -7,7 +7,9 @@
 //! ```
 //!
 //! - `script` splits and classifies the statements, and `plan` proves that they work row by row.
-//! - `scratch` runs the script on a few rows in memory, and `replay` moves the result to the branch.
+//! - `scratch` runs the script on a few rows in memory, and `replay` moves the result to the
+//!   branch.
+//! - `foreign_keys` checks the replayed rows against the foreign keys that the script adds.
 //! - `undo` carries writes back across a cutover.
 //! - `record` stores the state, and `driver` advances it.
 //!
@@ -15,6 +17,7 @@
 
 mod changes;
 mod driver;
+mod foreign_keys;
 mod layout;
 mod plan;
 mod record;

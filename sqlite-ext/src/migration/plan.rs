@@ -1,7 +1,8 @@
-//! Checks that a script treats each row on its own, and finds the tables that it reads and produces.
+//! Checks that a script treats each row on its own, and finds the tables that it reads and
+//! produces.
 //!
-//! For such a script, the result on a whole table is the union of the results on its rows. A changed
-//! row can then be migrated without the others.
+//! For such a script, the result on a whole table is the union of the results on its rows. A
+//! changed row can then be migrated without the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +11,7 @@ use maniac_sqlite_format::{TableKind, has_keyword, quote_identifier};
 use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
 use rusqlite::{Connection, OptionalExtension};
 
+use super::foreign_keys::ForeignKey;
 use super::layout::Layout;
 use super::script::{self, Action, Copy, NOT_DETERMINISTIC, RESOLVES_CONFLICTS, ROWID_NAMES, Statement};
 use crate::errors::{VfsError, VfsResult};
@@ -27,6 +29,7 @@ pub struct PlannedTable {
     pub is_whole: bool,
     /// True if the script copies rows into it.
     pub is_filled: bool,
+    pub new_foreign_keys: Vec<ForeignKey>,
 }
 
 pub struct Plan {
@@ -55,7 +58,8 @@ impl Plan {
                 if let Some((stored, _)) = definition(&scratch, name, "main")? {
                     let layout = Layout::read(&scratch, &stored, !origins.renumbered.contains(*name))?;
                     let (is_whole, is_filled) = (whole.contains_key(name), origins.filled.contains(*name));
-                    tables.insert((*name).clone(), PlannedTable { layout, is_whole, is_filled });
+                    let new_foreign_keys = ForeignKey::added(&layout, source, &scratch)?;
+                    tables.insert((*name).clone(), PlannedTable { layout, is_whole, is_filled, new_foreign_keys });
                 }
             }
             Ok(tables)
@@ -104,7 +108,8 @@ pub fn roll_back(scratch: &Connection) -> rusqlite::Result<()> {
     scratch.execute_batch("PRAGMA legacy_alter_table = OFF")
 }
 
-/// Returns the tables that exchange rows with the target of an INSERT with VALUES, with that INSERT.
+/// Returns the tables that exchange rows with the target of an INSERT with VALUES, with that
+/// INSERT.
 fn whole_tables(statements: &[Statement]) -> BTreeMap<&String, &Statement> {
     let inserts = statements.iter().filter(|statement| matches!(statement.action, Action::Insert(_)));
     let mut whole: BTreeMap<_, _> = inserts.map(|insert| (insert.tables()[0], insert)).collect();
@@ -174,7 +179,8 @@ fn check_tables(statement: &Statement, schema: &Schema) -> VfsResult<()> {
 struct Origins {
     /// The tables that have received copied rows.
     filled: BTreeSet<String>,
-    /// Those of them in which SQLite has chosen the hidden rowids, so that these depend on other rows.
+    /// Those of them in which SQLite has chosen the hidden rowids, so that these depend on other
+    /// rows.
     renumbered: BTreeSet<String>,
 }
 
@@ -259,7 +265,8 @@ fn refuse_ids(statement: &Statement) -> VfsError {
     statement.refuse("new ids would depend on the order of all rows. Select the old id, the rowid or a NOT NULL column for the INTEGER PRIMARY KEY")
 }
 
-/// Examines the compiled statement for what its text does not show: triggers, foreign keys, defaults.
+/// Examines the compiled statement for what its text does not show: triggers, foreign keys,
+/// defaults.
 fn check_program(scratch: &Connection, statement: &Statement) -> VfsResult<()> {
     scratch.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
     scratch.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, statement.has_foreign_keys)?;

@@ -1,7 +1,8 @@
 //! The stored state of a migration.
 //!
-//! It is one row on a branch of its own, so it is encrypted, backed up and replicated with the store.
-//! How far the replay has come is not in the row: each commit of the work branch records it as a merge.
+//! It is one row on a branch of its own, so it is encrypted, backed up and replicated with the
+//! store. How far the replay has come is not in the row: each commit of the work branch records it
+//! as a merge.
 
 use std::sync::Arc;
 
@@ -94,8 +95,8 @@ impl Record {
         format!("{STATE_PREFIX}{name}")
     }
 
-    /// Returns the name of the branch on which the script runs. The tag of this name keeps the newest
-    /// replayed version of the source.
+    /// Returns the name of the branch on which the script runs. The tag of this name keeps the
+    /// newest replayed version of the source.
     pub fn work_branch(name: &str) -> String {
         format!("maniac/migration/{name}")
     }

@@ -7,9 +7,10 @@ use maniac_base::Kind;
 use rusqlite::Connection;
 
 use super::changes::{ChangedKeys, Changes};
+use super::foreign_keys::ForeignKey;
 use super::layout::{Key, Layout, pass};
 use super::plan::Plan;
-use super::scratch::{InputRow, MAX_ROWS, Migrated, copy_settings};
+use super::scratch::{InputRow, MAX_ROWS, Migrated, copy_settings, counters};
 use crate::errors::{VfsError, VfsResult};
 
 /// The databases of one round. `target` has a transaction open.
@@ -19,6 +20,14 @@ pub struct Replay<'r> {
     pub old: &'r Connection,
     pub new: &'r Connection,
     pub target: &'r Connection,
+}
+
+/// An inserted row's use of a new foreign key.
+struct Reference<'r> {
+    foreign_key: &'r ForeignKey,
+    parent_key: Key,
+    table: &'r Layout,
+    row: String,
 }
 
 impl Replay<'_> {
@@ -31,16 +40,45 @@ impl Replay<'_> {
         self.input_rows(changes, |keys| &keys.old).chunks(MAX_ROWS).try_for_each(|rows| self.delete(rows))?;
         let rows = self.input_rows(changes, |keys| &keys.new);
         let (earlier, last) = rows.split_at(rows.len().saturating_sub(MAX_ROWS));
-        earlier.chunks(MAX_ROWS).try_for_each(|rows| self.insert(rows, false).map(drop))?;
-        let migrated = self.insert(last, true)?;
+        let mut references = Vec::new();
+        earlier.chunks(MAX_ROWS).try_for_each(|rows| self.insert(rows, false, &mut references).map(drop))?;
+        let migrated = self.insert(last, true, &mut references)?;
+        // A parent may have been inserted after its child.
+        for Reference { foreign_key, parent_key, table, row } in references {
+            if !foreign_key.has_parent(self.target, &parent_key)? {
+                let error = VfsError::input(format!("its new foreign key refers to no row of {}", foreign_key.parent));
+                return Err(rejected(error, table, &row));
+            }
+        }
         copy_settings(&migrated, self.target)?;
+        self.copy_statistics()?;
         // A copy raises the counter to the largest id of all rows.
         for layout in self.plan.outputs.values().filter(|table| table.is_filled).map(|table| &table.layout) {
-            if layout.id.is_some() && super::scratch::counters(self.target)?.is_some() {
+            if layout.id.is_some() && counters(self.target)?.is_some() {
                 let largest = format!("(SELECT max({}) FROM {})", layout.key()[0], layout.quoted_name());
                 let raise =
                     format!("UPDATE main.sqlite_sequence SET seq = {largest} WHERE name = ? AND seq < {largest}");
                 self.target.execute(&raise, [&layout.name])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes over the result of an ANALYZE on the source, for the tables and indexes that the
+    /// script has kept. Changesets do not include it.
+    fn copy_statistics(&self) -> rusqlite::Result<()> {
+        let new = statistics(self.new)?;
+        if new == statistics(self.old)? {
+            return Ok(());
+        }
+        // This creates sqlite_stat1 without analyzing a table.
+        self.target.execute_batch("ANALYZE sqlite_master")?;
+        for (table, index, figures) in new {
+            let is_kept = self.plan.outputs.get(&table.to_ascii_lowercase()).is_none_or(|table| !table.is_filled);
+            let exists = "SELECT 1 FROM sqlite_master WHERE tbl_name = ?1 AND name = ifnull(?2, ?1)";
+            if is_kept && self.target.prepare(exists)?.exists((&table, &index))? {
+                self.target.execute("DELETE FROM sqlite_stat1 WHERE tbl = ? AND idx IS ?", (&table, &index))?;
+                self.target.execute("INSERT INTO sqlite_stat1 VALUES (?, ?, ?)", (&table, &index, figures))?;
             }
         }
         Ok(())
@@ -75,7 +113,12 @@ impl Replay<'_> {
     }
 
     /// With `replaces_whole`, also replaces the tables that are migrated whole.
-    fn insert(&self, rows: &[InputRow<'_>], replaces_whole: bool) -> VfsResult<Migrated<'_>> {
+    fn insert<'s>(
+        &'s self,
+        rows: &[InputRow<'_>],
+        replaces_whole: bool,
+        references: &mut Vec<Reference<'s>>,
+    ) -> VfsResult<Migrated<'s>> {
         let migrated = Migrated::new(self.plan, self.new, rows).map_err(|error| self.blame(rows, error))?;
         for table in self.plan.outputs.values().filter(|table| !table.is_whole || replaces_whole) {
             if table.is_whole {
@@ -86,6 +129,10 @@ impl Replay<'_> {
             while let Some(row) = rows.next()? {
                 pass(row, &mut insert)
                     .map_err(|error| rejected(error.into(), &table.layout, &table.layout.describe(row)))?;
+                references.extend(table.new_foreign_keys.iter().filter_map(|foreign_key| {
+                    let (parent_key, table) = (foreign_key.reference(row)?, &table.layout);
+                    Some(Reference { foreign_key, parent_key, table, row: table.describe(row) })
+                }));
             }
         }
         Ok(migrated)
@@ -122,4 +169,12 @@ fn rejected(error: VfsError, layout: &Layout, row: &str) -> VfsError {
     } else {
         error
     }
+}
+
+/// Returns the rows of `sqlite_stat1`: table, index and figures.
+fn statistics(db: &Connection) -> rusqlite::Result<Vec<(String, Option<String>, String)>> {
+    if !db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_stat1'")?.exists([])? {
+        return Ok(Vec::new());
+    }
+    db.prepare("SELECT tbl, idx, stat FROM sqlite_stat1")?.query_map([], |row| row.try_into())?.collect()
 }

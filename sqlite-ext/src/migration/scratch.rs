@@ -18,8 +18,8 @@ pub type InputRow<'r> = (&'r PlannedTable, &'r Key);
 pub struct Migrated<'p>(&'p Connection);
 
 impl<'p> Migrated<'p> {
-    /// Migrates `rows` of `source`, together with its counters, its header fields and the tables that
-    /// are migrated whole.
+    /// Migrates `rows` of `source`, together with its counters, its header fields and the tables
+    /// that are migrated whole.
     pub fn new(plan: &'p Plan, source: &Connection, rows: &[InputRow<'_>]) -> VfsResult<Migrated<'p>> {
         plan.scratch.execute_batch("BEGIN")?;
         let scratch = Migrated(&plan.scratch);

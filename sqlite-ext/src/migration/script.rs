@@ -53,7 +53,8 @@ pub struct Copy {
     pub creates_target: bool,
     /// The target's columns, if they are listed.
     pub columns: Option<Vec<String>>,
-    /// For each selected expression, the column that it consists of, possibly in a CAST. `*` is a name.
+    /// For each selected expression, the column that it consists of, possibly in a CAST. `*` is a
+    /// name.
     pub selected: Vec<Option<String>>,
 }
 

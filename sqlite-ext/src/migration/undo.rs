@@ -88,8 +88,8 @@ impl Undo<'_> {
         Ok(failed)
     }
 
-    /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of a
-    /// dropped column would stay with the rowid.
+    /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of
+    /// a dropped column would stay with the rowid.
     fn possibly_moved<'k>(&self, table: &Layout, keys: &'k ChangedKeys) -> VfsResult<Vec<&'k Key>> {
         let (mut before, mut moved) = (HashMap::new(), Vec::new());
         for key in keys.old.iter().filter(|_| table.has_hidden_key()) {

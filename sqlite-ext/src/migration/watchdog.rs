@@ -12,8 +12,8 @@ pub const STEP: c_int = 20_000;
 
 type Tick<'t> = &'t mut dyn FnMut() -> bool;
 
-/// Runs `work`, and calls `tick` while a statement of `db` runs. If that returns false, the statement
-/// is interrupted. `tick` must not use `db`.
+/// Runs `work`, and calls `tick` while a statement of `db` runs. If that returns false, the
+/// statement is interrupted. `tick` must not use `db`.
 pub fn watch<T>(db: &Connection, mut tick: Tick<'_>, work: impl FnOnce() -> T) -> T {
     struct Reset<'c>(&'c Connection);
     impl Drop for Reset<'_> {
