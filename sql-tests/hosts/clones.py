@@ -143,7 +143,8 @@ def background():
     laptop.execute("UPDATE notes SET a = 'laptop' WHERE id = 1")
     call(laptop, "sync", "20 ms")
     assert "1 conflict" in eventually(lambda: value(laptop, "SELECT last_error FROM maniac_origin"))
-    assert "nothing was merged" not in maniac("pull", "laptop.maniac", "--on-conflict", "ours", "--dry-run")
+    assert maniac_json("pull", "laptop.maniac", "--on-conflict", "ours", "--dry-run")["conflicts"] == 1
+    assert value(laptop, "SELECT has_unmerged FROM maniac_origin") == 1
     call(laptop, "sync", "20 ms", "theirs")
     with Service("sync", "hub.maniac", "--interval", "20 ms"):
         for n in range(30):
@@ -190,7 +191,7 @@ def simulation():
 def simulate(rng):
     publish()
     devices = {f"d{n}": clone(f"d{n}") for n in range(10)}
-    inserted, updated, delayed = set(), set(), None
+    inserted, updated, delayed, lost_responses = set(), set(), None, 0
     for db in list(devices.values())[::2]:
         call(db, "retain", 0)
     for step in range(500):
@@ -215,6 +216,7 @@ def simulate(rng):
         elif action < 0.75:
             call(db, "pull", policy)
             commit = push_without_response(name)
+            lost_responses += bool(commit)
             if commit and rng.random() < 0.5:
                 # The request is still on its way, and may arrive later or never.
                 delayed = commit, commit.read_bytes()
@@ -232,6 +234,7 @@ def simulate(rng):
     for db in list(devices.values()) * 2:
         call(db, "pull", "theirs")
         call(db, "push")
+    assert lost_responses and delayed, "no request or response was lost"
     result = clone("result")
     for db in devices.values():
         assert_same(db, result)

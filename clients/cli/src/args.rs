@@ -260,7 +260,8 @@ pub struct Merge {
     pub into: Option<String>,
     #[command(flatten)]
     pub policy: Policy,
-    /// Keep both rows if both branches inserted one id. The row of the receiving branch gets a new id
+    /// Keep both rows if both branches inserted one id. The row of the receiving branch gets a new
+    /// id
     #[arg(long)]
     pub renumber: bool,
     /// Only report what would happen
@@ -308,7 +309,8 @@ pub struct Reset {
 #[derive(clap::Args)]
 pub struct Migrate {
     pub store: PathBuf,
-    /// The SQL script. Running it again resumes an interrupted migration [default: list the migrations]
+    /// The SQL script. Running it again resumes an interrupted migration [default: list the
+    /// migrations]
     #[arg(group = "action")]
     pub script: Option<PathBuf>,
     /// The migration's name [default: the script's file name without its extension]

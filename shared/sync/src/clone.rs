@@ -19,8 +19,8 @@ use crate::origin::{Origin, Progress, check_key, read_header};
 /// The extension of the directory in which a clone is made.
 const UNFINISHED: &str = "cloning";
 
-/// Creates a store at `path` with the origin's content, and returns the version of `main`. The store
-/// appears only when it is complete. It is encrypted if the origin is.
+/// Creates a store at `path` with the origin's content, and returns the version of `main`. The
+/// store appears only when it is complete. It is encrypted if the origin is.
 ///
 /// # Errors
 /// `Exists`, `Empty`, `Mismatch` for a wrong key, or an error of [`Origin::fetch`].

@@ -137,7 +137,8 @@ impl<'a> Origin<'a> {
         Tracking::read(&self.store)?.ok_or_else(|| SyncError::NoOrigin { path: self.store.path().to_owned() })
     }
 
-    /// Adds the origin's new commits to the tracking branch, one version each, and returns its head.
+    /// Adds the origin's new commits to the tracking branch, one version each, and returns its
+    /// head.
     ///
     /// # Errors
     /// `NoOrigin`, `Mismatch`, or `Remote` if a request fails. The commits so far are kept.
@@ -212,12 +213,12 @@ impl<'a> Origin<'a> {
         Ok(())
     }
 
-    /// Fetches, and then creates the next commit from the head of `main`. Returns false if there was
-    /// nothing to push.
+    /// Fetches, and then creates the next commit from the head of `main`. Returns false if there
+    /// was nothing to push.
     ///
     /// # Errors
-    /// `PullFirst`, or an error of [`Origin::fetch`]. After `Remote`, the commit may exist; the next
-    /// fetch recognizes it.
+    /// `PullFirst`, or an error of [`Origin::fetch`]. After `Remote`, the commit may exist; the
+    /// next fetch recognizes it.
     pub fn push(&self) -> Result<bool> {
         let tracking = self.fetch()?;
         let (_, main) = self.store.newest_snapshot(BranchId::MAIN)?;
@@ -288,8 +289,8 @@ impl<'a> Origin<'a> {
         u64::from(self.store.id().0 as u32)
     }
 
-    /// Returns true if unmerged commits come from another copy of this store, as after a restore. They
-    /// may then have rows that `main` has too, and that must not be renumbered.
+    /// Returns true if unmerged commits come from another copy of this store, as after a restore.
+    /// They may then have rows that `main` has too, and that must not be renumbered.
     ///
     /// # Errors
     /// `Local` if the store cannot be read.

@@ -47,7 +47,8 @@ pub struct Applier {
     options: StoredOptions,
     state: MirrorState,
     in_doubt: InDoubt,
-    /// The lake snapshot at which the first in-doubt transaction began. It shows the state's version.
+    /// The lake snapshot at which the first in-doubt transaction began. It shows the state's
+    /// version.
     in_doubt_after: Option<i64>,
     rejects: Rejects,
     source_views: SourceViews,

@@ -193,7 +193,8 @@ impl<'i> Inputs<'i> {
             let before = plan.renumbered.len();
             for Collisions { table, is_new, last_id, rows, ids } in &mut tables {
                 rows.retain(|(old, (header, ours), theirs)| {
-                    // Equal rows in a table that both sides created are the initial rows of one migration.
+                    // Equal rows in a table that both sides created are the initial rows of one
+                    // migration.
                     let is_same = (*is_new || self.constraints.is_unique(table, *ours))
                         && ours == theirs
                         && renumbering.record(header, *ours).is_none();

@@ -271,7 +271,8 @@ impl<'m> Rows<'m> {
                 let disagree = |n: usize| {
                     shared(n) && their_new[n].is_defined() && our_new[n].is_defined() && their_new[n] != our_new[n]
                 };
-                // A key that was spelled differently may belong to a row that has replaced the old one.
+                // A key that was spelled differently may belong to a row that has replaced the old
+                // one.
                 let is_respelled =
                     |n: usize| shape.key[n] != 0 && (their_new[n].is_defined() || our_new[n].is_defined());
                 let conflicting = match shape.merges_by_column && !(0..old.len()).any(is_respelled) {

@@ -32,8 +32,8 @@ pub struct Payload {
     pub derived: bool,
     /// The branch and version that this transaction merges, if any.
     pub merged: Option<(BranchId, Version)>,
-    /// True if the branch takes all pages of `merged`, without a copy. The changed pages are written
-    /// over those, and the changesets must be derived.
+    /// True if the branch takes all pages of `merged`, without a copy. The changed pages are
+    /// written over those, and the changesets must be derived.
     pub fast_forward: bool,
     /// See [`TransactionNote::is_resync`].
     pub is_resync: bool,
@@ -162,7 +162,8 @@ fn check_stored(epochs: &EpochSet, index: &Index, (branch, at): (BranchId, Versi
     let log = epochs.log();
     let checkpoints = catalog::list(&**log.disk(), log.path())?;
     let is_pruned = match checkpoints.first() {
-        // This process has not switched to the remaining checkpoints, which pin only heads and tags.
+        // This process has not switched to the remaining checkpoints, which pin only heads and
+        // tags.
         Some(oldest) if *oldest > index.start() => {
             let is_tagged = index.tags().any(|tag| (tag.branch, tag.version) == (branch, at));
             at < *oldest && !is_tagged && index.version_at(branch, *oldest) > at

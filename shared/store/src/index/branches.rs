@@ -18,7 +18,8 @@ pub struct BranchState {
     pub(super) commits: Vec<Version>,
     /// The version of each merge commit, with the branch and version that it merged.
     pub(super) merges: Vec<(Version, BranchId, Version)>,
-    /// The merges since the index's checkpoint that have replaced all pages by those of their source.
+    /// The merges since the index's checkpoint that have replaced all pages by those of their
+    /// source.
     pub(super) fast_forwards: Vec<(Version, BranchId, Version)>,
     pub(super) heads: Heads,
 }
