@@ -77,7 +77,7 @@ impl SpillFile {
     /// # Errors
     /// Fails on an I/O error, or if a block cannot be decrypted.
     pub fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let Some(blocks) = &self.encrypted else { return self.file.write_all_at(bytes, offset) };
+        let Some(blocks) = &self.encrypted else { return self.file.write_bulk_at(bytes, offset) };
         let (mut blocks, mut done) = (blocks.lock(), 0);
         while done < bytes.len() {
             let (n, at, length) = piece(offset + done as u64, bytes.len() - done);
