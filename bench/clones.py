@@ -18,6 +18,7 @@ import time
 EXTENSION, DIRECTORY = sys.argv[1], pathlib.Path(sys.argv[2])
 SCALE = int(os.environ.get("MANIAC_BENCH_SCALE", 1))
 ROUNDS = 9
+CONTROL = "control: the UPDATE in plain SQLite"
 MERGE_ROWS = 1_000_000 // SCALE
 # The rows that main and the source have changed.
 MERGES = [(100, 100), (10_000 // SCALE, 10_000 // SCALE), (0, MERGE_ROWS // 10)]
@@ -53,6 +54,10 @@ def sync_costs(rows):
     two = connect(f"two{rows}")
     for db in one, two:
         timed(db, "SELECT maniac_checkpoint()")
+    plain = sqlite3.connect(DIRECTORY / f"plain{rows}.db", isolation_level=None)
+    plain.execute("PRAGMA journal_mode = WAL")
+    fill(plain, rows)
+    plain.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     os.sync()
 
     def record(name, db, function):
@@ -60,6 +65,9 @@ def sync_costs(rows):
         costs.setdefault(name, []).append((ms, json.loads(result)["bytes"]))
 
     for _ in range(ROUNDS):
+        start = time.perf_counter()
+        change(plain, "a", 100, rows)
+        costs.setdefault(CONTROL, []).append(((time.perf_counter() - start) * 1000, 0))
         change(one, "a", 100, rows)
         record("push", one, "push")
         change(two, "b", 100, rows)
@@ -115,7 +123,8 @@ def main():
     print(f"| operation | 10 MB, ms | {1000 // SCALE:,} MB, ms | ratio | 10 MB, bytes | {1000 // SCALE:,} MB, bytes | ratio |\n|---|---|---|---|---|---|---|")
     for name, (ms, size) in small.items():
         more_ms, more_size = large[name]
-        print(f"| {name} | {ms:.1f} | {more_ms:.1f} | {more_ms / ms:.2f}x | {size:,.0f} | {more_size:,.0f} | {more_size / size:.2f}x |")
+        sizes = f"{size:,.0f} | {more_size:,.0f} | {more_size / size:.2f}x" if size else "| |"
+        print(f"| {name} | {ms:.1f} | {more_ms:.1f} | {more_ms / ms:.2f}x | {sizes} |")
     # DoltLite replaces the process's SQLite library.
     environment = {**os.environ, "LD_PRELOAD": os.environ["MANIAC_DOLTLITE"] + "/doltlite/_lib/libdoltlite.so"}
     peer = json.loads(subprocess.run([sys.executable, *sys.argv, "doltlite"], env=environment, stdout=subprocess.PIPE, check=True).stdout)

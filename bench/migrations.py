@@ -18,7 +18,12 @@ RATE = 500
 SCRIPT = """CREATE TABLE new(id INTEGER PRIMARY KEY, customer INTEGER NOT NULL, amount INTEGER NOT NULL, note TEXT);
 INSERT INTO new SELECT id, customer, amount * 100, note FROM orders;
 DROP TABLE orders; ALTER TABLE new RENAME TO orders; CREATE INDEX orders_customer ON orders(customer);"""
-NAMES = {"SQLite in WAL mode": "app.db", "Maniac, online": "app.maniac?vfs=maniac"}
+# The writer's database and the script's. The control shares only the disk, and so shows its limit.
+NAMES = {
+    "SQLite in WAL mode": ("app.db", "app.db"),
+    "Maniac, online": ("app.maniac?vfs=maniac", "app.maniac?vfs=maniac"),
+    "control: SQLite, script in another database": ("app.db", "other.db"),
+}
 processes = multiprocessing.get_context("spawn")
 
 
@@ -70,14 +75,15 @@ def private_megabytes(process):
     return sum(int(line.split()[1]) / 1000 for line in lines if line.startswith("RssAnon"))
 
 
-def measure(name, rows):
+def measure(written, migrated, rows):
     DIRECTORY.mkdir()
     stop, durations, seconds, memory = processes.Event(), processes.Queue(), processes.Queue(), 0
-    filler = processes.Process(target=fill, args=(name, rows))
-    filler.start()
-    filler.join()
+    for name in {written, migrated}:
+        filler = processes.Process(target=fill, args=(name, rows))
+        filler.start()
+        filler.join()
     os.sync()
-    writer, migrator = processes.Process(target=write, args=(name, rows, stop, durations)), processes.Process(target=migrate, args=(name, seconds))
+    writer, migrator = processes.Process(target=write, args=(written, rows, stop, durations)), processes.Process(target=migrate, args=(migrated, seconds))
     writer.start()
     time.sleep(1)
     migrator.start()
@@ -99,10 +105,10 @@ def main():
     print("| rows | engine | longest commit, ms | p99, ms | commits | migration, s | private memory, MB |\n|---|---|---|---|---|---|---|")
     ratios = []
     for rows in ROWS // 4, ROWS:
-        plain, online = results = [measure(name, rows) for name in NAMES.values()]
+        plain, online, control = results = [measure(*names, rows) for names in NAMES.values()]
         for engine, (stall, p99, commits, seconds, memory) in zip(NAMES, results):
             print(f"| {rows:,} | {engine} | {stall * 1000:,.0f} | {p99 * 1000:.1f} | {commits:,} | {seconds:.1f} | {memory:.0f} |")
-        ratios.append(f"- {rows:,} rows: the longest stall is 1/{plain[0] / online[0]:.0f} of SQLite's, and the migration takes {online[3] / plain[3]:.2f}x as long.")
+        ratios.append(f"- {rows:,} rows: the longest stall is 1/{plain[0] / online[0]:.0f} of SQLite's (the control's is 1/{plain[0] / control[0]:.0f}), and the migration takes {online[3] / plain[3]:.2f}x as long.")
     print("", *ratios, sep="\n")
 
 
