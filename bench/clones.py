@@ -64,16 +64,21 @@ def sync_costs(rows):
         ms, result = timed(db, f"SELECT maniac_{function}()")
         costs.setdefault(name, []).append((ms, json.loads(result)["bytes"]))
 
-    for _ in range(ROUNDS):
-        start = time.perf_counter()
-        change(plain, "a", 100, rows)
-        costs.setdefault(CONTROL, []).append(((time.perf_counter() - start) * 1000, 0))
-        change(one, "a", 100, rows)
-        record("push", one, "push")
-        change(two, "b", 100, rows)
-        record("pull, with 100 local changes", two, "pull")
-        timed(two, "SELECT maniac_push()")
-        record("pull, without local changes", one, "pull")
+    for cache in "after the load", "cached":
+        for _ in range(ROUNDS):
+            start = time.perf_counter()
+            change(plain, "a", 100, rows)
+            costs.setdefault(f"{CONTROL} | {cache}", []).append(((time.perf_counter() - start) * 1000, 0))
+            change(one, "a", 100, rows)
+            record(f"push | {cache}", one, "push")
+            change(two, "b", 100, rows)
+            record(f"pull, with 100 local changes | {cache}", two, "pull")
+            timed(two, "SELECT maniac_push()")
+            record(f"pull, without local changes | {cache}", one, "pull")
+        # The kernel may have evicted the pages of the large stores during their long load.
+        for path in DIRECTORY.glob(f"*{rows}.maniac/chunks/**/*"):
+            if path.is_file():
+                path.read_bytes()
     return {name: [statistics.median(column) for column in zip(*samples)] for name, samples in costs.items()}
 
 
@@ -120,7 +125,7 @@ def main():
     loader.load_extension(EXTENSION)
     small, large = sync_costs(100_000), sync_costs(10_000_000 // SCALE)
     print("## Clones and merges\n\n100 random rows have changed. The origin is a folder.\n")
-    print(f"| operation | 10 MB, ms | {1000 // SCALE:,} MB, ms | ratio | 10 MB, bytes | {1000 // SCALE:,} MB, bytes | ratio |\n|---|---|---|---|---|---|---|")
+    print(f"| operation | pages | 10 MB, ms | {1000 // SCALE:,} MB, ms | ratio | 10 MB, bytes | {1000 // SCALE:,} MB, bytes | ratio |\n|---|---|---|---|---|---|---|---|")
     for name, (ms, size) in small.items():
         more_ms, more_size = large[name]
         sizes = f"{size:,.0f} | {more_size:,.0f} | {more_size / size:.2f}x" if size else "| |"
