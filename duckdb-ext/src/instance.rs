@@ -19,6 +19,8 @@ use maniac_mirror::Mirror;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::Source;
 
+use crate::servers::Servers;
+
 /// How often the reaper polls for user connections. A poll costs 0.4 ms of CPU time.
 const REAPER_PERIOD: Duration = Duration::from_millis(40);
 const CONNECTION_COUNT: &str = "SELECT count::VARCHAR FROM duckdb_connection_count()";
@@ -47,6 +49,7 @@ pub struct Instance {
     workers: WorkersHeld,
     /// The Rust values that the extension's own statements refer to by number.
     pub handles: Arc<HandleRegistry>,
+    pub servers: Servers,
 }
 
 impl Context for Instance {
@@ -70,6 +73,7 @@ impl Instance {
             last_read: Mutex::default(),
             workers: WorkersHeld::default(),
             handles,
+            servers: Servers::default(),
         });
         let weak = Arc::downgrade(&instance);
         thread::Builder::new()
@@ -145,6 +149,7 @@ impl Instance {
     /// instance without loading the extension again.
     fn release(&self, is_alone: impl FnOnce() -> bool) -> bool {
         tracing::info!("the database was closed; stopping all mirrors");
+        self.servers.stop_all();
         self.close_idle(Duration::ZERO);
         // Refuse new leases.
         self.sessions.suspend();

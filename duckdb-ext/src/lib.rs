@@ -9,4 +9,5 @@
 mod entry;
 mod functions;
 mod instance;
+mod servers;
 mod shutdown;

@@ -13,12 +13,18 @@ pub fn check_store(instance: &Instance, location: &str, keyfile: Option<&str>) -
     keyfile.filter(|path| !path.is_empty()).map_or(Ok(()), |path| check(instance, path))
 }
 
+/// Returns the value of `enable_external_access`.
+pub fn is_unrestricted(instance: &Instance) -> Result<bool> {
+    let setting = instance.sessions.lease()?.value("SELECT current_setting('enable_external_access')::VARCHAR")?;
+    Ok(setting.as_deref() == Some("true"))
+}
+
 /// Fails unless DuckDB itself may read the path.
 pub fn check(instance: &Instance, path: &str) -> Result<()> {
-    let session = instance.sessions.lease()?;
-    if session.value("SELECT current_setting('enable_external_access')::VARCHAR")?.as_deref() == Some("true") {
+    if is_unrestricted(instance)? {
         return Ok(());
     }
+    let session = instance.sessions.lease()?;
     // Buckets and clusters need the network and a cache directory.
     let resolved = Path::new(path).canonicalize().ok().filter(|_| !path.contains(':'));
     let probe = resolved.map(|path| if path.is_dir() { path.join("HEAD") } else { path });

@@ -14,6 +14,7 @@ mod fill;
 mod history;
 mod lake_tier;
 mod limits;
+mod listen;
 mod maintain;
 mod map;
 mod materialized_views;

@@ -1,0 +1,47 @@
+//! The arguments and the result of the functions that start an HTTP server.
+
+use std::path::PathBuf;
+
+use maniac_host::{Args, Field, Kind, Parameter, Rows};
+use maniac_http::{ListenOptions, Request, Response};
+use maniac_model::error::{Error, Result};
+
+use super::access;
+use crate::instance::Instance;
+
+pub const PARAMETERS: &[Parameter] = &[
+    Parameter::Named("port", Kind::Integer),
+    Parameter::Named("address", Kind::Text),
+    Parameter::Named("token_file", Kind::Text),
+    Parameter::Named("tls_cert", Kind::Text),
+    Parameter::Named("tls_key", Kind::Text),
+    Parameter::Named("stop", Kind::Boolean),
+];
+
+/// The URL is NULL after `stop`.
+pub const COLUMNS: &[(&str, Kind)] = &[("url", Kind::Text)];
+
+/// Starts or stops the server of `function`. The instance owns `handler`, which must therefore
+/// refer to it weakly. A handler that calls DuckDB must hold `maniac_host::busy()`.
+pub fn listen(
+    instance: &Instance,
+    args: &Args,
+    (function, default_port): (&'static str, u16),
+    handler: impl Fn(&Request) -> Response + Send + Sync + 'static,
+) -> Result<Rows> {
+    let url = if args.flag("stop") {
+        instance.servers.stop(function);
+        None
+    } else {
+        if !access::is_unrestricted(instance)? {
+            return Err(Error::input(format!("{function} cannot listen, because enable_external_access is false")));
+        }
+        let port = args.integer("port").unwrap_or(default_port.into());
+        let port = port.try_into().map_err(|_| Error::input(format!("port must be from 0 to 65535; got {port}")))?;
+        let [token_file, tls_cert, tls_key] =
+            ["token_file", "tls_cert", "tls_key"].map(|name| args.text(name).map(PathBuf::from));
+        let options = ListenOptions { address: args.text("address"), port, token_file, tls_cert, tls_key };
+        Some(instance.servers.start(function, options, handler)?)
+    };
+    Ok(Box::new(std::iter::once(Ok(vec![Field::optional(url)]))))
+}

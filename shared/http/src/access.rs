@@ -1,0 +1,64 @@
+//! Decides which requests reach the handler.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::request::Parts;
+use http::uri::Authority;
+use http::{Method, header};
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use subtle::ConstantTimeEq;
+
+use crate::message::{Request, Response};
+
+pub struct Access {
+    pub token: Option<String>,
+    pub certificate: Option<CertificateDer<'static>>,
+}
+
+impl Access {
+    /// Returns the request for the handler, or the response that refuses it.
+    pub fn admit(&self, request: &Parts) -> Result<Request, Response> {
+        let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
+        if !text(header::HOST).is_some_and(|host| self.serves(host)) {
+            let message = "The Host header must be localhost, an IP address, or a name in the server's certificate.";
+            return Err(Response::text(421, message));
+        }
+        if let Some(token) = &self.token {
+            let presented = text(header::AUTHORIZATION).and_then(credential);
+            if !presented.is_some_and(|presented| presented.as_bytes().ct_eq(token.as_bytes()).into()) {
+                let message = "Send the token as a bearer token, or as the password of any user name.";
+                return Err(Response::text(401, message));
+            }
+        }
+        if request.method != Method::GET && request.method != Method::HEAD {
+            return Err(Response::text(405, "This server is read-only. Write through SQLite."));
+        }
+        Ok(Request::new(&request.uri, self.token.is_some()))
+    }
+
+    /// Accepts only hosts that another site cannot point at this server, which prevents DNS
+    /// rebinding. The port is ignored, because a tunnel may change it.
+    fn serves(&self, host: &str) -> bool {
+        let Ok(authority) = host.parse::<Authority>() else { return false };
+        match ServerName::try_from(authority.host().trim_matches(['[', ']'])) {
+            Ok(ServerName::IpAddress(_)) => true,
+            Ok(_) if authority.host().eq_ignore_ascii_case("localhost") => true,
+            Ok(name) => self.certificate.as_ref().is_some_and(|certificate| {
+                ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, &name)).is_ok()
+            }),
+            Err(_) => false,
+        }
+    }
+}
+
+/// Returns a bearer token (RFC 6750), or the password of basic authentication (RFC 7617).
+fn credential(authorization: &str) -> Option<String> {
+    let (scheme, value) = authorization.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => Some(value.trim().to_owned()),
+        "basic" => Some(String::from_utf8(STANDARD.decode(value.trim()).ok()?).ok()?.split_once(':')?.1.to_owned()),
+        _ => None,
+    }
+}

@@ -1,0 +1,153 @@
+//! Accepts connections on a thread of its own, and bounds what clients can cost the process.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use maniac_base::Kind;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
+
+use crate::access::Access;
+use crate::message::{Request, Response};
+use crate::options::{Endpoint, ListenError, ListenOptions};
+
+/// A further connection closes the oldest one, so that idle clients cannot lock out others.
+const MAX_CONNECTIONS: usize = 64;
+const MAX_CONCURRENT_HANDLERS: usize = 4;
+const MAX_HEADER_BYTES: usize = 32 * 1024;
+/// The time for a TLS handshake, and for each request's header.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a failed `accept`, as when the process has no file descriptors left.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A running server. Dropping it closes the port and all connections, but does not wait for
+/// handlers that are still running.
+pub struct Server {
+    url: String,
+    running: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
+}
+
+struct Service {
+    access: Access,
+    tls: Option<TlsAcceptor>,
+    handler: Box<dyn Fn(&Request) -> Response + Send + Sync>,
+    handlers: Arc<Semaphore>,
+}
+
+impl Server {
+    /// Starts to listen. Up to four threads call `handler` at once. Its panic is a response 500.
+    ///
+    /// # Errors
+    /// Fails if the options are invalid, or the port cannot be opened.
+    pub fn start(
+        options: &ListenOptions,
+        handler: impl Fn(&Request) -> Response + Send + Sync + 'static,
+    ) -> Result<Server, ListenError> {
+        let Endpoint { address, access, tls } = options.endpoint()?;
+        let handlers = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDLERS));
+        let service = Service { access, tls: tls.map(TlsAcceptor::from), handler: Box::new(handler), handlers };
+        std::net::TcpListener::bind(address).and_then(|listener| Server::spawn(listener, service)).map_err(|error| {
+            let (kind, advice) = match error.kind() {
+                io::ErrorKind::AddrInUse => (Kind::Exists, ". Choose another port, or 0 for any free one"),
+                _ => (Kind::Unavailable, ""),
+            };
+            ListenError { kind, message: format!("cannot listen on {address}: {error}{advice}") }
+        })
+    }
+
+    /// Returns the scheme, address and port, such as `http://127.0.0.1:9464`.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    fn spawn(listener: std::net::TcpListener, service: Service) -> io::Result<Server> {
+        let url = format!("{}://{}", if service.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
+        listener.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().thread_name("maniac-http").enable_all().build()?;
+        let listener = {
+            let _context = runtime.enter();
+            TcpListener::from_std(listener)?
+        };
+        let (stop, stopped) = oneshot::channel();
+        let thread = thread::Builder::new().name("maniac-http".into()).spawn(move || {
+            runtime.spawn(accept(listener, Arc::new(service)));
+            // The sender never sends. It is dropped.
+            let _ = runtime.block_on(stopped);
+            runtime.shutdown_background();
+        })?;
+        Ok(Server { url, running: Some((stop, thread)) })
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, service: Arc<Service>) {
+    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        connections.retain(|connection| !connection.is_finished());
+        if connections.len() == MAX_CONNECTIONS
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+        }
+        connections.push_back(tokio::spawn(service.clone().connect(stream)));
+        // The new connection reads its request, and an aborted one closes its socket.
+        tokio::task::yield_now().await;
+    }
+}
+
+impl Service {
+    async fn connect(self: Arc<Self>, stream: TcpStream) {
+        let _ = stream.set_nodelay(true);
+        let Some(tls) = &self.tls else { return self.serve(stream).await };
+        if let Ok(Ok(stream)) = tokio::time::timeout(READ_TIMEOUT, tls.accept(stream)).await {
+            self.serve(stream).await;
+        }
+    }
+
+    async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let service = service_fn(|request| {
+            let service = self.clone();
+            async move { Ok::<_, Infallible>(service.respond(request).await.into_http()) }
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+        // An error concerns only this client, which hyper has answered where that is possible.
+        let _ = builder.half_close(true).serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn respond(self: Arc<Self>, request: http::Request<Incoming>) -> Response {
+        let request = match self.access.admit(&request.into_parts().0) {
+            Ok(request) => request,
+            Err(refusal) => return refusal,
+        };
+        let permit = self.handlers.clone().acquire_owned().await;
+        let handling = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            (self.handler)(&request)
+        });
+        handling.await.unwrap_or_else(|_| Response::text(500, "The request has failed because of a bug in Maniac."))
+    }
+}
