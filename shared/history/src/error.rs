@@ -46,6 +46,12 @@ pub enum HistoryError {
          maniac_merge. If it did not, give '{{\"{table}.{name}\": \"{name}\"}}'"
     )]
     AmbiguousRename { table: String, from: String, to: String, name: String },
+    /// The branch that holds a migration's state has no valid record.
+    #[error("the branch {branch} does not hold the state of a migration: drop it with maniac_branch_drop")]
+    MigrationRecord { branch: String },
+    /// A migration's branch no longer descends from a retained version of its source.
+    #[error("its branch was merged, or the version that it builds on is gone")]
+    MigrationBase,
 }
 
 impl HistoryError {
@@ -53,7 +59,8 @@ impl HistoryError {
     pub fn kind(&self) -> Kind {
         match self {
             HistoryError::Store(error) => error.kind(),
-            HistoryError::Changeset { .. } => Kind::Corrupt,
+            HistoryError::Changeset { .. } | HistoryError::MigrationRecord { .. } => Kind::Corrupt,
+            HistoryError::MigrationBase => Kind::Misuse,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,

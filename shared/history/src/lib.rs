@@ -11,6 +11,7 @@ mod error;
 mod follow;
 mod gaps;
 mod merge;
+pub mod migration;
 pub mod relations;
 mod rows;
 mod schema_diff;

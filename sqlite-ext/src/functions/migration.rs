@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use maniac_history::migration::State;
 use rusqlite::functions::Context;
 use rusqlite::{Connection, Result};
 
@@ -9,7 +10,7 @@ use super::caller::with_own_transaction;
 use super::progress::Progress;
 use crate::connection::with_database_of;
 use crate::errors::{VfsError, VfsResult};
-use crate::migration::{Migration, Observer, State};
+use crate::migration::{Migration, Observer};
 
 /// Runs a step with the name in the first argument, and shows its progress.
 fn observe<T>(

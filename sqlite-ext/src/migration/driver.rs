@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
+use maniac_history::migration::{Record, State, find_branch};
 use maniac_history::schema_of;
 use maniac_store::{Snapshot, Store, Task, TaskLock, VersionRef};
 use rusqlite::Connection;
 
 use super::changes::ChangeFinder;
 use super::plan::{Plan, execute};
-use super::record::{Record, State, find_branch};
+use super::record::save;
 use super::replay::Replay;
 use super::script::{Action, Statement};
 use super::undo::Undo;
@@ -86,7 +87,7 @@ impl<'o> Migration<'o> {
         let migration = Migration { record, observer, _lock };
         migration.remove()?;
         migration.fork(&Record::state_branch(&migration.record.name), None)?;
-        migration.record.save()?;
+        save(&migration.record)?;
         Ok(migration)
     }
 
@@ -161,7 +162,7 @@ impl<'o> Migration<'o> {
         let is_held = error.kind == Kind::Input && self.record.migrated()?.is_some();
         (self.record.state, self.record.error) =
             (if is_held { State::ReplayingChangesets } else { State::Failed }, Some(error.message.clone()));
-        self.record.save()?;
+        save(&self.record)?;
         if is_held {
             let advice = "Change or delete that row and try again, or call maniac_migration_rollback";
             return Err(VfsError::input(format!("the cutover of \"{name}\" is held: {}. {advice}", error.message)));
@@ -174,7 +175,7 @@ impl<'o> Migration<'o> {
         (self.record.state, self.record.error) = (state, None);
         self.record.percent = if state > State::ApplyingDdl { 100 } else { 0 };
         (self.observer.report)(state, self.record.percent);
-        self.record.save()
+        save(&self.record)
     }
 
     fn migrated(&self) -> VfsResult<Snapshot> {
@@ -231,7 +232,7 @@ impl<'o> Migration<'o> {
                 (self.observer.report)(State::ApplyingDdl, self.record.percent);
                 if saved.elapsed() >= SAVE_INTERVAL {
                     saved = Instant::now();
-                    self.record.save().unwrap_or_else(
+                    save(&self.record).unwrap_or_else(
                         |error| tracing::warn!(kind = ?error.kind, "cannot store a migration's progress"),
                     );
                 }

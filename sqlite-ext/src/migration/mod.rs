@@ -28,4 +28,3 @@ mod undo;
 mod watchdog;
 
 pub use driver::{Migration, Observer};
-pub use record::{Record, State};

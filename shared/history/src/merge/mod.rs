@@ -56,6 +56,7 @@ use self::tables::{Edited, edited};
 pub use self::virtual_tables::{ShadowChanges, Translated, content_query, translate};
 use self::written_columns::WrittenColumns;
 use crate::{HistoryError, difference, schema_of};
+pub(crate) use scan::each_row;
 
 /// The choices that a merge is planned with.
 #[derive(Clone, Copy)]

@@ -1,0 +1,161 @@
+//! Reads the stored state of an online migration. The SQLite extension writes it.
+//!
+//! It is one row on a branch of its own, so it is encrypted, backed up and replicated with the
+//! store. How far the replay has come is not in the row: each commit of the work branch records it
+//! as a merge.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, Value, Version};
+use maniac_store::{Snapshot, Store, StoreError};
+
+use crate::HistoryError;
+use crate::merge::each_row;
+use crate::schemas::sound_schema_of;
+
+const STATE_PREFIX: &str = "maniac/migration-state/";
+
+/// The states of a migration, in the order in which it passes through them.
+#[allow(missing_docs, reason = "docs/migrations.md describes the states")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum State {
+    Created,
+    ApplyingDdl,
+    ReplayingChangesets,
+    ReadyForCutover,
+    Cutover,
+    Completed,
+    Failed,
+}
+
+impl State {
+    const NAMES: [(State, &str); 7] = [
+        (State::Created, "Created"),
+        (State::ApplyingDdl, "ApplyingDDL"),
+        (State::ReplayingChangesets, "ReplayingChangesets"),
+        (State::ReadyForCutover, "ReadyForCutover"),
+        (State::Cutover, "Cutover"),
+        (State::Completed, "Completed"),
+        (State::Failed, "Failed"),
+    ];
+
+    /// Returns the name that `maniac_migrations` shows.
+    pub fn name(self) -> &'static str {
+        State::NAMES[self as usize].1
+    }
+}
+
+/// The stored state of one migration. Its methods fail with `Store` if the store cannot be read.
+pub struct Record {
+    /// The store that is migrated.
+    pub store: Arc<Store>,
+    /// The name that the user gave.
+    pub name: String,
+    /// The branch that is migrated.
+    pub source: BranchId,
+    /// The SQL script.
+    pub script: String,
+    /// The last state that was saved.
+    pub state: State,
+    /// The estimated progress of the script.
+    pub percent: u8,
+    /// Why the migration has failed, or why its cutover is held.
+    pub error: Option<String>,
+}
+
+impl Record {
+    /// Returns the names of the store's migrations.
+    pub fn names(store: &Arc<Store>) -> Result<Vec<String>, HistoryError> {
+        let branches = store.refs().branches()?.into_iter();
+        Ok(branches.filter_map(|branch| Some(branch.name.strip_prefix(STATE_PREFIX)?.to_owned())).collect())
+    }
+
+    /// Returns `None` if there is no such migration, or its creation was interrupted.
+    pub fn read(store: &Arc<Store>, name: &str) -> Result<Option<Record>, HistoryError> {
+        let Some(branch) = find_branch(store, &format!("{STATE_PREFIX}{name}"))?.filter(|branch| branch.commits > 0)
+        else {
+            return Ok(None);
+        };
+        let snapshot = store.newest_snapshot(branch.id)?.1;
+        let mut found = None;
+        if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
+            each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, &values))?;
+        }
+        let mut record = found.ok_or_else(|| HistoryError::MigrationRecord { branch: branch.name })?;
+        // The process may have ended between the switch and its record.
+        if record.state == State::Cutover && record.cutover_version()?.is_some() {
+            record.state = State::Completed;
+        }
+        Ok(Some(record))
+    }
+
+    fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
+        let [_, source, script, state, percent, error] = values else { return None };
+        let text = |value: &Value<'_>| value.as_str().map(str::to_owned);
+        let state = text(state)?;
+        Some(Record {
+            store: store.clone(),
+            name: name.to_owned(),
+            source: BranchId(source.as_integer()?.try_into().ok()?),
+            script: text(script)?,
+            state: State::NAMES.into_iter().find(|(_, name)| *name == state).map_or(State::Failed, |(state, _)| state),
+            percent: percent.as_integer()?.try_into().ok()?,
+            error: text(error),
+        })
+    }
+
+    /// Returns the name of the branch that holds the record.
+    pub fn state_branch(name: &str) -> String {
+        format!("{STATE_PREFIX}{name}")
+    }
+
+    /// Returns the name of the branch on which the script runs. The tag of this name keeps the
+    /// newest replayed version of the source.
+    pub fn work_branch(name: &str) -> String {
+        format!("maniac/migration/{name}")
+    }
+
+    /// Returns the name of the branch on which a rollback is prepared.
+    pub fn undo_branch(name: &str) -> String {
+        format!("maniac/migration-undo/{name}")
+    }
+
+    /// Returns the head of the work branch, if the script has committed there.
+    pub fn migrated(&self) -> Result<Option<Snapshot>, HistoryError> {
+        self.head_of(&Record::work_branch(&self.name))
+    }
+
+    /// Returns the head of a branch that exists and has commits of its own.
+    pub fn head_of(&self, branch: &str) -> Result<Option<Snapshot>, HistoryError> {
+        let branch = find_branch(&self.store, branch)?.filter(|branch| branch.commits > 0);
+        Ok(branch.map(|branch| self.store.newest_snapshot(branch.id)).transpose()?.map(|(_, head)| head))
+    }
+
+    /// Returns the head of the branch that is migrated.
+    pub fn source_head(&self) -> Result<Snapshot, HistoryError> {
+        Ok(self.store.newest_snapshot(self.source)?.1)
+    }
+
+    /// Returns the version at which the source has taken the work branch's content, if it has.
+    pub fn cutover_version(&self) -> Result<Option<Version>, HistoryError> {
+        let Some(migrated) = self.migrated()? else { return Ok(None) };
+        Ok(self.source_head()?.merge_of(&migrated))
+    }
+
+    /// Returns the newest snapshot of the source that `migrated` includes.
+    pub fn replayed(&self, migrated: &Snapshot) -> Result<Snapshot, HistoryError> {
+        let bases = migrated.merge_bases(&self.source_head()?)?;
+        if bases.newest.branch() == migrated.branch() || !bases.pruned.is_empty() {
+            return Err(HistoryError::MigrationBase);
+        }
+        Ok(self.store.snapshot(self.source, bases.newest.version())?)
+    }
+}
+
+/// Returns the branch with this name, if there is one.
+pub fn find_branch(store: &Arc<Store>, name: &str) -> Result<Option<maniac_store::Branch>, HistoryError> {
+    match store.refs().branch(name) {
+        Err(StoreError::NoSuchBranch { .. }) => Ok(None),
+        branch => Ok(Some(branch?)),
+    }
+}

@@ -1,0 +1,58 @@
+//! `maniac_migrations`: a row per online migration.
+
+use std::sync::Arc;
+
+use maniac_store::Store;
+
+use super::{Field, Relation, Row, Rows, Type};
+use crate::migration::{Record, State};
+use crate::{HistoryError, Stream};
+
+/// The declaration of `maniac_migrations`.
+pub const MIGRATIONS: Relation = Relation {
+    name: "maniac_migrations",
+    description: "Lists the store's online migrations, with their states, progress and lag.",
+    columns: &[
+        ("name", Type::Text),
+        ("branch", Type::Text),
+        ("state", Type::Text),
+        ("percent", Type::Integer),
+        ("lag_versions", Type::Integer),
+        ("lag_ms", Type::Integer),
+        ("cutover_version", Type::Integer),
+        ("error", Type::Text),
+        ("script", Type::Text),
+    ],
+};
+
+/// Returns the rows of `maniac_migrations`.
+///
+/// # Errors
+/// Fails if the store or a migration's record cannot be read.
+pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
+    let mut rows = Vec::new();
+    for name in Record::names(store)? {
+        rows.extend(Record::read(store, &name)?.map(row).transpose()?);
+    }
+    Ok(Box::new(rows.into_iter().map(Ok)))
+}
+
+fn row(record: Record) -> Result<Row, HistoryError> {
+    let integer = |number: Option<i64>| number.map_or(Field::Null, Field::Integer);
+    // The lag is unknown if a part of the source's log has been pruned.
+    let replayed =
+        record.migrated()?.filter(|_| record.state < State::Completed).and_then(|work| record.replayed(&work).ok());
+    let lag = replayed
+        .and_then(|replayed| Stream::new(&record.store, record.source).pending(replayed.version(), usize::MAX).ok());
+    Ok(vec![
+        Field::text(&record.name),
+        Field::Text(record.store.refs().branch_by_id(record.source)?.name),
+        Field::text(record.state.name()),
+        Field::Integer(record.percent.into()),
+        integer(lag.map(|(count, _)| count as i64)),
+        integer(lag.map(|(_, since)| since.map_or(0, |since| (record.store.now_ms() - since).max(0)))),
+        integer(record.cutover_version()?.map(|version| version.0 as i64)),
+        record.error.into(),
+        Field::Text(record.script),
+    ])
+}
