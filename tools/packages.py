@@ -86,7 +86,8 @@ def npm(binaries, staging, output):
 def tarball(binaries, staging, output):
     directory = staging / f"maniac-{VERSION}-linux-{MACHINE}"
     add_binaries(binaries, directory, [*EXTENSIONS, "libmaniac_client.so"])
-    for folder, files in ("include", [binaries / "maniac.h"]), ("share/maniac", CLIENTS.glob("cli/maniac.*")):
+    shared = [*CLIENTS.glob("cli/maniac.*"), *CLIENTS.parent.glob("shared/monitor/config/*")]
+    for folder, files in ("include", [binaries / "maniac.h"]), ("share/maniac", shared):
         (directory / folder).mkdir(parents=True)
         for file in files:
             shutil.copy(file, directory / folder)

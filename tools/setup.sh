@@ -136,6 +136,8 @@ if [ $level -ge 4 ]; then
     package golang-go command -v go
     package golang-github-mattn-go-sqlite3-dev test -d /usr/share/gocode/src/github.com/mattn/go-sqlite3
     package curl command -v curl
+    package prometheus sh -c "command -v prometheus && command -v promtool"
+    package "chromium chromium-driver" command -v chromedriver
     package fossil command -v fossil
     package faketime command -v faketime
     package iproute2 command -v ip

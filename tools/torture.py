@@ -90,6 +90,7 @@ SUITES = {
     "fast_forwards": sql("merge_options::random_"),
     "migrations": sql("migrations::random_"),
     "clones": sql("clones::random_"),
+    "http": sql("monitoring::clients_"),
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.

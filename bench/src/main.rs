@@ -12,6 +12,7 @@
 //! maniac-bench delay    from a commit in SQLite until DuckDB's answer shows it
 //! maniac-bench backlog  a mirror that comes back to a million transactions
 //! maniac-bench mappings   mapped tables against plain ones, and their evolution
+//! maniac-bench monitoring  what scraping /metrics costs a busy mirror
 //! maniac-bench sustained  a mirror that follows a writer which never rests
 //! maniac-bench mixed    a client that commits and one that asks a mirror, by its kind
 //! maniac-bench hattrick [orders]  clients that write and clients that ask, against other ways to have both
@@ -115,6 +116,7 @@ fn main() -> ExitCode {
         Some("follow") => script("follow.py"),
         Some("migrations") => script("migrations.py"),
         Some("clones") => script("clones.py"),
+        Some("monitoring") => script("monitoring.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),

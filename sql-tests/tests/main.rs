@@ -58,6 +58,7 @@ mod mirror_kills;
 mod mirror_numbers;
 mod mirror_rejects;
 mod mirror_steps;
+mod monitoring;
 mod node_duckdb;
 mod older_formats;
 mod orms;

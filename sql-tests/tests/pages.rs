@@ -177,6 +177,11 @@ fn the_page_on_clones() {
 }
 
 #[test]
+fn the_page_on_monitoring() {
+    assert_eq!(run("docs/monitoring.md"), 1);
+}
+
+#[test]
 fn duckdb() {
     assert!(run("docs/duckdb.md") >= 5);
 }
@@ -234,6 +239,7 @@ fn every_page_is_run() {
         "merges.md",
         "migrations.md",
         "clones.md",
+        "monitoring.md",
         "duckdb.md",
         "types.md",
         "views.md",

@@ -126,6 +126,11 @@ pub struct Session {
 impl Session {
     pub fn new(branch: Branch) -> Session {
         signals::watch(&branch);
+        Session::uninterruptible(branch)
+    }
+
+    /// Returns a connection for short statements. Nothing of it remains after it is closed.
+    pub fn uninterruptible(branch: Branch) -> Session {
         Session { connection: branch.into_connection() }
     }
 

@@ -8,6 +8,7 @@ mod history;
 mod maintenance;
 mod merge;
 mod migrate;
+mod monitoring;
 mod output;
 mod restore;
 mod service;

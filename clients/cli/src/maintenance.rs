@@ -1,37 +1,36 @@
 //! The subcommands that examine and clean a store: `status`, `fsck` and `gc`.
 
-use serde_json::{Value, json};
+use std::path::Path;
+
+use maniac_monitor::{StoreStatus, store_problems};
+use serde_json::json;
 
 use crate::args::{Gc, Store};
 use crate::context::{Context, Session, check_owner, utf8};
 use crate::failure::{Failure, Result};
+use crate::monitoring::SessionTables;
 use crate::output::text;
+use crate::signals;
 
-/// Returns the rows of the tables that describe a store. A missing row is null.
-pub fn describe(session: &Session) -> Result<Value> {
-    let row = |table: &str| Ok::<_, Failure>(session.records(&format!("SELECT * FROM {table}"), [])?.pop());
-    Ok(json!({
-        "store": row("maniac_store")?,
-        "follower": row("maniac_follower")?,
-        "remote": row("maniac_remote")?,
-    }))
+/// Reads the tables that describe a store. Fails only if the store itself cannot be read.
+pub fn describe(session: &Session, directory: &Path) -> Result<StoreStatus> {
+    let status = StoreStatus::read(&SessionTables { session, directory });
+    signals::check()?;
+    match &status.failure {
+        Some(failure) if status.store.is_null() => Err(Failure::new(&failure.kind, &failure.message)),
+        _ => Ok(status),
+    }
 }
 
-/// Returns the current errors in the result of `describe`.
-pub fn problems(status: &Value) -> Vec<String> {
-    let file = text(&status["follower"]["file"]);
-    let stopped = match status["follower"]["state"].as_str() {
-        Some("stopped") => Some(format!("no process is following {file}")),
-        Some("unresponsive") => Some(format!("the process that follows {file} is suspended or blocked")),
-        _ => None,
-    };
-    let follower = (status["follower"]["state"] == "error").then(|| &status["follower"]["last_error"]);
-    let errors = [&status["store"]["checkpoint_error"], &status["remote"]["last_error"]].into_iter().chain(follower);
-    errors.filter(|error| !error.is_null()).map(text).chain(stopped).collect()
+/// Returns the messages of a store's current errors.
+pub fn problems(status: &StoreStatus) -> Vec<String> {
+    store_problems(status).into_iter().map(|problem| problem.summary).collect()
 }
 
 pub fn status(context: &Context, args: &Store) -> Result {
-    let status = describe(&Session::new(context.locate(&args.store)?.read(None, None)?))?;
+    let database = context.locate(&args.store)?;
+    let described = describe(&Session::new(database.read(None, None)?), database.path())?;
+    let status = json!({"store": described.store, "follower": described.follower, "remote": described.remote});
     let field = |table: &str, column: &str| text(&status[table][column]);
     let megabytes = |columns: &[&str]| {
         let bytes: f64 = columns.iter().filter_map(|column| status["store"][column].as_f64()).sum();
@@ -64,7 +63,7 @@ pub fn status(context: &Context, args: &Store) -> Result {
             format!("the store does not follow {file}: see `maniac follow --replace`"),
         ));
     }
-    Some(problems(&status).join("; "))
+    Some(problems(&described).join("; "))
         .filter(|all| !all.is_empty())
         .map_or(Ok(()), |all| Err(Failure::new("problem", all)))
 }

@@ -5,13 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
+use maniac_http::ListenOptions;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::args::{Follow, JsonObject, Serve};
 use crate::context::{Context, Session, check_owner, default_store, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::maintenance::{describe, problems};
+use crate::monitoring::{DashboardConfig, ServedStore, start_server};
 use crate::signals;
 use crate::transfer::options_text;
 
@@ -22,6 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields)]
 struct Config {
     database: Vec<Service>,
+    dashboard: Option<DashboardConfig>,
 }
 
 /// One `[[database]]` of the configuration file. `docs/command.md` describes the settings.
@@ -57,7 +60,7 @@ pub fn follow(context: &Context, args: Follow) -> Result {
         return service.run(context);
     }
     let session = service.start(context)?;
-    if !describe(&session)?["remote"].is_null() {
+    if !describe(&session, &service.directory())?.remote.is_null() {
         session.wait_for_upload()?;
     }
     let version = session.value("SELECT maniac_head()", [])?;
@@ -67,7 +70,7 @@ pub fn follow(context: &Context, args: Follow) -> Result {
 }
 
 pub fn serve(context: &Context, args: &Serve) -> Result {
-    let services = read_config(&args.config)?;
+    let (services, dashboard) = read_config(&args.config)?;
     if args.check {
         return context
             .output
@@ -75,16 +78,27 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
     }
     // A signal must end the retries in order, even before any store is open.
     drop(Session::without_store(context)?);
+    let contexts = services
+        .iter()
+        .map(|service| Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context });
+    let served: Vec<_> = services
+        .iter()
+        .zip(contexts)
+        .map(|(service, context)| (service, ServedStore::new(context.database(&service.directory())), context))
+        .collect();
+    let stores = served.iter().map(|(_, store, _)| store.clone()).collect();
+    let server = dashboard.map(|options| start_server(&options, stores)).transpose()?;
+    if let Some(server) = &server {
+        log(context, "info", "dashboard", &format!("listening at {}", server.url()));
+    }
     thread::scope(|scope| {
-        let threads = services.iter().map(|service| {
-            let context = Context { keyfile: service.keyfile.clone().or(context.keyfile.clone()), ..*context };
-            scope.spawn(move || service.run_with_retries(&context))
-        });
+        let threads =
+            served.iter().map(|(service, store, context)| scope.spawn(|| service.run_with_retries(context, store)));
         threads.collect::<Vec<_>>().into_iter().try_for_each(|thread| thread.join().expect("a service has panicked"))
     })
 }
 
-fn read_config(path: &Path) -> Result<Vec<Service>> {
+fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
     let invalid = |reason: &dyn std::fmt::Display| Failure::new("input", format!("{}: {reason}", path.display()));
     let config: Config =
         toml::from_str(&fs::read_to_string(path).map_err(at_path(path))?).map_err(|error| invalid(&error))?;
@@ -107,7 +121,19 @@ fn read_config(path: &Path) -> Result<Vec<Service>> {
         };
         return Err(invalid(&format!("[[database]] number {number} {problem}")));
     }
-    Ok(services)
+    let dashboard = config.dashboard.map(|dashboard| dashboard.resolve(&path.with_file_name("")));
+    dashboard
+        .iter()
+        .try_for_each(ListenOptions::validate)
+        .map_err(|error| invalid(&format!("[dashboard]: {error}")))?;
+    Ok((services, dashboard))
+}
+
+fn log(context: &Context, level: &str, subject: &str, message: &str) {
+    match context.output.json {
+        true => eprintln!("{}", json!({"level": level, "store": subject, "message": message})),
+        false => eprintln!("maniac: {level}: {subject}: {message}"),
+    }
 }
 
 impl Service {
@@ -131,7 +157,7 @@ impl Service {
     }
 
     /// Runs until a signal, and logs failures. A file is followed even while its bucket is unusable.
-    fn run_with_retries(&self, context: &Context) -> Result {
+    fn run_with_retries(&self, context: &Context, served: &ServedStore) -> Result {
         let (mut session, mut logged) = (None, String::new());
         loop {
             let mut attempt = || -> Result {
@@ -141,13 +167,16 @@ impl Service {
                 };
                 self.configure(opened)?;
                 logged.clear();
+                served.set_failure(None);
                 let outcome = self.watch(context, opened);
                 if signals::check().is_ok() {
                     session = None;
                 }
                 outcome
             };
-            let message = attempt().err().map(|failure| failure.to_string()).unwrap_or_default();
+            let failure = attempt().err();
+            let message = failure.as_ref().map(Failure::to_string).unwrap_or_default();
+            served.set_failure(failure);
             if signals::check().is_ok() && message != logged {
                 self.log(context, "error", &format!("{message}; retrying"));
             }
@@ -211,8 +240,8 @@ impl Service {
         let mut known = Vec::new();
         loop {
             signals::sleep(CHECK_INTERVAL)?;
-            let status: Value = describe(session)?;
-            if self.file.is_some() && status["follower"].is_null() {
+            let status = describe(session, &self.directory())?;
+            if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
                 return Err(Failure::new("not found", "the store was deleted, or has stopped following its file"));
             }
             let current = problems(&status);
@@ -228,10 +257,6 @@ impl Service {
     }
 
     fn log(&self, context: &Context, level: &str, message: &str) {
-        let store = self.directory().display().to_string();
-        match context.output.json {
-            true => eprintln!("{}", json!({"level": level, "store": store, "message": message})),
-            false => eprintln!("maniac: {level}: {store}: {message}"),
-        }
+        log(context, level, &self.directory().display().to_string(), message);
     }
 }

@@ -13,4 +13,4 @@ mod tables;
 
 pub use follow::{follow, store_of};
 pub use local::open;
-pub use store::{LocalSource, Rows, branch_of, branches, follower, fsck, remote, store_name, tags};
+pub use store::{LocalSource, Rows, branch_of, branches, follower, fsck, open_store_of, remote, store_name, tags};

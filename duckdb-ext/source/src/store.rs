@@ -1,5 +1,6 @@
 //! Opens stores by their location, and converts their errors to the extension's.
 
+use std::any::Any;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use parking_lot::RwLock;
 use super::follow::of_follower;
 use super::records::Records;
 use maniac_model::error::{Error, Result};
-use maniac_model::source::Identity;
+use maniac_model::source::{Identity, Source};
 use maniac_model::sql::literal;
 
 /// The rows of a relation that describes a store, such as `maniac_log`.
@@ -116,6 +117,11 @@ impl LocalSource {
             format!("{} at version {at} of branch {}: {error}", self.identity.location, self.identity.branch),
         )
     }
+}
+
+/// Returns the store from which a source reads, if it has one open.
+pub fn open_store_of(source: &dyn Source) -> Option<Arc<Store>> {
+    (source as &dyn Any).downcast_ref().map(LocalSource::store)
 }
 
 /// Returns the rows of `maniac_branches`.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
-    attach, branches, config, control, copy, evolve, history, maintain, map, materialized_views, rows, scan, snapshot,
-    status, tiers, time_travel, transaction, views,
+    attach, branches, config, control, copy, evolve, history, maintain, map, materialized_views, monitor, rows, scan,
+    snapshot, status, tiers, time_travel, transaction, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
@@ -54,6 +54,8 @@ static TABLES: &[&Function<Instance>] = &[
     &control::WAIT,
     &transaction::FLAGS,
     &status::STATUS,
+    &monitor::METRICS,
+    &monitor::DASHBOARD,
     &maintain::MAINTAIN,
     &tiers::FLUSH,
     &tiers::TIERS,

@@ -143,6 +143,7 @@ pub const fn columns<const N: usize>(relation: &Relation, more: &[(&'static str,
         let (name, kind) = relation.columns[n];
         let kind = match kind {
             Type::Integer => Kind::Integer,
+            Type::Real => Kind::Double,
             Type::Text => Kind::Text,
             Type::Time => Kind::Timestamp,
         };
@@ -160,6 +161,7 @@ pub fn fields(row: relations::Row) -> Vec<Field> {
     let field = |field| match field {
         relations::Field::Null => Field::Null,
         relations::Field::Integer(number) => Field::Integer(number),
+        relations::Field::Real(number) => Field::Double(number),
         relations::Field::Text(text) => Field::Text(text),
         relations::Field::Time(ms) => Field::Integer(ms.saturating_mul(1000)),
     };

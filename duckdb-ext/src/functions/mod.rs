@@ -18,6 +18,7 @@ mod listen;
 mod maintain;
 mod map;
 mod materialized_views;
+mod monitor;
 mod progress;
 mod reattach;
 mod rows;

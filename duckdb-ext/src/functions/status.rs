@@ -57,7 +57,7 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 /// The cap on `lag_transactions`, which bounds the cost of counting.
 const MAX_COUNTED_LAG: usize = 10_000;
 
-fn row(mirror: &Mirror) -> Vec<Field> {
+pub fn row(mirror: &Mirror) -> Vec<Field> {
     let report = mirror.report();
     let (mut state, mut retry_ms) = report.visible_state();
     let mut last_error = report.last_error_kind.zip(report.last_error.clone());

@@ -102,6 +102,7 @@ fn read_token(path: &Path) -> Result<String, ListenError> {
 }
 
 /// Returns the TLS configuration and the server's own certificate.
+#[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, but Maniac links only ring")]
 fn read_identity(cert: &Path, key: &Path) -> Result<(Arc<ServerConfig>, CertificateDer<'static>), ListenError> {
     let chain = CertificateDer::pem_file_iter(cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain = chain.map_err(|error| unusable("tls_cert", cert, error))?;

@@ -10,38 +10,10 @@ use crate::vfs::Database;
 pub struct Cluster;
 
 impl TableFunction for Cluster {
-    const RELATION: Relation = Relation {
-        name: "maniac_cluster",
-        description: "Lists the cluster's nodes as this node sees them.",
-        columns: &[
-            ("node", Type::Integer),
-            ("role", Type::Text),
-            ("address", Type::Text),
-            ("is_local", Type::Integer),
-            ("term", Type::Integer),
-            ("version", Type::Integer),
-            ("lag_versions", Type::Integer),
-            ("last_contact_ms", Type::Integer),
-        ],
-    };
+    const RELATION: Relation = maniac_inspect::CLUSTER;
 
     fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
-        let (store, head) = (database.store(), database.store().head());
-        let nodes = maniac_raft::nodes(store)?;
-        let number = |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
-        let rows = nodes.into_iter().map(move |node| {
-            Ok(vec![
-                number(Some(node.id)),
-                Field::Text(node.role),
-                Field::Text(node.address),
-                number(Some(node.is_here.into())),
-                number(Some(node.term)),
-                number(node.version),
-                number(node.version.map(|version| head.0.saturating_sub(version))),
-                number(node.silent_ms),
-            ])
-        });
-        Ok(Box::new(rows))
+        Ok(maniac_inspect::cluster(database.store())?)
     }
 }
 

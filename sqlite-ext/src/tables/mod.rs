@@ -9,6 +9,7 @@ mod diff;
 mod follower;
 mod fsck;
 mod log;
+mod metrics;
 mod migrations;
 mod origin;
 mod remote;
@@ -36,6 +37,7 @@ const TABLES: &[TableEntry] = &[
     TableEntry::of::<follower::Follower>(),
     TableEntry::of::<fsck::Fsck>(),
     TableEntry::of::<log::Log>(),
+    TableEntry::of::<metrics::Metrics>(),
     TableEntry::of::<migrations::Migrations>(),
     TableEntry::of::<origin::Origin>(),
     TableEntry::of::<columns::Columns>(),

@@ -76,6 +76,7 @@ fn register<T: TableFunction>(connection: &Connection, error_slot: &ErrorSlot) -
 fn declaration<T: TableFunction>() -> CString {
     let column = |(name, kind): &(&str, Type)| match kind {
         Type::Integer => format!("\"{name}\" INTEGER"),
+        Type::Real => format!("\"{name}\" REAL"),
         Type::Text | Type::Time => format!("\"{name}\" TEXT"),
     };
     let columns = T::RELATION.columns.iter().map(column);
@@ -88,6 +89,7 @@ fn value(field: &Field) -> Value {
     match field {
         Field::Null => Value::Null,
         Field::Integer(number) => Value::Integer(*number),
+        Field::Real(number) => Value::Real(*number),
         Field::Text(text) => Value::Text(text.clone()),
         Field::Time(ms) => Value::Text(time_text(*ms)),
     }

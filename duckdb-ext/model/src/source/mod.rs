@@ -261,7 +261,7 @@ pub trait Reader: Send {
 /// Fallible methods return `HistoryPruned` if a version is no longer retained, `Gone` if the branch
 /// was dropped, `NewerFormat` if the store needs a newer release, and `Source` for other read
 /// errors.
-pub trait Source: Send + Sync {
+pub trait Source: std::any::Any + Send + Sync {
     /// Returns the identity of the store and the branch.
     fn identity(&self) -> Identity;
 

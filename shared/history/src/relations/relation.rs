@@ -1,5 +1,7 @@
 //! The host-independent types of relations, columns and rows.
 
+use std::hash::{Hash, Hasher};
+
 use crate::HistoryError;
 
 /// The type of a column. JSON is text.
@@ -7,6 +9,8 @@ use crate::HistoryError;
 pub enum Type {
     /// A signed 64-bit integer.
     Integer,
+    /// A 64-bit floating-point number.
+    Real,
     /// UTF-8 text.
     Text,
     /// A point in time: a TIMESTAMP, or ISO-8601 text in UTC where there is no such type.
@@ -14,12 +18,14 @@ pub enum Type {
 }
 
 /// A value of a row. NULL fits every column.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Field {
     /// SQL's NULL.
     Null,
     /// A value of [`Type::Integer`].
     Integer(i64),
+    /// A value of [`Type::Real`].
+    Real(f64),
     /// A value of [`Type::Text`].
     Text(String),
     /// Milliseconds since 1970-01-01 UTC.
@@ -34,6 +40,18 @@ impl Field {
 
     pub(super) fn count(number: impl Into<u64>) -> Field {
         Field::Integer(number.into() as i64)
+    }
+}
+
+impl Hash for Field {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        std::mem::discriminant(self).hash(state);
+        match self {
+            Field::Null => {}
+            Field::Integer(number) | Field::Time(number) => number.hash(state),
+            Field::Real(number) => number.to_bits().hash(state),
+            Field::Text(text) => text.hash(state),
+        }
     }
 }
 

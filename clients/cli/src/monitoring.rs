@@ -1,0 +1,136 @@
+//! Supplies the monitor with the system tables of the stores that the command has open.
+
+use std::cell::OnceCell;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use maniac_http::{ListenOptions, Server};
+use maniac_monitor::{DEFAULT_PORT, Dashboard, Observer, Query, StoreReader};
+use serde::Deserialize;
+use serde_json::Value;
+use sqlite_maniac::Database;
+
+use crate::context::Session;
+use crate::failure::{Failure, Result};
+
+type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
+
+/// The `[dashboard]` of the configuration file. `docs/monitoring.md` describes the settings.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DashboardConfig {
+    address: Option<String>,
+    port: Option<u16>,
+    token_file: Option<PathBuf>,
+    tls_cert: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+}
+
+impl DashboardConfig {
+    /// Returns the options of the server. Relative paths start at `directory`.
+    pub fn resolve(self, directory: &Path) -> ListenOptions {
+        let [token_file, tls_cert, tls_key] =
+            [self.token_file, self.tls_cert, self.tls_key].map(|path| path.map(|path| directory.join(path)));
+        ListenOptions { address: self.address, port: self.port.unwrap_or(DEFAULT_PORT), token_file, tls_cert, tls_key }
+    }
+}
+
+/// The system tables as an open connection sees them.
+pub struct SessionTables<'a> {
+    pub session: &'a Session,
+    pub directory: &'a Path,
+}
+
+impl StoreReader for SessionTables<'_> {
+    fn location(&self) -> String {
+        location(self.directory)
+    }
+
+    fn rows(&self, query: &Query<'_>) -> Rows {
+        let all = |table: &str| self.session.records(&format!("SELECT * FROM {table}"), []);
+        let records = match *query {
+            Query::Store => all("maniac_store"),
+            Query::Follower => all("maniac_follower"),
+            Query::Remote => all("maniac_remote"),
+            Query::Cluster => all("maniac_cluster"),
+            Query::Migrations => all("maniac_migrations"),
+            Query::Branches => all("maniac_branches"),
+            Query::Log { branch, after, up_to } => {
+                let sql = "SELECT * FROM maniac_log(?) WHERE version > ? AND version <= ?";
+                self.session.records(sql, (branch, after, up_to))
+            }
+            Query::Changes { branch, version, limit } => {
+                self.session.records("SELECT * FROM maniac_changes(?1 - 1, ?1, ?2) LIMIT ?3", (version, branch, limit))
+            }
+        };
+        Ok(records?.into_iter().map(Value::Object).collect())
+    }
+}
+
+/// A store of `maniac serve`, and the error that currently keeps its service from running.
+#[derive(Clone)]
+pub struct ServedStore {
+    database: Database,
+    failure: Arc<Mutex<Option<maniac_monitor::Failure>>>,
+}
+
+impl ServedStore {
+    pub fn new(database: Database) -> ServedStore {
+        let store = ServedStore { database, failure: Arc::default() };
+        store.set_failure(Some(Failure::new("busy", "the service is starting")));
+        store
+    }
+
+    pub fn set_failure(&self, failure: Option<Failure>) {
+        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure.map(Into::into);
+    }
+}
+
+/// Reads a served store for one request, on a read-only connection of its own.
+struct RequestReader {
+    store: ServedStore,
+    session: OnceCell<std::result::Result<Session, maniac_monitor::Failure>>,
+}
+
+impl StoreReader for RequestReader {
+    fn location(&self) -> String {
+        location(self.store.database.path())
+    }
+
+    fn rows(&self, query: &Query<'_>) -> Rows {
+        let database = &self.store.database;
+        let open = || Ok(Session::uninterruptible(database.read(None, None).map_err(Failure::from)?));
+        let session = self.session.get_or_init(open).as_ref().map_err(Clone::clone)?;
+        SessionTables { session, directory: database.path() }.rows(query)
+    }
+
+    fn startup_failure(&self) -> Option<maniac_monitor::Failure> {
+        self.store.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+fn location(directory: &Path) -> String {
+    std::path::absolute(directory).as_deref().unwrap_or(directory).display().to_string()
+}
+
+struct ServedStores(Vec<ServedStore>);
+
+impl Observer for ServedStores {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        let readers = self.0.iter().cloned().map(|store| RequestReader { store, session: OnceCell::new() });
+        readers.map(|reader| -> Box<dyn StoreReader> { Box::new(reader) }).collect()
+    }
+}
+
+/// Serves the dashboard, `/metrics` and `/healthz` until the server is dropped.
+pub fn start_server(options: &ListenOptions, stores: Vec<ServedStore>) -> Result<Server> {
+    let dashboard = Dashboard::start(ServedStores(stores))?;
+    Server::start(options, move |request| dashboard.respond(request))
+        .map_err(|error| Failure::new(error.kind.codes().name, format!("[dashboard]: {error}")))
+}
+
+impl From<Failure> for maniac_monitor::Failure {
+    fn from(Failure { kind, message }: Failure) -> maniac_monitor::Failure {
+        maniac_monitor::Failure { kind, message }
+    }
+}

@@ -1,0 +1,160 @@
+//! `maniac_metrics` and `maniac_dashboard`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use maniac_host::{Field, Function, Session, busy};
+use maniac_inspect::StoreTables;
+use maniac_mirror::Mirror;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::sql;
+use maniac_monitor::{DEFAULT_PORT, Dashboard, Observation, Observer, StoreReader};
+use maniac_sink::Target;
+use maniac_sink::tiered::DataFile;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{history, listen, status};
+use crate::instance::Instance;
+
+/// How long a server reuses the measured sizes of databases and lakes.
+const STORAGE_MAX_AGE: Duration = Duration::from_secs(10);
+
+pub static METRICS: Function<Instance> = Function {
+    name: maniac_inspect::METRICS.name,
+    description: maniac_inspect::METRICS.description,
+    parameters: &[],
+    columns: &history::columns::<{ maniac_inspect::METRICS.columns.len() }>(&maniac_inspect::METRICS, &[]),
+    is_long: |_, _| true,
+    start: |instance, _| {
+        let rows = maniac_inspect::metrics(&Observation::read(&InstanceObserver::new(instance)));
+        Ok(Box::new(rows.map(|row| row.map(history::fields).map_err(Error::source))))
+    },
+};
+
+pub static DASHBOARD: Function<Instance> = Function {
+    name: "maniac_dashboard",
+    description: "Serves a read-only dashboard, /metrics and /healthz over HTTP.",
+    parameters: listen::PARAMETERS,
+    columns: listen::COLUMNS,
+    is_long: |_, _| false,
+    start: |instance, args| {
+        let dashboard = Dashboard::start(InstanceObserver::new(instance)).map_err(Error::source)?;
+        listen::listen(instance, args, (DASHBOARD.name, DEFAULT_PORT), move |request| dashboard.respond(request))
+    },
+};
+
+/// Reports the mirrors of a database instance. Only `storage` calls DuckDB.
+struct InstanceObserver {
+    instance: Weak<Instance>,
+    /// The last result of `storage`, and the time when it was measured.
+    storage: Mutex<Option<(Instant, Vec<Value>)>>,
+}
+
+impl InstanceObserver {
+    fn new(instance: &Arc<Instance>) -> InstanceObserver {
+        InstanceObserver { instance: Arc::downgrade(instance), storage: Mutex::default() }
+    }
+
+    fn attached(&self) -> Vec<Arc<Mirror>> {
+        self.instance.upgrade().map(|instance| instance.mirrors()).unwrap_or_default()
+    }
+
+    /// Omits a target whose size cannot be read. Its mirrors report that error.
+    fn measure_storage(&self) -> Option<Vec<Value>> {
+        let mirrors = self.attached();
+        let targets = mirrors.iter().flat_map(|mirror| [Some(&**mirror), mirror.in_lake()]).flatten();
+        let targets: BTreeMap<&str, &Target> =
+            targets.map(|mirror| (mirror.target.catalog.as_str(), &mirror.target)).collect();
+        let (_busy, instance) = (busy()?, self.instance.upgrade()?);
+        let session = instance.sessions.lease().ok()?;
+        let rows = targets
+            .into_iter()
+            .filter_map(|(name, target)| Some(json!({"database": name, "bytes": size(&session, target).ok()?})));
+        Some(rows.collect())
+    }
+}
+
+impl Observer for InstanceObserver {
+    fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        let stores = self.attached().into_iter().filter_map(|mirror| maniac_source::open_store_of(&*mirror.source));
+        let distinct: BTreeMap<_, _> = stores.map(|store| (store.path().to_owned(), store)).collect();
+        distinct.into_values().map(|store| -> Box<dyn StoreReader> { Box::new(StoreTables::new(store)) }).collect()
+    }
+
+    fn mirrors(&self) -> Vec<Value> {
+        let names = || status::STATUS.columns.iter().map(|(name, _)| *name);
+        self.attached().iter().map(|mirror| names().zip(status::row(mirror).into_iter().map(json)).collect()).collect()
+    }
+
+    fn storage(&self) -> Vec<Value> {
+        // The request that finds the sizes outdated measures them. Others do not wait for it.
+        let mut cache = self.storage.lock();
+        let (measured_at, sizes) = match &mut *cache {
+            Some((measured_at, sizes)) if measured_at.elapsed() < STORAGE_MAX_AGE => return sizes.clone(),
+            cache => cache.get_or_insert_with(|| (Instant::now(), Vec::new())),
+        };
+        *measured_at = Instant::now();
+        let previous = sizes.clone();
+        drop(cache);
+        let sizes = self.measure_storage().unwrap_or(previous);
+        *self.storage.lock() = Some((Instant::now(), sizes.clone()));
+        sizes
+    }
+
+    fn tiers(&self) -> Vec<Value> {
+        let mut rows = Vec::new();
+        for mirror in self.attached() {
+            let Some((link, _)) = mirror.tiers() else { continue };
+            let Some(inventory) = link.inventory() else { continue };
+            let is_cold = |file: &&DataFile| link.rules.cold.as_ref().is_some_and(|(cold, _)| file.is_in(cold));
+            for (_, lake) in inventory.tables.iter().collect::<BTreeMap<_, _>>() {
+                let (cold, warm): (Vec<_>, Vec<_>) = lake.files.iter().partition(is_cold);
+                let tiers = [("warm", warm), ("cold", cold)].into_iter().filter(|(_, files)| !files.is_empty());
+                rows.extend(tiers.map(|(tier, files)| {
+                    json!({
+                        "mirror": mirror.name,
+                        "table": lake.table.name,
+                        "tier": tier,
+                        "rows": files.iter().map(|file| file.live()).sum::<u64>(),
+                        "bytes": files.iter().map(|file| file.bytes).sum::<u64>(),
+                        "files": files.len(),
+                    })
+                }));
+            }
+        }
+        rows
+    }
+}
+
+/// Returns the bytes of a database's file and WAL, or of all tables in memory. A lake counts its
+/// current data and delete files, and its catalog if that is a local file.
+fn size(session: &Session, target: &Target) -> Result<u64> {
+    let sum = |query| Ok::<_, Error>(session.value(&query)?.and_then(|bytes| bytes.parse().ok()).unwrap_or(0));
+    let length = |path: String| fs::metadata(path).map_or(0, |metadata| metadata.len());
+    let local = target.file(session)?.map(|path| length(format!("{path}.wal")) + length(path));
+    match local {
+        _ if target.lake => {
+            let tables = target.function("table_info");
+            let files = sum(sql!("SELECT sum(file_size_bytes + delete_file_size_bytes)::VARCHAR FROM {tables}()"))?;
+            Ok(files + local.unwrap_or(0))
+        }
+        Some(bytes) => Ok(bytes),
+        None => sum(sql!(
+            "SELECT sum(memory_usage_bytes + temporary_storage_bytes)::VARCHAR FROM duckdb_memory() \
+             WHERE tag = 'IN_MEMORY_TABLE'"
+        )),
+    }
+}
+
+fn json(field: Field) -> Value {
+    match field {
+        Field::Text(text) => text.into(),
+        Field::Integer(number) => number.into(),
+        Field::Double(number) => number.into(),
+        Field::Boolean(is_true) => is_true.into(),
+        Field::Null | Field::Texts(_) | Field::Values(_) => Value::Null,
+    }
+}

@@ -1,0 +1,98 @@
+# Alerting rules for Prometheus. docs/monitoring.md describes the metrics.
+groups:
+  - name: maniac
+    rules:
+      # Set this to the size that one database or lake may have.
+      - record: maniac:storage_quota_bytes
+        expr: vector(100e9)
+
+      - alert: ManiacDown
+        expr: up{job="maniac"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. Check that its process runs."
+
+      - alert: ManiacMirrorFailed
+        expr: maniac_mirror_up == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The mirror {{ $labels.mirror }} has failed. See maniac_status()."
+
+      - alert: ManiacReplicationLag
+        expr: maniac_replication_lag_seconds > 1 unless maniac_mirror_paused == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror {{ $labels.mirror }} is more than a second behind."
+
+      - alert: ManiacChangesetsPending
+        expr: maniac_changesets_pending >= 10000
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "At least 10,000 transactions wait for the mirror {{ $labels.mirror }}."
+
+      - alert: ManiacApplyRateLow
+        expr: maniac_apply_rate < 1000 and maniac_changesets_pending > 1000 unless maniac_mirror_paused == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror {{ $labels.mirror }} applies its backlog at under 1,000 transactions a second."
+
+      - alert: ManiacTransformErrors
+        expr: increase(maniac_transform_errors_total[10m]) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "A mapping of the mirror {{ $labels.mirror }} fails on some rows. See its rejects."
+
+      - alert: ManiacStorageOverQuota
+        expr: maniac_storage_bytes > scalar(maniac:storage_quota_bytes)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The database {{ $labels.database }} is larger than its quota."
+
+      - alert: ManiacStoreFailed
+        expr: maniac_store_up == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The store {{ $labels.store }} cannot be read or checkpointed. See /healthz."
+
+      - alert: ManiacDiskSpaceLow
+        expr: maniac_store_free_bytes < maniac_store_min_free_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The history of {{ $labels.store }} is being pruned for lack of disk space."
+
+      - alert: ManiacFollowerStopped
+        expr: maniac_follower_up == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The store {{ $labels.store }} no longer follows its file. See /healthz."
+
+      - alert: ManiacBackupStopped
+        expr: maniac_backup_up == 0 or maniac_backup_lag_seconds > 600
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Commits of {{ $labels.store }} do not reach its bucket. See maniac_remote."
+
+      - alert: ManiacClusterWithoutLeader
+        expr: maniac_cluster_has_leader == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The node {{ $labels.store }} knows no leader. Start a majority of the nodes."
+
+      - alert: ManiacClusterNodeUnreachable
+        expr: maniac_cluster_node_last_contact_seconds > 30
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} does not answer the leader {{ $labels.store }}."

@@ -1,0 +1,189 @@
+//! Answers the requests for metrics, health and the dashboard's page and data.
+
+use std::cmp::Reverse;
+use std::io;
+use std::sync::Arc;
+
+use maniac_base::Kind;
+use maniac_http::{Request, Response};
+use serde_json::{Value, json};
+
+use crate::lag_history::{LagHistory, SAMPLE_INTERVAL};
+use crate::metrics::{encode, samples};
+use crate::observation::{Failure, Observation, Observer, Query, StoreReader, StoreStatus, text};
+use crate::problems::{Problem, mirror_problems, problems};
+use crate::versions;
+
+/// The port that the dashboard listens on unless the user chooses one.
+pub const DEFAULT_PORT: u16 = 9477;
+
+/// The page shows this many mirrors and problems, the worst first.
+const MAX_LISTED: usize = 50;
+
+/// The path, the media type and the content of the page's files.
+const ASSETS: [(&str, &str, &str); 6] = [
+    ("", "text/html; charset=utf-8", include_str!("../assets/index.html")),
+    ("dashboard.css", "text/css; charset=utf-8", include_str!("../assets/dashboard.css")),
+    ("dashboard.js", "text/javascript; charset=utf-8", include_str!("../assets/dashboard.js")),
+    ("elements.js", "text/javascript; charset=utf-8", include_str!("../assets/elements.js")),
+    ("sections.js", "text/javascript; charset=utf-8", include_str!("../assets/sections.js")),
+    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+];
+
+/// The columns that a request without a token receives. Messages and scripts are not among them,
+/// because they can quote row values.
+const MIRROR_COLUMNS: &[&str] = &[
+    "mirror",
+    "branch",
+    "target",
+    "state",
+    "applied_version",
+    "lag_transactions",
+    "lag_ms",
+    "transactions_per_second",
+    "copying",
+    "flushed_version",
+    "unflushed_rows",
+];
+const MIGRATION_COLUMNS: &[&str] = &["name", "branch", "state", "percent", "lag_versions", "lag_ms", "cutover_version"];
+
+/// The handler of a monitoring server.
+pub struct Dashboard {
+    observer: Arc<dyn Observer>,
+    lag: LagHistory,
+}
+
+impl Dashboard {
+    /// Starts to sample the lag of the observer's mirrors, until the dashboard is dropped.
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be started.
+    pub fn start(observer: impl Observer) -> io::Result<Dashboard> {
+        let observer: Arc<dyn Observer> = Arc::new(observer);
+        Ok(Dashboard { lag: LagHistory::start(observer.clone())?, observer })
+    }
+
+    /// Answers one request. `docs/monitoring.md` lists the paths.
+    pub fn respond(&self, request: &Request) -> Response {
+        let result = match request.segments()[..] {
+            ["metrics"] => return self.metrics(),
+            ["healthz"] => return self.health(),
+            ["api", "overview"] => Ok(self.overview(request)),
+            ["api", "store"] => self.store(request).map(|store| details(&*store, request.is_authenticated)),
+            ["api", "versions"] => self.store(request).and_then(|store| versions::recent(&*store, branch(request))),
+            ["api", "changes"] if request.is_authenticated => self.changes(request),
+            ["api", "changes"] => return Response::text(403, "Row values are shown only with a token_file."),
+            ref path => {
+                return match ASSETS.iter().find(|(name, ..)| *name == path.join("/")) {
+                    Some((_, media_type, content)) => Response::new(200, media_type, *content),
+                    None => Response::text(404, "This server has the paths /, /metrics and /healthz."),
+                };
+            }
+        };
+        match result {
+            Ok(value) => Response::json(200, &value),
+            Err(Failure { kind, message }) if kind == "input" => Response::text(400, &message),
+            Err(Failure { kind, message }) => Response::text(if kind == "not found" { 404 } else { 503 }, &message),
+        }
+    }
+
+    fn metrics(&self) -> Response {
+        match encode(&samples(&Observation::read(&*self.observer))) {
+            Ok(text) => Response::new(200, "text/plain; version=0.0.4; charset=utf-8", text),
+            Err(error) => Response::text(500, &error.to_string()),
+        }
+    }
+
+    fn health(&self) -> Response {
+        let problems = problems(&Observation::without_storage(&*self.observer));
+        let lines =
+            problems.iter().map(|problem| format!("{} {}: {}", problem.component, problem.subject, problem.summary));
+        match problems.is_empty() {
+            true => Response::text(200, "ok"),
+            false => Response::text(503, &lines.collect::<Vec<_>>().join("\n")),
+        }
+    }
+
+    fn overview(&self, request: &Request) -> Value {
+        let observation = Observation::without_storage(&*self.observer);
+        let problems = problems(&observation);
+        let describe = |problem: &Problem| {
+            json!({
+                "subject": problem.subject,
+                "component": problem.component,
+                "summary": problem.summary,
+                "detail": problem.detail.as_ref().filter(|_| request.is_authenticated),
+                "advice": problem.advice,
+            })
+        };
+        let mut mirrors: Vec<&Value> = observation.mirrors.iter().collect();
+        // Lag counts in whole seconds, so that healthy mirrors keep their order.
+        mirrors.sort_by_cached_key(|row| {
+            (mirror_problems(row).is_empty(), Reverse(row["lag_ms"].as_u64().map(|ms| ms / 1000)))
+        });
+        let mirrors = mirrors.into_iter().take(MAX_LISTED).map(|row| {
+            let mut visible = project(row, MIRROR_COLUMNS);
+            visible["lag_history"] = self.lag.of(text(&row["mirror"])).into();
+            visible
+        });
+        json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "shows_values": request.is_authenticated,
+            "sample_interval_ms": SAMPLE_INTERVAL.as_millis() as u64,
+            "problem_count": problems.len(),
+            "problems": problems.iter().take(MAX_LISTED).map(describe).collect::<Value>(),
+            "mirror_count": observation.mirrors.len(),
+            "mirrors": mirrors.collect::<Value>(),
+            "tiers": self.observer.tiers(),
+            "stores": observation.stores.iter().map(|status| status.location.as_str()).collect::<Value>(),
+        })
+    }
+
+    /// Returns the store that a request names, which must be one of the observer's.
+    fn store(&self, request: &Request) -> Result<Box<dyn StoreReader>, Failure> {
+        let location = request.parameter("store").unwrap_or_default();
+        let store = self.observer.stores().into_iter().find(|store| store.location() == location);
+        store.ok_or_else(|| Failure::new(Kind::NotFound, format!("this process has no store '{location}'")))
+    }
+
+    fn changes(&self, request: &Request) -> Result<Value, Failure> {
+        let version = request.parameter("version").and_then(|text| text.parse().ok()).filter(|version| *version > 0);
+        let version = version.ok_or_else(|| Failure::new(Kind::Input, "version must be a positive integer"))?;
+        versions::changes(&*self.store(request)?, branch(request), version)
+    }
+}
+
+fn branch(request: &Request) -> &str {
+    request.parameter("branch").unwrap_or("main")
+}
+
+/// Describes a store. What cannot be read is empty, and `error` has the first reason.
+fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
+    let StoreStatus { store, follower, remote, cluster, mut failure, .. } = StoreStatus::read(reader);
+    let [branches, mut migrations] = [Query::Branches, Query::Migrations].map(|query| {
+        reader.rows(&query).unwrap_or_else(|error| {
+            failure.get_or_insert(error);
+            Vec::new()
+        })
+    });
+    for row in &mut migrations {
+        let has_error = !row["error"].is_null();
+        if !shows_values {
+            *row = project(row, MIGRATION_COLUMNS);
+        }
+        row["has_error"] = has_error.into();
+    }
+    json!({
+        "store": store,
+        "follower": follower,
+        "remote": remote,
+        "cluster": cluster,
+        "branches": branches,
+        "migrations": migrations,
+        "error": failure.map(|failure| failure.message),
+    })
+}
+
+fn project(row: &Value, columns: &[&str]) -> Value {
+    columns.iter().map(|column| (*column, row[column].clone())).collect()
+}

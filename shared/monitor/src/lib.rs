@@ -1,0 +1,24 @@
+//! Derives metrics, health and a dashboard from the rows of Maniac's status tables.
+//!
+//! ```text
+//!   DuckDB, `maniac serve` --Observer--> Observation --+--> metrics    /metrics, maniac_metrics
+//!                                                      +--> problems   /healthz
+//!                                                      '--> dashboard  /
+//! ```
+//!
+//! A row is a JSON object with the table's column names, so this crate depends on neither host nor
+//! on the store. See docs/design/094-monitoring.md.
+
+#![warn(missing_docs)]
+
+mod dashboard;
+mod lag_history;
+mod metrics;
+mod observation;
+mod problems;
+mod versions;
+
+pub use dashboard::{DEFAULT_PORT, Dashboard};
+pub use metrics::{Sample, samples};
+pub use observation::{Failure, Observation, Observer, Query, StoreReader, StoreStatus};
+pub use problems::{Problem, store_problems};

@@ -1,0 +1,156 @@
+//! Defines the metrics, and encodes them in Prometheus's text format.
+//!
+//! Names and units follow the "Metric and label naming" page of Prometheus's manual.
+
+use prometheus::TextEncoder;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use serde_json::Value;
+
+use crate::observation::{Observation, StoreStatus, text};
+use crate::problems::{mirror_problems, store_problems};
+
+/// One value of a metric.
+pub struct Sample {
+    /// The metric's name.
+    pub name: &'static str,
+    /// The metric's help text.
+    pub description: &'static str,
+    /// The names and values of the labels.
+    pub labels: Vec<(&'static str, String)>,
+    /// The value, in the unit that the name ends with.
+    pub value: f64,
+}
+
+impl Sample {
+    /// Returns true for a counter, and false for a gauge.
+    pub fn is_counter(&self) -> bool {
+        self.name.ends_with("_total")
+    }
+}
+
+/// A name, a help text, and the function that returns the value if there is one.
+type Definition<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
+
+#[rustfmt::skip]
+const MIRROR: &[Definition<Value>] = &[
+    ("maniac_mirror_up", "1 unless the mirror, or one of its tables or views, has failed.", |row| flag(mirror_problems(row).is_empty())),
+    ("maniac_mirror_paused", "1 if the mirror is paused.", |row| flag(row["state"] == "Paused")),
+    ("maniac_replication_lag_seconds", "The age of the oldest transaction that is not applied.", |row| seconds(&row["lag_ms"])),
+    ("maniac_changesets_pending", "The transactions that are not applied, counted up to 10,000.", |row| row["lag_transactions"].as_f64()),
+    ("maniac_changesets_applied_total", "The transactions applied since the attach.", |row| row["transactions"].as_f64()),
+    ("maniac_apply_rate", "The transactions applied per second, over ten seconds.", |row| row["transactions_per_second"].as_f64()),
+    ("maniac_transform_errors_total", "The failures of the expressions of mappings.", |row| row["transform_errors"].as_f64()),
+    ("maniac_rejected_values_total", "The values that did not fit their column.", |row| row["rejected_values"].as_f64()),
+    ("maniac_rows_applied_total", "The rows written or deleted since the attach.", |row| row["rows"].as_f64()),
+    ("maniac_mirror_errors_total", "The errors, including those that a retry has overcome.", |row| row["errors"].as_f64()),
+    ("maniac_mirror_applied_version", "The version of the last applied transaction.", |row| row["applied_version"].as_f64()),
+    ("maniac_mirror_unflushed_rows", "The changed rows that only the hot tier has.", |row| row["unflushed_rows"].as_f64()),
+];
+
+const STORAGE: &[Definition<Value>] =
+    &[("maniac_storage_bytes", "The size of a database or lake that holds mirrors.", |row| row["bytes"].as_f64())];
+
+#[rustfmt::skip]
+const STORE: &[Definition<StoreStatus>] = &[
+    ("maniac_store_up", "1 if the store can be read, and its checkpoints succeed.", |status| is_up(status, "store")),
+    ("maniac_store_version", "The newest version of any branch.", |status| status.store["latest_version"].as_f64()),
+    ("maniac_store_log_bytes", "The size of the log.", |status| status.store["log_bytes"].as_f64()),
+    ("maniac_store_pack_bytes", "The size of the newest checkpoint.", |status| status.store["pack_bytes"].as_f64()),
+    ("maniac_store_free_bytes", "The free space of the store's file system.", |status| status.store["free_bytes"].as_f64()),
+    ("maniac_store_min_free_bytes", "The free space below which history is pruned.", |status| status.store["min_free_bytes"].as_f64()),
+    ("maniac_history_bytes", "The size of the history.", |status| status.store["history_bytes"].as_f64()),
+    ("maniac_history_max_bytes", "The size above which history is pruned.", |status| status.store["max_history_bytes"].as_f64()),
+    ("maniac_history_start_timestamp_seconds", "The time of the oldest retained version.", |status| unix_time(&status.store["oldest_time"])),
+    ("maniac_follower_up", "1 if the store's plain file is being followed.", |status| is_up(status, "follower").filter(|_| !status.follower.is_null())),
+    ("maniac_backup_up", "1 unless uploads to the bucket fail or have stopped.", |status| is_up(status, "backup").filter(|_| !status.remote.is_null())),
+    ("maniac_backup_version", "The newest version in the bucket.", |status| status.remote["version"].as_f64()),
+    ("maniac_backup_lag_seconds", "The age of the oldest commit that is not in the bucket.", |status| seconds(&status.remote["lag_ms"])),
+    ("maniac_backup_lag_bytes", "The size of the log that is not in the bucket.", |status| status.remote["lag_bytes"].as_f64()),
+    ("maniac_backup_requests_total", "The requests to the bucket.", |status| status.remote["requests"].as_f64()),
+    ("maniac_backup_sent_bytes_total", "The bytes sent to the bucket.", |status| status.remote["sent_bytes"].as_f64()),
+    ("maniac_backup_failures_total", "The failed attempts to upload.", |status| status.remote["failures"].as_f64()),
+    ("maniac_cluster_has_leader", "1 if this node knows a leader.", |status| flag(status.has_leader()?)),
+    ("maniac_cluster_term", "This node's Raft term.", |status| status.cluster.first()?["term"].as_f64()),
+];
+
+#[rustfmt::skip]
+const NODE: &[Definition<Value>] = &[
+    ("maniac_cluster_node_is_leader", "1 if the node is the leader.", |row| flag(row["role"] == "leader")),
+    ("maniac_cluster_node_lag_versions", "The versions that the node lacks, as the leader knows it.", |row| row["lag_versions"].as_f64()),
+    ("maniac_cluster_node_last_contact_seconds", "The time since the node answered the leader.", |row| seconds(&row["last_contact_ms"])),
+];
+
+fn flag(is_set: bool) -> Option<f64> {
+    Some(f64::from(u8::from(is_set)))
+}
+
+fn seconds(ms: &Value) -> Option<f64> {
+    Some(ms.as_f64()? / 1000.0)
+}
+
+fn unix_time(time: &Value) -> Option<f64> {
+    Some(time.as_str()?.parse::<jiff::Timestamp>().ok()?.as_millisecond() as f64 / 1000.0)
+}
+
+fn is_up(status: &StoreStatus, component: &str) -> Option<f64> {
+    flag(store_problems(status).iter().all(|problem| problem.component != component))
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+/// Returns all samples. Those of one metric are adjacent.
+pub fn samples(Observation { mirrors, storage, stores }: &Observation) -> Vec<Sample> {
+    let label = |name, row: &Value| (name, text(&row[name]).to_owned());
+    let store = |status: &StoreStatus| ("store", status.location.clone());
+    let nodes = stores.iter().flat_map(|status| {
+        status.cluster.iter().map(move |node| (vec![store(status), ("node", node["node"].to_string())], node))
+    });
+    let mut samples = evaluate(MIRROR, mirrors.iter().map(|row| (vec![label("mirror", row)], row)));
+    samples.extend(evaluate(STORAGE, storage.iter().map(|row| (vec![label("database", row)], row))));
+    samples.extend(evaluate(STORE, stores.iter().map(|status| (vec![store(status)], status))));
+    samples.extend(evaluate(NODE, nodes));
+    samples
+}
+
+fn evaluate<'a, T: 'a>(definitions: &[Definition<T>], subjects: impl Iterator<Item = (Labels, &'a T)>) -> Vec<Sample> {
+    let subjects: Vec<_> = subjects.collect();
+    let samples = definitions.iter().flat_map(|&(name, description, value_of)| {
+        subjects.iter().filter_map(move |(labels, subject)| {
+            Some(Sample { name, description, value: value_of(subject)?, labels: labels.clone() })
+        })
+    });
+    samples.collect()
+}
+
+/// Returns the samples in the text format of version 0.0.4.
+pub fn encode(samples: &[Sample]) -> prometheus::Result<String> {
+    let families = samples.chunk_by(|one, other| one.name == other.name).map(|samples| {
+        let mut family = MetricFamily::default();
+        family.set_name(samples[0].name.to_owned());
+        family.set_help(samples[0].description.to_owned());
+        family.set_field_type(if samples[0].is_counter() { MetricType::COUNTER } else { MetricType::GAUGE });
+        family.set_metric(samples.iter().map(metric).collect());
+        family
+    });
+    TextEncoder::new().encode_to_string(&families.collect::<Vec<_>>())
+}
+
+fn metric(sample: &Sample) -> Metric {
+    let labels = sample.labels.iter().map(|(name, value)| {
+        let mut label = LabelPair::default();
+        label.set_name((*name).to_owned());
+        label.set_value(value.clone());
+        label
+    });
+    let mut metric = Metric::from_label(labels.collect());
+    if sample.is_counter() {
+        let mut counter = Counter::default();
+        counter.set_value(sample.value);
+        metric.set_counter(counter);
+    } else {
+        let mut gauge = Gauge::default();
+        gauge.set_value(sample.value);
+        metric.set_gauge(gauge);
+    }
+    metric
+}

@@ -1,0 +1,149 @@
+//! Defines what a host supplies to the monitor.
+
+use maniac_base::Kind;
+use serde_json::Value;
+
+/// An error of a host, reduced to what the monitor shows.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// The name of a kind in `docs/errors.md`.
+    pub kind: String,
+    /// The error's message.
+    pub message: String,
+}
+
+impl Failure {
+    /// Returns a failure of this kind.
+    pub fn new(kind: Kind, message: impl ToString) -> Failure {
+        Failure { kind: kind.codes().name.to_owned(), message: message.to_string() }
+    }
+}
+
+/// A query of one system table of a store. Versions are not negative.
+#[allow(missing_docs, reason = "each variant is named after its table")]
+pub enum Query<'a> {
+    Store,
+    Follower,
+    Remote,
+    Cluster,
+    Migrations,
+    Branches,
+    /// The versions after `after`, up to and including `up_to`, oldest first.
+    Log {
+        branch: &'a str,
+        after: i64,
+        up_to: i64,
+    },
+    /// The first `limit` changes of one version.
+    Changes {
+        branch: &'a str,
+        version: i64,
+        limit: u32,
+    },
+}
+
+/// Reads the system tables of one store.
+pub trait StoreReader {
+    /// Returns the store's directory, which identifies it.
+    fn location(&self) -> String;
+
+    /// Returns a JSON object for each row. Times are ISO 8601 text.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be opened or read.
+    fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure>;
+
+    /// Returns the error that keeps the host from running the store as it is configured.
+    fn startup_failure(&self) -> Option<Failure> {
+        None
+    }
+}
+
+/// A process that is monitored. Several threads may call it at once.
+pub trait Observer: Send + Sync + 'static {
+    /// Returns each store of the process once.
+    fn stores(&self) -> Vec<Box<dyn StoreReader>>;
+
+    /// Returns the rows of `maniac_status`. It is called every few seconds, and must be cheap.
+    fn mirrors(&self) -> Vec<Value> {
+        Vec::new()
+    }
+
+    /// Returns the `database` and the `bytes` of each database or lake that holds mirrors.
+    fn storage(&self) -> Vec<Value> {
+        Vec::new()
+    }
+
+    /// Returns the `mirror`, `table`, `tier`, `rows`, `bytes` and `files` of each table in each of
+    /// a lake's tiers.
+    fn tiers(&self) -> Vec<Value> {
+        Vec::new()
+    }
+}
+
+/// The state of one store. A table without a row, or one that could not be read, is null.
+pub struct StoreStatus {
+    /// The store's directory.
+    pub location: String,
+    /// The row of `maniac_store`.
+    pub store: Value,
+    /// The row of `maniac_follower`.
+    pub follower: Value,
+    /// The row of `maniac_remote`.
+    pub remote: Value,
+    /// The rows of `maniac_cluster`.
+    pub cluster: Vec<Value>,
+    /// The first error that occurred.
+    pub failure: Option<Failure>,
+}
+
+impl StoreStatus {
+    /// Reads the tables that can be read, and records the first error.
+    pub fn read(reader: &dyn StoreReader) -> StoreStatus {
+        let mut failure = reader.startup_failure();
+        let mut rows = |query| {
+            reader.rows(&query).unwrap_or_else(|error| {
+                failure.get_or_insert(error);
+                Vec::new()
+            })
+        };
+        let [store, follower, remote] =
+            [Query::Store, Query::Follower, Query::Remote].map(|query| rows(query).pop().unwrap_or_default());
+        let cluster = rows(Query::Cluster);
+        StoreStatus { location: reader.location(), store, follower, remote, cluster, failure }
+    }
+
+    /// Returns whether this node knows a leader, or `None` if the store is not a running node.
+    pub(crate) fn has_leader(&self) -> Option<bool> {
+        (!self.cluster.is_empty()).then(|| self.cluster.iter().any(|node| node["role"] == "leader"))
+    }
+}
+
+/// The state of a process at one time.
+#[derive(Default)]
+pub struct Observation {
+    /// The result of [`Observer::mirrors`].
+    pub mirrors: Vec<Value>,
+    /// The result of [`Observer::storage`].
+    pub storage: Vec<Value>,
+    /// The state of each store.
+    pub stores: Vec<StoreStatus>,
+}
+
+impl Observation {
+    /// Reads the state of all mirrors and stores.
+    pub fn read(observer: &dyn Observer) -> Observation {
+        Observation { storage: observer.storage(), ..Observation::without_storage(observer) }
+    }
+
+    /// Omits the sizes of the targets, because a lake's catalog may be slow to answer.
+    pub(crate) fn without_storage(observer: &dyn Observer) -> Observation {
+        let stores = observer.stores().iter().map(|reader| StoreStatus::read(&**reader)).collect();
+        Observation { mirrors: observer.mirrors(), storage: Vec::new(), stores }
+    }
+}
+
+/// Returns a column's text, or an empty string if it has none.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

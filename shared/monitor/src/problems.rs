@@ -1,0 +1,99 @@
+//! Decides what is wrong with a mirror or a store, and what the user can do about it.
+
+use maniac_base::CODES;
+use serde_json::Value;
+
+use crate::observation::{Observation, StoreStatus, text};
+
+/// Something that has stopped, or keeps failing.
+pub struct Problem {
+    /// The mirror's name or the store's directory.
+    pub subject: String,
+    /// One of `mirror`, `store`, `follower`, `backup` and `cluster`.
+    pub component: &'static str,
+    /// What has happened. It never contains a row value.
+    pub summary: String,
+    /// The mirror's own message, which may quote row values.
+    pub detail: Option<String>,
+    /// What the user can do.
+    pub advice: String,
+}
+
+/// Returns the problems of all mirrors and stores. The process is healthy if there are none.
+pub fn problems(observation: &Observation) -> Vec<Problem> {
+    let mirrors = observation.mirrors.iter().flat_map(mirror_problems);
+    mirrors.chain(observation.stores.iter().flat_map(store_problems)).collect()
+}
+
+/// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user
+/// has asked for that.
+pub fn mirror_problems(status: &Value) -> Vec<Problem> {
+    let problem = |summary: String, column: &str, advice: String| Problem {
+        subject: text(&status["mirror"]).to_owned(),
+        component: "mirror",
+        summary,
+        detail: status[column].as_str().map(str::to_owned),
+        advice,
+    };
+    let failed = ["Error", "Detached"].contains(&text(&status["state"])).then(|| {
+        let kind = status["error_kind"].as_str().unwrap_or("internal");
+        let cause = match kind {
+            "input" => "Correct the row, mapping or setting that the message names.".to_owned(),
+            "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
+            kind => advice_for(kind),
+        };
+        let next = if status["retry_at"].is_null() { "Then call maniac_resume." } else { "The mirror keeps retrying." };
+        problem(
+            format!("the mirror has failed with an error of the kind '{kind}'"),
+            "last_error",
+            format!("{cause} {next}"),
+        )
+    });
+    let parts = [
+        ("stopped_tables", "tables", "Correct their mappings with maniac_map."),
+        ("stopped_views", "materialized views", "Correct or drop them with maniac_view or maniac_view_drop."),
+    ];
+    let stopped = parts.into_iter().filter(|(column, ..)| !status[column].is_null()).map(|(column, what, advice)| {
+        problem(format!("some of the mirror's {what} are no longer updated"), column, advice.to_owned())
+    });
+    failed.into_iter().chain(stopped).collect()
+}
+
+/// Returns the problems of a store, of the follower of its plain file, of its backup and of its
+/// cluster.
+pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut add = |component, summary: &str, advice: &str| {
+        let (subject, summary, advice) = (status.location.clone(), summary.to_owned(), advice.to_owned());
+        problems.push(Problem { subject, component, summary, detail: None, advice });
+    };
+    if let Some(failure) = &status.failure {
+        add("store", &failure.message, &advice_for(&failure.kind));
+    }
+    if let Some(error) = status.store["checkpoint_error"].as_str() {
+        add("store", error, "Checkpoints fail, so the log grows. Check the disk, then call maniac_checkpoint.");
+    }
+    if let Some(error) = status.remote["last_error"].as_str() {
+        add("backup", error, "Check the bucket, its credentials and the network, then call maniac_wait_remote.");
+    }
+    let file = text(&status.follower["file"]);
+    match text(&status.follower["state"]) {
+        "error" => add("follower", text(&status.follower["last_error"]), "Correct the cause. The follower retries."),
+        "stopped" => add("follower", &format!("no process is following {file}"), "Run `maniac follow` on the file."),
+        "unresponsive" => {
+            let summary = format!("the process that follows {file} is suspended or blocked");
+            add("follower", &summary, "Resume or restart that process, and check its disk.");
+        }
+        _ => {}
+    }
+    if status.has_leader() == Some(false) {
+        add("cluster", "this node knows no leader", "Start a majority of the nodes, and check their network.");
+    }
+    problems
+}
+
+/// Returns the advice of `docs/errors.md` as a sentence.
+fn advice_for(kind: &str) -> String {
+    let advice = CODES.iter().find(|codes| codes.name == kind).map_or("see docs/errors.md", |codes| codes.what_to_do);
+    format!("{}{}.", advice[..1].to_uppercase(), &advice[1..])
+}

@@ -1,0 +1,127 @@
+"""The dashboard in headless Chromium. MANIAC_SCREENSHOTS names a directory for screenshots."""
+
+import base64
+import urllib.request
+
+from monitored import *
+
+# A name that would become an element if it were not escaped.
+MARKUP = "<i>x</i>"
+TAB, ENTER = "\ue004", "\ue007"
+ARGUMENTS = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync"
+
+
+class Browser:
+    """A session of the W3C WebDriver protocol."""
+
+    def __init__(self, driver):
+        self.url = f"{driver}/session"
+        options = {"args": ARGUMENTS.split() + ["--no-sandbox"] * (os.geteuid() == 0)}
+        self.url += "/" + self.call("", capabilities={"alwaysMatch": {"goog:chromeOptions": options}})["sessionId"]
+
+    def call(self, path, method="POST", **body):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(urllib.request.Request(self.url + path, json.dumps(body).encode(), method=method)) as response:
+            return json.load(response)["value"]
+
+    def evaluate(self, expression):
+        return self.call("/execute/sync", script=f"return {expression}", args=[])
+
+    def devtools(self, command, **parameters):
+        return self.call("/goog/cdp/execute", cmd=command, params=parameters)
+
+    def shows(self, section, *texts):
+        content = f"document.querySelector('#{section}:not([hidden])')?.innerText ?? ''"
+        eventually(lambda: all(text in self.evaluate(content) for text in texts))
+
+    def press(self, key):
+        actions = [{"type": kind, "value": key} for kind in ("keyDown", "keyUp")]
+        self.call("/actions", actions=[{"type": "key", "id": "keyboard", "actions": actions}])
+
+    def focused(self):
+        return self.evaluate("document.activeElement.dataset.key ?? document.activeElement.id")
+
+    def activate(self, key):
+        """Reaches a control with the Tab key, and presses Enter."""
+        eventually(lambda: self.press(TAB) or self.focused() == key)
+        self.press(ENTER)
+
+    def look(self, name, width, scheme):
+        """Checks the page at a width and with a colour scheme, and returns its background."""
+        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=600, deviceScaleFactor=1, mobile=False)
+        self.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+        eventually(lambda: self.evaluate("document.documentElement.dataset.theme") == scheme)
+        assert self.evaluate("document.documentElement.scrollWidth") <= width, "the page scrolls sideways"
+        if directory := os.environ.get("MANIAC_SCREENSHOTS"):
+            clip = {"x": 0, "y": 0, "width": width, "height": self.evaluate("document.body.scrollHeight"), "scale": 1}
+            image = self.devtools("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)["data"]
+            pathlib.Path(directory, f"{name}-{width}-{scheme}.png").write_bytes(base64.b64decode(image))
+        return self.evaluate("getComputedStyle(document.body).backgroundColor")
+
+
+@contextlib.contextmanager
+def chromium():
+    port = free_port()
+    with background("chromedriver", f"--port={port}"):
+        eventually(lambda: is_listening(f"http://127.0.0.1:{port}/status"))
+        browser = Browser(f"http://127.0.0.1:{port}")
+        try:
+            yield browser
+        finally:
+            browser.call("", method="DELETE")
+
+
+def mirrors_and_history(browser):
+    db = shop()
+    db.executescript(f"""SELECT maniac_remote('file://{os.getcwd()}/backup'); CREATE TABLE "{MARKUP}"(x);
+        SELECT maniac_branch_create('dev'); INSERT INTO t SELECT value + 10, value, 'v' FROM json_each('{list(range(100))}');
+        SELECT maniac_branch_create('feature/a'); SELECT maniac_migration_start('index', 'CREATE INDEX i ON t(n)')""")
+    dev = connect("shop.maniac?vfs=maniac&branch=dev")
+    dev.execute(f"""INSERT INTO "{MARKUP}" VALUES ('{MARKUP} on dev')""")
+    version = value(dev, "SELECT maniac_head()")
+    run = duckdb(f"""{LAKE}; CALL maniac_attach('shop.maniac', schema := '{MARKUP}', on_mismatch := 'error');
+        CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '1 hour'); CALL maniac_flush('shop')""")
+    url = dashboard(run, f", token_file := '{token_file()}'")
+    browser.call("/url", url=url.replace("//", f"//user:{TOKEN}@"))
+    browser.shows("health", "Healthy")
+    browser.shows("mirrors", MARKUP, "Streaming")
+    browser.shows("tiers", "warm", "101")
+    browser.shows("migrations", "index", "ReadyForCutover")
+    browser.shows("bucket", "/backup")
+    browser.shows("branches", "dev", "feature/a")
+    browser.activate("branch dev")
+    browser.shows("versions", "of dev", MARKUP)
+    browser.activate(f"version {version}")
+    browser.shows("changes", "INSERT", f"{MARKUP} on dev")
+
+    db.execute(f"INSERT INTO t VALUES (2, '{MARKUP}', '')")
+    browser.shows("problems", f"cannot hold the value '{MARKUP}'", "What to do")
+    eventually(lambda: "max lag 0 ms" not in browser.evaluate("document.querySelector('#mirrors article').innerText"))
+    assert browser.focused() == f"version {version}", "updates keep the focus"
+    assert browser.evaluate("document.querySelectorAll('i').length") == 0
+    requested = browser.evaluate("performance.getEntriesByType('resource').map((entry) => new URL(entry.name).origin)")
+    assert set(requested) == {url}, requested
+    assert browser.look("mirrors", 1200, "light") != browser.look("mirrors", 360, "dark")
+
+    run("CALL maniac_dashboard(stop := true)")
+    browser.shows("health", "does not answer")
+
+
+def service_without_token(browser):
+    with serving(served_cluster()) as url:
+        browser.call("/url", url=url)
+        browser.shows("cluster", "leader", "this node")
+        browser.activate("version 2")
+        browser.shows("changes", "only with a token")
+        dark = browser.look("service", 1200, "dark")
+        browser.activate("theme")
+        assert browser.evaluate("getComputedStyle(document.body).backgroundColor") != dark
+
+
+def pages():
+    with chromium() as browser:
+        mirrors_and_history(browser)
+        service_without_token(browser)
+
+
+run_case(globals())
