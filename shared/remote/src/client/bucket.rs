@@ -156,7 +156,8 @@ impl Bucket {
         self.get_if_changed(name, &ObjectVersion::ABSENT, should_continue)
     }
 
-    /// Like `get`, but also returns `None` if the object still has the version `seen`.
+    /// Like `get`, but also returns `None` if the object still has the version `seen`. Fails with
+    /// `Empty` if the object had that version and is gone.
     pub(crate) fn get_if_changed(
         &self,
         name: &str,
@@ -172,6 +173,7 @@ impl Bucket {
         };
         match self.wait("reading from object storage", read, should_continue)? {
             Ok(found) => Ok(Some(found)),
+            Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty { url: self.url().to_owned() }),
             Err(Error::NotFound { .. } | Error::NotModified { .. }) => Ok(None),
             Err(error) => Err(self.failed("reading", name, &error)),
         }

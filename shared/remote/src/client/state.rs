@@ -32,7 +32,8 @@ impl BucketState {
         BucketState::read_since(bucket, None, should_continue)
     }
 
-    /// Like `read`, but also returns `None` if the root is unchanged since `before`.
+    /// Like `read`, but also returns `None` if the root is unchanged since `before`. Fails with
+    /// `Empty` if it has been deleted since then.
     pub fn read_since(
         bucket: &Bucket,
         before: Option<&BucketState>,

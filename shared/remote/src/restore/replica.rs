@@ -75,8 +75,12 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     let bucket = Arc::new(bucket.map_or_else(open, Ok)?);
     let given = key.find().map_err(|reason| StoreError::BadKey { path: url.into(), reason })?;
     let mut follower = Follower { bucket, path: path.clone(), key: given, lock: None, store: None, state: None };
-    // If the bucket is unreachable, readers get the cached version.
-    let ignore_unavailable = |error: RemoteError| if error.kind() == Kind::Unavailable { Ok(true) } else { Err(error) };
+    // If the bucket is unreachable or is being uploaded again, readers get the cached version.
+    let ignore_unavailable = |error: RemoteError| match error {
+        RemoteError::Empty { .. } => Ok(true),
+        error if error.kind() == Kind::Unavailable => Ok(true),
+        error => Err(error),
+    };
     if !Store::is_at(&path) || !follower.poll(&|| true).or_else(ignore_unavailable)? {
         // There is no replica yet, or the bucket has a new generation of files.
         (follower.lock, follower.store) = (None, None);
@@ -188,9 +192,15 @@ impl Follower {
         if self.lock.is_none() {
             self.lock = TaskLock::take(disk, &self.path, Task::Follow)?;
         }
-        let state =
-            self.lock.as_ref().map(|_| BucketState::read_since(&self.bucket, self.state.as_ref(), should_continue));
-        let Some(state) = state.transpose()?.flatten() else { return Ok(true) };
+        if self.lock.is_none() {
+            return Ok(true);
+        }
+        let state = BucketState::read_since(&self.bucket, self.state.as_ref(), should_continue)?;
+        let state = match state {
+            Some(state) => state,
+            None if self.state.is_some() => return Ok(true),
+            None => return Err(RemoteError::Empty { url: self.bucket.url().to_owned() }),
+        };
         if files::read_text(disk, &self.path.join(GENERATION)).ok() != Some(state.generation()) {
             return Ok(false);
         }

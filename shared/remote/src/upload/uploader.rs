@@ -181,8 +181,9 @@ impl Uploader {
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Option<(LogPosition, i64)>, RemoteError> {
-        if let Some(state) = BucketState::read_since(&self.bucket, self.observed.as_ref(), should_continue)? {
-            self.observed = Some(state);
+        match BucketState::read_since(&self.bucket, self.observed.as_ref(), should_continue) {
+            Err(RemoteError::Empty { .. }) => self.observed = None,
+            changed => self.observed = changed?.or_else(|| self.observed.take()),
         }
         self.state = None;
         self.observed.as_ref().filter(|state| !state.lacks_base()).map_or(Ok(None), |state| state.end_in(store))
