@@ -92,6 +92,48 @@ def service_health():
     assert not is_listening(url)
 
 
+def cluster_health():
+    """The leader and a follower each lose their quorum, in two clusters at once."""
+    with contextlib.ExitStack() as stack:
+        survivors, others = [], []
+        for name, served in ("a", 1), ("b", 2):
+            one, two = (f"127.0.0.1:{free_port()}" for _ in range(2))
+            shop(f"{name}1").close()
+            nodes = {1: {"id": 1, "listen": one}, 2: {"id": 2, "listen": two, "join": one}}
+            start = lambda verb, id: Service("cluster", verb, f"{name}{id}.maniac", *(f"--{key}={value}" for key, value in nodes[id].items()))
+            with start("create", 1):
+                pass
+            if served == 2:
+                others.append(stack.enter_context(start("start", 1)))
+            settings = ", ".join(f"{key} = {json.dumps(value)}" for key, value in nodes[served].items())
+            url = stack.enter_context(serving(f'[[database]]\nstore = "{name}{served}.maniac"\ncluster = {{ {settings} }}'))
+            eventually(lambda: "not a member" in health(url, 503) if served == 2 else health(url, 200))
+            if served == 1:
+                others.append(stack.enter_context(start("start", 2)))
+            eventually(lambda: subprocess.run([MANIAC, "cluster", "add", f"{name}1.maniac", "2", two]).returncode == 0)
+            health(url, 200)
+            survivors.append(url)
+        with others[0].suspended(), others[1].suspended():
+            for url in survivors:
+                assert "quorum" in health(url, 503) and scrape(url)["cluster_has_leader"] == [0]
+        for url in survivors:
+            health(url, 200)
+
+
+def bucket_mirror_health():
+    bucket = f"file://{os.getcwd()}/bucket"
+    with contextlib.closing(shop()) as db:
+        db.executescript(f"SELECT maniac_remote('{bucket}'); SELECT maniac_wait_remote()")
+    url = dashboard(duckdb(f"CALL maniac_attach('{bucket}?cache_dir=cache')"))
+    assert health(url, 200) and f'maniac_store_up{{store="{bucket}' in request(f"{url}/metrics").text
+    os.rename("bucket", "aside")
+    assert health(url, 503).startswith("mirror bucket:")
+    os.rename("aside", "bucket")
+    health(url, 200)
+    time.sleep(2.5)
+    assert request(f"{url}/healthz").status == 200, "an unchanged bucket is no error"
+
+
 def real_prometheus():
     subprocess.run(["promtool", "test", "rules", ROOT / "sql-tests/fixtures/alerts.yml"], check=True)
     subprocess.run(["promtool", "check", "rules", CONFIG / "alerts.yml"], check=True)

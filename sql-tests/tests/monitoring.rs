@@ -9,7 +9,12 @@ fn metrics_and_health_follow_the_mirrors() {
 
 #[test]
 fn health_fails_while_a_backup_fails() {
-    run_cases("monitoring.py", &["service_health"]);
+    run_cases("monitoring.py", &["service_health", "bucket_mirror_health"]);
+}
+
+#[test]
+fn health_fails_without_a_quorum() {
+    run_cases("monitoring.py", &["cluster_health"]);
 }
 
 #[test]

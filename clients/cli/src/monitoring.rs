@@ -71,12 +71,13 @@ impl StoreReader for SessionTables<'_> {
 #[derive(Clone)]
 pub struct ServedStore {
     database: Database,
+    is_node: bool,
     failure: Arc<Mutex<Option<maniac_monitor::Failure>>>,
 }
 
 impl ServedStore {
-    pub fn new(database: Database) -> ServedStore {
-        let store = ServedStore { database, failure: Arc::default() };
+    pub fn new(database: Database, is_node: bool) -> ServedStore {
+        let store = ServedStore { database, is_node, failure: Arc::default() };
         store.set_failure(Some(Failure::new("busy", "the service is starting")));
         store
     }
@@ -104,12 +105,17 @@ impl StoreReader for RequestReader {
         SessionTables { session, directory: database.path() }.rows(query)
     }
 
+    fn is_node(&self) -> bool {
+        self.store.is_node
+    }
+
     fn startup_failure(&self) -> Option<maniac_monitor::Failure> {
         self.store.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn location(directory: &Path) -> String {
+/// Returns the absolute path by which the monitor identifies a store.
+pub fn location(directory: &Path) -> String {
     std::path::absolute(directory).as_deref().unwrap_or(directory).display().to_string()
 }
 

@@ -13,7 +13,7 @@ use crate::args::{Follow, JsonObject, Serve};
 use crate::context::{Context, Session, check_owner, default_store, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::maintenance::{describe, problems};
-use crate::monitoring::{DashboardConfig, ServedStore, start_server};
+use crate::monitoring::{DashboardConfig, ServedStore, location, start_server};
 use crate::signals;
 use crate::transfer::options_text;
 
@@ -84,7 +84,9 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
     let served: Vec<_> = services
         .iter()
         .zip(contexts)
-        .map(|(service, context)| (service, ServedStore::new(context.database(&service.directory())), context))
+        .map(|(service, context)| {
+            (service, ServedStore::new(context.database(&service.directory()), service.cluster.is_some()), context)
+        })
         .collect();
     let stores = served.iter().map(|(_, store, _)| store.clone()).collect();
     let server = dashboard.map(|options| start_server(&options, stores)).transpose()?;
@@ -116,7 +118,7 @@ fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
             Service { file: None, store: None, .. } => "needs `file`, a plain SQLite file, or `store`",
             Service { file: Some(_), cluster: Some(_), .. } => "cannot both follow a `file` and belong to a `cluster`",
             Service { remote: None, remote_options: Some(_), .. } => "has `remote_options`, but no `remote`",
-            _ if !directories.insert(service.directory()) => "has the same store as an earlier one",
+            _ if !directories.insert(location(&service.directory())) => "has the same store as an earlier one",
             _ => continue,
         };
         return Err(invalid(&format!("[[database]] number {number} {problem}")));

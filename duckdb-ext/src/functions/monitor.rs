@@ -79,9 +79,15 @@ impl InstanceObserver {
 
 impl Observer for InstanceObserver {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
-        let stores = self.attached().into_iter().filter_map(|mirror| maniac_source::open_store_of(&*mirror.source));
-        let distinct: BTreeMap<_, _> = stores.map(|store| (store.path().to_owned(), store)).collect();
-        distinct.into_values().map(|store| -> Box<dyn StoreReader> { Box::new(StoreTables::new(store)) }).collect()
+        let stores = self.attached().into_iter().filter_map(|mirror| {
+            let store = maniac_source::open_store_of(&*mirror.source)?;
+            Some(match mirror.location.contains("://") {
+                true => StoreTables::of_replica(store, &mirror.location),
+                false => StoreTables::new(store),
+            })
+        });
+        let distinct: BTreeMap<_, _> = stores.map(|tables| (tables.location(), tables)).collect();
+        distinct.into_values().map(|tables| -> Box<dyn StoreReader> { Box::new(tables) }).collect()
     }
 
     fn mirrors(&self) -> Vec<Value> {

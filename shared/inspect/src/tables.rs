@@ -15,12 +15,18 @@ use crate::cluster::{CLUSTER, cluster};
 /// The system tables of one store.
 pub struct StoreTables {
     store: Arc<Store>,
+    location: String,
 }
 
 impl StoreTables {
     /// Returns the tables of an open store.
     pub fn new(store: Arc<Store>) -> StoreTables {
-        StoreTables { store }
+        StoreTables { location: store.path().display().to_string(), store }
+    }
+
+    /// Returns the tables of a cached replica, which users know by the URL of its origin.
+    pub fn of_replica(store: Arc<Store>, url: &str) -> StoreTables {
+        StoreTables { store, location: url.to_owned() }
     }
 
     fn open(&self, query: &Query<'_>) -> Result<(Relation, Rows), Failure> {
@@ -53,7 +59,11 @@ impl StoreTables {
 
 impl StoreReader for StoreTables {
     fn location(&self) -> String {
-        self.store.path().display().to_string()
+        self.location.clone()
+    }
+
+    fn is_node(&self) -> bool {
+        maniac_raft::is_node(&self.store)
     }
 
     fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {

@@ -4,7 +4,7 @@ import { badge, bytes, choice, code, count, duration, facts, html, note, svg, ta
 
 const TONES = { Streaming: "good", Completed: "good", leader: "good", Error: "bad", Detached: "bad", Failed: "bad" };
 const MAX_BRANCHES = 200;
-const NEEDS_TOKEN = "Row values are shown only if the dashboard has a token_file.";
+const NEEDS_TOKEN = "The message may quote row values, so it is shown only if the dashboard has a token_file.";
 
 const heading = (text) => html("h2", {}, text);
 const state = (name) => badge(name, TONES[name] ?? "warn");
@@ -16,7 +16,7 @@ export function problems({ problems, problem_count, shows_values }) {
       html("h3", {}, `${component}: ${subject}`),
       html("p", {}, summary),
       detail != null && html("p", {}, code(detail)),
-      component === "mirror" && !shows_values && note(`maniac_status() has the whole message. ${NEEDS_TOKEN}`),
+      component === "mirror" && !shows_values && note(NEEDS_TOKEN),
       html("p", {}, html("strong", {}, "What to do: "), advice));
   return problems.length ? [heading("Problems"), problems.map(item), omitted(problem_count, problems.length, "problems")] : null;
 }

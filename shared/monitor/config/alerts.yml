@@ -88,11 +88,11 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "The node {{ $labels.store }} knows no leader. Start a majority of the nodes."
+          summary: "The node {{ $labels.store }} has no live leader. Start a majority of the nodes."
 
       - alert: ManiacClusterNodeUnreachable
         expr: maniac_cluster_node_last_contact_seconds > 30
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.node }} does not answer the leader {{ $labels.store }}."
+          summary: "Node {{ $labels.node }} does not answer {{ $labels.store }}."

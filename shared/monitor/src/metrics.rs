@@ -52,7 +52,7 @@ const STORAGE: &[Definition<Value>] =
 
 #[rustfmt::skip]
 const STORE: &[Definition<StoreStatus>] = &[
-    ("maniac_store_up", "1 if the store can be read, and its checkpoints succeed.", |status| is_up(status, "store")),
+    ("maniac_store_up", "1 if the store runs as configured, and its checkpoints succeed.", |status| is_up(status, "store")),
     ("maniac_store_version", "The newest version of any branch.", |status| status.store["latest_version"].as_f64()),
     ("maniac_store_log_bytes", "The size of the log.", |status| status.store["log_bytes"].as_f64()),
     ("maniac_store_pack_bytes", "The size of the newest checkpoint.", |status| status.store["pack_bytes"].as_f64()),
@@ -69,7 +69,7 @@ const STORE: &[Definition<StoreStatus>] = &[
     ("maniac_backup_requests_total", "The requests to the bucket.", |status| status.remote["requests"].as_f64()),
     ("maniac_backup_sent_bytes_total", "The bytes sent to the bucket.", |status| status.remote["sent_bytes"].as_f64()),
     ("maniac_backup_failures_total", "The failed attempts to upload.", |status| status.remote["failures"].as_f64()),
-    ("maniac_cluster_has_leader", "1 if this node knows a leader.", |status| flag(status.has_leader()?)),
+    ("maniac_cluster_has_leader", "1 if this node is a member, and its leader is live.", |status| flag(status.has_leader()?)),
     ("maniac_cluster_term", "This node's Raft term.", |status| status.cluster.first()?["term"].as_f64()),
 ];
 
@@ -77,7 +77,7 @@ const STORE: &[Definition<StoreStatus>] = &[
 const NODE: &[Definition<Value>] = &[
     ("maniac_cluster_node_is_leader", "1 if the node is the leader.", |row| flag(row["role"] == "leader")),
     ("maniac_cluster_node_lag_versions", "The versions that the node lacks, as the leader knows it.", |row| row["lag_versions"].as_f64()),
-    ("maniac_cluster_node_last_contact_seconds", "The time since the node answered the leader.", |row| seconds(&row["last_contact_ms"])),
+    ("maniac_cluster_node_last_contact_seconds", "The time since the node's last message.", |row| seconds(&row["last_contact_ms"])),
 ];
 
 fn flag(is_set: bool) -> Option<f64> {

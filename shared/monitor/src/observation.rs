@@ -3,6 +3,9 @@
 use maniac_base::Kind;
 use serde_json::Value;
 
+/// A node that has been silent for this long counts as down.
+const MAX_SILENCE_MS: u64 = 10_000;
+
 /// An error of a host, reduced to what the monitor shows.
 #[derive(Clone, Debug)]
 pub struct Failure {
@@ -44,7 +47,7 @@ pub enum Query<'a> {
 
 /// Reads the system tables of one store.
 pub trait StoreReader {
-    /// Returns the store's directory, which identifies it.
+    /// Returns the store's directory, or the URL of a replica's origin, which identifies it.
     fn location(&self) -> String;
 
     /// Returns a JSON object for each row. Times are ISO 8601 text.
@@ -52,6 +55,11 @@ pub trait StoreReader {
     /// # Errors
     /// Fails if the store cannot be opened or read.
     fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure>;
+
+    /// Returns true if the store is known to be a node of a cluster, even one that does not run.
+    fn is_node(&self) -> bool {
+        false
+    }
 
     /// Returns the error that keeps the host from running the store as it is configured.
     fn startup_failure(&self) -> Option<Failure> {
@@ -93,6 +101,7 @@ pub struct StoreStatus {
     pub remote: Value,
     /// The rows of `maniac_cluster`.
     pub cluster: Vec<Value>,
+    is_node: bool,
     /// The first error that occurred.
     pub failure: Option<Failure>,
 }
@@ -110,12 +119,31 @@ impl StoreStatus {
         let [store, follower, remote] =
             [Query::Store, Query::Follower, Query::Remote].map(|query| rows(query).pop().unwrap_or_default());
         let cluster = rows(Query::Cluster);
-        StoreStatus { location: reader.location(), store, follower, remote, cluster, failure }
+        StoreStatus {
+            location: reader.location(),
+            store,
+            follower,
+            remote,
+            cluster,
+            is_node: reader.is_node(),
+            failure,
+        }
     }
 
-    /// Returns whether this node knows a leader, or `None` if the store is not a running node.
+    /// Returns whether the store is a member with a live leader, or `None` if it is not a node.
+    /// A node keeps naming its last leader while no quorum can elect another, so a role alone does
+    /// not prove that.
     pub(crate) fn has_leader(&self) -> Option<bool> {
-        (!self.cluster.is_empty()).then(|| self.cluster.iter().any(|node| node["role"] == "leader"))
+        let is_local = |node: &Value| node["is_local"] == 1;
+        let is_live =
+            |node: &&Value| is_local(node) || node["last_contact_ms"].as_u64().is_some_and(|ms| ms < MAX_SILENCE_MS);
+        let voters = || self.cluster.iter().filter(|node| node["role"] != "learner");
+        let has_leader = match voters().find(|node| node["role"] == "leader") {
+            Some(leader) if is_local(leader) => 2 * voters().filter(is_live).count() > voters().count(),
+            Some(leader) => is_live(&leader) && self.cluster.iter().any(is_local),
+            None => false,
+        };
+        (self.is_node || !self.cluster.is_empty()).then_some(has_leader)
     }
 }
 

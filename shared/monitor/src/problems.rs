@@ -38,13 +38,13 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
     let failed = ["Error", "Detached"].contains(&text(&status["state"])).then(|| {
         let kind = status["error_kind"].as_str().unwrap_or("internal");
         let cause = match kind {
-            "input" => "Correct the row, mapping or setting that the message names.".to_owned(),
+            "input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
             "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
             kind => advice_for(kind),
         };
         let next = if status["retry_at"].is_null() { "Then call maniac_resume." } else { "The mirror keeps retrying." };
         problem(
-            format!("the mirror has failed with an error of the kind '{kind}'"),
+            format!("the mirror has failed with an error of the kind '{kind}': see maniac_status()"),
             "last_error",
             format!("{cause} {next}"),
         )
@@ -54,7 +54,11 @@ pub fn mirror_problems(status: &Value) -> Vec<Problem> {
         ("stopped_views", "materialized views", "Correct or drop them with maniac_view or maniac_view_drop."),
     ];
     let stopped = parts.into_iter().filter(|(column, ..)| !status[column].is_null()).map(|(column, what, advice)| {
-        problem(format!("some of the mirror's {what} are no longer updated"), column, advice.to_owned())
+        problem(
+            format!("some of the mirror's {what} are no longer updated: see maniac_status()"),
+            column,
+            advice.to_owned(),
+        )
     });
     failed.into_iter().chain(stopped).collect()
 }
@@ -87,7 +91,11 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
         _ => {}
     }
     if status.has_leader() == Some(false) {
-        add("cluster", "this node knows no leader", "Start a majority of the nodes, and check their network.");
+        let summary = match status.cluster.iter().any(|node| node["is_local"] == 1) {
+            true => "this node is not in contact with a leader that has a quorum",
+            false => "this node does not run, or is not a member of its cluster",
+        };
+        add("cluster", summary, "Start a majority of the nodes, and check their network and maniac_cluster.");
     }
     problems
 }

@@ -59,6 +59,11 @@ pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
         .map_err(|status| cluster_error(format!("the process that runs the node: {}", status.message())))
 }
 
+/// Returns true if the store is a node of a cluster, whether or not a process runs it.
+pub fn is_node(store: &Store) -> bool {
+    store.is_replica() && NodeFile::id(store).is_some()
+}
+
 /// Changes the cluster's membership or leader, through the process that runs the store's node.
 /// `address` is that of a node to add.
 ///

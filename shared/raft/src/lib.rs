@@ -32,7 +32,7 @@ mod storage;
 mod transport;
 mod types;
 
-pub use client::{attach, change, nodes};
+pub use client::{attach, change, is_node, nodes};
 pub use config::Config;
 pub use election::{seek_reelection, vote};
 pub use join::prepare_to_join;

@@ -276,6 +276,11 @@ impl Proposer {
                 () if membership.voter_ids().any(|voter| voter == *id) => "follower",
                 () => "learner",
             };
+            let silence = match () {
+                () if is_here => None,
+                () if metrics.current_leader == Some(*id) => Some(self.0.last_contact.lock().elapsed()),
+                () => last_contact.map(|last_contact| last_contact.elapsed()),
+            };
             MemberState {
                 id: *id,
                 address: address.clone(),
@@ -283,9 +288,7 @@ impl Proposer {
                 is_here,
                 term: metrics.current_term,
                 version: if is_here { Some(self.0.store.head().0) } else { matched.map(|matched| matched.index + 1) },
-                silent_ms: last_contact
-                    .filter(|_| !is_here)
-                    .map(|last_contact| last_contact.elapsed().as_millis() as u64),
+                silent_ms: silence.map(|silence| silence.as_millis() as u64),
             }
         };
         membership.nodes().map(state).collect()

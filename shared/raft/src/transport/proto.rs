@@ -290,7 +290,7 @@ pub struct MemberState {
     /// Only the leader knows the latter.
     #[prost(uint64, optional, tag = "6")]
     pub version: ::core::option::Option<u64>,
-    /// The time since the member last responded. Only the leader knows it.
+    /// The time since the last message of the member. A follower knows only that of its leader.
     #[prost(uint64, optional, tag = "7")]
     pub silent_ms: ::core::option::Option<u64>,
 }
