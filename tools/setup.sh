@@ -94,6 +94,7 @@ install_test() {
 }
 
 install_duckdb() { for version in $DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
+install_events() { pip_host events -r tools/requirements-events.txt; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
 install_pocketbase() { pip_host pocketbase -r tools/requirements-pocketbase.txt; }
 install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
@@ -140,10 +141,12 @@ if [ $level -ge 4 ]; then
     package "chromium chromium-driver" command -v chromedriver
     package fossil command -v fossil
     package faketime command -v faketime
+    package nats-server env PATH="$PATH:/usr/sbin" nats-server -v
     package iproute2 command -v ip
     package procps env kill -l
     component test "apsw and four DuckDB extensions"
     component duckdb "DuckDB for Python ($DUCKDB_VERSIONS)"
+    component events "clients for Kafka and NATS"
     component orms "Django, SQLAlchemy and Alembic"
     component pocketbase "PocketBase, an application with SQLite built in"
     component s3 "moto, an S3 server"

@@ -91,6 +91,9 @@ pub enum Command {
     /// Pull and push at an interval, until interrupted
     #[command(after_help = examples(&["sync shop.maniac --interval \"5 seconds\" --on-conflict theirs"]))]
     Sync(SyncArgs),
+    /// Send change events to Kafka, NATS JetStream, a file or standard output, until interrupted
+    #[command(after_help = examples(&["publish shop.maniac kafka://localhost:9092", "publish app.db nats://localhost:4222 --table orders", "publish shop.maniac - --once"]))]
+    Publish(crate::publish::Args),
     /// Copy a store with its history to a new directory, or upload it to a bucket
     #[command(after_help = examples(&["backup shop.maniac /mnt/backup/shop.maniac", "backup app.db s3://backups/app"]))]
     Backup(Backup),

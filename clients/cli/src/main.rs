@@ -10,6 +10,7 @@ mod merge;
 mod migrate;
 mod monitoring;
 mod output;
+mod publish;
 mod restore;
 mod service;
 mod signals;
@@ -62,6 +63,7 @@ fn run(context: &Context, command: Command) -> Result {
         Command::Pull(args) => sync::pull(context, &args),
         Command::Push(args) => sync::push(context, args),
         Command::Sync(args) => sync::run(context, &args),
+        Command::Publish(args) => publish::run(context, &args),
         Command::Status(args) => maintenance::status(context, &args),
         Command::Fsck(args) => maintenance::fsck(context, &args),
         Command::Gc(args) => maintenance::gc(context, &args),

@@ -66,6 +66,7 @@ static TABLES: &[&Function<Instance>] = &[
     &evolve::STATUS,
     &snapshot::SNAPSHOT,
     &history::CHANGES,
+    &history::EVENTS,
     &history::DIFF,
     &history::LOG,
     &views::VIEWS,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use maniac_base::BranchId;
-use maniac_history::relations::{self, ChangesOf, Point, Relation, Type};
+use maniac_history::relations::{self, ChangesOf, EventsOf, Point, Relation, Type};
 use maniac_history::{HistoryError, Stream};
 use maniac_store::Store;
 
@@ -33,6 +33,30 @@ pub static CHANGES: Function<Instance> = Function {
         let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let of = ChangesOf { from, to, ..ChangesOf::default() };
         read(instance, args, |store, branch| relations::changes(store, branch, of))
+    },
+};
+
+pub static EVENTS: Function<Instance> = Function {
+    name: relations::EVENTS.name,
+    description: relations::EVENTS.description,
+    parameters: &[
+        STORE,
+        FROM_VERSION,
+        TO_VERSION,
+        BRANCH,
+        Parameter::Named("name", Kind::Text),
+        Parameter::Named("tables", Kind::Text),
+        Parameter::Named("snapshot", Kind::Text),
+        KEYFILE,
+    ],
+    columns: &columns::<{ relations::EVENTS.columns.len() }>(&relations::EVENTS, &[]),
+    is_long: |_, _| false,
+    start: |instance, args| {
+        let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
+        let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
+        read(instance, args, |store, branch| {
+            relations::events(store, branch, EventsOf { from, to, name, tables, snapshot })
+        })
     },
 };
 

@@ -33,6 +33,18 @@ pub enum HistoryError {
     /// Neither of two compared snapshots has this table.
     #[error("neither version {from} nor version {to} has a table \"{name}\"; maniac_tables lists the tables")]
     NoSuchTable { name: String, from: Version, to: Version },
+    /// An argument of `maniac_events` is invalid.
+    #[error("{0}")]
+    BadEventOption(String),
+    /// Change events cannot continue from a consumer's position.
+    #[error(
+        "the events cannot continue after version {version}, because {reason}. The snapshot mode when_needed replaces \
+         the consumer's tables with a new snapshot"
+    )]
+    PositionLost { version: Version, reason: &'static str },
+    /// Change events have stopped before a version that is not completely readable.
+    #[error("the events stop before version {version} until a commit repairs {what}: {reason}")]
+    EventsDeferred { version: Version, what: String, reason: String },
     /// A rename that was passed to a merge matches no change.
     #[error(
         "neither branch has a change that could be the rename of \"{from}\" to \"{to}\". Give the old name as table or \
@@ -61,6 +73,9 @@ impl HistoryError {
             HistoryError::Store(error) => error.kind(),
             HistoryError::Changeset { .. } | HistoryError::MigrationRecord { .. } => Kind::Corrupt,
             HistoryError::MigrationBase => Kind::Misuse,
+            HistoryError::EventsDeferred { .. } => Kind::Corrupt,
+            HistoryError::BadEventOption(_) => Kind::Input,
+            HistoryError::PositionLost { .. } => Kind::NotFound,
             HistoryError::Schema { source, .. } => source.kind(),
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,

@@ -8,6 +8,7 @@ mod compare;
 mod difference;
 mod entries;
 mod error;
+mod events;
 mod follow;
 mod gaps;
 mod merge;

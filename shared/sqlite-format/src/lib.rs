@@ -46,4 +46,4 @@ pub use schema::{
     has_keyword, merged_statement, quote_identifier, same_statement, tokens,
 };
 pub use text::utf16_to_utf8;
-pub use walk::{TreeWalk, tree_pages};
+pub use walk::{TreeWalk, WalkPosition, tree_pages};

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use maniac_base::{PageNo, Value};
 
 use crate::payload::append_payload;
-use crate::{Affinity, Cell, Database, Encoding, FormatError, RecordFields, Selection, Table, TreeWalk};
+use crate::{Affinity, Cell, Database, Encoding, FormatError, RecordFields, Selection, Table, TreeWalk, WalkPosition};
 
 /// Where the value of a column comes from.
 #[derive(Clone, Debug, PartialEq)]
@@ -147,6 +147,20 @@ impl<'s> Rows<'s> {
         let walk = if page.0 == 0 { None } else { Some(TreeWalk::new(db, page)?) };
         let layout = RowLayout::new(table, db.header().encoding, selection);
         Ok(Rows { db: *db, walk, layout, fields: RecordFields::default(), spilled: Vec::new() })
+    }
+
+    /// Returns the position of the scan, for a caller that cannot keep the database borrowed.
+    pub fn position(&self) -> Option<WalkPosition> {
+        self.walk.as_ref().map(TreeWalk::position)
+    }
+
+    /// Continues at the position of an earlier scan of the same table and snapshot.
+    ///
+    /// # Errors
+    /// Fails if a page cannot be read or is malformed.
+    pub fn resume(&mut self, position: &WalkPosition) -> Result<(), FormatError> {
+        self.walk = Some(TreeWalk::resume(&self.db, position)?);
+        Ok(())
     }
 
     /// Returns the next row, or `None` at the end.

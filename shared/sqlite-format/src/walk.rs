@@ -16,6 +16,12 @@ pub struct TreeWalk<'s> {
     visited: u32,
 }
 
+/// The point at which a scan was suspended. See [`Rows::position`](crate::Rows::position).
+pub struct WalkPosition {
+    stack: Vec<(PageNo, usize)>,
+    visited: u32,
+}
+
 impl<'s> TreeWalk<'s> {
     /// Starts a walk over the tree or subtree at `root`.
     ///
@@ -25,6 +31,17 @@ impl<'s> TreeWalk<'s> {
         let mut walk = TreeWalk { db: *db, stack: Vec::new(), visited: 0 };
         walk.descend(root, PageNo(1), 0)?;
         Ok(walk)
+    }
+
+    /// Returns the position of the walk, without borrowing the database.
+    pub(crate) fn position(&self) -> WalkPosition {
+        WalkPosition { stack: self.stack.iter().map(|(page, step)| (page.no(), *step)).collect(), visited: self.visited }
+    }
+
+    /// Continues a walk of the same database.
+    pub(crate) fn resume(db: &Database<'s>, position: &WalkPosition) -> Result<TreeWalk<'s>, FormatError> {
+        let stack = position.stack.iter().map(|(no, step)| Ok((db.tree_page(*no, PageNo(1), 0)?, *step)));
+        Ok(TreeWalk { db: *db, stack: stack.collect::<Result<_, FormatError>>()?, visited: position.visited })
     }
 
     fn descend(&mut self, no: PageNo, from: PageNo, offset: usize) -> Result<(), FormatError> {

@@ -37,6 +37,13 @@ pub static FUNCTIONS: &[Function] = &[
         call: |context| history::head(context).map(Value::from),
     },
     Function {
+        name: "maniac_wait_commit",
+        description: "Waits until the branch has a commit after a version, and returns its head.",
+        parameters: &["version", "[timeout]"],
+        access: Access::Read,
+        call: |context| history::wait_commit(context).map(Value::from),
+    },
+    Function {
         name: "maniac_branch",
         description: "Returns the name of this connection's branch.",
         parameters: &[],

@@ -1,10 +1,13 @@
 //! Implements the functions for versions, branches and tags. `catalog` describes each of them.
 
+use std::time::{Duration, Instant};
+
+use maniac_base::duration;
 use maniac_store::VersionRef;
 use rusqlite::Result;
 use rusqlite::functions::Context;
 
-use super::caller::{point, version_ref, with_store};
+use super::caller::{point, should_continue, version_ref, with_store};
 use crate::errors::invalid_call;
 use crate::vfs::RESERVED_PREFIX;
 
@@ -19,6 +22,28 @@ fn check_not_reserved(name: &str) -> Result<()> {
 
 pub fn head(context: &Context<'_>) -> Result<i64> {
     with_store(context, |database| Ok(database.version()?.0 as i64))
+}
+
+/// Returns the head even if the timeout expires, so that a caller can poll without errors.
+pub fn wait_commit(context: &Context<'_>) -> Result<i64> {
+    /// The interval at which an interrupt is noticed.
+    const SLICE: Duration = Duration::from_millis(100);
+    let after = point(context, 0)?;
+    let timeout = if context.len() > 1 { context.get::<Option<String>>(1)? } else { None };
+    let timeout = timeout.map(|text| duration::parse_option("timeout", &text, Duration::ZERO));
+    let timeout = timeout.transpose().map_err(invalid_call)?.unwrap_or(Duration::MAX);
+    let (should_continue, start) = (should_continue(context)?, Instant::now());
+    with_store(context, |database| {
+        let (store, branch) = (database.store(), database.branch());
+        let after = after.version(store, branch)?;
+        loop {
+            let left = timeout.saturating_sub(start.elapsed());
+            let has_commit = || store.branch_head(branch).map_or(true, |head| head > after);
+            if store.wait_until(Some(left.min(SLICE)), has_commit)? || left <= SLICE || !should_continue() {
+                return Ok(store.branch_head(branch)?.0 as i64);
+            }
+        }
+    })
 }
 
 pub fn changeset(context: &Context<'_>) -> Result<Vec<u8>> {

@@ -6,6 +6,7 @@ mod cluster;
 mod columns;
 mod conflicts;
 mod diff;
+mod events;
 mod follower;
 mod fsck;
 mod log;
@@ -34,6 +35,7 @@ const TABLES: &[TableEntry] = &[
     TableEntry::of::<cluster::Durability>(),
     TableEntry::of::<conflicts::Conflicts>(),
     TableEntry::of::<diff::Diff>(),
+    TableEntry::of::<events::Events>(),
     TableEntry::of::<follower::Follower>(),
     TableEntry::of::<fsck::Fsck>(),
     TableEntry::of::<log::Log>(),

@@ -12,6 +12,7 @@
 mod branches;
 mod changes;
 mod diff;
+mod events;
 mod fsck;
 mod functions;
 mod log;
@@ -25,6 +26,7 @@ mod tags;
 pub use branches::{BRANCHES, branches};
 pub use changes::{CHANGES, ChangesOf, changes};
 pub use diff::{DIFF, Point, diff};
+pub use events::{EVENTS, EventsOf, events};
 pub use fsck::{FSCK, fsck};
 pub use functions::{FUNCTIONS, FunctionInfo, functions};
 pub use log::{LOG, log};

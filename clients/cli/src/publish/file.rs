@@ -1,0 +1,98 @@
+//! Writes each event as a line of JSON, to standard output or to the end of a file.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::sink::{Event, Sink, SinkState};
+use crate::failure::{Failure, Result, at_path};
+
+const LINE_START: &str = r#"{"topic":""#;
+const BEFORE_POSITION: &str = r#","position":""#;
+const LINE_END: &str = "\"}\n";
+/// The unit in which the end of a file is searched, in bytes. It exceeds the length of a position.
+const BLOCK: u64 = 64 << 10;
+
+pub struct Lines {
+    file: File,
+    path: PathBuf,
+    buffer: String,
+}
+
+impl Lines {
+    pub fn stdout() -> Result<Lines> {
+        let file = io::stdout().as_fd().try_clone_to_owned()?.into();
+        Ok(Lines { file, path: "standard output".into(), buffer: String::new() })
+    }
+
+    /// Locks the file, and removes the incomplete line that a killed publisher may have left.
+    pub fn open(path: &Path) -> Result<(Lines, SinkState)> {
+        // A pipe that its writer also reads would never report that the consumer has gone.
+        let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
+        // The events of an encrypted or private store are plain text.
+        let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
+        let lines = Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new() };
+        if !is_regular {
+            return Ok((lines, SinkState::Empty));
+        }
+        match lines.file.try_lock() {
+            Err(TryLockError::WouldBlock) => {
+                Err(Failure::new("busy", format!("another publisher is writing to {}", path.display())))
+            }
+            locked => locked.map_err(io::Error::from).map_err(at_path(path)),
+        }?;
+        let foreign = || Failure::new("input", format!("{} has other content than events", path.display()));
+        let state = lines.recover().map_err(at_path(path))?.ok_or_else(foreign)?;
+        Ok((lines, state))
+    }
+
+    /// Returns `None`, and changes nothing, if the file does not end with events.
+    fn recover(&self) -> io::Result<Option<SinkState>> {
+        let length = self.file.metadata()?.len();
+        let complete = self.end_of_last_line(length)?;
+        let torn = self.read(complete, length.min(complete + LINE_START.len() as u64))?;
+        let tail = self.read(complete.saturating_sub(BLOCK), complete)?;
+        let tail = String::from_utf8_lossy(&tail);
+        let position = tail.strip_suffix(LINE_END).and_then(|line| line.rsplit_once(BEFORE_POSITION));
+        let state = match position {
+            _ if !LINE_START.as_bytes().starts_with(&torn) => return Ok(None),
+            Some((_, position)) => SinkState::At(position.to_owned()),
+            None if complete == 0 => SinkState::Empty,
+            None => return Ok(None),
+        };
+        self.file.set_len(complete)?;
+        Ok(Some(state))
+    }
+
+    /// Returns the offset after the last line break before `end`, or 0.
+    fn end_of_last_line(&self, mut end: u64) -> io::Result<u64> {
+        while end > 0 {
+            let start = end.saturating_sub(BLOCK);
+            if let Some(index) = self.read(start, end)?.iter().rposition(|byte| *byte == b'\n') {
+                return Ok(start + index as u64 + 1);
+            }
+            end = start;
+        }
+        Ok(0)
+    }
+
+    fn read(&self, start: u64, end: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; (end - start) as usize];
+        self.file.read_exact_at(&mut bytes, start).map(|()| bytes)
+    }
+}
+
+impl Sink for Lines {
+    fn send(&mut self, events: Vec<Event>) -> Result {
+        self.buffer.clear();
+        // Topics and positions have no characters that JSON escapes.
+        for Event { topic, key, value, position } in &events {
+            let value = value.as_deref().unwrap_or("null");
+            self.buffer.extend([LINE_START, topic, r#"","key":"#, key, r#","value":"#, value]);
+            self.buffer.extend([BEFORE_POSITION, position, LINE_END]);
+        }
+        self.file.write_all(self.buffer.as_bytes()).map_err(at_path(&self.path))
+    }
+}

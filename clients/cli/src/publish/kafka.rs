@@ -1,0 +1,170 @@
+//! Publishes to Kafka, in one Kafka transaction per batch.
+//!
+//! Each transaction also writes its last position to the compacted topic `NAME.offsets`. Opening
+//! the producer fences an earlier one with the same name, and aborts its open transaction.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use krafka::admin::{CreateTopicsOptions, NewTopic};
+use krafka::auth::AuthConfig;
+use krafka::consumer::{Consumer, IsolationLevel};
+use krafka::error::ErrorCode;
+use krafka::producer::TransactionalProducer;
+use krafka::{Kafka, KrafkaError, Record};
+use tokio::runtime::Runtime;
+
+use super::sink::{Event, Sink, SinkState};
+use crate::failure::{Failure, Result};
+
+const POSITION_HEADER: &str = "Maniac-Position";
+/// The client's limit in bytes, high enough that the broker's own limit decides.
+const MAX_REQUEST_BYTES: usize = 100 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub struct KafkaSink {
+    topics: Topics,
+    servers: String,
+    runtime: Runtime,
+}
+
+struct Topics {
+    kafka: Kafka,
+    producer: TransactionalProducer,
+    name: String,
+    offsets: String,
+    /// The topics that are known to exist.
+    existing: HashSet<String>,
+    /// The topic that an error concerns.
+    current: String,
+}
+
+impl KafkaSink {
+    pub fn open(runtime: Runtime, servers: &str, name: &str) -> Result<(KafkaSink, SinkState)> {
+        let open = async {
+            let builder = Kafka::builder(servers).client_id("maniac").security(AuthConfig::from_env()?);
+            let kafka = builder.connect().await?;
+            let producer = kafka.producer().metrics_push(false).linger(Duration::ZERO);
+            let producer = producer.max_request_size(MAX_REQUEST_BYTES).buffer_memory(2 * MAX_REQUEST_BYTES);
+            let producer = producer.build_transactional(format!("maniac-{name}")).await?;
+            let (name, offsets) = (name.to_owned(), format!("{name}.offsets"));
+            let mut topics = Topics { kafka, producer, name, offsets, existing: HashSet::new(), current: String::new() };
+            topics.create(&topics.offsets.clone()).await?;
+            let state = topics.state().await?;
+            Ok((topics, state))
+        };
+        let (topics, state) = runtime.block_on(open).map_err(|error| failure(&format!("kafka://{servers}"), &error))?;
+        Ok((KafkaSink { topics, servers: servers.to_owned(), runtime }, state))
+    }
+}
+
+impl Sink for KafkaSink {
+    fn send(&mut self, events: Vec<Event>) -> Result {
+        let Err(error) = self.runtime.block_on(self.topics.send(events)) else { return Ok(()) };
+        if !error.is_fatal() {
+            // An open transaction would hold up consumers until its timeout, or until the next start.
+            let abort = async { tokio::time::timeout(Duration::from_secs(5), self.topics.producer.abort()).await };
+            let _ = self.runtime.block_on(abort);
+        }
+        Err(failure(&format!("kafka://{}: topic {}", self.servers, self.topics.current), &error))
+    }
+}
+
+fn failure(place: &str, error: &KrafkaError) -> Failure {
+    let (kind, advice) = match error {
+        KrafkaError::Fenced { .. } => ("busy", ". Another publisher has taken over"),
+        KrafkaError::Broker { code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, .. } => {
+            ("input", ". Raise the topic's max.message.bytes")
+        }
+        KrafkaError::Auth { .. } | KrafkaError::Config { .. } => ("input", ""),
+        _ => ("unavailable", ""),
+    };
+    Failure::new(kind, format!("{place}: {error}{advice}"))
+}
+
+impl Topics {
+    /// Creates a topic with one partition, unless it exists.
+    async fn create(&mut self, topic: &str) -> krafka::Result<()> {
+        if self.existing.contains(topic) {
+            return Ok(());
+        }
+        topic.clone_into(&mut self.current);
+        let mut new = NewTopic::new(topic, 1, -1)?;
+        if topic == self.offsets {
+            new.configs.insert("cleanup.policy".into(), "compact".into());
+        }
+        let results = self.kafka.admin().create_topics([new], CreateTopicsOptions::default()).await;
+        // A user who may not create topics can still write to those that exist.
+        if let Err(error) = results.and_then(|results| results.into_values().collect::<krafka::Result<()>>()) {
+            self.producer.partitions_for(topic).await.map_err(|_| error)?;
+        }
+        self.existing.insert(topic.to_owned());
+        Ok(())
+    }
+
+    /// Finds the last committed position, by reading ever longer suffixes of the offsets topic.
+    async fn state(&self) -> krafka::Result<SinkState> {
+        let consumer = self.kafka.consumer_without_group().isolation_level(IsolationLevel::ReadCommitted);
+        let consumer = consumer.fetch_max_wait(POLL_INTERVAL).enable_auto_commit(false).build().await?;
+        consumer.assign(&self.offsets, vec![0]).await?;
+        let (first, end) = consumer.fetch_watermarks(&self.offsets, 0).await?;
+        let (mut start, mut length, mut position) = (end, 16, None);
+        while position.is_none() && start > first {
+            (start, length) = (first.max(end - length), length * 8);
+            position = self.last_position(&consumer, start, end).await?;
+        }
+        consumer.close().await?;
+        Ok(position.map_or(if first == 0 { SinkState::Empty } else { SinkState::Expired }, SinkState::At))
+    }
+
+    async fn last_position(&self, consumer: &Consumer, start: i64, end: i64) -> krafka::Result<Option<String>> {
+        consumer.seek(&self.offsets, 0, start).await?;
+        let (mut position, deadline) = (None, Instant::now() + READ_TIMEOUT);
+        while consumer.position(&self.offsets, 0).await.is_none_or(|next| next < end) {
+            if Instant::now() > deadline {
+                return Err(KrafkaError::timeout(format!("reading the end of {}", self.offsets)));
+            }
+            let values = consumer.poll(POLL_INTERVAL).await?.into_iter().filter_map(|record| record.value);
+            position = values.last().map(|value| String::from_utf8_lossy(&value).into_owned()).or(position);
+        }
+        Ok(position)
+    }
+
+    async fn send(&mut self, events: Vec<Event>) -> krafka::Result<()> {
+        let Some(last) = events.last().map(|event| event.position.clone()) else { return Ok(()) };
+        for event in &events {
+            self.create(&event.topic).await?;
+        }
+        self.producer.begin()?;
+        let (tables, mut deliveries) = (format!("{}.main.", self.name), Vec::with_capacity(events.len()));
+        let mut refused = None;
+        for Event { topic, key, value, position } in events {
+            let record = match value {
+                Some(value) => Record::new(&topic, value).key(key),
+                None => Record::tombstone(&topic, key),
+            };
+            // Schema changes and transaction boundaries keep their order in a partitioned topic too.
+            let record = if topic.starts_with(&tables) { record } else { record.partition(0) };
+            match self.producer.enqueue(record.header(POSITION_HEADER, position)).await {
+                Ok(delivery) => deliveries.push((topic, delivery)),
+                Err(error) => {
+                    refused = Some((topic, error));
+                    break;
+                }
+            }
+        }
+        // The first failed delivery explains why later events were refused.
+        for (topic, delivery) in deliveries {
+            let _ = delivery.await.inspect_err(|_| self.current = topic)?;
+        }
+        if let Some((topic, error)) = refused {
+            self.current = topic;
+            return Err(error);
+        }
+        // The position follows the events, so that a broker that ignores aborts loses none of them.
+        self.current.clone_from(&self.offsets);
+        let _ = self.producer.send(Record::new(&self.offsets, last).key(self.name.clone()).partition(0)).await?;
+        self.producer.commit().await
+    }
+}

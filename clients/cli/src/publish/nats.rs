@@ -1,0 +1,223 @@
+//! Publishes to a JetStream stream.
+//!
+//! The server stores a message only directly after the one that it expects: the first of a batch
+//! expects a sequence number, and each other one expects the id of its predecessor. A lost message
+//! or a second publisher can therefore cause neither a gap nor a repetition.
+
+use std::fmt::{self, Display};
+use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
+
+use async_nats::jetstream::context::{GetStreamByNameErrorKind, PublishError, PublishErrorKind};
+use async_nats::jetstream::message::PublishMessage;
+use async_nats::jetstream::stream::{Config, RawMessageErrorKind};
+use async_nats::jetstream::{self, Context};
+use async_nats::{ConnectErrorKind, ConnectOptions};
+use percent_encoding::percent_decode_str;
+use tokio::runtime::Runtime;
+use url::Url;
+
+use super::sink::{Event, Sink, SinkState};
+use crate::failure::{Failure, Result, at_path};
+
+const KEY_HEADER: &str = "Maniac-Key";
+const POSITION_HEADER: &str = "Maniac-Position";
+/// The number of messages that await their acknowledgement. The client allows 5,000.
+const WINDOW: usize = 2_000;
+
+/// A server's address and credentials. It displays without the latter.
+pub struct NatsServer {
+    url: Url,
+}
+
+impl NatsServer {
+    pub fn parse(text: &str) -> Result<NatsServer> {
+        match Url::parse(text) {
+            Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => Ok(NatsServer { url }),
+            _ => Err(Failure::new("usage", "a NATS URL has the form nats://[USER:PASSWORD@]HOST[:PORT]")),
+        }
+    }
+
+    /// Returns the options from the URL, and from the variables that the `nats` command reads.
+    async fn options(&self) -> Result<ConnectOptions> {
+        let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let variable = |name| std::env::var(name).ok();
+        let user = Some(decoded(self.url.username())).filter(|user| !user.is_empty()).or(variable("NATS_USER"));
+        let mut options = match (user, self.url.password().map(decoded).or(variable("NATS_PASSWORD"))) {
+            (Some(user), Some(password)) => ConnectOptions::with_user_and_password(user, password),
+            (Some(token), None) => ConnectOptions::with_token(token),
+            (None, _) => ConnectOptions::new(),
+        };
+        if let Some(path) = variable("NATS_CREDS").map(PathBuf::from) {
+            options = options.credentials_file(&path).await.map_err(at_path(&path))?;
+        }
+        if let Some(path) = variable("NATS_CA") {
+            options = options.add_root_certificates(path.into());
+        }
+        if let (Some(certificate), Some(key)) = (variable("NATS_CERT"), variable("NATS_KEY")) {
+            options = options.add_client_certificate(certificate.into(), key.into());
+        }
+        Ok(options.name("maniac"))
+    }
+}
+
+impl Display for NatsServer {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let url = &self.url;
+        write!(formatter, "{}://{}:{}", url.scheme(), url.host_str().unwrap_or_default(), url.port().unwrap_or(4222))
+    }
+}
+
+pub struct NatsSink {
+    stream: EventStream,
+    runtime: Runtime,
+}
+
+struct EventStream {
+    context: Context,
+    server: String,
+    name: String,
+    /// Starts the ids of this connection's messages. The server drops a message whose id it has
+    /// seen recently, even after a purge, so the ids are not derived from the events.
+    id_prefix: String,
+    /// The stream's last sequence number, as far as this publisher knows.
+    sequence: u64,
+    has_written: bool,
+}
+
+/// The stream's last message.
+struct Last {
+    sequence: u64,
+    state: SinkState,
+    id: Option<String>,
+}
+
+impl NatsSink {
+    /// Connects, and creates the stream `name` unless a stream has the subjects.
+    pub fn open(runtime: Runtime, server: &NatsServer, name: &str) -> Result<(NatsSink, SinkState)> {
+        let (stream, state) = runtime.block_on(EventStream::open(server, name))?;
+        Ok((NatsSink { stream, runtime }, state))
+    }
+}
+
+impl Sink for NatsSink {
+    fn send(&mut self, events: Vec<Event>) -> Result {
+        let mut events = events.into_iter().peekable();
+        while events.peek().is_some() {
+            self.runtime.block_on(self.stream.publish(events.by_ref().take(WINDOW)))?;
+        }
+        Ok(())
+    }
+}
+
+impl EventStream {
+    async fn open(server: &NatsServer, name: &str) -> Result<(EventStream, SinkState)> {
+        let client = server.options().await?.connect(server.to_string()).await.map_err(|error| {
+            let is_refused = matches!(
+                error.kind(),
+                ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation | ConnectErrorKind::Tls
+            );
+            Failure::new(if is_refused { "input" } else { "unavailable" }, format!("{server}: {error}"))
+        })?;
+        let mut stream = EventStream {
+            context: jetstream::new(client),
+            server: server.to_string(),
+            name: name.to_owned(),
+            id_prefix: format!("{:016x}-", RandomState::new().hash_one(std::process::id())),
+            sequence: 0,
+            has_written: false,
+        };
+        stream.name = stream.find_or_create(name).await?;
+        let Last { sequence, state, .. } = stream.last().await?;
+        Ok((EventStream { sequence, ..stream }, state))
+    }
+
+    fn failure(&self, kind: &str, problem: impl Display) -> Failure {
+        Failure::new(kind, format!("{}: stream {}: {problem}", self.server, self.name))
+    }
+
+    /// Returns the name of the stream that stores the subjects of `prefix`.
+    async fn find_or_create(&self, prefix: &str) -> Result<String> {
+        let subjects = vec![prefix.to_owned(), format!("{prefix}.>")];
+        let name = match self.context.stream_by_subject(format!("{prefix}.transaction")).await {
+            Ok(name) => name,
+            Err(error) if error.kind() == GetStreamByNameErrorKind::NotFound => prefix.to_owned(),
+            Err(error) => return Err(self.failure("unavailable", format!("{error}. The server needs JetStream"))),
+        };
+        let config = Config { name: name.clone(), subjects: subjects.clone(), ..Config::default() };
+        let stream = self.context.get_or_create_stream(config).await;
+        let mut actual = stream.map_err(|error| self.failure("unavailable", error))?.cached_info().config.subjects.clone();
+        actual.sort();
+        if actual != subjects {
+            let problem = format!("{name} has the subjects {actual:?}. Give it exactly {subjects:?}, or use another --name");
+            return Err(Failure::new("input", format!("{}: stream {problem}", self.server)));
+        }
+        Ok(name)
+    }
+
+    async fn last(&self) -> Result<Last> {
+        let stream = self.context.get_stream(&self.name).await.map_err(|error| self.failure("unavailable", error))?;
+        let sequence = stream.cached_info().state.last_sequence;
+        if sequence == 0 {
+            return Ok(Last { sequence, state: SinkState::Empty, id: None });
+        }
+        let headers = match stream.get_raw_message(sequence).await {
+            Ok(message) => message.headers,
+            Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {
+                return Ok(Last { sequence, state: SinkState::Expired, id: None });
+            }
+            Err(error) => return Err(self.failure("unavailable", error)),
+        };
+        let foreign = || self.failure("input", format!("message {sequence} is not an event: delete it"));
+        let state = SinkState::At(headers.get(POSITION_HEADER).ok_or_else(foreign)?.to_string());
+        Ok(Last { sequence, state, id: headers.get(async_nats::header::NATS_MESSAGE_ID).map(ToString::to_string) })
+    }
+
+    async fn publish(&mut self, events: impl Iterator<Item = Event>) -> Result {
+        let (mut acknowledgements, mut refused) = (Vec::new(), None);
+        for (previous, Event { topic, key, value, position }) in (self.sequence..).zip(events) {
+            let id = |sequence: u64| format!("{}{sequence}", self.id_prefix);
+            let message = PublishMessage::build().message_id(id(previous + 1));
+            let message = match acknowledgements.is_empty() {
+                true => message.expected_last_sequence(previous),
+                false => message.expected_last_message_id(id(previous)),
+            };
+            let message = message.header(KEY_HEADER, key).header(POSITION_HEADER, position);
+            match self.context.send_publish(topic.clone(), message.payload(value.unwrap_or_default().into())).await {
+                Ok(acknowledgement) => acknowledgements.push((topic, acknowledgement)),
+                Err(error) => {
+                    refused = Some((topic, error));
+                    break;
+                }
+            }
+        }
+        for (topic, acknowledgement) in acknowledgements {
+            match acknowledgement.await {
+                Ok(stored) => (self.sequence, self.has_written) = (stored.sequence, true),
+                Err(error) => return Err(self.explain(&topic, &error).await),
+            }
+        }
+        match refused {
+            Some((topic, error)) => Err(self.explain(&topic, &error).await),
+            None => Ok(()),
+        }
+    }
+
+    async fn explain(&self, topic: &str, error: &PublishError) -> Failure {
+        match error.kind() {
+            PublishErrorKind::MaxPayloadExceeded => {
+                self.failure("input", format!("an event of {topic} is too large: {error}. Raise the server's max_payload"))
+            }
+            // A publisher that has not written yet may have raced with its killed predecessor.
+            PublishErrorKind::WrongLastSequence | PublishErrorKind::WrongLastMessageId if self.has_written => {
+                match self.last().await {
+                    Ok(Last { id: Some(id), .. }) if !id.starts_with(&self.id_prefix) => {
+                        self.failure("busy", "another publisher has taken over")
+                    }
+                    _ => self.failure("unavailable", error),
+                }
+            }
+            _ => self.failure("unavailable", format!("an event of {topic} was not stored: {error}")),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Lists the changes of one step, in the order in which a consumer applies them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use maniac_diff::match_changed;
+use maniac_sqlite_format::{Schema, Table};
+use maniac_store::Snapshot;
+
+use super::position::Origin;
+use super::publication::Publication;
+use super::rows::{Change, ChangeKind, ChangesetRows, TableScan};
+use super::table::EventTable;
+use crate::HistoryError;
+
+/// A version of the database.
+pub struct State {
+    pub snapshot: Arc<Snapshot>,
+    pub schema: Arc<Schema>,
+}
+
+enum Part {
+    One(Change),
+    Scan(TableScan),
+    Changeset(ChangesetRows),
+}
+
+fn schema_change(table: &Arc<EventTable>, members: String) -> Part {
+    Part::One(Change { table: table.clone(), kind: ChangeKind::Schema(members) })
+}
+
+/// The remaining changes of a step. Rows are read on demand.
+#[derive(Default)]
+pub struct Changes {
+    ready: VecDeque<Change>,
+    parts: VecDeque<Part>,
+}
+
+impl Changes {
+    /// Returns the definitions of all tables, and then their rows.
+    pub fn of_snapshot(publication: &mut Publication, state: &State, origin: Origin) -> Changes {
+        let tables: Vec<_> = state.schema.tables.iter().filter_map(|table| publication.table(table)).collect();
+        let mut parts: VecDeque<_> = tables.iter().map(|table| schema_change(table, table.defined(None))).collect();
+        for table in tables.iter().filter(|_| origin != Origin::Schema) {
+            if origin == Origin::Replacement {
+                // A compacted Kafka topic refuses a message without a key.
+                let kind = ChangeKind::Data { op: "t", key: "{}".into(), before: None, after: None };
+                parts.push_back(Part::One(Change { table: table.clone(), kind }));
+            }
+            parts.push_back(Part::Scan(TableScan::new(&state.snapshot, table, "r")));
+        }
+        Changes { parts, ..Changes::default() }
+    }
+
+    /// Returns the changes of a transaction. `before` is given if the schema has changed.
+    ///
+    /// The rows of a dropped table are deleted, so that its topic has no stale keys. A table that
+    /// moves to another topic or to other keys is dropped and created with all its rows.
+    pub fn of_transaction(
+        publication: &mut Publication,
+        before: Option<&State>,
+        after: State,
+        changeset: Vec<u8>,
+    ) -> Changes {
+        let (mut parts, mut definitions, mut scans) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut skipped = Vec::new();
+        let pairs = before.into_iter().flat_map(|before| {
+            match_changed(&before.schema, &after.schema).into_iter().map(move |pair| (before, pair))
+        });
+        for (before, pair) in pairs {
+            let mut published = |table: &Option<Arc<Table>>| table.as_ref().and_then(|table| publication.table(table));
+            let (old, new) = (published(&pair.old), published(&pair.new));
+            if let (Some(old), Some(new)) = (&old, &new)
+                && new.continues(old, &pair)
+            {
+                if old.definition.sql != new.definition.sql {
+                    definitions.push(schema_change(new, new.defined(Some(&pair))));
+                }
+                continue;
+            }
+            if let Some(old) = &old {
+                parts.push_back(Part::Scan(TableScan::new(&before.snapshot, old, "d")));
+                parts.push_back(schema_change(old, old.dropped()));
+            }
+            if let Some(new) = &new {
+                definitions.push(schema_change(new, new.defined(None)));
+                scans.push(Part::Scan(TableScan::new(&after.snapshot, new, "c")));
+                skipped.push(new.definition.name.clone());
+            }
+        }
+        parts.extend(definitions.into_iter().chain(scans));
+        parts.push_back(Part::Changeset(ChangesetRows::new(changeset, after.snapshot, after.schema, skipped)));
+        Changes { parts, ..Changes::default() }
+    }
+
+    /// Returns true if another change follows.
+    pub fn has_next(&mut self, publication: &mut Publication) -> Result<bool, HistoryError> {
+        while self.ready.is_empty() {
+            let has_more = match self.parts.front_mut() {
+                None => return Ok(false),
+                Some(Part::One(_)) => false,
+                Some(Part::Scan(scan)) => scan.read(&mut self.ready)?,
+                Some(Part::Changeset(rows)) => rows.read(publication, &mut self.ready)?,
+            };
+            if !has_more && let Some(Part::One(change)) = self.parts.pop_front() {
+                self.ready.push_back(change);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn next(&mut self, publication: &mut Publication) -> Result<Option<Change>, HistoryError> {
+        self.has_next(publication)?;
+        Ok(self.ready.pop_front())
+    }
+}

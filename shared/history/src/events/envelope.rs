@@ -1,0 +1,195 @@
+//! Turns the changes of a step into messages. Their members are those that Debezium's manual lists
+//! under "Data change events", "Schema change topic" and "Transaction metadata".
+
+use std::collections::HashMap;
+
+use maniac_base::{Checksum, Version};
+
+use super::changes::Changes;
+use super::json::{push_integer, quoted};
+use super::position::{Origin, Progress, StepId};
+use super::publication::Publication;
+use super::rows::{Change, ChangeKind};
+use super::table::EventTable;
+use crate::HistoryError;
+
+/// One message.
+pub struct Event {
+    /// The version to which the event's transaction or snapshot leads.
+    pub version: Version,
+    /// Debezium's `r`, `c`, `u`, `d` or `t`, or else `tombstone`, `schema`, `begin`, `end` or
+    /// `heartbeat`.
+    pub op: &'static str,
+    pub topic: String,
+    /// A JSON object.
+    pub key: String,
+    /// A JSON object, or `None` for a tombstone.
+    pub value: Option<String>,
+    pub position: String,
+}
+
+enum Phase {
+    Begin,
+    Changes,
+    /// The topic and the key of the row that was just deleted.
+    Tombstone(String, String),
+    Done,
+}
+
+/// Yields the events of one transaction or snapshot.
+pub struct Step {
+    version: Version,
+    /// Milliseconds since the Unix epoch.
+    time_ms: i64,
+    /// The position after the last event.
+    position: String,
+    origin: Origin,
+    changes: Changes,
+    phase: Phase,
+    events: u64,
+    checksum: Checksum,
+    /// The members of `source` that are the same for all events.
+    source: String,
+    /// The members from `ts_ms` to the id of `transaction`.
+    trailer: String,
+    /// The number of data events, in all and for each table's name as a JSON string.
+    total: u64,
+    counts: Vec<(String, u64)>,
+    /// Indexes into `counts`: of each table, and of the latest one.
+    indexes: HashMap<String, usize>,
+    latest: usize,
+}
+
+impl Step {
+    /// `time_ms` is the time that the events show.
+    pub fn new(publication: &Publication, id: StepId, time_ms: i64, origin: Origin, changes: Changes) -> Step {
+        let (name, branch, version) = (&publication.name, quoted(&publication.branch), id.version.0);
+        let source = format!(
+            r#""source":{{"version":"{}","connector":"maniac","name":"{name}","ts_ms":{time_ms},"db":"{name}","schema":"main","branch":{branch},"txId":{version}"#,
+            env!("CARGO_PKG_VERSION")
+        );
+        Step {
+            version: id.version,
+            time_ms,
+            position: id.text(),
+            origin,
+            changes,
+            phase: Phase::Begin,
+            events: 0,
+            checksum: Checksum::default(),
+            source,
+            trailer: format!(r#"","ts_ms":{time_ms},"transaction":{{"id":"{version}","total_order":"#),
+            total: 0,
+            counts: Vec::new(),
+            indexes: HashMap::new(),
+            latest: 0,
+        }
+    }
+
+    /// Returns what the events so far amount to.
+    pub fn progress(&self) -> Progress {
+        Progress { origin: self.origin, events: self.events, checksum: self.checksum.value() & u64::from(u32::MAX) }
+    }
+
+    fn is_snapshot(&self) -> bool {
+        !matches!(self.origin, Origin::Version(_))
+    }
+
+    pub fn next(&mut self, publication: &mut Publication) -> Result<Option<Event>, HistoryError> {
+        let event = match std::mem::replace(&mut self.phase, Phase::Changes) {
+            Phase::Done => {
+                self.phase = Phase::Done;
+                return Ok(None);
+            }
+            Phase::Begin if self.is_snapshot() || self.changes.has_next(publication)? => {
+                self.boundary(publication, "begin", r#""event_count":null,"data_collections":null"#)
+            }
+            // The consumer's position must advance, or the retention would overtake it.
+            Phase::Begin => {
+                self.phase = Phase::Done;
+                let name = &publication.name;
+                let (key, value) = (format!(r#"{{"serverName":"{name}"}}"#), format!(r#"{{"ts_ms":{}}}"#, self.time_ms));
+                self.event("heartbeat", format!("{name}.heartbeat"), key, Some(value))
+            }
+            Phase::Tombstone(topic, key) => self.event("tombstone", topic, key, None),
+            Phase::Changes => match self.changes.next(publication)? {
+                Some(change) => self.changed(publication, change)?,
+                None => self.end(publication),
+            },
+        };
+        Ok(Some(event))
+    }
+
+    fn event(&mut self, op: &'static str, topic: String, key: String, value: Option<String>) -> Event {
+        self.events += 1;
+        let position = match self.phase {
+            Phase::Done => std::mem::take(&mut self.position),
+            _ => self.progress().text(&self.position),
+        };
+        Event { version: self.version, op, topic, key, value, position }
+    }
+
+    fn boundary(&mut self, publication: &Publication, op: &'static str, counts: &str) -> Event {
+        let (status, version, time_ms) = (op.to_ascii_uppercase(), self.version.0, self.time_ms);
+        let snapshot = self.is_snapshot();
+        let value = format!(r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#);
+        self.event(op, format!("{}.transaction", publication.name), format!(r#"{{"id":"{version}"}}"#), Some(value))
+    }
+
+    fn end(&mut self, publication: &Publication) -> Event {
+        self.phase = Phase::Done;
+        let collection = |(name, count): &(String, u64)| {
+            format!(r#"{{"data_collection":"main.{},"event_count":{count}}}"#, &name[1..])
+        };
+        let collections = self.counts.iter().map(collection).collect::<Vec<_>>().join(",");
+        let counts = format!(r#""event_count":{},"data_collections":[{collections}]"#, self.total);
+        self.boundary(publication, "end", &counts)
+    }
+
+    fn changed(&mut self, publication: &mut Publication, Change { table, kind }: Change) -> Result<Event, HistoryError> {
+        let snapshot = match self.is_snapshot() {
+            true if self.changes.has_next(publication)? => "true",
+            true => "last",
+            false => "false",
+        };
+        let source = [&self.source, r#","snapshot":""#, snapshot, r#"","table":"#, &table.name, "}"];
+        let (op, key, before, after) = match kind {
+            ChangeKind::Data { op, key, before, after } => (op, key, before, after),
+            ChangeKind::Schema(members) => {
+                let (name, source, time_ms) = (&publication.name, source.concat(), self.time_ms);
+                let database = format!(r#""databaseName":"{name}""#);
+                let value = format!(r#"{{{source},"ts_ms":{time_ms},{database},"schemaName":"main",{members}}}"#);
+                self.checksum.with(members.as_bytes());
+                return Ok(self.event("schema", name.clone(), format!("{{{database}}}"), Some(value)));
+            }
+        };
+        let [before, after] = [&before, &after].map(|row| row.as_deref().unwrap_or("null"));
+        let mut value = String::with_capacity(before.len() + after.len() + self.source.len() + table.name.len() + 200);
+        value.extend([r#"{"before":"#, before, r#","after":"#, after, ","]);
+        self.checksum.with(table.name.as_bytes()).with(value.as_bytes());
+        value.extend(source);
+        value.extend([r#","op":""#, op, &self.trailer]);
+        let order = self.count(&table);
+        push_integer(&mut value, self.total);
+        value.push_str(r#","data_collection_order":"#);
+        push_integer(&mut value, order);
+        value.push_str("}}");
+        if op == "d" {
+            self.phase = Phase::Tombstone(table.topic.clone(), key.clone());
+        }
+        Ok(self.event(op, table.topic.clone(), key, Some(value)))
+    }
+
+    /// Counts a data event, and returns its number among those of its table, from 1.
+    fn count(&mut self, table: &EventTable) -> u64 {
+        if self.counts.get(self.latest).is_none_or(|(name, _)| *name != table.name) {
+            self.latest = *self.indexes.entry(table.name.clone()).or_insert(self.counts.len());
+            if self.latest == self.counts.len() {
+                self.counts.push((table.name.clone(), 0));
+            }
+        }
+        self.total += 1;
+        self.counts[self.latest].1 += 1;
+        self.counts[self.latest].1
+    }
+}

@@ -1,0 +1,23 @@
+//! Presents a branch as change events in Debezium's format. See `docs/events.md`.
+//!
+//! ```text
+//!   stream     chooses the steps: a snapshot, then one transaction after another
+//!   changes    lists a step's changes: schemas, rows from the changeset, scans of tables
+//!   envelope   turns them into events: BEGIN, envelopes, tombstones, END, each with a position
+//! ```
+//!
+//! The events of a step depend only on the history, so a consumer can resume at any event.
+
+mod changes;
+mod envelope;
+mod json;
+mod position;
+mod publication;
+mod rows;
+mod stream;
+mod table;
+
+pub use envelope::Event;
+pub use position::Position;
+pub use publication::Publication;
+pub use stream::{Events, SnapshotMode, Start};

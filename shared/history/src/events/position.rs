@@ -1,0 +1,114 @@
+//! The position of an event, from which a consumer resumes. `docs/format.md` specifies its text.
+
+use std::str::FromStr;
+
+use maniac_base::Version;
+
+use super::json::push_integer;
+use crate::HistoryError;
+
+/// Starts every position. No tag or time starts like this.
+const PREFIX: &str = "e1:";
+
+/// The state that a step starts from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The consumer has this version, so the step is a transaction.
+    Version(Version),
+    /// The consumer has nothing, and gets all tables.
+    Snapshot,
+    /// The consumer's tables are outdated, so the snapshot truncates them first.
+    Replacement,
+    /// The consumer gets only the definitions of the tables.
+    Schema,
+}
+
+/// Identifies a step: the events that take a consumer to one version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepId {
+    /// See `Publication::id`.
+    pub publication: u64,
+    pub version: Version,
+    /// The commit time in milliseconds since the Unix epoch, or 0 if its entry was pruned. It
+    /// distinguishes the versions that a restored store has numbered again.
+    pub time_ms: i64,
+}
+
+/// How much of a step has been delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub origin: Origin,
+    pub events: u64,
+    /// The checksum of the changes in these events.
+    pub checksum: u64,
+}
+
+/// The position after an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    pub step: StepId,
+    /// `None` after the step's last event.
+    pub progress: Option<Progress>,
+}
+
+impl Position {
+    /// Returns true if an argument is to be parsed as a position, and not as a version.
+    pub fn is_meant(text: &str) -> bool {
+        text.starts_with(PREFIX)
+    }
+
+    fn parse(text: &str) -> Option<Position> {
+        let fields: Vec<&str> = text.strip_prefix(PREFIX)?.split(':').collect();
+        let ([publication, version, time_ms], rest) = fields.split_first_chunk()?;
+        let progress = match rest {
+            [] => None,
+            [origin, events, checksum] => {
+                let origin = match *origin {
+                    "s" => Origin::Snapshot,
+                    "r" => Origin::Replacement,
+                    "n" => Origin::Schema,
+                    version => Origin::Version(Version(version.parse().ok()?)),
+                };
+                Some(Progress { origin, events: events.parse().ok()?, checksum: checksum.parse().ok()? })
+            }
+            _ => return None,
+        };
+        let (publication, version) = (u64::from_str_radix(publication, 16).ok()?, Version(version.parse().ok()?));
+        Some(Position { step: StepId { publication, version, time_ms: time_ms.parse().ok()? }, progress })
+    }
+}
+
+impl FromStr for Position {
+    type Err = HistoryError;
+
+    fn from_str(text: &str) -> Result<Position, HistoryError> {
+        let invalid = || format!("\"{text}\" is not a position: copy the whole position of an event");
+        Position::parse(text).ok_or_else(|| HistoryError::BadEventOption(invalid()))
+    }
+}
+
+impl StepId {
+    /// Returns the position after the step's last event.
+    pub fn text(&self) -> String {
+        format!("{PREFIX}{:016x}:{}:{}", self.publication, self.version.0, self.time_ms)
+    }
+}
+
+impl Progress {
+    /// Returns the position, given the text of its step.
+    pub fn text(&self, step: &str) -> String {
+        let mut text = String::with_capacity(step.len() + 40);
+        text.extend([step, ":"]);
+        match self.origin {
+            Origin::Version(version) => push_integer(&mut text, version.0),
+            Origin::Snapshot => text.push('s'),
+            Origin::Replacement => text.push('r'),
+            Origin::Schema => text.push('n'),
+        }
+        for number in [self.events, self.checksum] {
+            text.push(':');
+            push_integer(&mut text, number);
+        }
+        text
+    }
+}

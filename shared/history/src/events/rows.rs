@@ -1,0 +1,253 @@
+//! Reads whole rows: all those of a table, or those that a changeset names.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use maniac_base::Value;
+use maniac_changeset::{self as changeset, ChangesetError, Item, Op, Reader, Record, Target};
+use maniac_sqlite_format::{
+    Database, FormatError, RecordFields, RowLayout, Rows, Schema, Selection, WalkPosition, full_payload,
+};
+use maniac_store::Snapshot;
+
+use super::publication::Publication;
+use super::table::EventTable;
+use crate::HistoryError;
+use crate::schemas::schema_failed;
+
+/// A reader yields after it has written this many bytes of rows.
+const CHUNK_BYTES: usize = 64 << 10;
+/// A scan releases the mapped pages after this many chunks.
+const CHUNKS_PER_RELEASE: usize = 512;
+
+/// A change to one table.
+pub struct Change {
+    pub table: Arc<EventTable>,
+    pub kind: ChangeKind,
+}
+
+/// The strings are JSON.
+pub enum ChangeKind {
+    /// The members that `EventTable::defined` or `EventTable::dropped` returns.
+    Schema(String),
+    /// `op` is Debezium's code: `r`, `c`, `u`, `d`, or `t` for a truncation without rows.
+    Data { op: &'static str, key: String, before: Option<String>, after: Option<String> },
+}
+
+/// Appends a data change, and returns the size of its rows in bytes.
+fn push(
+    out: &mut VecDeque<Change>,
+    table: &Arc<EventTable>,
+    op: &'static str,
+    rowid: Option<i64>,
+    [before, after]: [Option<&[Value<'_>]>; 2],
+) -> usize {
+    let key = table.key_json(rowid, after.or(before).unwrap_or_default());
+    let [before, after] = [before, after].map(|row| row.map(|row| table.row_json(rowid, row)));
+    let bytes = before.iter().chain(&after).map(String::len).sum();
+    out.push_back(Change { table: table.clone(), kind: ChangeKind::Data { op, key, before, after } });
+    bytes
+}
+
+/// Reports each row of a table as read, created or deleted.
+pub struct TableScan {
+    snapshot: Arc<Snapshot>,
+    table: Arc<EventTable>,
+    op: &'static str,
+    position: Option<WalkPosition>,
+    chunks: usize,
+}
+
+impl TableScan {
+    pub fn new(snapshot: &Arc<Snapshot>, table: &Arc<EventTable>, op: &'static str) -> TableScan {
+        TableScan { snapshot: snapshot.clone(), table: table.clone(), op, position: None, chunks: 0 }
+    }
+
+    /// Appends some rows. Returns false once the table has no more.
+    pub fn read(&mut self, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
+        self.chunks += 1;
+        if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
+            self.snapshot.release();
+        }
+        self.read_chunk(out).map_err(schema_failed(self.snapshot.version()))
+    }
+
+    fn read_chunk(&mut self, out: &mut VecDeque<Change>) -> Result<bool, FormatError> {
+        let Some(database) = Database::open(&*self.snapshot)? else { return Ok(false) };
+        let mut rows = Rows::new(&database, &self.table.definition, Selection::Changeset)?;
+        if let Some(position) = &self.position {
+            rows.resume(position)?;
+        }
+        let mut bytes = 0;
+        while bytes < CHUNK_BYTES {
+            let Some(row) = rows.next()? else { return Ok(false) };
+            let values: Vec<Value<'_>> = row.values().collect();
+            let sides = if self.op == "d" { [Some(&values[..]), None] } else { [None, Some(&values[..])] };
+            bytes += push(out, &self.table, self.op, self.table.needs_rowid(&values).then_some(row.rowid), sides);
+        }
+        self.position = rows.position();
+        Ok(true)
+    }
+}
+
+/// Reports the rows of a changeset. An update has only the changed columns there, so the others are
+/// read from the snapshot after the transaction.
+pub struct ChangesetRows {
+    changeset: Vec<u8>,
+    snapshot: Arc<Snapshot>,
+    schema: Arc<Schema>,
+    /// The names of tables that are scanned instead.
+    skipped: Vec<String>,
+    /// The offsets of the current table's header and of the next item.
+    header: Option<usize>,
+    at: usize,
+    /// `None` if the current table is not reported.
+    section: Option<Section>,
+}
+
+/// The changes that follow one table header.
+struct Section {
+    table: Arc<EventTable>,
+    /// True if each record starts with the rowid.
+    has_rowid: bool,
+    /// The updated rows by their key's JSON, once a seek has failed. That happens if the key has a
+    /// collation of the application's own.
+    scanned: Option<HashMap<String, Vec<Value<'static>>>>,
+}
+
+impl ChangesetRows {
+    pub fn new(changeset: Vec<u8>, snapshot: Arc<Snapshot>, schema: Arc<Schema>, skipped: Vec<String>) -> Self {
+        ChangesetRows { changeset, snapshot, schema, skipped, header: None, at: 0, section: None }
+    }
+
+    /// Appends some rows. Returns false once the changeset has no more.
+    pub fn read(&mut self, publication: &mut Publication, out: &mut VecDeque<Change>) -> Result<bool, HistoryError> {
+        let version = self.snapshot.version();
+        let malformed = |source| HistoryError::Changeset { version, source };
+        let mut reader = Reader::resume(&self.changeset, self.header, self.at).map_err(malformed)?;
+        let (mut bytes, mut database) = (0, None);
+        while bytes < CHUNK_BYTES {
+            let offset = reader.offset();
+            let mismatch = |what| malformed(ChangesetError::Malformed { offset, what });
+            let change = match reader.next().transpose().map_err(malformed)? {
+                None => return Ok(false),
+                Some(Item::Change(change)) => change,
+                Some(Item::Table(header)) => {
+                    let Target { table: name, null_key } = Target::of(&header);
+                    let table = self.schema.table(name).ok_or_else(|| mismatch("the schema lacks the table"))?;
+                    let table = publication.table(table).filter(|_| !self.skipped.contains(&table.name));
+                    let section = table.map(|table| {
+                        let has_rowid = null_key || table.key.is_empty();
+                        Section { table, has_rowid, scanned: None }
+                    });
+                    if section.as_ref().is_some_and(|it| it.table.width() + usize::from(it.has_rowid) != header.columns()) {
+                        return Err(mismatch("the table has other columns in the schema"));
+                    }
+                    (self.header, self.section) = (Some(offset), section);
+                    continue;
+                }
+            };
+            let Some(section) = &mut self.section else { continue };
+            let (rowid, mut row) = section.split(change.keyed());
+            bytes += match (change.op, change.new) {
+                (Op::Update, Some(new)) => {
+                    if database.is_none() {
+                        database = Database::open(&*self.snapshot).map_err(schema_failed(version))?;
+                    }
+                    let database = database.as_ref().ok_or_else(|| mismatch("the database is empty"))?;
+                    let rest = Reader::resume(&self.changeset, self.header, offset).map_err(malformed)?;
+                    let after = section.find(database, &self.schema, rowid, &row, rest);
+                    let after = after.map_err(schema_failed(version))?;
+                    let after = after.ok_or_else(|| mismatch("the table lacks the updated row"))?;
+                    for (index, field) in new.fields().skip(section.has_rowid.into()).enumerate() {
+                        if !field.is_defined() {
+                            row[index] = after[index].clone();
+                        }
+                    }
+                    push(out, &section.table, "u", rowid, [Some(&row), Some(&after)])
+                }
+                (Op::Insert, _) => push(out, &section.table, "c", rowid, [None, Some(&row)]),
+                _ => push(out, &section.table, "d", rowid, [Some(&row), None]),
+            };
+        }
+        self.at = reader.offset();
+        Ok(true)
+    }
+}
+
+impl Section {
+    /// Returns a record's rowid and its row, in which undefined values are NULL.
+    fn split<'c>(&self, record: Record<'c>) -> (Option<i64>, Vec<Value<'c>>) {
+        let mut values = record.values().map(Option::unwrap_or_default);
+        let rowid = self.has_rowid.then(|| values.next().and_then(|rowid| rowid.as_integer()).unwrap_or(0));
+        let mut row = Vec::with_capacity(self.table.width());
+        row.extend(values);
+        (rowid, row)
+    }
+
+    /// Returns the row with the rowid, or else with the key of `keyed`. `rest` has the section's
+    /// changes from the current one on.
+    fn find(
+        &mut self,
+        database: &Database<'_>,
+        schema: &Schema,
+        rowid: Option<i64>,
+        keyed: &[Value<'_>],
+        rest: Reader<'_>,
+    ) -> Result<Option<Vec<Value<'static>>>, FormatError> {
+        if self.scanned.is_none() {
+            if let Some(row) = self.seek(database, schema, rowid, keyed)? {
+                return Ok(Some(row));
+            }
+            self.scanned = Some(self.scan(database, rest)?);
+        }
+        let key = self.table.key_json(rowid, keyed);
+        Ok(self.scanned.as_mut().and_then(|rows| rows.remove(&key)).filter(|row| !row.is_empty()))
+    }
+
+    fn seek(
+        &self,
+        database: &Database<'_>,
+        schema: &Schema,
+        rowid: Option<i64>,
+        keyed: &[Value<'_>],
+    ) -> Result<Option<Vec<Value<'static>>>, FormatError> {
+        let EventTable { definition, key, .. } = &*self.table;
+        let found = match rowid {
+            Some(rowid) => database.seek(definition.root, rowid)?,
+            None => {
+                let key: Vec<_> = key.iter().map(|index| keyed[*index].clone().into_owned()).collect();
+                database.seek_row(schema, definition, &key)?
+            }
+        };
+        let Some((page, index)) = found else { return Ok(None) };
+        let cell = page.cell(index)?;
+        let (payload, mut fields) = (full_payload(database, &cell)?, RecordFields::default());
+        fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
+        let layout = RowLayout::new(definition, database.header().encoding, Selection::Changeset);
+        let row: Vec<_> = layout.row(cell.rowid, &payload, &fields).values().map(Value::into_owned).collect();
+        Ok((rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index])).then_some(row))
+    }
+
+    /// Reads the rows that the remaining changes update, in one pass over the table.
+    fn scan(
+        &self,
+        database: &Database<'_>,
+        rest: Reader<'_>,
+    ) -> Result<HashMap<String, Vec<Value<'static>>>, FormatError> {
+        let changes = rest.map_while(|item| if let Ok(Item::Change(change)) = item { Some(change) } else { None });
+        let key = |change: changeset::Change<'_>| {
+            let (rowid, row) = self.split(change.keyed());
+            (self.table.key_json(rowid, &row), Vec::new())
+        };
+        let mut updated: HashMap<_, _> = changes.filter(|change| change.op == Op::Update).map(key).collect();
+        let mut rows = Rows::new(database, &self.table.definition, Selection::Changeset)?;
+        while let Some(row) = rows.next()? {
+            let values: Vec<Value<'_>> = row.values().collect();
+            if let Some(found) = updated.get_mut(&self.table.key_json(self.has_rowid.then_some(row.rowid), &values)) {
+                *found = values.into_iter().map(Value::into_owned).collect();
+            }
+        }
+        Ok(updated)
+    }
+}

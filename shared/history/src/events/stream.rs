@@ -1,0 +1,264 @@
+//! Chooses the steps that take a consumer from its position to a newer version.
+
+use std::sync::Arc;
+
+use maniac_base::{BranchId, Version};
+use maniac_store::{Entry, Snapshot, Store, StoreError};
+
+use super::changes::{Changes, State};
+use super::envelope::{Event, Step};
+use super::position::{Origin, Position, Progress, StepId};
+use super::publication::Publication;
+use crate::{Follower, HistoryError, Stream, difference, schema_of};
+
+const PRUNED: &str = "the retention has pruned that part of the history";
+const DIVERGED: &str = "the store has been restored or has lost commits, and no longer has that version";
+
+/// When a consumer gets a snapshot. The names are those of Debezium's `snapshot.mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotMode {
+    /// If it has no position.
+    Initial,
+    /// If it has no position, or the events cannot continue from there.
+    WhenNeeded,
+    /// Regardless of its position.
+    Always,
+    /// If it has no position, and without rows.
+    NoData,
+}
+
+impl SnapshotMode {
+    pub fn parse(text: &str) -> Result<SnapshotMode, HistoryError> {
+        match text {
+            "initial" => Ok(SnapshotMode::Initial),
+            "when_needed" => Ok(SnapshotMode::WhenNeeded),
+            "always" => Ok(SnapshotMode::Always),
+            "no_data" => Ok(SnapshotMode::NoData),
+            _ => Err(HistoryError::BadEventOption(format!(
+                "snapshot must be 'initial', 'when_needed', 'always' or 'no_data'; got '{text}'"
+            ))),
+        }
+    }
+}
+
+/// What a consumer already has.
+pub enum Start {
+    /// Nothing.
+    Snapshot,
+    /// The tables at a version of the branch.
+    Version(Version),
+    /// The events up to a position.
+    Position(Position),
+}
+
+/// Iterates over change events. It ends after an error.
+pub struct Events {
+    store: Arc<Store>,
+    stream: Stream,
+    publication: Publication,
+    mode: SnapshotMode,
+    /// The newest version to report. Its snapshot keeps it readable during a long iteration.
+    end: Arc<Snapshot>,
+    /// The version that the consumer has after `step`.
+    version: Version,
+    step: Option<Step>,
+    /// If present, it yields the transactions after `version`.
+    follower: Option<Follower>,
+    has_failed: bool,
+}
+
+fn is_pruned(error: &HistoryError) -> bool {
+    matches!(error, HistoryError::Store(StoreError::HistoryPruned { .. } | StoreError::BeforeHistory { .. }))
+}
+
+impl Events {
+    /// Returns the events after `start`, up to the branch's version `end` or else to its head.
+    pub fn new(
+        store: &Arc<Store>,
+        branch: BranchId,
+        publication: Publication,
+        start: Start,
+        end: Option<Version>,
+        mode: SnapshotMode,
+    ) -> Result<Events, HistoryError> {
+        let snapshot = end.map_or_else(|| Ok(store.newest_snapshot(branch)?.1), |end| store.snapshot(branch, end))?;
+        let mut events = Events {
+            store: store.clone(),
+            stream: Stream::with_shared_cache(store, branch),
+            publication,
+            mode,
+            end: Arc::new(snapshot),
+            version: Version(0),
+            step: None,
+            follower: None,
+            has_failed: false,
+        };
+        let last = events.end.version();
+        if !matches!(start, Start::Position(_)) {
+            events.publication.check_selection(&*events.stream.schema(last)?, last)?;
+        }
+        match (start, mode) {
+            (_, SnapshotMode::Always) => events.begin_snapshot(events.end.clone(), Origin::Replacement)?,
+            (Start::Snapshot, SnapshotMode::NoData) => events.begin_snapshot(events.end.clone(), Origin::Schema)?,
+            (Start::Snapshot, _) => events.begin_snapshot(events.end.clone(), Origin::Snapshot)?,
+            (Start::Version(from), _) if from > last => return Err(HistoryError::Backwards { from, to: last }),
+            (Start::Version(from), _) => events.version = from,
+            (Start::Position(Position { step, .. }), _) if end.is_some() && step.version > last => {
+                return Err(HistoryError::Backwards { from: step.version, to: last });
+            }
+            (Start::Position(position), _) => {
+                events.version = position.step.version;
+                events.resume(position).or_else(|error| events.recover(error))?;
+            }
+        }
+        Ok(events)
+    }
+
+    fn lost(&self, reason: &'static str) -> HistoryError {
+        HistoryError::PositionLost { version: self.version, reason }
+    }
+
+    /// Starts a new snapshot if the error is a lost position and the mode allows it.
+    fn recover(&mut self, error: HistoryError) -> Result<(), HistoryError> {
+        match if is_pruned(&error) { self.lost(PRUNED) } else { error } {
+            HistoryError::PositionLost { version, reason } if self.mode == SnapshotMode::WhenNeeded => {
+                tracing::warn!(version = version.0, reason, "events cannot continue; taking a new snapshot");
+                self.begin_snapshot(self.end.clone(), Origin::Replacement)
+            }
+            error => Err(error),
+        }
+    }
+
+    /// Checks that the position belongs to this history, and skips the delivered events of its step.
+    fn resume(&mut self, Position { step: id, progress }: Position) -> Result<(), HistoryError> {
+        if id.publication != self.publication.id {
+            return Err(self.lost("the position is from another store, branch or selection of tables"));
+        }
+        if id.version > self.end.version() || self.has_diverged(id)? {
+            return Err(self.lost(DIVERGED));
+        }
+        let Some(progress @ Progress { origin, events, .. }) = progress else { return Ok(()) };
+        match origin {
+            Origin::Version(from) => {
+                self.version = from;
+                self.begin_transaction(self.snapshot(id.version)?)?;
+            }
+            origin => self.begin_snapshot(self.snapshot(id.version)?, origin)?,
+        }
+        if let Some(step) = self.step.as_mut().filter(|_| self.version == id.version) {
+            while step.progress().events < events && step.next(&mut self.publication)?.is_some() {}
+            if step.progress() == progress {
+                return Ok(());
+            }
+        }
+        Err(self.lost("the delivered part of its transaction differs from the store's"))
+    }
+
+    /// Returns true if the branch has another transaction at the step's version, or none.
+    fn has_diverged(&self, id: StepId) -> Result<bool, HistoryError> {
+        match self.commit_time(id.version)? {
+            Some(time_ms) => Ok(id.time_ms != 0 && time_ms != id.time_ms),
+            None => Ok(self.snapshot(id.version)?.version() != id.version),
+        }
+    }
+
+    /// Returns the time of the branch's transaction at a version, unless that is pruned or absent.
+    fn commit_time(&self, version: Version) -> Result<Option<i64>, HistoryError> {
+        let Some(previous) = version.0.checked_sub(1) else { return Ok(None) };
+        match self.stream.headers(Version(previous))?.next().transpose() {
+            Err(error) if is_pruned(&error) => Ok(None),
+            header => Ok(header?.filter(|header| header.version == version).map(|header| header.time_ms)),
+        }
+    }
+
+    fn snapshot(&self, version: Version) -> Result<Arc<Snapshot>, HistoryError> {
+        if version == self.end.version() { Ok(self.end.clone()) } else { self.stream.snapshot(version).map(Arc::new) }
+    }
+
+    fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
+        let id = StepId { publication: self.publication.id, version, time_ms: time_ms.unwrap_or(0) };
+        let time_ms = time_ms.unwrap_or_else(|| self.store.now_ms());
+        self.step = Some(Step::new(&self.publication, id, time_ms, origin, changes));
+        self.version = version;
+    }
+
+    fn begin_snapshot(&mut self, snapshot: Arc<Snapshot>, origin: Origin) -> Result<(), HistoryError> {
+        let (version, schema) = (snapshot.version(), schema_of(&snapshot)?);
+        let changes = Changes::of_snapshot(&mut self.publication, &State { snapshot, schema }, origin);
+        self.follower = None;
+        self.begin(version, self.commit_time(version)?, origin, changes);
+        Ok(())
+    }
+
+    /// Starts the next transaction. There is one up to `limit`.
+    ///
+    /// The difference of two snapshots replaces transactions that were pruned, or that left a table
+    /// unreadable.
+    fn begin_transaction(&mut self, limit: Arc<Snapshot>) -> Result<(), HistoryError> {
+        let mut follower = self.follower.take().map_or_else(|| self.stream.follow_readable(self.version), Ok)?;
+        let mut deferred = None;
+        loop {
+            let entry = match follower.next() {
+                Some(Ok(entry)) if entry.version <= limit.version() => entry,
+                Some(Err(error)) if is_pruned(&error) => return self.begin_difference(limit),
+                Some(Err(error)) => return Err(error),
+                _ => return Err(deferred.unwrap_or_else(|| self.lost(DIVERGED))),
+            };
+            if let Some(unreadable) = entry.unreadable.first() {
+                let what = unreadable.table.as_ref().map_or("the database".into(), |name| format!("table {name}"));
+                let (version, reason) = (entry.version, unreadable.reason.clone());
+                deferred.get_or_insert(HistoryError::EventsDeferred { version, what, reason });
+            } else if deferred.is_some() || entry.base > self.version || entry.reaches != entry.base {
+                return self.begin_difference(self.snapshot(entry.version)?);
+            } else {
+                self.follower = Some(follower);
+                return self.begin_entry(entry);
+            }
+        }
+    }
+
+    fn begin_entry(&mut self, entry: Entry) -> Result<(), HistoryError> {
+        let (before, schema) = match self.stream.schema_change(&entry)? {
+            Some(change) => (Some(State { snapshot: self.snapshot(self.version)?, schema: change.before }), change.after),
+            None => (None, self.stream.schema(entry.version)?),
+        };
+        let after = State { snapshot: self.snapshot(entry.version)?, schema };
+        let changes = Changes::of_transaction(&mut self.publication, before.as_ref(), after, entry.changeset);
+        self.begin(entry.version, Some(entry.time_ms), Origin::Version(self.version), changes);
+        Ok(())
+    }
+
+    fn begin_difference(&mut self, newer: Arc<Snapshot>) -> Result<(), HistoryError> {
+        let state = |snapshot: Arc<Snapshot>| schema_of(&snapshot).map(|schema| State { snapshot, schema });
+        let (version, before, after) = (newer.version(), state(self.snapshot(self.version)?)?, state(newer)?);
+        let changeset = difference(&before.snapshot, &after.snapshot)?.changeset;
+        let changes = Changes::of_transaction(&mut self.publication, Some(&before), after, changeset);
+        self.begin(version, self.commit_time(version)?, Origin::Version(self.version), changes);
+        Ok(())
+    }
+
+    fn read(&mut self) -> Result<Option<Event>, HistoryError> {
+        loop {
+            if let Some(step) = &mut self.step
+                && let Some(event) = step.next(&mut self.publication)?
+            {
+                return Ok(Some(event));
+            }
+            if self.version >= self.end.version() {
+                return Ok(None);
+            }
+            self.begin_transaction(self.end.clone()).or_else(|error| self.recover(error))?;
+        }
+    }
+}
+
+impl Iterator for Events {
+    type Item = Result<Event, HistoryError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.has_failed {
+            return None;
+        }
+        self.read().inspect_err(|_| self.has_failed = true).transpose()
+    }
+}

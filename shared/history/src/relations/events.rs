@@ -1,0 +1,65 @@
+//! `maniac_events`: a row per change event.
+
+use std::sync::Arc;
+
+use maniac_base::BranchId;
+use maniac_store::{Store, VersionRef};
+
+use super::{Field, Point, Relation, Rows, Type};
+use crate::HistoryError;
+use crate::events::{Event, Events, Position, Publication, SnapshotMode, Start};
+
+/// The declaration of `maniac_events`.
+pub const EVENTS: Relation = Relation {
+    name: "maniac_events",
+    description: "Lists change events in Debezium's format: a snapshot, or those after from_version.",
+    columns: &[
+        ("version", Type::Integer),
+        ("op", Type::Text),
+        ("topic", Type::Text),
+        ("key", Type::Text),
+        ("value", Type::Text),
+        ("position", Type::Text),
+    ],
+};
+
+/// The arguments of `maniac_events`, as `docs/events.md` describes them.
+#[derive(Clone, Debug, Default)]
+pub struct EventsOf {
+    /// The version, or the position of the event, after which the events start. The default is a
+    /// snapshot.
+    pub from: Option<Point>,
+    /// The last version. The default is the head.
+    pub to: Option<Point>,
+    /// The prefix of the topics. The default is derived from the names of the store and the branch.
+    pub name: Option<String>,
+    /// A JSON array with the names of the tables to include. The default is all tables.
+    pub tables: Option<String>,
+    /// `initial`, which is the default, `when_needed`, `always` or `no_data`.
+    pub snapshot: Option<String>,
+}
+
+/// Returns the change events of a branch.
+///
+/// # Errors
+/// `BadEventOption` or `NoSuchTable` for an invalid argument. `PositionLost` if the history after
+/// `from` is unavailable. The rows may also end with that error, or with `EventsDeferred`.
+pub fn events(store: &Arc<Store>, branch: BranchId, of: EventsOf) -> Result<Rows, HistoryError> {
+    let publication = Publication::new(store, branch, of.name, of.tables.as_deref())?;
+    let mode = of.snapshot.as_deref().map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
+    let resolve = |point: Point| {
+        let version = point.version(store, branch)?;
+        Ok::<_, HistoryError>(store.refs().resolve(branch, VersionRef::Version(version))?)
+    };
+    let to = of.to.map(resolve).transpose()?;
+    let start = match of.from {
+        None => Start::Snapshot,
+        Some(Point::Text(text)) if Position::is_meant(&text) => Start::Position(text.parse()?),
+        Some(point) => Start::Version(resolve(point)?),
+    };
+    let row = |Event { version, op, topic, key, value, position }| {
+        let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
+        vec![Field::count(version.0), Field::text(op), topic, key, value.into(), position]
+    };
+    Ok(Box::new(Events::new(store, branch, publication, start, to, mode)?.map(move |event| event.map(row))))
+}
