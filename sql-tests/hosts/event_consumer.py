@@ -75,7 +75,7 @@ class Table:
         return collections.Counter(tuple(typed(row[c["name"]], c) for c in self.columns) for row in self.rows.values())
 
 
-def contents(db):
+def tables_of(db):
     """Returns the column names and the rows of each ordinary table, as SQLite reads them."""
     tables = {}
     for _, name, kind, *_ in db.execute("PRAGMA main.table_list").fetchall():

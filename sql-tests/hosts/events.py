@@ -9,7 +9,7 @@ import sqlite3
 import subprocess
 import time
 
-from event_consumer import Consumer, File, Kafka, Nats, contents, of_lines, of_sql
+from event_consumer import Consumer, File, Kafka, Nats, of_lines, of_sql, tables_of
 from following import *
 
 SHOP = "shop.maniac"
@@ -36,13 +36,13 @@ def head(db):
 
 def assert_rebuilt(events, db, name="shop"):
     consumer = Consumer(name).consume(events)
-    assert consumer.open is None and consumer.contents() == contents(db), "the rebuilt tables differ"
+    assert consumer.open is None and consumer.contents() == tables_of(db), "the rebuilt tables differ"
     return consumer
 
 
 def prune(db):
     """Commits and checkpoints until the history up to now is gone."""
-    db.execute("SELECT maniac_retain('1 versions')").fetchall()
+    db.execute("SELECT maniac_retain(1)").fetchall()
     db.execute("CREATE TABLE IF NOT EXISTS filler(id INTEGER PRIMARY KEY, v)")
     start = head(db)
     while value(db, "SELECT oldest_version FROM maniac_store") <= start:
@@ -93,7 +93,7 @@ def options():
     db.executescript("INSERT INTO secrets VALUES ('hunter3'); ALTER TABLE secrets RENAME TO other; UPDATE t SET v = 1")
     assert maniac_json("publish", SHOP, "t.jsonl", "--once", "--table", "t", "--name", "x") == {"events": 7, "version": 7}
     text = pathlib.Path("t.jsonl").read_text()
-    assert "hunter" not in text and Consumer("x").consume(of_lines(text)).contents() == {"t": contents(db)["t"]}
+    assert "hunter" not in text and Consumer("x").consume(of_lines(text)).contents() == {"t": tables_of(db)["t"]}
     assert "selection of tables" in maniac("publish", SHOP, "t.jsonl", "--once", "--name", "x", code=4)
     assert [event.topic for event in of_sql(db, None, None, None, "x", '["t"]', "no_data")] == ["x.transaction", "x", "x.transaction"]
     assert 'no ordinary table "none"' in maniac("publish", SHOP, "-", "--table", "none", code=1)
@@ -202,7 +202,7 @@ def followed_file():
         db.execute("INSERT INTO t(v) VALUES (?)", [run])
         with Service("publish", "app.db", sink.url):
             db.executescript(f"UPDATE t SET v = v + 1; ALTER TABLE t ADD c{run}; VACUUM; INSERT INTO t(v) VALUES (7)")
-            eventually(lambda: Consumer("app").consume(sink.read("app")).contents() == contents(db))
+            eventually(lambda: Consumer("app").consume(sink.read("app")).contents() == tables_of(db))
 
 
 def bucket():
@@ -364,7 +364,7 @@ class History:
 
 def check_version(consumer):
     with contextlib.closing(shop(f"&at={consumer.version}")) as past:
-        assert consumer.contents() == contents(past), f"seed {SEED}: version {consumer.version} differs"
+        assert consumer.contents() == tables_of(past), f"seed {SEED}: version {consumer.version} differs"
 
 
 def random_positions():

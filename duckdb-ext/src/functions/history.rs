@@ -55,7 +55,7 @@ pub static EVENTS: Function<Instance> = Function {
         let [from, to] = ["from_version", "to_version"].map(|name| args.text(name).map(Point::Text));
         let [name, tables, snapshot] = ["name", "tables", "snapshot"].map(|name| args.text(name));
         read(instance, args, |store, branch| {
-            relations::events(store, branch, EventsOf { from, to, name, tables, snapshot })
+            relations::events(&Stream::new(store, branch), EventsOf { from, to, name, tables, snapshot })
         })
     },
 };

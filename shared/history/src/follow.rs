@@ -10,7 +10,6 @@
 //! A consumer stores the version of the last transaction that it has processed, and resumes from
 //! there. Each entry names its unreadable tables, and the schemas omit them; see `entries`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,20 +55,15 @@ pub struct Stream {
     schemas: Arc<Mutex<SchemaCache>>,
 }
 
-#[derive(Default)]
-struct SharedCaches(Mutex<HashMap<BranchId, Arc<Mutex<SchemaCache>>>>);
-
 impl Stream {
     /// Creates the stream of a branch. Nothing is read yet.
     pub fn new(store: &Arc<Store>, branch: BranchId) -> Stream {
         Stream { store: store.clone(), branch, schemas: Arc::default() }
     }
 
-    /// Like [`Stream::new`], but the store keeps the cache of schemas. This serves a consumer that
-    /// creates a stream for each poll.
-    pub(crate) fn with_shared_cache(store: &Arc<Store>, branch: BranchId) -> Stream {
-        let schemas = store.attachment::<SharedCaches>().0.lock().entry(branch).or_default().clone();
-        Stream { store: store.clone(), branch, schemas }
+    /// Returns the store and the branch.
+    pub fn source(&self) -> (&Arc<Store>, BranchId) {
+        (&self.store, self.branch)
     }
 
     /// Returns a follower of the transactions after a version of the branch or of its ancestors.

@@ -29,6 +29,6 @@ impl TableFunction for Events {
             tables: text_argument(&arguments[4], "tables")?,
             snapshot: text_argument(&arguments[5], "snapshot")?,
         };
-        Ok(relations::events(database.store(), branch, of)?)
+        Ok(relations::events(database.stream(branch), of)?)
     }
 }

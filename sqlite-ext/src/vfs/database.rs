@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use maniac_base::{BranchId, Kind, Version, duration};
 use maniac_connection::{ConnectionId, Journalled, Level, Process, StoreCommitter, Target};
 use maniac_follow::FileFollower;
+use maniac_history::Stream;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Store, VersionRef};
 use rusqlite::ffi;
 
@@ -54,6 +55,8 @@ pub struct Database {
     connection: maniac_connection::Database,
     /// The conflicts of the last apply or merge.
     conflicts: Vec<Conflict>,
+    /// The stream that was used last. Its cached schemas serve a consumer that polls.
+    stream: Option<Stream>,
     /// For a replica of a bucket, the request that reopens it after the bucket is uploaded again.
     bucket: Option<Request>,
     /// When the store's upload settings were last checked.
@@ -109,6 +112,7 @@ impl Database {
         Ok(Database {
             connection,
             conflicts: Vec::new(),
+            stream: None,
             bucket,
             last_upload_poll: Instant::now(),
             is_shared: false,
@@ -158,6 +162,13 @@ impl Database {
 
     pub fn branch(&self) -> BranchId {
         self.connection.branch()
+    }
+
+    /// Returns the change stream of a branch.
+    pub fn stream(&mut self, branch: BranchId) -> &Stream {
+        let store = self.connection.store();
+        self.stream.take_if(|stream| !Arc::ptr_eq(stream.source().0, store) || stream.source().1 != branch);
+        self.stream.get_or_insert_with(|| Stream::new(store, branch))
     }
 
     pub fn is_read_only(&self) -> bool {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use maniac_base::{BranchId, Version};
-use maniac_store::{Entry, Snapshot, Store, StoreError};
+use maniac_base::Version;
+use maniac_store::{Entry, Snapshot, StoreError};
 
 use super::changes::{Changes, State};
 use super::envelope::{Event, Step};
@@ -53,7 +53,6 @@ pub enum Start {
 
 /// Iterates over change events. It ends after an error.
 pub struct Events {
-    store: Arc<Store>,
     stream: Stream,
     publication: Publication,
     mode: SnapshotMode,
@@ -74,17 +73,16 @@ fn is_pruned(error: &HistoryError) -> bool {
 impl Events {
     /// Returns the events after `start`, up to the branch's version `end` or else to its head.
     pub fn new(
-        store: &Arc<Store>,
-        branch: BranchId,
+        stream: &Stream,
         publication: Publication,
         start: Start,
         end: Option<Version>,
         mode: SnapshotMode,
     ) -> Result<Events, HistoryError> {
+        let (store, branch) = stream.source();
         let snapshot = end.map_or_else(|| Ok(store.newest_snapshot(branch)?.1), |end| store.snapshot(branch, end))?;
         let mut events = Events {
-            store: store.clone(),
-            stream: Stream::with_shared_cache(store, branch),
+            stream: stream.clone(),
             publication,
             mode,
             end: Arc::new(snapshot),
@@ -177,7 +175,7 @@ impl Events {
 
     fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
         let id = StepId { publication: self.publication.id, version, time_ms: time_ms.unwrap_or(0) };
-        let time_ms = time_ms.unwrap_or_else(|| self.store.now_ms());
+        let time_ms = time_ms.unwrap_or_else(|| self.end.store().now_ms());
         self.step = Some(Step::new(&self.publication, id, time_ms, origin, changes));
         self.version = version;
     }

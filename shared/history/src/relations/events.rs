@@ -1,12 +1,9 @@
 //! `maniac_events`: a row per change event.
 
-use std::sync::Arc;
-
-use maniac_base::BranchId;
-use maniac_store::{Store, VersionRef};
+use maniac_store::VersionRef;
 
 use super::{Field, Point, Relation, Rows, Type};
-use crate::HistoryError;
+use crate::{HistoryError, Stream};
 use crate::events::{Event, Events, Position, Publication, SnapshotMode, Start};
 
 /// The declaration of `maniac_events`.
@@ -44,7 +41,8 @@ pub struct EventsOf {
 /// # Errors
 /// `BadEventOption` or `NoSuchTable` for an invalid argument. `PositionLost` if the history after
 /// `from` is unavailable. The rows may also end with that error, or with `EventsDeferred`.
-pub fn events(store: &Arc<Store>, branch: BranchId, of: EventsOf) -> Result<Rows, HistoryError> {
+pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
+    let (store, branch) = stream.source();
     let publication = Publication::new(store, branch, of.name, of.tables.as_deref())?;
     let mode = of.snapshot.as_deref().map_or(Ok(SnapshotMode::Initial), SnapshotMode::parse)?;
     let resolve = |point: Point| {
@@ -61,5 +59,5 @@ pub fn events(store: &Arc<Store>, branch: BranchId, of: EventsOf) -> Result<Rows
         let (topic, key, position) = (Field::Text(topic), Field::Text(key), Field::Text(position));
         vec![Field::count(version.0), Field::text(op), topic, key, value.into(), position]
     };
-    Ok(Box::new(Events::new(store, branch, publication, start, to, mode)?.map(move |event| event.map(row))))
+    Ok(Box::new(Events::new(stream, publication, start, to, mode)?.map(move |event| event.map(row))))
 }
