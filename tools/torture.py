@@ -54,6 +54,14 @@ def sql(pattern, *arguments, **keywords):
     return tests("sql-tests", pattern, *arguments, **keywords)
 
 
+def kafka(transaction_version):
+    """Returns the tests of Kafka with a simulated cluster that aborts transactions and fences."""
+    example = "cargo build --locked --manifest-path clients/Cargo.toml --features kafka-cluster --example kafka_cluster"
+    cluster = f"MANIAC_KAFKA_CLUSTER='{TARGET}/debug/examples/kafka_cluster {transaction_version}'"
+    suite = sql("events::kafka_", cluster, [example], max_scale=8, STEPS=300)
+    return dataclasses.replace(suite, command=suite.command + " --run-ignored all")
+
+
 LONG = "MANIAC_STEPS=60"
 BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
@@ -91,6 +99,8 @@ SUITES = {
     "migrations": sql("migrations::random_"),
     "clones": sql("clones::random_"),
     "http": sql("monitoring::clients_"),
+    "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
+    **{f"kafka_{version}": kafka(version) for version in (1, 2)},
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.

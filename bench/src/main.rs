@@ -117,6 +117,7 @@ fn main() -> ExitCode {
         Some("migrations") => script("migrations.py"),
         Some("clones") => script("clones.py"),
         Some("monitoring") => script("monitoring.py"),
+        Some("events") => script("events.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),

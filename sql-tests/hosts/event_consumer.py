@@ -7,9 +7,13 @@ import contextlib
 import json
 import os
 import pathlib
+import re
+import shlex
 import socket
+import struct
 import subprocess
 import sys
+import threading
 
 from following import ROOT, eventually
 
@@ -219,23 +223,81 @@ class Nats:
         return self.call(read)
 
 
+def with_marker_checksums(response):
+    """Fills in the CRC-32C of each batch with the magic byte 2, no checksum and the control flag."""
+    response = bytearray(response)
+    for marker in re.finditer(rb"\x02\0{5}\x30", bytes(response)):
+        at, crc = marker.start(), 0xFFFFFFFF
+        for byte in response[at + 5 : at - 4 + int.from_bytes(response[at - 8 : at - 4], "big")]:
+            crc ^= byte
+            for _ in range(8):
+                crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+        response[at + 1 : at + 5] = struct.pack(">I", crc ^ 0xFFFFFFFF)
+    return response
+
+
+class MockProxy:
+    """Forwards connections to librdkafka's mock broker, and repairs two kinds of its responses
+    (findings/librdkafka-mock-responses.sh)."""
+
+    API_VERSIONS, FETCH, METADATA, FIND_COORDINATOR, UNSUPPORTED_VERSION = 18, 1, 3, 10, 35
+
+    def __init__(self, port):
+        self.listener, self.broker_port = socket.create_server(("127.0.0.1", 0)), port
+        self.port = self.listener.getsockname()[1]
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while True:
+            threading.Thread(target=self.forward, args=[self.listener.accept()[0]], daemon=True).start()
+
+    def forward(self, client):
+        def frame(file):
+            length = file.read(4)
+            return length + file.read(int.from_bytes(length, "big"))
+
+        own, brokers = (b"127.0.0.1" + struct.pack(">i", port) for port in (self.port, self.broker_port))
+        with client, socket.create_connection(("127.0.0.1", self.broker_port)) as broker, contextlib.suppress(OSError):
+            requests, responses = client.makefile("rb"), broker.makefile("rb")
+            while len(request := frame(requests)) >= 12:
+                length, key, version, number = struct.unpack_from(">ihhi", request)
+                if len(request) < 4 + length:
+                    return
+                if key == self.API_VERSIONS and version > 2:
+                    client.sendall(struct.pack(">iihihhh", 16, number, self.UNSUPPORTED_VERSION, 1, key, 0, 2))
+                    continue
+                if key == self.METADATA and version >= 11:
+                    # The mock lacks CreateTopics, so this sets AllowAutoTopicCreation.
+                    request = request[:-3] + b"\1" + request[-2:]
+                broker.sendall(request)
+                response = frame(responses)
+                if key == self.FETCH:
+                    response = with_marker_checksums(response)
+                client.sendall(response.replace(brokers, own) if key in (self.METADATA, self.FIND_COORDINATOR) else response)
+
+
 class Kafka:
-    """librdkafka's mock cluster, or the brokers in MANIAC_KAFKA. librdkafka's consumer reads them."""
+    """A cluster that librdkafka's consumer reads: the servers in MANIAC_KAFKA, those that the
+    command in MANIAC_KAFKA_CLUSTER prints, or else librdkafka's mock."""
 
     def __enter__(self):
         import confluent_kafka
 
-        self.servers = os.environ.get("MANIAC_KAFKA")
-        self.is_mock = not self.servers
-        if self.is_mock:
-            self.cluster = confluent_kafka.Producer({"test.mock.num.brokers": 3, "log_level": 0})
-            brokers = self.cluster.list_topics(timeout=60).brokers.values()
-            self.servers = ",".join(f"{broker.host}:{broker.port}" for broker in brokers)
+        self.servers, command, self.process = os.environ.get("MANIAC_KAFKA"), os.environ.get("MANIAC_KAFKA_CLUSTER"), None
+        self.is_mock = not self.servers and not command
+        if command:
+            self.process = subprocess.Popen(shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            self.servers = self.process.stdout.readline().strip()
+        elif self.is_mock:
+            self.mock = confluent_kafka.Producer({"test.mock.num.brokers": 1, "log_level": 0})
+            [broker] = self.mock.list_topics(timeout=60).brokers.values()
+            self.servers = f"127.0.0.1:{MockProxy(broker.port).port}"
         self.url = f"kafka://{self.servers}"
         return self
 
     def __exit__(self, *_):
-        pass
+        if self.process:
+            self.process.communicate()
 
     def messages(self, name):
         import confluent_kafka as kafka
@@ -269,6 +331,9 @@ class Kafka:
                 position = dict(message.headers())["Maniac-Position"].decode()
                 partitions[message.topic(), message.partition()].append(event(message.topic(), message.key(), message.value(), position))
                 assert homes.setdefault((message.topic(), message.key()), message.partition()) == message.partition()
+        if self.is_mock:
+            # The mock delivers aborted transactions too, so the events of a killed publisher repeat.
+            partitions = {name: list({e.position: e for e in events}.values()) for name, events in partitions.items()}
         for events in partitions.values():
             assert events == sorted(events, key=order), "a partition is out of order"
         return sorted((event for events in partitions.values() for event in events), key=order)

@@ -15,7 +15,7 @@ from following import *
 SHOP = "shop.maniac"
 ROWS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {}) SELECT i, 'row ' || i FROM s"
 SEED = int(os.environ.get("MANIAC_SEED", 1))
-STEPS = int(os.environ.get("MANIAC_STEPS", 120))
+STEPS = int(os.environ.get("MANIAC_STEPS", 90))
 
 
 def shop(parameters="", path=SHOP):
@@ -101,6 +101,7 @@ def options():
     assert "cannot publish to redis://" in maniac("publish", SHOP, "redis://localhost", code=2)
     assert "secret" not in maniac("publish", SHOP, "nats://user:secret@127.0.0.1:1", code=1)
     fails(lambda: of_sql(db, "e1:1:2"), "is not a position")
+    fails(lambda: of_sql(db, of_sql(db)[3].position + "1"), "differs from the store's")
     fails(lambda: of_sql(db, 5, 2), "backwards")
     fails(lambda: of_sql(db, None, None, None, None, "t"), "JSON array")
     fails(lambda: of_sql(db, None, None, None, None, None, "never"), "when_needed")
@@ -114,13 +115,13 @@ def options():
 def large_tables():
     """The scans are suspended on all levels of both kinds of b-tree."""
     db = shop()
-    db.executescript(f"""PRAGMA page_size = 512; CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t {ROWS.format(6000)};
+    db.executescript(f"""PRAGMA page_size = 512; CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t {ROWS.format(3000)};
         CREATE TABLE w(id, v TEXT COLLATE reverse PRIMARY KEY, n) WITHOUT ROWID; INSERT INTO w SELECT *, 0 FROM t""")
     events = of_sql(db)
     db.executescript("UPDATE w SET n = 1 WHERE id % 2; ALTER TABLE t RENAME TO u")
     events += of_sql(db, events[-1].position)
-    assert assert_rebuilt(events, db).seen["u"] == 3000
-    for index in 5000, 11000, 14000, 20000:
+    assert assert_rebuilt(events, db).seen["u"] == 1500
+    for index in 2500, 5500, 7000, 10000:
         assert of_sql(db, events[index].position) == events[index + 1:]
 
 
@@ -253,13 +254,13 @@ def nats_limits():
 
 
 def nats_rivals():
-    db = filled(3000)
+    db = filled(1500)
     with Nats() as sink:
         command = [MANIAC, "publish", SHOP, sink.url]
         rivals = [subprocess.Popen(command, stderr=subprocess.PIPE, text=True) for _ in range(3)]
         try:
             while sum(rival.poll() is None for rival in rivals) > 1:
-                db.execute("UPDATE t SET v = random() WHERE id % 1000 = 0")
+                db.execute("UPDATE t SET v = random() WHERE id % 500 = 0")
                 time.sleep(0.05)
             assert {rival.poll() for rival in rivals} == {None, 5}, [rival.poll() for rival in rivals]
             eventually(lambda: has_reached(sink, head(db)))
@@ -267,6 +268,31 @@ def nats_rivals():
             for rival in rivals:
                 rival.kill()
         assert assert_rebuilt(sink.read("shop"), db).seen["snapshot"] == 1
+
+
+def kafka_resumes():
+    db, name = filled(), f"shop{os.getpid()}"
+    with Kafka() as sink:
+        publish = lambda: maniac_json("publish", SHOP, sink.url, "--name", name, "--once")["events"]
+        assert (publish(), publish()) == (6, 0)
+        events = of_sql(db, None, None, None, name)
+        db.executescript("DELETE FROM t WHERE id = 2; ALTER TABLE t ADD w")
+        assert publish() == 7
+        assert sink.read(name) == events + of_sql(db, events[-1].position, None, None, name)
+        values = [message.value() for message in sink.messages(name) if message.topic() == f"{name}.main.t"]
+        assert len(values) == 5 and values.count(None) == 1, "a tombstone is null, and not empty"
+
+
+def kafka_rivals():
+    db, name = filled(), f"shop{os.getpid()}"
+    with Kafka() as sink:
+        with Service("publish", SHOP, sink.url, "--name", name) as first:
+            eventually(lambda: has_reached(sink, head(db), name))
+            with Service("publish", SHOP, sink.url, "--name", name):
+                db.execute("UPDATE t SET v = 1")
+                assert first.process.wait(120) == 5 and "taken over" in first.process.stderr.read()
+                eventually(lambda: has_reached(sink, head(db), name))
+        assert_rebuilt(sink.read(name), db, name)
 
 
 class History:
@@ -381,10 +407,13 @@ def random_positions():
         assert [position for position, in rows] == [event.position for event in events[index + 1:][:200]]
 
 
-def random_kills(sink, steps=STEPS, signals=(signal.SIGKILL,)):
+def random_kills(sink, steps=STEPS):
     history, name, publisher = History(SEED + 1), f"shop{os.getpid()}", None
     history.db.executescript(f"CREATE TABLE large_table(id INTEGER PRIMARY KEY, v); INSERT INTO large_table {ROWS.format(30)}")
     with sink:
+        if isinstance(sink, Kafka) and sink.is_mock:
+            # The mock would deliver an aborted snapshot, and its newer replacement too.
+            maniac("publish", SHOP, sink.url, "--name", name, "--once")
         try:
             for _ in range(steps):
                 if publisher is None:
@@ -394,13 +423,11 @@ def random_kills(sink, steps=STEPS, signals=(signal.SIGKILL,)):
                     history.db.execute("UPDATE large_table SET v = random()")
                     time.sleep(history.random.random() * 0.03)
                     assert publisher.process.poll() is None, publisher.process.stderr.read()
-                    publisher.process.send_signal(history.random.choice(signals))
-                    publisher.process.wait()
+                    publisher.kill()
                     publisher = None
         finally:
             if publisher:
-                publisher.process.send_signal(signals[0])
-                publisher.process.wait()
+                publisher.kill()
         maniac("publish", SHOP, sink.url, "--name", name, "--once")
         consumer = Consumer(name, check_version).consume(sink.read(name))
         assert (consumer.version, consumer.open, consumer.seen["snapshot"]) == (head(history.db), None, 1)

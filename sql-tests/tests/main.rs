@@ -29,6 +29,7 @@ mod clusters;
 mod cold_files;
 mod command_line;
 mod copy_progress;
+mod events;
 mod failed_commits;
 mod file_controls;
 mod follow;

@@ -137,6 +137,11 @@ fn readme() {
 }
 
 #[test]
+fn events() {
+    assert_eq!(run("docs/events.md"), 3);
+}
+
+#[test]
 fn tour() {
     assert!(run("docs/tour.md") >= 5, "the tour shows results");
 }

@@ -35,7 +35,10 @@ impl<'s> TreeWalk<'s> {
 
     /// Returns the position of the walk, without borrowing the database.
     pub(crate) fn position(&self) -> WalkPosition {
-        WalkPosition { stack: self.stack.iter().map(|(page, step)| (page.no(), *step)).collect(), visited: self.visited }
+        WalkPosition {
+            stack: self.stack.iter().map(|(page, step)| (page.no(), *step)).collect(),
+            visited: self.visited,
+        }
     }
 
     /// Continues a walk of the same database.

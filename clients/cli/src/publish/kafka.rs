@@ -6,15 +6,14 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use krafka::admin::{CreateTopicsOptions, NewTopic};
+use krafka::admin::{CreateTopicsOptions, DescribeTopicsOptions, NewTopic};
 use krafka::auth::AuthConfig;
 use krafka::consumer::{Consumer, IsolationLevel};
 use krafka::error::ErrorCode;
 use krafka::producer::TransactionalProducer;
 use krafka::{Kafka, KrafkaError, Record};
-use tokio::runtime::Runtime;
 
-use super::sink::{Event, Sink, SinkState};
+use super::sink::{Event, Executor, Sink, SinkState};
 use crate::failure::{Failure, Result};
 
 const POSITION_HEADER: &str = "Maniac-Position";
@@ -26,7 +25,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct KafkaSink {
     topics: Topics,
     servers: String,
-    runtime: Runtime,
+    executor: Executor,
 }
 
 struct Topics {
@@ -41,7 +40,7 @@ struct Topics {
 }
 
 impl KafkaSink {
-    pub fn open(runtime: Runtime, servers: &str, name: &str) -> Result<(KafkaSink, SinkState)> {
+    pub fn open(executor: Executor, servers: &str, name: &str) -> Result<(KafkaSink, SinkState)> {
         let open = async {
             let builder = Kafka::builder(servers).client_id("maniac").security(AuthConfig::from_env()?);
             let kafka = builder.connect().await?;
@@ -49,23 +48,24 @@ impl KafkaSink {
             let producer = producer.max_request_size(MAX_REQUEST_BYTES).buffer_memory(2 * MAX_REQUEST_BYTES);
             let producer = producer.build_transactional(format!("maniac-{name}")).await?;
             let (name, offsets) = (name.to_owned(), format!("{name}.offsets"));
-            let mut topics = Topics { kafka, producer, name, offsets, existing: HashSet::new(), current: String::new() };
+            let mut topics =
+                Topics { kafka, producer, name, offsets, existing: HashSet::new(), current: String::new() };
             topics.create(&topics.offsets.clone()).await?;
             let state = topics.state().await?;
             Ok((topics, state))
         };
-        let (topics, state) = runtime.block_on(open).map_err(|error| failure(&format!("kafka://{servers}"), &error))?;
-        Ok((KafkaSink { topics, servers: servers.to_owned(), runtime }, state))
+        let (topics, state) = executor.run(open)?.map_err(|error| failure(&format!("kafka://{servers}"), &error))?;
+        Ok((KafkaSink { topics, servers: servers.to_owned(), executor }, state))
     }
 }
 
 impl Sink for KafkaSink {
     fn send(&mut self, events: Vec<Event>) -> Result {
-        let Err(error) = self.runtime.block_on(self.topics.send(events)) else { return Ok(()) };
+        let Err(error) = self.executor.run(self.topics.send(events))? else { return Ok(()) };
         if !error.is_fatal() {
             // An open transaction would hold up consumers until its timeout, or until the next start.
             let abort = async { tokio::time::timeout(Duration::from_secs(5), self.topics.producer.abort()).await };
-            let _ = self.runtime.block_on(abort);
+            let _ = self.executor.run(abort);
         }
         Err(failure(&format!("kafka://{}: topic {}", self.servers, self.topics.current), &error))
     }
@@ -74,6 +74,10 @@ impl Sink for KafkaSink {
 fn failure(place: &str, error: &KrafkaError) -> Failure {
     let (kind, advice) = match error {
         KrafkaError::Fenced { .. } => ("busy", ". Another publisher has taken over"),
+        // A partition's leader reports a fenced producer like this. A retry would fence the successor.
+        KrafkaError::TransactionAbortable { message, .. } if message.contains("InvalidProducerEpoch") => {
+            ("busy", ". Another publisher has taken over, or the transaction has timed out")
+        }
         KrafkaError::Broker { code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, .. } => {
             ("input", ". Raise the topic's max.message.bytes")
         }
@@ -90,14 +94,19 @@ impl Topics {
             return Ok(());
         }
         topic.clone_into(&mut self.current);
-        let mut new = NewTopic::new(topic, 1, -1)?;
-        if topic == self.offsets {
-            new.configs.insert("cleanup.policy".into(), "compact".into());
-        }
-        let results = self.kafka.admin().create_topics([new], CreateTopicsOptions::default()).await;
         // A user who may not create topics can still write to those that exist.
-        if let Err(error) = results.and_then(|results| results.into_values().collect::<krafka::Result<()>>()) {
-            self.producer.partitions_for(topic).await.map_err(|_| error)?;
+        let admin = self.kafka.admin();
+        let described = admin.describe_topics([topic], DescribeTopicsOptions::default()).await?;
+        if !described.values().any(|description| description.is_ok()) {
+            let mut new = NewTopic::new(topic, 1, -1)?;
+            if topic == self.offsets {
+                new.configs.insert("cleanup.policy".into(), "compact".into());
+            }
+            for result in admin.create_topics([new], CreateTopicsOptions::default()).await?.into_values() {
+                if !matches!(result, Err(KrafkaError::Broker { code: ErrorCode::TopicAlreadyExists, .. })) {
+                    result?;
+                }
+            }
         }
         self.existing.insert(topic.to_owned());
         Ok(())

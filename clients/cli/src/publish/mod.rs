@@ -59,7 +59,8 @@ pub fn run(context: &Context, args: &Args) -> Result {
     }
     let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
     // The first event is on the topic NAME.transaction. Reading it also checks the name.
-    let topic = session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
+    let topic =
+        session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
     let name = topic.as_str().and_then(|topic| topic.split('.').next()).unwrap_or_default().to_owned();
     let log = Log { json: context.output.json, problem: String::new() };
     let mode = &args.snapshot;
@@ -168,7 +169,8 @@ impl Publisher<'_> {
 
     /// Sends the events up to the head.
     fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
-        const EVENTS: &str = "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?)";
+        const EVENTS: &str =
+            "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?)";
         let Publisher { session, name, tables, mode, position, version, events, log, .. } = self;
         let explain = |error| session.explain(error);
         if *version == 0 {
@@ -212,7 +214,8 @@ impl Publisher<'_> {
             signals::check()?;
             let explain = |error| self.session.explain(error);
             let statement = self.session.connection().prepare_cached("SELECT maniac_wait_commit(?, '1 second')");
-            let head: i64 = statement.and_then(|mut it| it.query_row([self.version], |row| row.get(0))).map_err(explain)?;
+            let head: i64 =
+                statement.and_then(|mut it| it.query_row([self.version], |row| row.get(0))).map_err(explain)?;
             if head > self.version {
                 self.version = head;
                 return Ok(());
@@ -227,5 +230,9 @@ impl Publisher<'_> {
 /// Returns an event with its version, and whether it is the last one of that version.
 fn read(row: &Row<'_>) -> rusqlite::Result<(i64, bool, Event)> {
     let is_last = matches!(row.get_ref(1)?.as_bytes(), Ok(b"end" | b"heartbeat"));
-    Ok((row.get(0)?, is_last, Event { topic: row.get(2)?, key: row.get(3)?, value: row.get(4)?, position: row.get(5)? }))
+    Ok((
+        row.get(0)?,
+        is_last,
+        Event { topic: row.get(2)?, key: row.get(3)?, value: row.get(4)?, position: row.get(5)? },
+    ))
 }

@@ -14,10 +14,9 @@ use async_nats::jetstream::stream::{Config, RawMessageErrorKind};
 use async_nats::jetstream::{self, Context};
 use async_nats::{ConnectErrorKind, ConnectOptions};
 use percent_encoding::percent_decode_str;
-use tokio::runtime::Runtime;
 use url::Url;
 
-use super::sink::{Event, Sink, SinkState};
+use super::sink::{Event, Executor, Sink, SinkState};
 use crate::failure::{Failure, Result, at_path};
 
 const KEY_HEADER: &str = "Maniac-Key";
@@ -70,7 +69,7 @@ impl Display for NatsServer {
 
 pub struct NatsSink {
     stream: EventStream,
-    runtime: Runtime,
+    executor: Executor,
 }
 
 struct EventStream {
@@ -94,9 +93,9 @@ struct Last {
 
 impl NatsSink {
     /// Connects, and creates the stream `name` unless a stream has the subjects.
-    pub fn open(runtime: Runtime, server: &NatsServer, name: &str) -> Result<(NatsSink, SinkState)> {
-        let (stream, state) = runtime.block_on(EventStream::open(server, name))?;
-        Ok((NatsSink { stream, runtime }, state))
+    pub fn open(executor: Executor, server: &NatsServer, name: &str) -> Result<(NatsSink, SinkState)> {
+        let (stream, state) = executor.run(EventStream::open(server, name))??;
+        Ok((NatsSink { stream, executor }, state))
     }
 }
 
@@ -104,7 +103,7 @@ impl Sink for NatsSink {
     fn send(&mut self, events: Vec<Event>) -> Result {
         let mut events = events.into_iter().peekable();
         while events.peek().is_some() {
-            self.runtime.block_on(self.stream.publish(events.by_ref().take(WINDOW)))?;
+            self.executor.run(self.stream.publish(events.by_ref().take(WINDOW)))??;
         }
         Ok(())
     }
@@ -146,10 +145,12 @@ impl EventStream {
         };
         let config = Config { name: name.clone(), subjects: subjects.clone(), ..Config::default() };
         let stream = self.context.get_or_create_stream(config).await;
-        let mut actual = stream.map_err(|error| self.failure("unavailable", error))?.cached_info().config.subjects.clone();
+        let mut actual =
+            stream.map_err(|error| self.failure("unavailable", error))?.cached_info().config.subjects.clone();
         actual.sort();
         if actual != subjects {
-            let problem = format!("{name} has the subjects {actual:?}. Give it exactly {subjects:?}, or use another --name");
+            let problem =
+                format!("{name} has the subjects {actual:?}. Give it exactly {subjects:?}, or use another --name");
             return Err(Failure::new("input", format!("{}: stream {problem}", self.server)));
         }
         Ok(name)
@@ -205,9 +206,8 @@ impl EventStream {
 
     async fn explain(&self, topic: &str, error: &PublishError) -> Failure {
         match error.kind() {
-            PublishErrorKind::MaxPayloadExceeded => {
-                self.failure("input", format!("an event of {topic} is too large: {error}. Raise the server's max_payload"))
-            }
+            PublishErrorKind::MaxPayloadExceeded => self
+                .failure("input", format!("an event of {topic} is too large: {error}. Raise the server's max_payload")),
             // A publisher that has not written yet may have raced with its killed predecessor.
             PublishErrorKind::WrongLastSequence | PublishErrorKind::WrongLastMessageId if self.has_written => {
                 match self.last().await {

@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display};
 use std::path::PathBuf;
+use std::pin::pin;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
@@ -9,6 +11,10 @@ use super::file::Lines;
 use super::kafka::KafkaSink;
 use super::nats::{NatsServer, NatsSink};
 use crate::failure::{Failure, Result};
+use crate::signals;
+
+/// The interval at which a wait for a server checks for a signal.
+const SIGNAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A row of `maniac_events`.
 pub struct Event {
@@ -81,15 +87,33 @@ impl Destination {
         match self {
             Destination::Stdout => Ok(boxed((Lines::stdout()?, SinkState::Empty))),
             Destination::File(path) => Lines::open(path).map(boxed),
-            Destination::Kafka(servers) => KafkaSink::open(runtime()?, servers, name).map(boxed),
-            Destination::Nats(server) => NatsSink::open(runtime()?, server, name).map(boxed),
+            Destination::Kafka(servers) => KafkaSink::open(Executor::new()?, servers, name).map(boxed),
+            Destination::Nats(server) => NatsSink::open(Executor::new()?, server, name).map(boxed),
         }
     }
 }
 
-/// A worker thread answers the server's pings while the publisher waits for commits.
-fn runtime() -> Result<Runtime> {
-    Ok(Builder::new_multi_thread().worker_threads(1).enable_all().build()?)
+/// Runs a client's futures. Its worker thread answers the server's pings while the publisher waits
+/// for commits.
+pub struct Executor(Runtime);
+
+impl Executor {
+    fn new() -> Result<Executor> {
+        Ok(Executor(Builder::new_multi_thread().worker_threads(1).enable_all().build()?))
+    }
+
+    /// Returns the future's output, or fails after a signal.
+    pub fn run<T>(&self, future: impl Future<Output = T>) -> Result<T> {
+        let mut future = pin!(future);
+        self.0.block_on(async {
+            loop {
+                match tokio::time::timeout(SIGNAL_INTERVAL, &mut future).await {
+                    Ok(output) => return Ok(output),
+                    Err(_) => signals::check()?,
+                }
+            }
+        })
+    }
 }
 
 impl Display for Destination {

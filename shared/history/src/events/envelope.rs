@@ -108,7 +108,8 @@ impl Step {
             Phase::Begin => {
                 self.phase = Phase::Done;
                 let name = &publication.name;
-                let (key, value) = (format!(r#"{{"serverName":"{name}"}}"#), format!(r#"{{"ts_ms":{}}}"#, self.time_ms));
+                let (key, value) =
+                    (format!(r#"{{"serverName":"{name}"}}"#), format!(r#"{{"ts_ms":{}}}"#, self.time_ms));
                 self.event("heartbeat", format!("{name}.heartbeat"), key, Some(value))
             }
             Phase::Tombstone(topic, key) => self.event("tombstone", topic, key, None),
@@ -132,7 +133,8 @@ impl Step {
     fn boundary(&mut self, publication: &Publication, op: &'static str, counts: &str) -> Event {
         let (status, version, time_ms) = (op.to_ascii_uppercase(), self.version.0, self.time_ms);
         let snapshot = self.is_snapshot();
-        let value = format!(r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#);
+        let value =
+            format!(r#"{{"status":"{status}","id":"{version}","ts_ms":{time_ms},"snapshot":{snapshot},{counts}}}"#);
         self.event(op, format!("{}.transaction", publication.name), format!(r#"{{"id":"{version}"}}"#), Some(value))
     }
 
@@ -146,7 +148,11 @@ impl Step {
         self.boundary(publication, "end", &counts)
     }
 
-    fn changed(&mut self, publication: &mut Publication, Change { table, kind }: Change) -> Result<Event, HistoryError> {
+    fn changed(
+        &mut self,
+        publication: &mut Publication,
+        Change { table, kind }: Change,
+    ) -> Result<Event, HistoryError> {
         let snapshot = match self.is_snapshot() {
             true if self.changes.has_next(publication)? => "true",
             true => "last",

@@ -19,11 +19,9 @@ pub fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bool) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Integer(number) => push_integer(out, *number),
-        Value::Real(number) => match serde_json::Number::from_f64(*number) {
-            Some(number) => out.push_str(&number.to_string()),
-            None if *number > 0.0 => out.push_str(r#"{"real":"Infinity"}"#),
-            None => out.push_str(r#"{"real":"-Infinity"}"#),
-        },
+        Value::Real(number) if number.is_finite() => out.push_str(ryu::Buffer::new().format_finite(*number)),
+        Value::Real(number) if *number > 0.0 => out.push_str(r#"{"real":"Infinity"}"#),
+        Value::Real(_) => out.push_str(r#"{"real":"-Infinity"}"#),
         Value::Text(bytes) => match str::from_utf8(bytes) {
             Ok(text) if is_blob_column => out.extend([r#"{"text":"#, &quoted(text), "}"]),
             Ok(text) if needs_escapes(text) => out.push_str(&quoted(text)),

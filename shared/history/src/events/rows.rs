@@ -140,7 +140,10 @@ impl ChangesetRows {
                         let has_rowid = null_key || table.key.is_empty();
                         Section { table, has_rowid, scanned: None }
                     });
-                    if section.as_ref().is_some_and(|it| it.table.width() + usize::from(it.has_rowid) != header.columns()) {
+                    if section
+                        .as_ref()
+                        .is_some_and(|it| it.table.width() + usize::from(it.has_rowid) != header.columns())
+                    {
                         return Err(mismatch("the table has other columns in the schema"));
                     }
                     (self.header, self.section) = (Some(offset), section);

@@ -217,7 +217,9 @@ impl Events {
 
     fn begin_entry(&mut self, entry: Entry) -> Result<(), HistoryError> {
         let (before, schema) = match self.stream.schema_change(&entry)? {
-            Some(change) => (Some(State { snapshot: self.snapshot(self.version)?, schema: change.before }), change.after),
+            Some(change) => {
+                (Some(State { snapshot: self.snapshot(self.version)?, schema: change.before }), change.after)
+            }
             None => (None, self.stream.schema(entry.version)?),
         };
         let after = State { snapshot: self.snapshot(entry.version)?, schema };

@@ -3,8 +3,8 @@
 use maniac_store::VersionRef;
 
 use super::{Field, Point, Relation, Rows, Type};
-use crate::{HistoryError, Stream};
 use crate::events::{Event, Events, Position, Publication, SnapshotMode, Start};
+use crate::{HistoryError, Stream};
 
 /// The declaration of `maniac_events`.
 pub const EVENTS: Relation = Relation {

@@ -1,0 +1,39 @@
+//! Change events. The cases are in `hosts/events.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn events_have_the_documented_form() {
+    run_cases("events.py", &["envelope", "options", "large_tables"]);
+}
+
+#[test]
+fn a_lost_position_is_refused_or_replaced() {
+    run_cases("events.py", &["torn_file", "pruned_history", "restored_store", "unreadable_table"]);
+}
+
+#[test]
+fn every_kind_of_store_is_published() {
+    run_cases("events.py", &["encrypted_store", "followed_file", "bucket"]);
+}
+
+#[test]
+fn nats_has_each_event_once() {
+    run_cases("events.py", &["nats_outage", "nats_limits", "nats_rivals"]);
+}
+
+#[test]
+fn random_histories_are_rebuilt() {
+    run_cases("events.py", &["random_positions", "random_file", "random_nats"]);
+}
+
+#[test]
+fn kafka_resumes_after_kills() {
+    run_cases("events.py", &["kafka_resumes", "random_kafka"]);
+}
+
+#[test]
+#[ignore = "librdkafka's mock does not fence producers; make torture runs this with another cluster"]
+fn kafka_fences_an_earlier_publisher() {
+    run_cases("events.py", &["kafka_rivals"]);
+}
