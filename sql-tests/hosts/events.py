@@ -315,6 +315,7 @@ class History:
         self.db.execute(f"PRAGMA page_size = {self.random.choice([512, 4096])}")
         self.db.execute(f"PRAGMA auto_vacuum = {self.random.choice([0, 0, 1])}")
         self.db.execute("PRAGMA synchronous = OFF")
+        self.db.execute("CREATE VIRTUAL TABLE not_published USING fts5(v UNINDEXED)")
         for number, shape in enumerate(self.SHAPES):
             self.db.executescript(f"CREATE TABLE s{number}{shape}; INSERT INTO s{number}(id, a) {ROWS.format(20)}")
 
@@ -379,7 +380,13 @@ class History:
             with contextlib.closing(shop(f"&branch={name}")) as branch:
                 for _ in range(3):
                     self.transaction(branch)
-            db.executescript(f"SELECT maniac_merge('{name}'); SELECT maniac_branch_drop('{name}')")
+                # Only a difference of many pages is merged by a fast-forward.
+                branch.execute("REPLACE INTO not_published(rowid, v) VALUES (1, hex(randomblob(200000)))")
+            try:
+                assert value(db, "SELECT maniac_merge(?) ->> 'rows'", name) is None
+            except sqlite3.OperationalError as error:
+                assert "do not prove that a branch renamed" in str(error), error
+            db.execute("SELECT maniac_branch_drop(?)", [name]).fetchall()
         else:
             db.executescript(f"CREATE TABLE {name}(id INTEGER PRIMARY KEY, a); INSERT INTO {name} {ROWS.format(9)}")
             script = f"ALTER TABLE {name} ADD b; UPDATE {name} SET b = id * 2"

@@ -9,6 +9,7 @@
 //! The events of a step depend only on the history, so a consumer can resume at any event.
 
 mod changes;
+mod cursor;
 mod envelope;
 mod json;
 mod position;

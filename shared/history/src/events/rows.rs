@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use maniac_base::Value;
 use maniac_changeset::{self as changeset, ChangesetError, Item, Op, Reader, Record, Target};
-use maniac_sqlite_format::{
-    Database, FormatError, RecordFields, RowLayout, Rows, Schema, Selection, WalkPosition, full_payload,
-};
+use maniac_sqlite_format::{Database, FormatError, Rows, Schema, Selection, WalkPosition};
 use maniac_store::Snapshot;
 
+use super::cursor::RowCursor;
 use super::publication::Publication;
 use super::table::EventTable;
 use crate::HistoryError;
@@ -125,7 +124,7 @@ impl ChangesetRows {
         let version = self.snapshot.version();
         let malformed = |source| HistoryError::Changeset { version, source };
         let mut reader = Reader::resume(&self.changeset, self.header, self.at).map_err(malformed)?;
-        let (mut bytes, mut database) = (0, None);
+        let (mut bytes, mut cursor) = (0, None);
         while bytes < CHUNK_BYTES {
             let offset = reader.offset();
             let mismatch = |what| malformed(ChangesetError::Malformed { offset, what });
@@ -146,7 +145,7 @@ impl ChangesetRows {
                     {
                         return Err(mismatch("the table has other columns in the schema"));
                     }
-                    (self.header, self.section) = (Some(offset), section);
+                    (self.header, self.section, cursor) = (Some(offset), section, None);
                     continue;
                 }
             };
@@ -154,12 +153,12 @@ impl ChangesetRows {
             let (rowid, mut row) = section.split(change.keyed());
             bytes += match (change.op, change.new) {
                 (Op::Update, Some(new)) => {
-                    if database.is_none() {
-                        database = Database::open(&*self.snapshot).map_err(schema_failed(version))?;
+                    if cursor.is_none() {
+                        cursor = RowCursor::open(&self.snapshot, &section.table).map_err(schema_failed(version))?;
                     }
-                    let database = database.as_ref().ok_or_else(|| mismatch("the database is empty"))?;
-                    let rest = Reader::resume(&self.changeset, self.header, offset).map_err(malformed)?;
-                    let after = section.find(database, &self.schema, rowid, &row, rest);
+                    let cursor = cursor.as_mut().ok_or_else(|| mismatch("the database is empty"))?;
+                    let rest = || Reader::resume(&self.changeset, self.header, offset).into_iter().flatten();
+                    let after = section.find(cursor, &self.schema, rowid, &row, rest);
                     let after = after.map_err(schema_failed(version))?;
                     let after = after.ok_or_else(|| mismatch("the table lacks the updated row"))?;
                     for (index, field) in new.fields().skip(section.has_rowid.into()).enumerate() {
@@ -188,55 +187,32 @@ impl Section {
         (rowid, row)
     }
 
-    /// Returns the row with the rowid, or else with the key of `keyed`. `rest` has the section's
-    /// changes from the current one on.
-    fn find(
+    /// Returns the row with the rowid, or else with the key of `keyed`. `rest` returns the
+    /// changeset from the current change on.
+    fn find<'r, 'c, I: Iterator<Item = Result<Item<'c>, ChangesetError>>>(
         &mut self,
-        database: &Database<'_>,
+        cursor: &'r mut RowCursor<'_>,
         schema: &Schema,
         rowid: Option<i64>,
         keyed: &[Value<'_>],
-        rest: Reader<'_>,
-    ) -> Result<Option<Vec<Value<'static>>>, FormatError> {
+        rest: impl FnOnce() -> I,
+    ) -> Result<Option<Vec<Value<'r>>>, FormatError> {
         if self.scanned.is_none() {
-            if let Some(row) = self.seek(database, schema, rowid, keyed)? {
+            let database = cursor.database;
+            if let Some(row) = cursor.seek(schema, rowid, keyed)? {
                 return Ok(Some(row));
             }
-            self.scanned = Some(self.scan(database, rest)?);
+            self.scanned = Some(self.scan(&database, rest())?);
         }
         let key = self.table.key_json(rowid, keyed);
         Ok(self.scanned.as_mut().and_then(|rows| rows.remove(&key)).filter(|row| !row.is_empty()))
     }
 
-    fn seek(
-        &self,
-        database: &Database<'_>,
-        schema: &Schema,
-        rowid: Option<i64>,
-        keyed: &[Value<'_>],
-    ) -> Result<Option<Vec<Value<'static>>>, FormatError> {
-        let EventTable { definition, key, .. } = &*self.table;
-        let found = match rowid {
-            Some(rowid) => database.seek(definition.root, rowid)?,
-            None => {
-                let key: Vec<_> = key.iter().map(|index| keyed[*index].clone().into_owned()).collect();
-                database.seek_row(schema, definition, &key)?
-            }
-        };
-        let Some((page, index)) = found else { return Ok(None) };
-        let cell = page.cell(index)?;
-        let (payload, mut fields) = (full_payload(database, &cell)?, RecordFields::default());
-        fields.parse(&payload).map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
-        let layout = RowLayout::new(definition, database.header().encoding, Selection::Changeset);
-        let row: Vec<_> = layout.row(cell.rowid, &payload, &fields).values().map(Value::into_owned).collect();
-        Ok((rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index])).then_some(row))
-    }
-
     /// Reads the rows that the remaining changes update, in one pass over the table.
-    fn scan(
+    fn scan<'c>(
         &self,
         database: &Database<'_>,
-        rest: Reader<'_>,
+        rest: impl Iterator<Item = Result<Item<'c>, ChangesetError>>,
     ) -> Result<HashMap<String, Vec<Value<'static>>>, FormatError> {
         let changes = rest.map_while(|item| if let Ok(Item::Change(change)) = item { Some(change) } else { None });
         let key = |change: changeset::Change<'_>| {
