@@ -80,6 +80,12 @@ fn kind_of(error: &ffi::Error) -> Kind {
     }
 }
 
+/// Runs a call that SQLite has made, and converts a panic to an error instead of aborting the host.
+pub fn catch_panic<T>(call: impl FnOnce() -> VfsResult<T>) -> VfsResult<T> {
+    let panicked = |_| Err(VfsError::new(Kind::Internal, "a panic was contained; this is a bug in Maniac"));
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(call)).unwrap_or_else(panicked)
+}
+
 impl From<StoreError> for VfsError {
     fn from(error: StoreError) -> VfsError {
         let mut converted = VfsError::new(error.kind(), &error);

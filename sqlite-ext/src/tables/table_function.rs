@@ -17,7 +17,7 @@ use rusqlite::vtab::{
 use rusqlite::{Connection, Result, ffi};
 
 use crate::connection::with_database;
-use crate::errors::{VfsError, VfsResult};
+use crate::errors::{VfsError, VfsResult, catch_panic};
 use crate::last_error::ErrorSlot;
 use crate::vfs::Database;
 
@@ -198,18 +198,18 @@ unsafe impl<T: TableFunction> VTabCursor for Cursor<T> {
             .map(|n| if plan & 1 << n != 0 { values.next().map(Value::try_from).transpose() } else { Ok(None) })
             .collect::<Result<_, _>>()
             .map_err(|error| rusqlite::Error::ModuleError(error.to_string()))?;
-        let rows = match T::rows_without_store(&self.arguments).transpose() {
+        let rows = catch_panic(|| match T::rows_without_store(&self.arguments).transpose() {
             Some(rows) => rows,
             // SAFETY: `db` is the connection that is running this query.
             None => unsafe { with_database(self.db, |database| T::rows(database, &self.arguments)) },
-        };
+        });
         self.rows = Some(rows.map_err(|error| self.failed(error))?);
         self.next()
     }
 
     fn next(&mut self) -> Result<()> {
-        let row = self.rows.as_mut().and_then(Iterator::next).transpose();
-        self.row = row.map_err(|error| self.failed(error.into()))?;
+        let row = catch_panic(|| Ok(self.rows.as_mut().and_then(Iterator::next).transpose()?));
+        self.row = row.map_err(|error| self.failed(error))?;
         Ok(())
     }
 

@@ -1,7 +1,6 @@
 //! Implements `sqlite3_io_methods` for a database and its journal.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use maniac_base::Kind;
 use rusqlite::ffi;
@@ -9,7 +8,7 @@ use rusqlite::ffi;
 use super::database::{Database, Pragma};
 use super::journal::Journal;
 use super::waiting;
-use crate::errors::{VfsError, VfsResult};
+use crate::errors::{VfsError, VfsResult, catch_panic};
 use crate::last_error::{ErrorSlot, report};
 
 pub enum OpenFile {
@@ -48,9 +47,7 @@ pub unsafe fn database_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Da
 
 /// Runs a VFS call. Converts an error or a panic to a result code, and records its message.
 pub fn contain(error_slot: impl FnOnce() -> ErrorSlot, call: impl FnOnce() -> VfsResult<c_int>) -> c_int {
-    let panicked = |_| Err(VfsError::new(Kind::Internal, "a panic was contained; this is a bug in Maniac"));
-    let outcome = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(panicked);
-    outcome.unwrap_or_else(|error| report(error, &error_slot()))
+    catch_panic(call).unwrap_or_else(|error| report(error, &error_slot()))
 }
 
 /// Runs one call on an open file.
