@@ -118,6 +118,7 @@ fn main() -> ExitCode {
         Some("clones") => script("clones.py"),
         Some("monitoring") => script("monitoring.py"),
         Some("events") => script("events.py"),
+        Some("tenants") => script("tenants.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),

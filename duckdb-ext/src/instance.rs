@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use maniac_base::Kind;
 use parking_lot::Mutex;
 
-use maniac_host::sessions::Sessions;
+use maniac_host::sessions::{MIRROR_LIMIT, Sessions};
 use maniac_host::{Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
 use maniac_mirror::Mirror;
+use maniac_mirror::tenants::TenantSet;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::Source;
 
@@ -44,6 +45,8 @@ const KEEP_OPEN: Duration = Duration::from_secs(5);
 pub struct Instance {
     pub sessions: Arc<Sessions>,
     mirrors: Mutex<BTreeMap<String, Arc<Mirror>>>,
+    /// Keyed by lower-case name, and locked after `mirrors`. The tenants' mirrors are in `mirrors`.
+    tenant_sets: Mutex<BTreeMap<String, Arc<TenantSet>>>,
     /// The most recently scanned store, and the time of that scan.
     last_read: Mutex<Option<(Instant, Arc<dyn Source>)>>,
     workers: WorkersHeld,
@@ -70,6 +73,7 @@ impl Instance {
         let instance = Arc::new(Instance {
             sessions: Arc::new(Sessions::new(sessions)),
             mirrors: Mutex::default(),
+            tenant_sets: Mutex::default(),
             last_read: Mutex::default(),
             workers: WorkersHeld::default(),
             handles,
@@ -89,7 +93,8 @@ impl Instance {
         if let Some(mirror) = mirrors.get(&name.to_lowercase()) {
             return Ok(mirror.clone());
         }
-        let known: Vec<&str> = mirrors.values().map(|mirror| mirror.name.as_str()).collect();
+        let mut known: Vec<&str> = mirrors.values().map(|mirror| mirror.name.as_str()).take(MIRROR_LIMIT).collect();
+        known.extend((mirrors.len() > MIRROR_LIMIT).then_some("..."));
         let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
         Err(Error::with_kind(
             Kind::NotFound,
@@ -109,16 +114,7 @@ impl Instance {
     /// Registers a mirror. Fails if its name is in use.
     pub fn add(&self, mirror: &Arc<Mirror>) -> Result<()> {
         let mut mirrors = self.mirrors.lock();
-        if let Some(other) = mirrors.get(&mirror.name.to_lowercase()) {
-            return Err(Error::with_kind(
-                Kind::Exists,
-                format!(
-                    "a mirror named {} is attached already (of {}): detach it with CALL maniac_detach('{}'), or choose \
-                 another name with schema := '...'",
-                    other.name, other.location, other.name
-                ),
-            ));
-        }
+        check_name(&mirrors, &self.tenant_sets.lock(), &mirror.name)?;
         mirrors.insert(mirror.name.to_lowercase(), mirror.clone());
         Ok(())
     }
@@ -129,6 +125,34 @@ impl Instance {
         if mirrors.get(&key).is_some_and(|known| Arc::ptr_eq(known, mirror)) {
             mirrors.remove(&key);
         }
+    }
+
+    /// Returns the set of tenants with this name, ignoring case.
+    pub fn tenant_set(&self, name: &str) -> Option<Arc<TenantSet>> {
+        self.tenant_sets.lock().get(&name.to_lowercase()).cloned()
+    }
+
+    pub fn tenant_sets(&self) -> Vec<Arc<TenantSet>> {
+        self.tenant_sets.lock().values().cloned().collect()
+    }
+
+    /// Fails if a mirror or a set of tenants has this name.
+    pub fn check_name_is_free(&self, name: &str) -> Result<()> {
+        check_name(&self.mirrors.lock(), &self.tenant_sets.lock(), name)
+    }
+
+    /// Registers a set of tenants. Fails if its name is in use.
+    pub fn add_tenant_set(&self, set: &Arc<TenantSet>) -> Result<()> {
+        let (mirrors, mut sets) = (self.mirrors.lock(), self.tenant_sets.lock());
+        check_name(&mirrors, &sets, set.name())?;
+        sets.insert(set.name().to_lowercase(), set.clone());
+        Ok(())
+    }
+
+    /// Stops a set of tenants and its mirrors, and releases their names.
+    pub fn detach_tenant_set(&self, set: &Arc<TenantSet>) {
+        set.stop();
+        self.tenant_sets.lock().retain(|_, known| !Arc::ptr_eq(known, set));
     }
 
     /// Keeps a scanned store open for `KEEP_OPEN`, because reopening it must rebuild the page
@@ -151,6 +175,9 @@ impl Instance {
         tracing::info!("the database was closed; stopping all mirrors");
         self.servers.stop_all();
         self.close_idle(Duration::ZERO);
+        // The threads of a set may be waiting for a lease, so they stop before the pool does.
+        self.workers.release();
+        self.tenant_sets().iter().for_each(|set| self.detach_tenant_set(set));
         // Refuse new leases.
         self.sessions.suspend();
         self.workers.release();
@@ -165,6 +192,24 @@ impl Instance {
         }
         alone
     }
+}
+
+fn check_name(
+    mirrors: &BTreeMap<String, Arc<Mirror>>,
+    sets: &BTreeMap<String, Arc<TenantSet>>,
+    name: &str,
+) -> Result<()> {
+    let (name, what) = match (mirrors.get(&name.to_lowercase()), sets.get(&name.to_lowercase())) {
+        (Some(other), _) => {
+            (&*other.name, format!("a mirror named {} is attached already (of {})", other.name, other.location))
+        }
+        (_, Some(set)) => {
+            (set.name(), format!("a set of tenants named {} is attached already, with other arguments", set.name()))
+        }
+        (None, None) => return Ok(()),
+    };
+    let advice = format!("detach it with CALL maniac_detach('{name}'), or choose another name with schema := '...'");
+    Err(Error::with_kind(Kind::Exists, format!("{what}: {advice}")))
 }
 
 /// Returns true if a poll found only the extension's own connections.

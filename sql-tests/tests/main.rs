@@ -78,6 +78,7 @@ mod schema_merges;
 mod schema_steps;
 mod shared_files;
 mod stored_history;
+mod tenants;
 mod tier_readers;
 mod tier_times;
 mod tpch;

@@ -48,7 +48,7 @@ pub struct Session {
     /// The statements that `run_recurring` has cached, with their run counts.
     plans: RefCell<HashMap<String, (Statement, u32)>>,
     pub(super) references: Option<References>,
-    activity: Arc<Activity>,
+    pub(super) activity: Arc<Activity>,
 }
 
 // SAFETY: DuckDB's connections may move between threads; `Session` is not `Sync`, so that two never

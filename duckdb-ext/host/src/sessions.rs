@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dashmap::DashMap;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::{Busy, Session, busy};
+use crate::{Activity, Busy, Session, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
 
@@ -184,6 +184,20 @@ impl Lease {
         look(self)
     }
 
+    /// Moves the connection to a new lease. This one must not be used until it is replaced.
+    pub fn take(&mut self) -> Lease {
+        let mut taken = Lease { session: self.session.take(), sessions: self.sessions.clone() };
+        taken.set_activity(Arc::default());
+        taken
+    }
+
+    /// Replaces the object through which other threads observe and interrupt the connection.
+    pub fn set_activity(&mut self, activity: Arc<Activity>) {
+        if let Some(session) = &mut self.session {
+            std::mem::replace(&mut session.activity, activity).end();
+        }
+    }
+
     /// Borrows another connection from the same pool, if one is free.
     pub fn another(&self) -> Option<Lease> {
         self.sessions.upgrade()?.lease().ok()
@@ -214,7 +228,7 @@ impl Deref for Lease {
     fn deref(&self) -> &Session {
         match &self.session {
             Some(session) => session,
-            None => unreachable!("a lease has its session until it is dropped"),
+            None => unreachable!("a lease has its session until it is taken or dropped"),
         }
     }
 }

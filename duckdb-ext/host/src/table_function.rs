@@ -118,6 +118,25 @@ impl Args {
         args.resolve_aliases(aliases::of_function(function))
     }
 
+    /// Returns the arguments of a call that omits all named ones.
+    pub fn new(parameters: &[Parameter], positional: Vec<Field>) -> Args {
+        let named = parameters.iter().filter_map(|parameter| match parameter {
+            Parameter::Named(name, _) => Some((*name, Field::Null)),
+            Parameter::Positional(..) => None,
+        });
+        Args { positional, named: named.collect(), ..Args::default() }
+    }
+
+    /// Returns the named arguments. Omitted ones are NULL.
+    pub fn named(&self) -> Vec<(&'static str, Field)> {
+        self.named.clone()
+    }
+
+    /// Returns a text that is equal for calls with equal arguments.
+    pub fn describe(&self) -> String {
+        format!("{:?} {:?}", self.positional, self.named)
+    }
+
     /// Moves the values of deprecated parameters to their current names.
     fn resolve_aliases(self, aliases: &[Alias]) -> Result<Args> {
         let given = || self.named.iter().filter(|(_, field)| *field != Field::Null);

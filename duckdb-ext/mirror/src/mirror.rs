@@ -68,6 +68,8 @@ pub struct Mirror {
     pub arguments: OnceLock<Args>,
     /// Names the materialized view that the thread is computing. Set when the thread starts.
     pub activity: OnceLock<Arc<Activity>>,
+    /// Schedules the worker, if it runs in a pool.
+    waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
     inner: Mutex<Inner>,
     changed: Condvar,
 }
@@ -114,6 +116,7 @@ impl Mirror {
             tier_role,
             activity: OnceLock::new(),
             arguments: OnceLock::new(),
+            waker: OnceLock::new(),
             inner: Mutex::new(Inner {
                 desired_state: DesiredState::Running,
                 urgent: Version(0),
@@ -208,6 +211,20 @@ impl Mirror {
         self.inner.lock().thread = Some(thread);
     }
 
+    pub(crate) fn set_waker(&self, waker: Box<dyn Fn() + Send + Sync>) {
+        self.waker.get_or_init(|| waker);
+    }
+
+    pub(crate) fn table_changes(&self) -> u64 {
+        self.inner.lock().report.table_changes
+    }
+
+    /// Returns true if the worker may have something to read after `seen`. It opens no file. Other
+    /// branches count only while a caller waits, who may have named one of their versions.
+    pub(crate) fn has_commits_after(&self, seen: Version) -> bool {
+        self.source.known_heads().is_none_or(|heads| heads.branch > seen || heads.store > seen && self.is_urgent())
+    }
+
     /// Returns the state for a worker that starts or resumes at the version `complete`.
     pub(crate) fn initial_state(&self, complete: Version) -> State {
         match self.source.head() {
@@ -259,22 +276,26 @@ impl Mirror {
         inner.report.copying = Some((table.to_string(), counter));
     }
 
-    /// Cancels a reported table load, stops the worker after its current batch, and waits for it.
-    /// Also stops the lake tier.
-    pub fn stop(&self) {
-        let thread = {
+    /// Cancels a reported table load, and asks the worker to stop after its current batch.
+    pub fn request_stop(&self) {
+        {
             let mut inner = self.inner.lock();
             inner.desired_state = DesiredState::Stopped;
             if let Some((_, counter)) = &inner.report.copying {
                 counter.cancel();
             }
-            inner.thread.take()
-        };
+        }
         self.wake();
+    }
+
+    /// Requests a stop, and waits for it. Also stops the lake tier.
+    pub fn stop(&self) {
+        self.request_stop();
+        let thread = self.inner.lock().thread.take();
         match thread {
             // A thread that panicked has ended too, and has reported it.
             Some(thread) => drop(thread.join()),
-            // The thread has not started, or another caller is joining it.
+            // The worker is in a pool or has not started, or another caller is joining it.
             None => {
                 let mut inner = self.inner.lock();
                 while inner.report.state != State::Detached {
@@ -451,8 +472,9 @@ impl Mirror {
         }
     }
 
-    /// Reports the pause, and sleeps until it ends or a command arrives.
-    pub(crate) fn sleep_while_paused(&self) {
+    /// Reports the pause, and sleeps until it ends or a command arrives. A worker in a pool does not
+    /// sleep, and gets false if it would have to.
+    pub(crate) fn sleep_while_paused(&self) -> bool {
         let mut inner = self.inner.lock();
         // Report the pause under the lock and after every wakeup: a caller may have resumed, or
         // resumed and paused again, in the meantime.
@@ -462,8 +484,12 @@ impl Mirror {
                 inner.report.retry = None;
                 self.changed.notify_all();
             }
+            if self.waker.get().is_some() {
+                return false;
+            }
             self.changed.wait(&mut inner);
         }
+        true
     }
 
     /// Pauses after a permanent error. The report changes under the same lock, so a `maniac_resume`
@@ -480,5 +506,6 @@ impl Mirror {
     fn wake(&self) {
         self.changed.notify_all();
         self.source.interrupt();
+        self.waker.get().inspect(|wake| wake());
     }
 }

@@ -79,7 +79,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// Fails if the state row cannot be updated. It then still names this process as the owner.
-    pub fn detach(mut self) -> Result<()> {
+    pub fn detach(&mut self) -> Result<()> {
         let release = |cx: &mut Context| {
             state::release(cx.sink.connection(), cx.state.version)?;
             cx.set_commit_message("detached")

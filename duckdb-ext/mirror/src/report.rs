@@ -76,6 +76,8 @@ pub struct Report {
     pub widened: u64,
     /// The columns that are widened or renamed, including by earlier attachments.
     pub altered_columns: Vec<AlteredColumn>,
+    /// Increases whenever the mirror's tables or columns may have changed.
+    pub(crate) table_changes: u64,
     /// The source's views.
     pub views: Vec<SourceView>,
     /// The materialized views.
@@ -134,6 +136,7 @@ impl Report {
             batches: 0,
             widened: 0,
             altered_columns: Vec::new(),
+            table_changes: 0,
             views: Vec::new(),
             maintained_views: Vec::new(),
             rounded: 0,
@@ -261,6 +264,7 @@ pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let stopped = mapper.stopped().values().map(|stopped| stopped.reason.clone()).collect();
     let (mappings, lineage) = (mapper.mappings().clone(), Arc::new(mapper.lineage().clone()));
     move |report| {
+        report.table_changes += 1;
         (report.altered_columns, report.stopped, report.mappings, report.lineage) =
             (altered, stopped, mappings, lineage)
     }

@@ -103,6 +103,13 @@ pub trait SchemaWriter: Send {
     /// Returns the connection on which the sink writes.
     fn connection(&self) -> &Connection;
 
+    /// Returns the session for replacing it between transactions. Call
+    /// [`SchemaWriter::configure_session`] before a new one is used.
+    fn session_mut(&mut self) -> &mut Lease;
+
+    /// Applies the settings that the sink expects to a session that others may have used.
+    fn configure_session(&mut self) {}
+
     /// Returns the connection's DuckDB session.
     fn session(&self) -> &Lease {
         &self.connection().session

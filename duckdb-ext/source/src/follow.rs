@@ -24,11 +24,16 @@ pub fn store_of(location: String) -> String {
 /// # Errors
 /// Fails if the file or the store is unsuitable or cannot be read.
 pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileFollower>> {
-    let (file, key) = (Path::new(file), KeyChoice::of_parameter(keyfile));
-    let store = maniac_follow::open_store(file, Path::new(directory), &key).map_err(of_follower)?;
-    let follower = FileFollower::start(&store, file, false).map_err(of_follower)?;
+    let key = KeyChoice::of_parameter(keyfile);
+    let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key).map_err(of_follower)?;
+    let follower = start_following(&store, file)?;
     follower.catch_up(TIMEOUT, &mut |_, _| true).map_err(of_follower)?;
-    Ok(Arc::new(follower))
+    Ok(follower)
+}
+
+/// Starts a follower, and returns at once.
+pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Arc<FileFollower>> {
+    FileFollower::start(store, Path::new(file), false).map(Arc::new).map_err(of_follower)
 }
 
 pub(super) fn of_follower(error: FollowError) -> Error {

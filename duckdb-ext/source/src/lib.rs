@@ -10,6 +10,7 @@ mod records;
 mod scan;
 mod store;
 mod tables;
+pub mod tenants;
 
 pub use follow::{follow, store_of};
 pub use local::open;

@@ -22,7 +22,7 @@ use super::tables::{is_mirrored, source_table};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Key;
 use maniac_model::source::{
-    Backlog, Commit, Commits, Identity, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
+    Backlog, Commit, Commits, Heads, Identity, Row, Source, SourceTable, TableChange, TableFilter, TableScan,
 };
 
 const ROWS_PER_READ: usize = 2048;
@@ -54,6 +54,11 @@ impl Source for LocalSource {
     fn head(&self) -> Result<Version> {
         self.check_location()?;
         Ok(self.store().refs().branch_by_id(self.branch).map_err(of_store)?.head)
+    }
+
+    fn known_heads(&self) -> Option<Heads> {
+        let store = self.store();
+        Some(Heads { store: store.head(), branch: store.branch_head(self.branch).ok()? })
     }
 
     fn catch_up(&self, timeout: Duration) -> Result<()> {

@@ -57,6 +57,13 @@ impl LocalSource {
         Ok(LocalSource { opened, keyfile, branch: branch.id, identity, records: Arc::default(), follower: None })
     }
 
+    /// Returns another branch of the same store.
+    pub(super) fn with_branch(self, branch: BranchId, identity: Identity) -> LocalSource {
+        let store = self.store();
+        let opened = Arc::new(RwLock::new((store.clone(), Stream::new(&store, branch))));
+        LocalSource { opened, branch, identity, records: Arc::default(), ..self }
+    }
+
     pub(super) fn store(&self) -> Arc<Store> {
         self.opened.read().0.clone()
     }

@@ -10,6 +10,7 @@ use super::base_mirror::fork_of;
 use super::lake_tier::{self, LakeTier};
 use super::progress::Progress;
 use super::reattach::{self, rows};
+use super::shared_resources::SharedResources;
 use super::{limits, tier_rules};
 use crate::instance::Instance;
 use maniac_follow::{FileFollower, default_store, is_plain_file};
@@ -69,8 +70,12 @@ pub static RESYNC: Function<Instance> = Function {
     columns: ATTACH.columns,
     is_long: |_, _| true,
     start: |instance, args| {
+        let name = args.text_at(0, "the mirror's name")?;
+        if let Some(resynced) = instance.tenant_sets().iter().find_map(|set| set.resync(&name)) {
+            return reattach::summary_rows(instance, &*resynced?);
+        }
         let mirror = instance
-            .mirror(&args.text_at(0, "the mirror's name")?)
+            .mirror(&name)
             .map_err(|error| Error::with_kind(error.kind(), format!("{error}, with resync := true")))?;
         attach(instance, &mirror.arguments.wait().or(vec![("resync", Field::Boolean(true))]))
     },
@@ -80,6 +85,11 @@ const DEFAULT_BRANCH: &str = "main";
 const DEFAULT_BATCH_SIZE: i64 = 1000;
 
 fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    attach_with(instance, args, None)
+}
+
+/// Attaches a mirror. It gets a thread and a connection of its own, unless it is a tenant.
+pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&SharedResources>) -> Result<Rows> {
     args.text("config")
         .filter(|given| Document::is_path(given))
         .map_or(Ok(()), |path| access::check(instance, &path))?;
@@ -95,8 +105,12 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let selection = Selection { tables: args.texts("tables"), exclude: args.texts("exclude_tables") };
     let on_mismatch = on_mismatch(args)?;
     let branch = maniac_source::branch_of(&given, args.text("branch"))?;
-    let (location, follower) = follow_if_plain(instance, &given, args)?;
-    let open = || maniac_source::open(&location, &branch, keyfile.as_deref(), follower.clone());
+    let (location, follower) =
+        shared.map_or_else(|| follow_if_plain(instance, &given, args), |_| Ok((given.clone(), None)))?;
+    let open = || match shared {
+        Some(shared) => shared.open(instance, &location, &branch, keyfile.as_deref()),
+        None => maniac_source::open(&location, &branch, keyfile.as_deref(), follower.clone()),
+    };
     let source = open()?;
     let schema = args.text("schema").unwrap_or_else(|| default_name(&given, &branch));
     if schema.is_empty() {
@@ -104,15 +118,12 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     let session = instance.sessions.lease()?;
     let (target, link) = resolve_target(&session, args, &schema)?;
+    shared.map_or(Ok(()), |shared| shared.check_target(&target))?;
     let maintenance = MaintenanceChange {
         every: args.seconds("maintenance_interval", Duration::ZERO)?,
         keep: args.seconds("snapshot_retention", Duration::ZERO)?,
     };
-    if !target.lake && link.is_none() && (!maintenance.is_none() || args.boolean("direct_writes").is_some()) {
-        return Err(Error::input(
-            "maintenance_interval, snapshot_retention and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
-        ));
-    }
+    check_lake_options(args, target.lake || link.is_some())?;
     if let Some(configured) = &mut configured {
         configured.check(&session, &*source)?;
         configured.locate_key(limits::lower(&session, &configured.config.duckdb))?;
@@ -175,7 +186,10 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         report.rejected = attached.iter().map(|table| table.copied.rejected).sum();
         report.failed = attached.iter().map(|table| table.copied.failed).sum();
     });
-    maniac_mirror::start(&instance.sessions, &mirror, pipeline)?;
+    match shared {
+        Some(shared) => shared.workers.add(&mirror, pipeline)?,
+        None => maniac_mirror::start(&instance.sessions, &mirror, pipeline)?,
+    }
     reservation.kept = true;
     let started = lake.map_or(Ok(()), |(_, lake)| lake.start(instance));
     let configure = |configured: AttachConfig| {
@@ -189,6 +203,17 @@ fn attach(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     mirror.back_up();
     Ok(rows)
+}
+
+/// Fails if options for a lake are given without one.
+pub fn check_lake_options(args: &Args, has_lake: bool) -> Result<()> {
+    let has_schedule = ["maintenance_interval", "snapshot_retention"].iter().any(|name| args.text(name).is_some());
+    if !has_lake && (has_schedule || args.boolean("direct_writes").is_some()) {
+        return Err(Error::input(
+            "maintenance_interval, snapshot_retention and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the location of the store. For a plain SQLite file, also starts its follower.
@@ -245,7 +270,7 @@ impl Drop for NameReservation<'_> {
     }
 }
 
-fn settings_of(args: &Args) -> Result<BatchOptions> {
+pub fn settings_of(args: &Args) -> Result<BatchOptions> {
     let batch_size = match args.integer("batch_size").unwrap_or(DEFAULT_BATCH_SIZE) {
         size @ 1.. => size as usize,
         size => return Err(Error::input(format!("batch_size := {size} is too small: give 1 or more"))),
@@ -261,7 +286,7 @@ fn settings_of(args: &Args) -> Result<BatchOptions> {
     Ok(BatchOptions { batch_size, batch_timeout, direct_writes: args.boolean("direct_writes").unwrap_or(true) })
 }
 
-fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {
+pub fn on_mismatch(args: &Args) -> Result<Option<OnMismatch>> {
     let Some(text) = args.text("on_mismatch") else { return Ok(None) };
     let unknown =
         |()| Error::input(format!("on_mismatch := '{text}' is not known: give 'widen', 'error', 'round' or 'null'"));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
-    attach, branches, config, control, copy, evolve, history, maintain, map, materialized_views, monitor, rows, scan,
-    snapshot, status, tiers, time_travel, transaction, views,
+    attach, attach_all, branches, config, control, copy, evolve, history, maintain, map, materialized_views, monitor,
+    rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
@@ -47,6 +47,8 @@ static FUNCTIONS: Function<Instance> = Function {
 static TABLES: &[&Function<Instance>] = &[
     &attach::ATTACH,
     &attach::RESYNC,
+    &attach_all::ATTACH_ALL,
+    &tenants::TENANTS,
     &config::CONFIG,
     &control::DETACH,
     &control::PAUSE,

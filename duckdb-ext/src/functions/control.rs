@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use maniac_base::Version;
 
+use super::tenants;
 use crate::instance::Instance;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::tenants::TenantSet;
 use maniac_mirror::{DesiredState, Mirror, State};
 use maniac_model::error::{Error, Result};
 
@@ -23,11 +25,16 @@ pub static DETACH: Function<Instance> = Function {
     columns: COLUMNS,
     is_long: |_, _| false,
     start: |instance, args| {
+        if let Some(set) = tenant_set(instance, args) {
+            let mirrors = tenants::mirrors(&set);
+            instance.detach_tenant_set(&set);
+            return Ok(state_rows(&mirrors));
+        }
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
-        Ok(state_row(&mirror))
+        Ok(state_rows(&[mirror]))
     },
 };
 
@@ -62,7 +69,15 @@ pub static WAIT: Function<Instance> = Function {
     start: wait,
 };
 
+fn tenant_set(instance: &Instance, args: &Args) -> Option<Arc<TenantSet>> {
+    instance.tenant_set(&args.text_at(0, NAME).ok()?)
+}
+
 fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Result<Rows> {
+    if let Some(mirrors) = tenant_set(instance, args).map(|set| tenants::mirrors(&set)) {
+        mirrors.iter().try_for_each(|mirror| mirror.interrupting(None, || mirror.set_desired_state(desired_state)))?;
+        return Ok(state_rows(&mirrors));
+    }
     let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
     mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
     // The lake tier may have stopped after an error, so resume it too. It needs no pause, because
@@ -73,17 +88,16 @@ fn ask(instance: &Arc<Instance>, args: &Args, desired_state: DesiredState) -> Re
     {
         lake.set_desired_state(desired_state)?;
     }
-    Ok(state_row(&mirror))
+    Ok(state_rows(&[mirror]))
 }
 
 /// Returns true if the wait is likely to take longer than one batch.
 fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
     let mirror = args.text_at(0, NAME).and_then(|name| instance.mirror(&name));
-    mirror.is_ok_and(|mirror| mirror.report().state != State::Streaming)
+    tenant_set(instance, args).is_some() || mirror.is_ok_and(|mirror| mirror.report().state != State::Streaming)
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
     if super::transaction::is_open(instance, args.caller)? {
         return Err(Error::input(
             "maniac_wait cannot run inside a transaction, whose snapshot would not show the new rows: call it \
@@ -92,6 +106,15 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     let timeout = args.duration("timeout", Duration::ZERO)?.unwrap_or(DEFAULT_TIMEOUT);
     let at = args.text("version");
+    if let Some(set) = tenant_set(instance, args) {
+        if at.is_some() {
+            return Err(Error::input(
+                "each tenant has its own versions: leave version out, or name one tenant's mirror",
+            ));
+        }
+        return tenants::wait(&set, timeout).map(|()| state_rows(&tenants::mirrors(&set)));
+    }
+    let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
     let version = match at.as_deref().and_then(|at| at.trim().parse::<i64>().ok()) {
         // The version need not be committed yet.
         Some(number @ 0..) => Version(number as u64),
@@ -104,15 +127,17 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         }
     };
     mirror.wait(version, timeout)?;
-    Ok(state_row(&mirror))
+    Ok(state_rows(&[mirror]))
 }
 
-fn state_row(mirror: &Arc<Mirror>) -> Rows {
-    let report = mirror.report();
-    let row = vec![
-        Field::text(mirror.name.clone()),
-        Field::text(report.visible_state().0.to_string()),
-        Field::Integer(report.complete.0 as i64),
-    ];
-    Box::new(std::iter::once(Ok(row)))
+fn state_rows(mirrors: &[Arc<Mirror>]) -> Rows {
+    let row = |mirror: &Arc<Mirror>| {
+        let report = mirror.report();
+        Ok(vec![
+            Field::text(mirror.name.clone()),
+            Field::text(report.visible_state().0.to_string()),
+            Field::Integer(report.complete.0 as i64),
+        ])
+    };
+    Box::new(mirrors.iter().map(row).collect::<Vec<_>>().into_iter())
 }

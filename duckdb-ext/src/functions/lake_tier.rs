@@ -80,7 +80,7 @@ impl Drop for LakeTier {
         if !self.is_started {
             let _lake = self.mirror.lake_lock.as_deref().map(Mutex::lock);
             // If this fails, the next applier takes over from this one anyway.
-            if let Some(Err(error)) = self.pipeline.take().map(Pipeline::detach) {
+            if let Some(Err(error)) = self.pipeline.take().map(|mut pipeline| pipeline.detach()) {
                 tracing::warn!(mirror = self.mirror.name, kind = ?error.kind(), "cannot detach the lake tier");
             }
             self.mirror.mark_detached();

@@ -2,6 +2,7 @@
 
 mod access;
 mod attach;
+mod attach_all;
 mod attach_config;
 mod base_mirror;
 mod branches;
@@ -23,9 +24,11 @@ mod progress;
 mod reattach;
 mod rows;
 mod scan;
+mod shared_resources;
 mod snapshot;
 mod status;
 mod store_args;
+mod tenants;
 mod tier_rules;
 mod tiers;
 mod time_travel;

@@ -20,6 +20,13 @@ pub fn rows(attached: Vec<LoadedTable>, version: Version) -> Rows {
     }))
 }
 
+/// Returns the same result for a running mirror.
+pub fn summary_rows(instance: &Instance, mirror: &Mirror) -> Result<Rows> {
+    let (session, _lake) = (instance.sessions.lease()?, mirror.lake_lock.as_deref().map(Mutex::lock));
+    let summary = MirrorSummary::read(&session, &mirror.target, &mirror.source.identity())?;
+    Ok(rows(summary.tables, summary.version))
+}
+
 /// The source, target and options of a call.
 pub struct Request<'a> {
     pub identity: &'a Identity,

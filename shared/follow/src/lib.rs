@@ -15,6 +15,7 @@
 mod comparison;
 mod database_file;
 mod error;
+mod fingerprint;
 mod follower;
 mod frame_queue;
 mod relation;
@@ -26,5 +27,6 @@ mod wal_reader;
 mod worker;
 
 pub use error::FollowError;
+pub use fingerprint::FileFingerprint;
 pub use follower::{FileFollower, catch_up, default_store, is_plain_file, open_store, unfollow};
 pub use relation::{FOLLOWER, follower};

@@ -491,6 +491,19 @@ fn read_words(disk: &dyn Disk, dir: &Path) -> Option<(Vec<u64>, u64)> {
     Some((words.collect(), stat.identity.1))
 }
 
+/// The words of `HEAD` that identify a store and its visible version. Every commit changes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeadFingerprint([u8; 64]);
+
+impl HeadFingerprint {
+    /// Reads the fingerprint without opening the store. Returns `None` if `HEAD` cannot be read.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Option<HeadFingerprint> {
+        let mut bytes = [0; 64];
+        disk.open(&head_path(dir), Open::Read).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+        Some(HeadFingerprint(bytes))
+    }
+}
+
 /// Returns true if `HEAD` was created since the last boot, and is not a copy.
 pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
     read_words(disk, dir)

@@ -44,7 +44,7 @@ pub use create::{create_log, create_log_copy, log_exists, needs_recovery};
 pub use draft::{Draft, Prepared, StoredBytes};
 pub use entry::{BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote, TransactionNote};
 pub use error::LogError;
-pub use head::{Head, LogEnd, TruncationCount};
+pub use head::{Head, HeadFingerprint, LogEnd, TruncationCount};
 pub use inspect::{Inspected, inspect};
 pub use key::{Keys, open as open_key, open_key_file};
 pub use lock::{LockFile, LockName};

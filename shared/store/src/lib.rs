@@ -80,7 +80,7 @@ pub use limits::Limits;
 pub use lock::{Task, TaskLock};
 pub use maniac_chunk::{Compression, Method};
 pub use maniac_crypto::{GivenKey, KeyChoice, MasterKey, set_process_key};
-pub use maniac_log::{Durability, EntryKind, FORMAT, Header, LogError, StoreId, TruncationCount};
+pub use maniac_log::{Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, StoreId, TruncationCount};
 pub use open::OpenOptions;
 pub use rebuild::Rebuilder;
 pub use refs::{Branch, Refs};

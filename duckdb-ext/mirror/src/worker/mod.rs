@@ -1,8 +1,13 @@
-//! Runs a mirror's worker thread: the scheduler decides, and the worker acts and reports.
+//! Runs a mirror's worker, on its own thread or in a pool: the scheduler decides, and the worker
+//! acts and reports.
 
 mod batch_reader;
 mod checkpoints;
+mod launch;
+mod pool;
 pub mod scheduler;
 mod thread;
+mod turn;
 
-pub use thread::start;
+pub use launch::start;
+pub use pool::WorkerPool;

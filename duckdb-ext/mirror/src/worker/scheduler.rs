@@ -25,6 +25,8 @@ const BASE_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A mirror is idle if no batch has started for this long.
 const IDLE_AFTER: Duration = Duration::from_secs(4);
+/// After a batch, a worker keeps its thread of a pool for this long, unless another one needs it.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// The part of a mirror's status that affects scheduling.
 #[derive(Clone, Copy)]
@@ -128,6 +130,20 @@ impl Scheduler {
 
     pub fn is_idle(&self, now: Instant) -> bool {
         self.last_batch.is_none_or(|(start, _)| now - start >= IDLE_AFTER)
+    }
+
+    /// Returns how much longer a worker in a pool may wait for a commit on its thread.
+    pub fn linger(&self, now: Instant) -> Duration {
+        self.last_batch.map_or(Duration::ZERO, |(start, _)| (start + LINGER).saturating_duration_since(now))
+    }
+
+    /// Returns the time at which a worker has work even without a commit. `has_idle_work` says that
+    /// it has not been idle since its last batch.
+    pub fn next_timer(&self, work: PendingWork, has_idle_work: bool, now: Instant) -> Option<Instant> {
+        let maintenance =
+            (!self.maintenance_interval.is_zero()).then(|| self.last_maintenance + self.maintenance_interval);
+        let idle = self.last_batch.filter(|_| has_idle_work).map(|(start, _)| start + IDLE_AFTER);
+        [maintenance, idle, work.refresh_in.map(|left| now + left)].into_iter().flatten().min()
     }
 
     pub fn poll_at_once(&mut self) {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_disk::os::{ReopenGuard, lower_thread_priority, thread_cpu_time};
 use maniac_host::busy;
-use maniac_host::sessions::Sessions;
+use maniac_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Commit, now_ms};
 use maniac_sink::Wal;
@@ -24,59 +24,14 @@ use crate::tiers::lake_tier::InventoryTrigger;
 use crate::worker::batch_reader::BatchReader;
 use crate::worker::checkpoints;
 use crate::worker::scheduler::{Action, LAKE_POLL_INTERVAL, PendingWork, Reaction, Scheduler};
+use crate::worker::turn::{Turn, Wakeup};
 
 /// While commits accumulate, the worker counts them at this interval, so that a writer does not
 /// have to wake it for each one.
 const COUNT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts the worker thread of a mirror that has just been attached.
-///
-/// # Errors
-/// Fails if DuckDB cannot be queried for the database's file, or if the thread cannot be spawned.
-pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<()> {
-    let applier = &pipeline.applier;
-    let connection = applier.connection();
-    let wal = Wal::find(connection)?;
-    mirror.activity.get_or_init(|| connection.session.activity().clone());
-    let guard = connection.target.file(&connection.session)?.and_then(|path| ReopenGuard::new(path.as_ref()));
-    let at = applier.version();
-    let state = mirror.initial_state(at);
-    let (tables, direct_writes) = (report_tables(applier), applier.sink().capabilities().direct_writes.clone());
-    let source_views = applier.source_views().list();
-    report_views(mirror, applier);
-    mirror.update(|report| {
-        tables(report);
-        report.views = source_views;
-        report.direct_writes = direct_writes;
-        report.applied = at;
-        report.complete = at;
-        report.state = state;
-        report.copying = None;
-    });
-    let interval = applier.maintenance_settings().map_or(Duration::ZERO, |settings| settings.every);
-    let scheduler = Scheduler::new(interval, mirror.target.keeps_snapshots(), Instant::now());
-    let (sessions, shared) = (Arc::downgrade(sessions), mirror.clone());
-    let thread = std::thread::Builder::new()
-        .name(format!("maniac {}", mirror.name))
-        .spawn(move || {
-            let _span =
-                tracing::error_span!("mirror", mirror = shared.name, database = shared.target.catalog).entered();
-            tracing::info!(version = at.0, "mirror started");
-            let reader = BatchReader::default();
-            let worker = Worker { sessions, mirror: &shared, pipeline, scheduler, reader, wal };
-            let outcome = catch_unwind(AssertUnwindSafe(|| worker.run()));
-            drop(guard);
-            shared.update(|report| {
-                report.state = State::Detached;
-                if outcome.is_err() {
-                    tracing::error!("the mirror's thread panicked");
-                    report.record_error(&Error::source("the mirror's thread panicked; this is a defect"));
-                }
-            });
-        })
-        .map_err(|error| Error::input(format!("cannot start a thread: {error}")))?;
-    mirror.set_thread(thread);
-    Ok(())
+fn span(mirror: &Mirror) -> tracing::Span {
+    tracing::error_span!("mirror", mirror = mirror.name, database = mirror.target.catalog)
 }
 
 /// Publishes the materialized views, and wakes the callers that wait for the mirror.
@@ -89,6 +44,8 @@ fn report_views(mirror: &Mirror, applier: &Applier) {
 enum Abort {
     /// The process is exiting or the database has closed, so DuckDB must not be called.
     Shutdown,
+    /// The worker's turn in a pool has ended.
+    Parked(Wakeup),
     Failed(Error),
 }
 
@@ -100,36 +57,105 @@ impl From<Error> for Abort {
 
 type ActionResult<T = ()> = std::result::Result<T, Abort>;
 
-struct Worker<'a> {
+pub struct Worker {
     sessions: Weak<Sessions>,
-    mirror: &'a Mirror,
+    mirror: Arc<Mirror>,
     pipeline: Pipeline,
     scheduler: Scheduler,
     reader: BatchReader,
     wal: Option<Wal>,
+    /// Set while the worker runs in a pool, where it ends its turn instead of sleeping.
+    turn: Option<Turn>,
+    /// The worker has reported a pause, and not yet its end.
+    is_paused: bool,
+    /// A batch has been applied since the worker was last idle.
+    has_idle_work: bool,
+    has_panicked: bool,
+    reopen_guard: Option<ReopenGuard>,
 }
 
-impl Worker<'_> {
-    fn run(mut self) {
+impl Worker {
+    /// Publishes the status of a mirror that has just been attached.
+    pub fn new(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<Worker> {
+        let applier = &pipeline.applier;
+        let connection = applier.connection();
+        let wal = Wal::find(connection)?;
+        let reopen_guard =
+            connection.target.file(&connection.session)?.and_then(|path| ReopenGuard::new(path.as_ref()));
+        let at = applier.version();
+        let state = mirror.initial_state(at);
+        let (tables, direct_writes) = (report_tables(applier), applier.sink().capabilities().direct_writes.clone());
+        let source_views = applier.source_views().list();
+        report_views(mirror, applier);
+        mirror.update(|report| {
+            tables(report);
+            report.views = source_views;
+            report.direct_writes = direct_writes;
+            report.applied = at;
+            report.complete = at;
+            report.state = state;
+            report.copying = None;
+        });
+        let interval = applier.maintenance_settings().map_or(Duration::ZERO, |settings| settings.every);
+        span(mirror).in_scope(|| tracing::info!(version = at.0, "mirror started"));
+        Ok(Worker {
+            sessions: Arc::downgrade(sessions),
+            mirror: mirror.clone(),
+            scheduler: Scheduler::new(interval, mirror.target.keeps_snapshots(), Instant::now()),
+            pipeline,
+            reader: BatchReader::default(),
+            wal,
+            turn: None,
+            is_paused: false,
+            has_idle_work: false,
+            has_panicked: false,
+            reopen_guard,
+        })
+    }
+
+    /// Takes the worker's connection. It must not run until it has been given another.
+    pub fn take_session(&mut self) -> Lease {
+        self.pipeline.applier.context().sink.session_mut().take()
+    }
+
+    /// Moves a connection to the worker.
+    pub fn give_session(&mut self, session: &mut Lease) {
+        let (sink, mut session) = (self.pipeline.applier.context().sink, session.take());
+        session.set_activity(self.mirror.activity.get_or_init(Arc::default).clone());
+        *sink.session_mut() = session;
+        busy().inspect(|_| sink.configure_session());
+    }
+
+    /// Runs until the turn ends, and returns the events that call for the next one. Returns `None`
+    /// when the mirror has stopped, after which the caller must call `finish`.
+    pub fn run(&mut self, turn: Option<Turn>) -> Option<Wakeup> {
+        let _span = span(&self.mirror).entered();
+        self.turn = turn;
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.run_until_parked()));
+        self.has_panicked = outcome.is_err();
+        outcome.ok().flatten()
+    }
+
+    fn run_until_parked(&mut self) -> Option<Wakeup> {
         if self.mirror.lake_tier_link().is_some() {
             lower_thread_priority();
         }
         loop {
             let outcome = match self.run_command().map(|()| self.mirror.desired_state()) {
-                Ok(DesiredState::Running) => self.step(),
-                Ok(DesiredState::Paused) => {
-                    self.pause();
-                    continue;
-                }
-                Ok(DesiredState::Stopped) | Err(_) => break,
+                Ok(DesiredState::Running) if !self.is_paused => self.step(),
+                Ok(DesiredState::Running | DesiredState::Paused) => self.pause(),
+                Ok(DesiredState::Stopped) | Err(_) => return None,
+            };
+            let outcome = match outcome {
+                Err(Abort::Failed(error)) => self.handle_error(&error),
+                outcome => outcome,
             };
             match outcome {
-                Ok(()) => {}
-                Err(Abort::Failed(error)) => self.handle_error(&error),
-                Err(Abort::Shutdown) => break,
+                Err(Abort::Parked(wakeup)) => return Some(wakeup),
+                Err(Abort::Shutdown) => return None,
+                Ok(()) | Err(Abort::Failed(_)) => {}
             }
         }
-        self.detach();
     }
 
     fn with_duckdb<T>(&mut self, work: impl FnOnce(&mut Pipeline) -> Result<T>) -> ActionResult<T> {
@@ -143,15 +169,19 @@ impl Worker<'_> {
             Ok(())
         })?;
         // This also wakes the caller that waits for the command.
-        report_views(self.mirror, &self.pipeline.applier);
+        report_views(&self.mirror, &self.pipeline.applier);
         Ok(())
     }
 
     /// Blocks until the mirror is resumed or stopped, or a command arrives.
-    fn pause(&mut self) {
-        let mirror = self.mirror;
-        mirror.sleep_while_paused();
+    fn pause(&mut self) -> ActionResult {
+        let mirror = &self.mirror;
+        self.is_paused = true;
+        if !mirror.sleep_while_paused() {
+            return Err(Abort::Parked(Wakeup::default()));
+        }
         if mirror.desired_state() != DesiredState::Paused {
+            self.is_paused = false;
             let state = mirror.initial_state(mirror.report().complete);
             mirror.update(|report| {
                 report.state = state;
@@ -159,11 +189,12 @@ impl Worker<'_> {
             });
             self.scheduler.poll_at_once();
         }
+        Ok(())
     }
 
     /// Runs one action of the scheduler, and the background work between actions.
     fn step(&mut self) -> ActionResult {
-        let mirror = self.mirror;
+        let mirror = &self.mirror.clone();
         self.sync_tiers()?;
         mirror.begin_attempt();
         let before = self.pipeline.applier.version();
@@ -178,7 +209,8 @@ impl Worker<'_> {
                 mirror.sleep_until(Instant::now() + time);
                 Ok(())
             }
-            Action::Poll { after, timeout } => self.poll(after, timeout),
+            Action::Poll { after, timeout } if self.turn.is_none() => self.poll(after, timeout),
+            Action::Poll { after, timeout } => self.poll_in_turn(after, timeout, work),
         };
         self.pipeline.migration.discard_obsolete_shadow(&self.pipeline.applier);
         match outcome {
@@ -196,32 +228,51 @@ impl Worker<'_> {
         Ok(())
     }
 
-    fn handle_error(&mut self, error: &Error) {
-        let (mirror, failures) = (self.mirror, self.mirror.health().failures + 1);
+    fn handle_error(&mut self, error: &Error) -> ActionResult {
+        let (mirror, failures) = (&self.mirror.clone(), self.mirror.health().failures + 1);
         let reaction = self.scheduler.on_error(error, failures, mirror.has_request());
         tracing::warn!(kind = ?error.kind(), failures, ?reaction, "the mirror could not advance");
         match reaction {
-            Reaction::AwaitCommit(seen) => mirror.update(|report| {
-                report.retry = None;
-                if report.stuck.replace(seen).is_none() {
-                    report.errors += 1;
-                }
-                report.state = State::Error;
-                report.set_last_error(error);
-            }),
+            Reaction::AwaitCommit(seen) => {
+                // The worker cannot become idle before that commit.
+                self.has_idle_work = false;
+                mirror.update(|report| {
+                    report.retry = None;
+                    if report.stuck.replace(seen).is_none() {
+                        report.errors += 1;
+                    }
+                    report.state = State::Error;
+                    report.set_last_error(error);
+                });
+            }
             Reaction::RetryNow => {}
             Reaction::GiveUp => mirror.give_up(|report| report.record_failure(error, None)),
             Reaction::RetryAfter(delay) => {
                 let retry = Retry { failures, at_ms: now_ms() + delay.as_millis() as i64 };
                 mirror.update(|report| report.record_failure(error, Some(retry)));
+                if self.turn.is_some() {
+                    return Err(Abort::Parked(Wakeup::at(Instant::now() + delay)));
+                }
                 mirror.sleep_until(Instant::now() + delay);
             }
+        }
+        Ok(())
+    }
+
+    /// Polls if there is something to do, and otherwise ends the turn.
+    fn poll_in_turn(&mut self, after: Version, timeout: Duration, work: PendingWork) -> ActionResult {
+        let now = Instant::now();
+        let at = if timeout.is_zero() { Some(now) } else { self.scheduler.next_timer(work, self.has_idle_work, now) };
+        let (wakeup, linger) = (Wakeup { at, after: Some(after) }, self.scheduler.linger(now));
+        match self.turn.as_mut().map_or(Ok(None), |turn| turn.next_poll(&self.mirror, wakeup, linger))? {
+            Some(wakeup) => Err(Abort::Parked(wakeup)),
+            None => self.poll(after, Duration::ZERO),
         }
     }
 
     /// Waits for commits and applies at most one batch.
     fn poll(&mut self, after: Version, timeout: Duration) -> ActionResult {
-        let (mirror, applier) = (self.mirror, &self.pipeline.applier);
+        let (mirror, applier) = (&self.mirror.clone(), &self.pipeline.applier);
         let head = mirror.source.wait(after, timeout, &|| mirror.has_request() || tiers::has_move(applier))?;
         if mirror.has_request() {
             return Ok(());
@@ -247,12 +298,17 @@ impl Worker<'_> {
     }
 
     /// Waits for more commits until the deadline passes, the batch is full, or a caller is waiting.
-    fn accumulate_commits(&self, deadline: Instant) -> Result<()> {
-        let (mirror, mut seen) = (self.mirror, self.pipeline.applier.version());
+    fn accumulate_commits(&self, deadline: Instant) -> ActionResult {
+        let (mirror, mut seen) = (&self.mirror.clone(), self.pipeline.applier.version());
         let full = Version(seen.0.saturating_add(mirror.settings().batch_size as u64));
         let has_waiter = || mirror.has_request() || mirror.is_urgent();
+        let must_yield = || self.turn.as_ref().is_some_and(Turn::is_contended);
         loop {
-            seen = mirror.source.wait(seen, deadline.saturating_duration_since(Instant::now()), &has_waiter)?;
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            seen = mirror.source.wait(seen, timeout, &|| has_waiter() || must_yield())?;
+            if seen < full && !has_waiter() && must_yield() {
+                return Err(Abort::Parked(Wakeup::at(deadline)));
+            }
             if seen < full {
                 mirror.sleep_unless_urgent(deadline.min(Instant::now() + COUNT_INTERVAL));
             }
@@ -268,7 +324,7 @@ impl Worker<'_> {
         if self.pipeline.applier.next_refresh() == Some(Duration::ZERO) {
             self.with_duckdb(|pipeline| pipeline.applier.refresh())?;
             self.mirror.update(report_tables(&self.pipeline.applier));
-            report_views(self.mirror, &self.pipeline.applier);
+            report_views(&self.mirror, &self.pipeline.applier);
         }
         let repaired = self.with_duckdb(|pipeline| pipeline.applier.repair_drift())?;
         if repaired > 0 {
@@ -284,7 +340,7 @@ impl Worker<'_> {
     /// Reports that nothing is pending up to `head`. In an idle mirror, also writes the applied
     /// version (the watermark) to the state row, and builds indexes until the next commit.
     fn idle(&mut self, head: Version) -> ActionResult {
-        let mirror = self.mirror;
+        let mirror = &self.mirror.clone();
         self.scheduler.record_seen(head);
         let report_complete = || {
             mirror.update(|report| {
@@ -305,6 +361,7 @@ impl Worker<'_> {
             report_complete();
         }
         if self.scheduler.is_idle(Instant::now()) {
+            self.has_idle_work = false;
             let has_work = || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
             self.with_duckdb(|pipeline| {
                 pipeline.applier.build_indexes(&has_work);
@@ -315,7 +372,7 @@ impl Worker<'_> {
     }
 
     fn apply(&mut self, commits: &[Commit], has_more: bool, head: Version) -> ActionResult {
-        let (mirror, start, cpu_before) = (self.mirror, Instant::now(), thread_cpu_time());
+        let (mirror, start, cpu_before) = (&self.mirror.clone(), Instant::now(), thread_cpu_time());
         let outcome = self.with_duckdb(|pipeline| pipeline.applier.apply(commits));
         self.scheduler.record_batch(start, thread_cpu_time().saturating_sub(cpu_before));
         if let Err(Abort::Failed(error)) = &outcome
@@ -325,6 +382,7 @@ impl Worker<'_> {
             return Ok(());
         }
         let (count, stats) = outcome?;
+        self.has_idle_work = true;
         let (has_more, commits) = (has_more || count < commits.len(), &commits[..count]);
         let (last, time_ms) = commits.last().map_or((Version(0), 0), |commit| (commit.version, commit.time_ms));
         tracing::trace!(version = last.0, commits = count, rows = stats.rows, "batch applied");
@@ -364,7 +422,7 @@ impl Worker<'_> {
 
     /// Synchronizes this tier with the other one. A failure is reported, and batches continue.
     fn sync_tiers(&mut self) -> ActionResult {
-        let (mirror, applier) = (self.mirror, &self.pipeline.applier);
+        let (mirror, applier) = (&self.mirror.clone(), &self.pipeline.applier);
         match &mirror.tier_role {
             None => return Ok(()),
             Some(TierRole::Hot(link, lake)) if link.set_mappings(applier.mappings(), applier.version()) => {
@@ -398,7 +456,7 @@ impl Worker<'_> {
             tables(report);
             report.views = source_views.unwrap_or_default();
         });
-        report_views(self.mirror, &self.pipeline.applier);
+        report_views(&self.mirror, &self.pipeline.applier);
         Ok(())
     }
 
@@ -407,7 +465,7 @@ impl Worker<'_> {
         tracing::info!("the source has pruned commits that the mirror has not applied");
         self.with_duckdb(|pipeline| reload::catch_up(&mut pipeline.applier))?;
         let applier = &self.pipeline.applier;
-        report_views(self.mirror, applier);
+        report_views(&self.mirror, applier);
         let (version, tables) = (applier.version(), report_tables(applier));
         self.mirror.update(|report| {
             report.views = applier.source_views().list();
@@ -443,24 +501,39 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Detaches. If the process is exiting, DuckDB must not be called, and the connection leaks.
-    fn detach(self) {
-        let Worker { sessions, mirror, pipeline, .. } = self;
-        let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-        let Some(sessions) = sessions.upgrade() else {
-            // Dropping the pipeline closes its connection.
-            match busy() {
-                Some(_busy) => drop(pipeline),
-                None => std::mem::forget(pipeline),
+    /// Detaches, and moves the connection to `returned` if it belongs to a pool. If the process is
+    /// exiting, DuckDB must not be called, and a connection of the worker's own leaks.
+    pub fn finish(self, returned: Option<&mut Lease>) {
+        let Worker { sessions, mirror, mut pipeline, mut has_panicked, reopen_guard, .. } = self;
+        let _span = span(&mirror).entered();
+        let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+        let sessions = sessions.upgrade();
+        let (may_call, work) = (busy(), sessions.as_ref().and_then(|sessions| sessions.work()));
+        if work.is_some() && !has_panicked {
+            match catch_unwind(AssertUnwindSafe(|| pipeline.detach())) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => mirror.update(|report| report.set_last_error(&error)),
+                Err(_) => has_panicked = true,
             }
-            return;
-        };
-        let Some(_work) = sessions.work() else {
-            std::mem::forget(pipeline);
-            return;
-        };
-        if let Err(error) = pipeline.detach() {
-            mirror.update(|report| report.set_last_error(&error));
         }
+        if has_panicked && may_call.is_some() {
+            // The next user of the connection must not inherit a transaction. There may be none.
+            drop(pipeline.applier.connection().session.run("ROLLBACK"));
+        }
+        if let Some(returned) = returned {
+            *returned = pipeline.applier.context().sink.session_mut().take();
+        }
+        match may_call {
+            Some(_busy) => drop(pipeline),
+            None => std::mem::forget(pipeline),
+        }
+        drop((work, lake, reopen_guard));
+        mirror.update(|report| {
+            report.state = State::Detached;
+            if has_panicked {
+                tracing::error!("the mirror's thread panicked");
+                report.record_error(&Error::source("the mirror's thread panicked; this is a defect"));
+            }
+        });
     }
 }

@@ -199,6 +199,26 @@ impl Identity {
     }
 }
 
+/// The name and the source of a tenant.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TenantAddress {
+    /// The text that the wildcards of the pattern match.
+    pub name: String,
+    /// The store or the plain file.
+    pub location: String,
+    /// The branch, if each branch of the store is a tenant.
+    pub branch: Option<String>,
+}
+
+/// The newest versions of a source.
+#[derive(Clone, Copy, Debug)]
+pub struct Heads {
+    /// That of its branch.
+    pub branch: Version,
+    /// That of any branch of its store.
+    pub store: Version,
+}
+
 /// Decides whether to decode a table's changes, given their version and estimated size.
 pub type DecodeFilter<'f> = &'f mut dyn FnMut(Version, &str, Extent) -> bool;
 
@@ -267,6 +287,10 @@ pub trait Source: std::any::Any + Send + Sync {
 
     /// Returns the version of the branch's newest commit.
     fn head(&self) -> Result<Version>;
+
+    /// Returns the heads as far as they are known without opening a file, or `None` if the source
+    /// must be read to know them. They may lag by a few seconds.
+    fn known_heads(&self) -> Option<Heads>;
 
     /// Waits until the source has all commits that any machine made before the call. The
     /// timeout applies to the follower of a plain file; a cluster has its own.

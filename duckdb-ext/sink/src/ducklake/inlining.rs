@@ -22,11 +22,13 @@ pub const INLINED_BYTES: usize = 1 << 20;
 pub struct Inlining {
     is_on: bool,
     is_allowed: bool,
+    /// False if the session may have another setting than `is_on`.
+    is_applied: bool,
 }
 
 impl Inlining {
     pub fn new(session: &Session, is_allowed: bool) -> Result<Inlining> {
-        let mut inlining = Inlining { is_on: !is_allowed, is_allowed };
+        let mut inlining = Inlining { is_on: false, is_allowed, is_applied: false };
         inlining.set(session, true)?;
         Ok(inlining)
     }
@@ -37,12 +39,20 @@ impl Inlining {
 
     pub fn set(&mut self, session: &Session, is_on: bool) -> Result<()> {
         let is_on = is_on && self.is_allowed;
-        if self.is_on != is_on {
+        if self.is_on != is_on || !self.is_applied {
             let rows = if is_on { INLINED_ROWS } else { 0 };
             session.set("ducklake_default_data_inlining_row_limit", rows)?;
-            self.is_on = is_on;
+            (self.is_on, self.is_applied) = (is_on, true);
         }
         Ok(())
+    }
+
+    /// Applies the setting to another session. If that fails, the next `set` tries again.
+    pub fn reapply(&mut self, session: &Session) {
+        self.is_applied = false;
+        if let Err(error) = self.set(session, self.is_on) {
+            tracing::warn!(kind = ?error.kind(), "could not apply the inlining setting");
+        }
     }
 }
 

@@ -24,6 +24,7 @@ use crate::upsert::{self, Outcome, Search};
 use crate::{
     Batch, Capabilities, Committed, Connection, Costs, Drift, Fork, MaintenanceRequest, Prepared, StepReport, versions,
 };
+use maniac_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::{Source, TableScan};
@@ -165,6 +166,14 @@ impl DuckLakeSink {
 impl SchemaWriter for DuckLakeSink {
     fn connection(&self) -> &Connection {
         &self.lake.connection
+    }
+
+    fn session_mut(&mut self) -> &mut Lease {
+        &mut self.lake.connection.session
+    }
+
+    fn configure_session(&mut self) {
+        self.inlining.reapply(&self.lake.connection.session);
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {

@@ -13,6 +13,7 @@ use crate::state::{self, VersionChange};
 use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome};
 use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork, Prepared};
+use maniac_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::{Source, TableScan};
@@ -74,6 +75,10 @@ impl NativeSink {
 impl SchemaWriter for NativeSink {
     fn connection(&self) -> &Connection {
         &self.connection
+    }
+
+    fn session_mut(&mut self) -> &mut Lease {
+        &mut self.connection.session
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {

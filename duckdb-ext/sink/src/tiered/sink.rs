@@ -19,6 +19,7 @@ use crate::traits::{Forking, RowWriter, SchemaWriter, Sink, Tier, Transactional}
 use crate::upsert::{Outcome, Search};
 use crate::{Batch, Capabilities, Connection, Drift, Fork, Prepared, delta};
 use maniac_host::Handle;
+use maniac_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Step, Tables, fit};
 use maniac_model::source::{Commit, Row, RowChange, Source, TableScan, now_ms};
@@ -263,6 +264,10 @@ fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
 impl SchemaWriter for TieredSink {
     fn connection(&self) -> &Connection {
         self.native.connection()
+    }
+
+    fn session_mut(&mut self) -> &mut Lease {
+        self.native.session_mut()
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {

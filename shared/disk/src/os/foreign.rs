@@ -2,23 +2,33 @@
 //!
 //! Closing any descriptor of a file releases all POSIX locks that the process has on it (fcntl(2)).
 //! A descriptor is therefore not closed while its file has a name. It is parked for the next use.
+//! Once many are parked, further files are opened in a table in which they can be closed.
 
 use std::fs::File;
 use std::io;
 use std::mem::{self, ManuallyDrop};
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use parking_lot::Mutex;
 
 use super::fork::ForkSafeFile;
+use super::isolated::IsolatedFile;
 use super::lock::{LockMode, Op, conflicting_lock, lock_bytes, unlock_all};
+
+const MAX_PARKED: usize = 64;
 
 static PARKED: Mutex<Vec<ForkSafeFile>> = Mutex::new(Vec::new());
 
 /// A read-only handle whose locks and lifetime do not affect the other handles of its process.
-pub struct ForeignFile(ManuallyDrop<ForkSafeFile>);
+pub struct ForeignFile(Handle);
+
+enum Handle {
+    Parkable(ManuallyDrop<ForkSafeFile>),
+    Isolated(IsolatedFile),
+}
 
 impl ForeignFile {
     /// Opens an existing file.
@@ -32,11 +42,28 @@ impl ForeignFile {
         let is_wanted = |file: &ForkSafeFile| {
             file.file().metadata().is_ok_and(|found| (found.dev(), found.ino()) == (wanted.dev(), wanted.ino()))
         };
-        let file = match parked.iter().position(is_wanted) {
+        let index = parked.iter().position(is_wanted);
+        if index.is_none()
+            && parked.len() >= MAX_PARKED
+            && let Some(file) = IsolatedFile::open(path)?
+        {
+            return Ok(ForeignFile(Handle::Isolated(file)));
+        }
+        let file = match index {
             Some(index) => parked.swap_remove(index),
             None => ForkSafeFile::open(|| File::open(path), mem::forget)?,
         };
-        Ok(ForeignFile(ManuallyDrop::new(file)))
+        Ok(ForeignFile(Handle::Parkable(ManuallyDrop::new(file))))
+    }
+
+    fn with<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        match &self.0 {
+            Handle::Parkable(file) => operation(file.file()),
+            Handle::Isolated(file) => file.with(operation),
+        }
     }
 
     /// Returns the metadata of the open file.
@@ -44,7 +71,7 @@ impl ForeignFile {
     /// # Errors
     /// Fails on an I/O error.
     pub fn stat(&self) -> io::Result<crate::Stat> {
-        crate::File::stat(self.0.file())
+        self.with(crate::File::stat)
     }
 
     /// Reads until `buffer` is full or the file ends, and returns the number of bytes.
@@ -52,15 +79,12 @@ impl ForeignFile {
     /// # Errors
     /// Fails on an I/O error.
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            match self.0.file().read_at(&mut buffer[filled..], offset + filled as u64) {
-                Ok(0) => break,
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        if let Handle::Parkable(file) = &self.0 {
+            return fill(file.file(), buffer, offset);
         }
+        let mut copy = vec![0; buffer.len()];
+        let (copy, filled) = self.with(move |file| fill(file, &mut copy, offset).map(|filled| (copy, filled)))?;
+        buffer[..filled].copy_from_slice(&copy[..filled]);
         Ok(filled)
     }
 
@@ -69,7 +93,7 @@ impl ForeignFile {
     /// # Errors
     /// Fails if the file system has no locks.
     pub fn try_share(&self, bytes: Range<u64>) -> io::Result<bool> {
-        lock_bytes(self.0.fd(), bytes, Op::Share)
+        self.with(|file| lock_bytes(file.as_raw_fd(), bytes, Op::Share))
     }
 
     /// Releases this handle's lock.
@@ -77,7 +101,7 @@ impl ForeignFile {
     /// # Errors
     /// Fails if the file system has no locks.
     pub fn unlock(&self, bytes: Range<u64>) -> io::Result<()> {
-        lock_bytes(self.0.fd(), bytes, Op::Unlock).map(drop)
+        self.with(|file| lock_bytes(file.as_raw_fd(), bytes, Op::Unlock)).map(drop)
     }
 
     /// Returns the mode of one lock that another handle has on any of the bytes.
@@ -85,19 +109,33 @@ impl ForeignFile {
     /// # Errors
     /// Fails if the file system has no locks.
     pub fn other_lock(&self, bytes: Range<u64>) -> io::Result<Option<LockMode>> {
-        conflicting_lock(self.0.fd(), bytes)
+        self.with(|file| conflicting_lock(file.as_raw_fd(), bytes))
     }
 }
 
 impl Drop for ForeignFile {
     fn drop(&mut self) {
+        let Handle::Parkable(file) = &mut self.0 else { return };
         // SAFETY: the field is not used again.
-        let file = unsafe { ManuallyDrop::take(&mut self.0) };
+        let file = unsafe { ManuallyDrop::take(file) };
         unlock_all(file.fd());
         if has_name(&file) {
             PARKED.lock().push(file);
         }
     }
+}
+
+fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
 }
 
 fn has_name(file: &ForkSafeFile) -> bool {

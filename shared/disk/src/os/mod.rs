@@ -4,6 +4,7 @@
 
 mod foreign;
 mod fork;
+mod isolated;
 mod lock;
 mod map;
 mod paths;

@@ -1,0 +1,214 @@
+//! Maintains a view for each table name, which has the rows of all tenants and a column `tenant`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use maniac_host::sessions::Sessions;
+use maniac_host::{Session, columns};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{Names, STATE_TABLE};
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_sink::{Target, state};
+use parking_lot::Mutex;
+
+use crate::apply::mapper::Mapper;
+
+const TENANT_COLUMN: &str = "tenant";
+/// The comment that distinguishes the views from a user's.
+const MARK: &str = "the rows of all tenants";
+/// Longer unions are nested, so that they stay below DuckDB's `max_expression_depth`.
+const MAX_UNION_INPUTS: usize = 64;
+
+/// A tenant whose tables belong in the views.
+pub struct Member {
+    pub tenant: String,
+    pub target: Target,
+    /// Differs from its earlier value if the tenant's tables or columns may have changed.
+    pub revision: (u64, u64),
+}
+
+struct Table {
+    name: String,
+    /// The names and types.
+    columns: Vec<(String, String)>,
+}
+
+/// The views of one set of tenants.
+pub struct CombinedViews {
+    sessions: Weak<Sessions>,
+    target: Target,
+    /// The revision and the tables of each member, by its name.
+    members: BTreeMap<String, ((u64, u64), Vec<Table>)>,
+    /// The query of each existing view, by its lower-case name. It is empty if it is unknown.
+    views: BTreeMap<String, String>,
+    is_stale: bool,
+}
+
+impl CombinedViews {
+    /// Creates the schema `target` in a native database, and finds the views of an earlier call.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn open(sessions: &Arc<Sessions>, target: Target) -> Result<CombinedViews> {
+        let names = sessions.lease()?.with_writers_paused(|session| {
+            session.run(&sql!("CREATE SCHEMA IF NOT EXISTS {}", target.schema_name()))?;
+            session.query(&sql!(
+                "SELECT view_name FROM duckdb_views() WHERE database_name = {} AND lower(schema_name) = lower({}) \
+                 AND comment = '{MARK}'",
+                literal(&target.catalog),
+                literal(&target.schema)
+            ))
+        })?;
+        let views = names.into_iter().flatten().flatten().map(|name| (name.to_ascii_lowercase(), String::new()));
+        let sessions = Arc::downgrade(sessions);
+        Ok(CombinedViews { sessions, target, members: BTreeMap::new(), views: views.collect(), is_stale: true })
+    }
+
+    /// Makes the views match the members' tables. It does not call DuckDB if nothing has changed.
+    /// After a failure, the other views are still updated, and the first error is returned.
+    pub(super) fn refresh(&mut self, members: &[Member]) -> Result<()> {
+        let is_known =
+            |member: &Member| self.members.get(&member.tenant).is_some_and(|known| known.0 == member.revision);
+        let changed: Vec<&Member> = members.iter().filter(|member| !is_known(member)).collect();
+        if !self.is_stale && changed.is_empty() && members.len() == self.members.len() {
+            return Ok(());
+        }
+        self.is_stale = true;
+        let Some(sessions) = self.sessions.upgrade() else { return Ok(()) };
+        let session = sessions.lease()?;
+        let lake =
+            members.first().filter(|member| member.target.lake).map(|first| sessions.lake(&first.target.catalog));
+        // A lake must not be read while one of its mirrors changes a schema (design note 024).
+        let with_duckdb = |work: &mut dyn FnMut() -> Result<()>| {
+            let _lake = lake.as_deref().map(Mutex::lock);
+            sessions.work().map_or(Ok(()), |_work| work())
+        };
+        let mut outcomes = Vec::new();
+        let names: BTreeSet<&String> = members.iter().map(|member| &member.tenant).collect();
+        self.members.retain(|tenant, _| names.contains(tenant));
+        for member in changed {
+            outcomes.push(with_duckdb(&mut || {
+                let tables = in_transaction(&session, || read_tables(&session, &member.target))?;
+                self.members.insert(member.tenant.clone(), (member.revision, tables));
+                Ok(())
+            }));
+        }
+        let queries = self.queries(members);
+        let obsolete: Vec<String> = self.views.keys().filter(|key| !queries.contains_key(*key)).cloned().collect();
+        for key in obsolete {
+            outcomes.push(with_duckdb(&mut || {
+                session.run(&sql!("DROP VIEW IF EXISTS {}", self.target.table(&key)))?;
+                self.views.remove(&key);
+                Ok(())
+            }));
+        }
+        for (key, (name, query)) in &queries {
+            if self.views.get(key).is_none_or(|known| known != query.as_str()) {
+                outcomes.push(with_duckdb(&mut || self.replace(&session, key, name, query)));
+            }
+        }
+        self.is_stale = outcomes.iter().any(Result::is_err);
+        outcomes.into_iter().collect()
+    }
+
+    fn replace(&mut self, session: &Session, key: &str, name: &str, query: &Sql) -> Result<()> {
+        let view = self.target.table(name);
+        // A user's view is not replaced.
+        let replace = if self.views.contains_key(key) { "OR REPLACE" } else { "" };
+        let created = in_transaction(session, || {
+            session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
+            session.run(&sql!("COMMENT ON VIEW {view} IS '{MARK}'"))
+        });
+        let failed = |error: Error| {
+            let schema = self.target.display_name();
+            Error::with_kind(error.kind(), format!("cannot create the view {schema}.{name}: {}", error.summary()))
+        };
+        created.map_err(failed)?;
+        self.views.insert(key.to_owned(), query.as_str().to_owned());
+        Ok(())
+    }
+
+    /// Returns the name and the query of each view, by its lower-case name.
+    fn queries(&self, members: &[Member]) -> BTreeMap<String, (String, Sql)> {
+        let mut inputs: BTreeMap<String, Vec<(&Member, &Table)>> = BTreeMap::new();
+        for member in members {
+            for table in self.members.get(&member.tenant).into_iter().flat_map(|(_, tables)| tables) {
+                inputs.entry(table.name.to_ascii_lowercase()).or_default().push((member, table));
+            }
+        }
+        inputs.into_iter().map(|(key, inputs)| (key, (inputs[0].1.name.clone(), self.union(&inputs)))).collect()
+    }
+
+    /// Each input selects `*`, so that the view stays valid when a tenant adds or drops a column.
+    fn union(&self, inputs: &[(&Member, &Table)]) -> Sql {
+        let (mut types, mut names) = (BTreeMap::<String, BTreeSet<&str>>::new(), Names::default());
+        for (name, data_type) in inputs.iter().flat_map(|(_, table)| &table.columns) {
+            types.entry(name.to_ascii_lowercase()).or_default().insert(data_type);
+            names.keep(name);
+        }
+        let renamed = ident(&names.claim(TENANT_COLUMN));
+        let select = |(member, table): &(&Member, &Table)| {
+            let mut rows = match member.target.catalog == self.target.catalog {
+                true => member.target.table_in_view(&table.name),
+                false => member.target.table(&table.name),
+            };
+            let casts = table.columns.iter().filter_map(|(name, data_type)| {
+                Some(sql!("{} AS {}", cast(name, data_type, &types[&name.to_ascii_lowercase()])?, ident(name)))
+            });
+            let casts: Vec<Sql> = casts.collect();
+            if !casts.is_empty() {
+                rows = sql!("(SELECT * REPLACE ({}) FROM {rows})", casts.iter().joined(", "));
+            }
+            if table.columns.iter().any(|(name, _)| name.eq_ignore_ascii_case(TENANT_COLUMN)) {
+                rows = sql!("(SELECT * RENAME ({TENANT_COLUMN} AS {renamed}) FROM {rows})");
+            }
+            sql!("SELECT {} AS {TENANT_COLUMN}, * FROM {rows}", literal(&member.tenant))
+        };
+        let mut selects: Vec<Sql> = inputs.iter().map(select).collect();
+        while selects.len() > MAX_UNION_INPUTS {
+            let nested = |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
+            selects = selects.chunks(MAX_UNION_INPUTS).map(nested).collect();
+        }
+        selects.iter().joined(" UNION ALL BY NAME ")
+    }
+}
+
+/// Returns the conversion of a column to a type that holds all tenants' values, if it needs one.
+fn cast(name: &str, own: &str, types: &BTreeSet<&str>) -> Option<Sql> {
+    let column = ident(name);
+    match (own, types.iter().all(|data_type| matches!(*data_type, "BIGINT" | "DOUBLE"))) {
+        _ if types.len() == 1 => None,
+        ("DOUBLE", true) | ("VARCHAR", false) => None,
+        (_, true) => {
+            let message = format!("a tenant's column {name} has an integer that another tenant's DOUBLE cannot hold");
+            let is_rounded = sql!("TRY_CAST({column}::DOUBLE AS BIGINT) IS DISTINCT FROM TRY_CAST({column} AS BIGINT)");
+            Some(sql!("CASE WHEN {is_rounded} THEN error({}) ELSE {column}::DOUBLE END", literal(&message)))
+        }
+        (_, false) => Some(sql!("{column}::VARCHAR")),
+    }
+}
+
+/// Returns a mirror's tables, including stopped ones. There are none before its initial load.
+fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
+    let exists = |name: &str| columns(session, &target.catalog, &target.schema, name).is_some();
+    if !exists(STATE_TABLE) {
+        return Ok(Vec::new());
+    }
+    let mut names: BTreeSet<String> =
+        state::read_tables(session, target)?.iter().map(|table| table.name.clone()).collect();
+    let mapper = Mapper::read(session, target)?.unwrap_or_default();
+    names.extend(mapper.stopped().values().filter_map(|stopped| stopped.table.clone()));
+    let describe = |name: String| {
+        let rows = session.query(&sql!("DESCRIBE {}", target.table(&name)))?;
+        let columns = rows.into_iter().filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?)));
+        Ok(Table { name, columns: columns.collect() })
+    };
+    names.into_iter().filter(|name| session.bind(&sql!("FROM {}", target.table(name))).is_ok()).map(describe).collect()
+}
+
+fn in_transaction<T>(session: &Session, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    session.run("BEGIN")?;
+    let outcome = work().and_then(|value| session.run("COMMIT").map(|_| value));
+    // ROLLBACK fails if the transaction has already ended, which is harmless.
+    outcome.inspect_err(|_| drop(session.run("ROLLBACK")))
+}

@@ -1,0 +1,7 @@
+//! Keeps one mirror for each tenant that a pattern matches (design note 093).
+
+mod combined;
+mod set;
+
+pub use combined::CombinedViews;
+pub use set::{Tenant, TenantHost, TenantMirror, TenantSet};

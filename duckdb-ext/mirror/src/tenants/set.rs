@@ -1,0 +1,308 @@
+//! Attaches the tenants that appear, detaches those that disappear, and retries those that fail.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use maniac_base::Kind;
+use maniac_host::busy;
+use maniac_model::backoff::Backoff;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::TenantAddress;
+use maniac_sink::Target;
+use parking_lot::{Condvar, Mutex};
+
+use crate::mirror::Mirror;
+use crate::report::State;
+use crate::tenants::combined::{CombinedViews, Member};
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+const VIEWS_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause after a round of either kind is at least this multiple of its duration, up to a limit.
+const PAUSE_FACTOR: u32 = 4;
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// Lists tenants, and attaches their mirrors in a database instance.
+pub trait TenantHost: Send + Sync {
+    /// Returns the tenants that exist now.
+    ///
+    /// # Errors
+    /// Fails if that is unknown.
+    fn list(&self) -> Result<Vec<TenantAddress>>;
+
+    /// Attaches a tenant as the mirror `name`. `resync` replaces a running mirror, and reloads it.
+    ///
+    /// # Errors
+    /// Fails as `maniac_attach` does.
+    fn attach(&self, tenant: &TenantAddress, name: &str, resync: bool) -> Result<Arc<Mirror>>;
+
+    /// Stops a mirror and releases its name.
+    fn detach(&self, mirror: &Arc<Mirror>);
+
+    /// Cancels a running `attach`, makes later ones fail, and stops all mirrors.
+    fn close(&self);
+}
+
+/// The outcome of the last attempt to attach a tenant.
+#[derive(Clone)]
+pub enum TenantMirror {
+    /// The first attempt has not ended.
+    Pending,
+    /// The tenant has a mirror, which has its own state and errors.
+    Attached(Arc<Mirror>),
+    /// The attempt has failed with this kind and message, and will be repeated.
+    Failed(Kind, String),
+}
+
+/// A tenant of a set.
+#[derive(Clone)]
+pub struct Tenant {
+    /// The tenant's name and source.
+    pub address: TenantAddress,
+    /// The name of its mirror and its schema.
+    pub mirror_name: String,
+    /// Its mirror, or the reason why it has none.
+    pub mirror: TenantMirror,
+    /// Differs for each attempt to attach a tenant of the set.
+    attempt: u64,
+    retry: Backoff,
+}
+
+#[derive(Default)]
+struct Inner {
+    tenants: BTreeMap<String, Tenant>,
+    attempts: u64,
+    listing_error: Option<(Kind, String)>,
+    views_error: Option<(Kind, String)>,
+    is_stopped: bool,
+}
+
+/// The tenants of one `maniac_attach_all` call.
+///
+/// The lock order is `scanning`, `views`, then `inner`. `inner` is held only to read or write it.
+pub struct TenantSet {
+    /// The set's name as the schema, and the database of the tenants' schemas.
+    pub target: Target,
+    /// Describes the call's arguments, so that a repeated call can be recognised.
+    pub arguments: String,
+    host: Box<dyn TenantHost>,
+    scanning: Mutex<()>,
+    views: Option<Mutex<CombinedViews>>,
+    inner: Mutex<Inner>,
+    stopped: Condvar,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl TenantSet {
+    /// Creates a set without tenants.
+    pub fn new(
+        target: Target,
+        arguments: String,
+        host: Box<dyn TenantHost>,
+        views: Option<CombinedViews>,
+    ) -> TenantSet {
+        let (scanning, inner, stopped, threads) = Default::default();
+        TenantSet { target, arguments, host, scanning, views: views.map(Mutex::new), inner, stopped, threads }
+    }
+
+    /// Returns the name by which SQL functions address the set.
+    pub fn name(&self) -> &str {
+        &self.target.schema
+    }
+
+    /// Returns the tenants in the order of their names. It reads only memory.
+    pub fn tenants(&self) -> Vec<Tenant> {
+        self.inner.lock().tenants.values().cloned().collect()
+    }
+
+    /// Returns the current failure to list the tenants or to update the combined views.
+    pub fn error(&self) -> Option<(Kind, String)> {
+        let inner = self.inner.lock();
+        inner.listing_error.clone().or_else(|| inner.views_error.clone())
+    }
+
+    /// Starts the threads that look for tenants and update the views, until [`TenantSet::stop`].
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be started.
+    pub fn start(self: &Arc<Self>) -> Result<()> {
+        self.repeat("maniac-scan", SCAN_INTERVAL, |set| set.scan(false))?;
+        self.views.as_ref().map_or(Ok(()), |_| self.repeat("maniac-combine", VIEWS_INTERVAL, TenantSet::refresh_views))
+    }
+
+    fn repeat(self: &Arc<Self>, name: &str, interval: Duration, work: fn(&TenantSet) -> Result<()>) -> Result<()> {
+        let set = self.clone();
+        let run = move || {
+            let mut pause = interval;
+            while set.sleep(pause) {
+                let (Some(_busy), start) = (busy(), Instant::now()) else { return };
+                pause = match work(&set) {
+                    Ok(()) => (start.elapsed() * PAUSE_FACTOR).clamp(interval, MAX_PAUSE),
+                    // `error` reports the failure.
+                    Err(_) => (pause * 2).min(MAX_PAUSE),
+                };
+            }
+        };
+        let thread = thread::Builder::new().name(name.into()).spawn(run);
+        self.threads.lock().push(thread.map_err(|error| Error::input(format!("cannot start a thread: {error}")))?);
+        Ok(())
+    }
+
+    /// Returns false if the set has been stopped.
+    fn sleep(&self, pause: Duration) -> bool {
+        let mut inner = self.inner.lock();
+        self.stopped.wait_while_for(&mut inner, |inner| !inner.is_stopped, pause);
+        !inner.is_stopped
+    }
+
+    /// Stops the threads, and detaches all mirrors. Their tables and the views remain.
+    pub fn stop(&self) {
+        self.inner.lock().is_stopped = true;
+        self.stopped.notify_all();
+        self.host.close();
+        // A thread that panicked has ended too.
+        self.threads.lock().drain(..).for_each(|thread| drop(thread.join()));
+        let _scanning = self.scanning.lock();
+        self.tenants().iter().for_each(|tenant| self.detach(tenant));
+    }
+
+    /// Lists the tenants, and attaches or detaches the ones that differ. `retries_all` repeats
+    /// failed attempts without waiting for their backoff.
+    ///
+    /// # Errors
+    /// Fails if the tenants cannot be listed; the known ones then remain. A tenant's own failure is
+    /// only recorded.
+    pub fn scan(&self, retries_all: bool) -> Result<()> {
+        let _scanning = self.scanning.lock();
+        let listed = self.host.list();
+        self.inner.lock().listing_error = describe(&listed);
+        let mut listed: BTreeMap<String, TenantAddress> =
+            listed?.into_iter().map(|address| (address.name.clone(), address)).collect();
+        let mut inner = self.inner.lock();
+        let is_gone = |name: &String, tenant: &mut Tenant| listed.remove(name).is_none_or(|now| now != tenant.address);
+        let gone: Vec<(String, Tenant)> = inner.tenants.extract_if(.., is_gone).collect();
+        for (name, address) in listed {
+            let (mirror_name, retry) = (format!("{}__{name}", self.name()), Backoff::default());
+            inner
+                .tenants
+                .insert(name, Tenant { address, mirror_name, mirror: TenantMirror::Pending, attempt: 0, retry });
+        }
+        let due = inner.tenants.values_mut().filter_map(|tenant| {
+            let is_due = match tenant.mirror {
+                TenantMirror::Pending => true,
+                TenantMirror::Attached(_) => false,
+                TenantMirror::Failed(..) => tenant.retry.take_due() || retries_all,
+            };
+            is_due.then(|| tenant.clone())
+        });
+        let mut due: Vec<Tenant> = due.collect();
+        drop(inner);
+        gone.iter().for_each(|(_, tenant)| self.detach(tenant));
+        // A failure may take seconds, and must not delay the new tenants.
+        due.sort_by_key(|tenant| matches!(tenant.mirror, TenantMirror::Failed(..)));
+        due.iter().for_each(|tenant| drop(self.attach(tenant, false)));
+        Ok(())
+    }
+
+    /// Attaches the tenants again that `maniac_detach` has stopped, or that have given up.
+    pub fn reattach_stopped(&self) {
+        let _scanning = self.scanning.lock();
+        for tenant in self.tenants() {
+            if let TenantMirror::Attached(mirror) = &tenant.mirror
+                && let report = mirror.report()
+                && (report.state == State::Detached || report.has_given_up())
+            {
+                drop(self.attach(&tenant, false));
+            }
+        }
+    }
+
+    /// Reloads the tenant whose mirror has this name. Returns `None` if there is no such tenant.
+    pub fn resync(&self, mirror_name: &str) -> Option<Result<Arc<Mirror>>> {
+        let find = || self.tenants().into_iter().find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name));
+        find()?;
+        let _scanning = self.scanning.lock();
+        Some(self.attach(&find()?, true))
+    }
+
+    /// The caller holds `scanning`.
+    fn attach(&self, tenant: &Tenant, resync: bool) -> Result<Arc<Mirror>> {
+        let name = &tenant.address.name;
+        let attached =
+            self.check_name(name).and_then(|()| self.host.attach(&tenant.address, &tenant.mirror_name, resync));
+        let inner = &mut *self.inner.lock();
+        inner.attempts += 1;
+        let Some(tenant) = inner.tenants.get_mut(name) else { return attached };
+        match &attached {
+            Ok(mirror) => {
+                (tenant.mirror, tenant.attempt) = (TenantMirror::Attached(mirror.clone()), inner.attempts);
+                tenant.retry = Backoff::default();
+            }
+            // A resync can fail before it has stopped the mirror.
+            Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) => {
+            }
+            Err(error) => {
+                tracing::warn!(kind = ?error.kind(), mirror = tenant.mirror_name, "cannot attach a tenant");
+                (tenant.mirror, tenant.attempt) =
+                    (TenantMirror::Failed(error.kind(), error.to_string()), inner.attempts);
+                tenant.retry.schedule();
+            }
+        }
+        attached
+    }
+
+    /// Fails if an attached tenant's name differs only in case, because schemas ignore case.
+    fn check_name(&self, name: &str) -> Result<()> {
+        let inner = self.inner.lock();
+        let is_rival = |(other, tenant): &(&String, &Tenant)| {
+            other.eq_ignore_ascii_case(name) && *other != name && matches!(tenant.mirror, TenantMirror::Attached(_))
+        };
+        inner.tenants.iter().find(is_rival).map_or(Ok(()), |(other, _)| {
+            let message = format!("the tenants {name} and {other} would share a schema: rename one of them");
+            Err(Error::with_kind(Kind::Exists, message))
+        })
+    }
+
+    fn detach(&self, tenant: &Tenant) {
+        if let TenantMirror::Attached(mirror) = &tenant.mirror {
+            self.host.detach(mirror);
+        }
+    }
+
+    /// Makes the combined views, if there are any, match the tenants' present tables.
+    ///
+    /// # Errors
+    /// Fails if a view cannot be created. The others are still updated.
+    pub fn refresh_views(&self) -> Result<()> {
+        let Some(mut views) = self.views.as_ref().map(Mutex::lock) else { return Ok(()) };
+        let outcome = views.refresh(&self.members());
+        self.inner.lock().views_error = describe(&outcome);
+        outcome
+    }
+
+    /// A tenant without a mirror is included with the rows of its last one, unless they may be those
+    /// of a tenant whose name differs only in case.
+    fn members(&self) -> Vec<Member> {
+        let inner = self.inner.lock();
+        let mut spellings = HashMap::<String, usize>::new();
+        if inner.tenants.values().any(|tenant| !matches!(tenant.mirror, TenantMirror::Attached(_))) {
+            inner.tenants.keys().for_each(|name| *spellings.entry(name.to_ascii_lowercase()).or_default() += 1);
+        }
+        let member = |(name, tenant): (&String, &Tenant)| {
+            let table_changes = match &tenant.mirror {
+                TenantMirror::Attached(mirror) => mirror.table_changes(),
+                _ if spellings[&name.to_ascii_lowercase()] > 1 => return None,
+                TenantMirror::Pending | TenantMirror::Failed(..) => 0,
+            };
+            let target =
+                Target { schema: tenant.mirror_name.clone(), catalog: self.target.catalog.clone(), ..self.target };
+            Some(Member { tenant: name.clone(), target, revision: (tenant.attempt, table_changes) })
+        };
+        inner.tenants.iter().filter_map(member).collect()
+    }
+}
+
+fn describe<T>(outcome: &Result<T>) -> Option<(Kind, String)> {
+    outcome.as_ref().err().map(|error| (error.kind(), error.to_string()))
+}

@@ -1,0 +1,26 @@
+//! Starts the worker of a mirror that has just been attached.
+
+use std::sync::Arc;
+
+use maniac_host::sessions::Sessions;
+use maniac_model::error::{Error, Result};
+
+use crate::mirror::Mirror;
+use crate::pipeline::Pipeline;
+use crate::worker::thread::Worker;
+
+/// Runs a mirror's worker on a thread of its own, with the connection that attached it.
+///
+/// # Errors
+/// Fails if DuckDB cannot be queried for the database's file, or if the thread cannot be spawned.
+pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<()> {
+    mirror.activity.get_or_init(|| pipeline.applier.connection().session.activity().clone());
+    let mut worker = Worker::new(sessions, mirror, pipeline)?;
+    let run = move || {
+        worker.run(None);
+        worker.finish(None);
+    };
+    let thread = std::thread::Builder::new().name(format!("maniac {}", mirror.name)).spawn(run);
+    mirror.set_thread(thread.map_err(|error| Error::input(format!("cannot start a thread: {error}")))?);
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! Lists the stores, files or branches that match a pattern, and derives the tenants' names.
+
+use std::path::{Path, PathBuf};
+
+use glob::{MatchOptions, Pattern};
+use maniac_base::Kind;
+use maniac_follow::is_plain_file;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::TenantAddress;
+
+use crate::store::{LocalSource, of_store, store_name};
+
+/// The files that SQLite keeps beside a database.
+const SIBLINGS: [&str; 3] = ["-wal", "-shm", "-journal"];
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// The rule that says which tenants exist.
+pub struct TenantListing {
+    /// The pattern of branch names, or of paths below the directory.
+    pattern: Pattern,
+    scope: Scope,
+}
+
+enum Scope {
+    Directory(PathBuf),
+    Store(LocalSource),
+}
+
+impl TenantListing {
+    /// Lists the stores and plain files whose paths match `pattern`. A relative pattern refers to
+    /// the present working directory.
+    ///
+    /// # Errors
+    /// Returns `Input` for a URL, and for a pattern that is malformed or has no wildcard.
+    pub fn of_paths(pattern: &str) -> Result<TenantListing> {
+        let refuse = |why: &str| Err(Error::input(format!("{pattern} {why}")));
+        let Some(wildcard) = pattern.find(WILDCARDS) else {
+            return refuse(
+                "has no wildcard: give a pattern such as 'tenants/*.maniac', or branches := '*' for a tenant per branch",
+            );
+        };
+        let (directory, rest) = pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+        let rest = rest.trim_end_matches('/');
+        if pattern.contains("://") {
+            return refuse("is a URL, and only local paths can be listed: call maniac_attach for each store");
+        } else if rest.split('/').any(|part| matches!(part, "" | "." | "..")) {
+            return refuse("has an empty name, . or .. after a wildcard: give the path without them");
+        }
+        let directory = std::path::absolute(Path::new(".").join(directory)).map_err(Error::source)?;
+        Ok(TenantListing { pattern: parse(rest)?, scope: Scope::Directory(directory) })
+    }
+
+    /// Lists the branches of a store whose names match `pattern`. The store stays open.
+    ///
+    /// # Errors
+    /// Fails if the pattern is malformed, or if the store cannot be opened.
+    pub fn of_branches(location: &str, pattern: &str, keyfile: Option<&str>) -> Result<TenantListing> {
+        let pattern = parse(pattern)?;
+        let location = match location.contains("://") {
+            true => location.to_owned(),
+            false => std::path::absolute(location).map_err(Error::source)?.to_string_lossy().into_owned(),
+        };
+        Ok(TenantListing { pattern, scope: Scope::Store(LocalSource::open(&location, "main", keyfile)?) })
+    }
+
+    /// Returns the directory or the store that contains all tenants.
+    pub fn location(&self) -> String {
+        match &self.scope {
+            Scope::Directory(directory) => directory.to_string_lossy().into_owned(),
+            Scope::Store(source) => source.identity.location.clone(),
+        }
+    }
+
+    /// Returns the name of that directory or store, if it has one.
+    pub fn default_name(&self) -> Option<&str> {
+        match &self.scope {
+            Scope::Directory(directory) => directory.file_name()?.to_str(),
+            Scope::Store(source) => store_name(&source.identity.location),
+        }
+    }
+
+    /// Returns the present tenants.
+    ///
+    /// # Errors
+    /// Fails if the directory or the store cannot be read, which does not mean that it is empty.
+    pub fn list(&self) -> Result<Vec<TenantAddress>> {
+        match &self.scope {
+            Scope::Directory(directory) => self.paths(directory),
+            Scope::Store(source) => {
+                source.check_location()?;
+                let names = source.store().refs().branches().map_err(of_store)?.into_iter().map(|branch| branch.name);
+                let address = |branch: String| TenantAddress {
+                    name: tenant_name(self.pattern.as_str(), &branch).to_owned(),
+                    location: source.identity.location.clone(),
+                    branch: Some(branch),
+                };
+                Ok(names.filter(|name| self.pattern.matches(name)).map(address).collect())
+            }
+        }
+    }
+
+    fn paths(&self, directory: &Path) -> Result<Vec<TenantAddress>> {
+        let check = || {
+            directory.read_dir().map(drop).map_err(|error| {
+                let kind = if directory.exists() { Kind::Unavailable } else { Kind::NotFound };
+                Error::with_kind(kind, format!("cannot list the tenants in {}: {error}", directory.display()))
+            })
+        };
+        let pattern = Path::new(&Pattern::escape(&directory.to_string_lossy())).join(self.pattern.as_str());
+        check()?;
+        let paths = glob::glob_with(&pattern.to_string_lossy(), MatchOptions::new()).map_err(Error::source)?;
+        let paths = paths.collect::<std::result::Result<Vec<_>, _>>();
+        let paths =
+            paths.map_err(|error| Error::with_kind(Kind::Unavailable, format!("cannot list tenants: {error}")))?;
+        // The directory may have been moved meanwhile.
+        check()?;
+        let address = |path: &PathBuf| {
+            let (location, relative) = (path.to_str()?, path.strip_prefix(directory).ok()?.to_str()?);
+            let is_hidden = relative.split('/').any(|part| part.starts_with('.'));
+            let is_sibling = SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();
+            // The store of a plain file that is itself a tenant.
+            let is_derived = relative
+                .strip_suffix(".maniac")
+                .is_some_and(|file| self.pattern.matches(file) && is_plain_file(&directory.join(file)));
+            (!is_hidden && !is_sibling && !is_derived).then(|| TenantAddress {
+                name: tenant_name(self.pattern.as_str(), relative).to_owned(),
+                location: location.to_owned(),
+                branch: None,
+            })
+        };
+        Ok(paths.iter().filter_map(address).collect())
+    }
+}
+
+fn parse(pattern: &str) -> Result<Pattern> {
+    Pattern::new(pattern).map_err(|error| Error::input(format!("{pattern} is not a valid pattern: {}", error.msg)))
+}
+
+/// Returns the part of `matched` from the first wildcard to the last, or all of it if that is empty.
+fn tenant_name<'a>(pattern: &str, matched: &'a str) -> &'a str {
+    let prefix = &pattern[..pattern.find(WILDCARDS).unwrap_or(0)];
+    let suffix = pattern.rfind(['*', '?', ']']).map_or("", |last| &pattern[last + 1..]);
+    let name = matched.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+    name.filter(|name| !name.is_empty()).unwrap_or(matched)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::tenant_name;
+
+    #[test]
+    fn a_name_is_the_text_that_the_wildcards_match() {
+        for (pattern, matched, name) in [
+            ("*.maniac", "acme.v2.maniac", "acme.v2"),
+            ("*/app.db", "acme/app.db", "acme"),
+            ("shop_[0-9]?.db", "shop_42.db", "42"),
+            ("*/*.db", "eu/acme.db", "eu/acme"),
+            ("shop*", "shop", "shop"),
+            ("main", "main", "main"),
+        ] {
+            assert_eq!(tenant_name(pattern, matched), name);
+        }
+    }
+}

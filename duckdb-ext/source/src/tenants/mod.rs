@@ -1,0 +1,8 @@
+//! Finds the sources of tenants, and keeps only the recently used ones open.
+
+mod cache;
+mod closable;
+mod listing;
+
+pub use cache::SourceCache;
+pub use listing::TenantListing;

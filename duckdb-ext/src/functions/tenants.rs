@@ -1,0 +1,130 @@
+//! `maniac_tenants`, and the control functions when they are given a set of tenants.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
+use maniac_mirror::tenants::{Tenant, TenantMirror, TenantSet};
+use maniac_mirror::{Mirror, State};
+use maniac_model::error::{Error, Result};
+
+use crate::instance::Instance;
+
+pub const COLUMNS: &[(&str, Kind)] = &[
+    ("tenant_set", Kind::Text),
+    ("tenant", Kind::Text),
+    ("mirror", Kind::Text),
+    ("source", Kind::Text),
+    ("state", Kind::Text),
+    ("version", Kind::Integer),
+    ("error_kind", Kind::Text),
+    ("error", Kind::Text),
+];
+
+pub static TENANTS: Function<Instance> = Function {
+    name: "maniac_tenants",
+    description: "Lists the tenants of maniac_attach_all, including those that could not be attached.",
+    parameters: &[Parameter::Named("tenant_set", Kind::Text)],
+    columns: COLUMNS,
+    is_long: |_, _| false,
+    start: list,
+};
+
+/// The error of a wait names at most this many tenants.
+const MAX_NAMED_TENANTS: usize = 5;
+
+fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let Some(name) = args.text("tenant_set") else { return Ok(rows(&instance.tenant_sets())) };
+    let missing = || Error::not_found(format!("no set of tenants is named {name}: CALL maniac_attach_all first"));
+    Ok(rows(&[instance.tenant_set(&name).ok_or_else(missing)?]))
+}
+
+/// Returns a row for each tenant, and one without a tenant for a failure of a whole set.
+pub fn rows(sets: &[Arc<TenantSet>]) -> Rows {
+    let mut rows = Vec::new();
+    for set in sets {
+        let mut push = |names: [Option<&String>; 3], Status { state, version, error }| {
+            let mut row = vec![Field::text(set.name())];
+            row.extend(names.map(Field::optional));
+            row.push(Field::text(state.to_string()));
+            row.push(version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)));
+            row.push(Field::optional(error.as_ref().map(|(kind, _)| kind.codes().name)));
+            row.push(Field::optional(error.map(|(_, message)| message)));
+            rows.push(Ok(row));
+        };
+        if let error @ Some(_) = set.error() {
+            push([None; 3], Status { state: State::Error, version: None, error });
+        }
+        for Tenant { address, mirror_name, mirror, .. } in &set.tenants() {
+            push([&address.name, mirror_name, &address.location].map(Some), Status::of(mirror));
+        }
+    }
+    Box::new(rows.into_iter())
+}
+
+struct Status {
+    state: State,
+    version: Option<Version>,
+    /// The reason for the state `Error`.
+    error: Option<(maniac_base::Kind, String)>,
+}
+
+impl Status {
+    fn of(mirror: &TenantMirror) -> Status {
+        let mirror = match mirror {
+            TenantMirror::Attached(mirror) => mirror,
+            TenantMirror::Pending => return Status { state: State::Copying, version: None, error: None },
+            TenantMirror::Failed(kind, message) => {
+                return Status { state: State::Error, version: None, error: Some((*kind, message.clone())) };
+            }
+        };
+        let report = mirror.report();
+        let (state, version) = (report.visible_state().0, Some(report.applied));
+        let error = match state {
+            State::Error => report.last_error_kind.zip(report.last_error),
+            State::Streaming | State::CatchingUp => {
+                let outcome = mirror.source.head().and_then(|_| mirror.source.check_contact());
+                outcome.err().map(|error| (error.kind(), error.to_string()))
+            }
+            State::Copying | State::Paused | State::Detached => None,
+        };
+        Status { state: if error.is_some() { State::Error } else { state }, version, error }
+    }
+}
+
+/// Returns the mirrors of a set that have not been detached.
+pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
+    let running = |tenant: Tenant| match tenant.mirror {
+        TenantMirror::Attached(mirror) if mirror.report().state != State::Detached => Some(mirror),
+        _ => None,
+    };
+    set.tenants().into_iter().filter_map(running).collect()
+}
+
+/// Waits until every tenant that exists now shows its latest version, also in the combined views.
+/// A tenant's failure is returned only after the wait for the others.
+pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
+    set.scan(true)?;
+    let wait_for = |mirror: &Mirror| {
+        mirror.source.catch_up(timeout)?;
+        mirror.wait(mirror.source.head()?, deadline.saturating_duration_since(Instant::now()))
+    };
+    let failure = |tenant: Tenant| match &tenant.mirror {
+        TenantMirror::Failed(kind, message) => Some((*kind, format!("{}: {message}", tenant.address.name))),
+        TenantMirror::Attached(mirror) if mirror.report().state != State::Detached => {
+            wait_for(mirror).err().map(|error| (error.kind(), format!("{}: {error}", tenant.address.name)))
+        }
+        TenantMirror::Attached(_) | TenantMirror::Pending => None,
+    };
+    let failures: Vec<_> = set.tenants().into_iter().filter_map(failure).collect();
+    set.refresh_views()?;
+    let Some((kind, _)) = failures.first() else { return Ok(()) };
+    let named: Vec<&str> = failures.iter().take(MAX_NAMED_TENANTS).map(|(_, message)| message.as_str()).collect();
+    let (count, name, named) = (failures.len(), set.name(), named.join("\n"));
+    Err(Error::with_kind(
+        *kind,
+        format!("{count} of the tenants of {name} did not catch up, and the others did:\n{named}"),
+    ))
+}

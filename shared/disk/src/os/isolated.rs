@@ -1,0 +1,101 @@
+//! Keeps files open in a descriptor table of their own, which one thread of the process has.
+//!
+//! Linux attributes a POSIX lock to a descriptor table (fcntl_locking(2)). Closing a file in another
+//! table therefore releases none of the locks of the process's other threads.
+
+use std::fs::File;
+use std::io;
+use std::mem::ManuallyDrop;
+use std::os::fd::{FromRawFd, IntoRawFd, RawFd};
+use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
+
+use parking_lot::Mutex;
+
+use super::fork::forks;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The thread that has the table. It runs nothing that uses a descriptor of the process.
+#[derive(Clone)]
+struct Table {
+    jobs: mpsc::Sender<Job>,
+    /// The fork count of the process that has the thread.
+    forks: u64,
+}
+
+impl Table {
+    /// Returns `None` if the kernel refuses a separate table, as it does before Linux 5.9.
+    fn get() -> Option<Table> {
+        static TABLE: Mutex<Option<Table>> = Mutex::new(None);
+        let mut table = TABLE.lock();
+        if table.as_ref().is_none_or(|table| table.forks != forks()) {
+            *table = Table::start();
+        }
+        table.clone()
+    }
+
+    fn start() -> Option<Table> {
+        let ((jobs, queue), (started, has_started)) = (mpsc::channel::<Job>(), mpsc::channel());
+        let serve = move || {
+            // SAFETY: the call takes no pointers. It gives this thread an empty table, and leaves
+            // the table of the other threads, which is shared, as it is.
+            let is_isolated =
+                unsafe { libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE) } == 0;
+            if started.send(is_isolated).is_ok() && is_isolated {
+                queue.into_iter().for_each(|job| job());
+            }
+        };
+        thread::Builder::new().name("maniac-files".into()).spawn(serve).ok()?;
+        has_started.recv().ok()?.then(|| Table { jobs, forks: forks() })
+    }
+
+    fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        let gone = || io::Error::other("the file was opened by another process");
+        if self.forks != forks() {
+            return Err(gone());
+        }
+        let (answer, answered) = mpsc::channel();
+        self.jobs.send(Box::new(move || drop(answer.send(job())))).map_err(|_| gone())?;
+        answered.recv().map_err(|_| gone())?
+    }
+}
+
+/// A read-only file that can be closed without releasing the POSIX locks of the process. Each
+/// operation costs two context switches.
+pub(super) struct IsolatedFile {
+    table: Table,
+    descriptor: RawFd,
+}
+
+impl IsolatedFile {
+    /// Returns `None` if the kernel cannot isolate files.
+    pub fn open(path: &Path) -> io::Result<Option<IsolatedFile>> {
+        let (Some(table), path) = (Table::get(), path.to_owned()) else { return Ok(None) };
+        let descriptor = table.run(move || File::open(path).map(File::into_raw_fd))?;
+        Ok(Some(IsolatedFile { table, descriptor }))
+    }
+
+    /// Runs `operation` on the thread that has the file.
+    pub fn with<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let descriptor = self.descriptor;
+        // SAFETY: the descriptor is open in that thread's table until `self` is dropped.
+        self.table.run(move || operation(&ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })))
+    }
+}
+
+impl Drop for IsolatedFile {
+    fn drop(&mut self) {
+        let descriptor = self.descriptor;
+        // This fails only in a forked child, which does not have the descriptor.
+        let _ = self.table.run(move || {
+            // SAFETY: the descriptor is open in that thread's table, and is not used again.
+            drop(unsafe { File::from_raw_fd(descriptor) });
+            Ok(())
+        });
+    }
+}

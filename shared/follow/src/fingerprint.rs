@@ -1,0 +1,54 @@
+//! Detects commits to a file that is not being followed, without opening it.
+
+use std::path::{Path, PathBuf};
+
+use maniac_disk::os::Os;
+use maniac_disk::{Disk, Stat};
+
+use crate::database_file::{AppFile, with_suffix};
+
+/// The byte of the `-shm` file that a writer locks (<https://sqlite.org/walformat.html>).
+const WRITE_LOCK: u64 = 120;
+/// Two writes within this time may leave the same change time.
+const CLOCK_TICK_NS: i128 = 50_000_000;
+/// Replaces `CLOCK_TICK_NS` on a file system that records whole seconds.
+const COARSE_CLOCK_TICK_NS: i128 = 2_000_000_000;
+
+/// The metadata of a database file and its WAL.
+///
+/// If a follower has caught up after the fingerprint was taken, its store has every commit for as
+/// long as [`FileFingerprint::is_current`] returns true.
+pub struct FileFingerprint {
+    paths: [PathBuf; 2],
+    stats: [Option<Stat>; 2],
+}
+
+impl FileFingerprint {
+    /// Returns `None` if a later commit might leave the metadata as it is: the file has just been
+    /// written, or a transaction may have written its frames and not yet published them.
+    pub fn take(file: &Path) -> Option<FileFingerprint> {
+        let now_ns = i128::from(Os.now_ms()) * 1_000_000;
+        let resolved = Os.resolve(file).ok()?;
+        let paths = [file.to_owned(), with_suffix(&resolved, "-wal")];
+        let stats = stats(&paths);
+        let is_recent = |stat: &Stat| {
+            let tick = if stat.changed_ns % 1_000_000_000 == 0 { COARSE_CLOCK_TICK_NS } else { CLOCK_TICK_NS };
+            (now_ns - stat.changed_ns).abs() < tick
+        };
+        let writer = match AppFile::open(with_suffix(&resolved, "-shm")).ok()? {
+            Some(index) => index.other_lock(WRITE_LOCK..WRITE_LOCK + 1).ok()?,
+            None => None,
+        };
+        (writer.is_none() && !stats.iter().flatten().any(is_recent)).then_some(FileFingerprint { paths, stats })
+    }
+
+    /// Returns true if neither file has changed. It costs two system calls.
+    pub fn is_current(&self) -> bool {
+        stats(&self.paths) == self.stats
+    }
+}
+
+/// An empty file counts as missing, because a connection that only reads creates an empty WAL.
+fn stats(paths: &[PathBuf; 2]) -> [Option<Stat>; 2] {
+    paths.each_ref().map(|path| Os.stat(path).ok().filter(|stat| stat.length > 0))
+}

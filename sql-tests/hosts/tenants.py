@@ -1,0 +1,371 @@
+"""Tests of maniac_attach_all. Arguments: the SQLite extension, and the name of a case."""
+
+import contextlib
+import json
+import os
+import pathlib
+import random
+import resource
+import shutil
+import subprocess
+import sys
+
+from following import DIST, ROOT, connect, eventually, run_case
+
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
+ORDERS = "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount INTEGER); INSERT INTO orders VALUES (1, 10)"
+
+
+class Failure(Exception):
+    pass
+
+
+class DuckDB:
+    """A DuckDB process with the extension, under a limit of open files."""
+
+    def __init__(self, setup="SELECT 1", open_files=1024):
+        self.process = subprocess.Popen(
+            [ROOT / ".venv/tools/duckdb", "-batch", "-unsigned", "-init", "/dev/null", "-jsonlines", "olap.db"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files)),
+        )
+        self(f"LOAD '{DIST}/maniac.duckdb_extension'; {setup}")
+
+    def __call__(self, sql):
+        print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
+        lines = []
+        while (line := self.process.stdout.readline()) != "@@\n":
+            assert line, f"DuckDB has ended at {sql}: {lines}"
+            lines += [line] if line.strip() else []
+        if not all(line.startswith("{") for line in lines):
+            raise Failure(sql + "\n" + "".join(lines))
+        return [tuple(json.loads(line).values()) for line in lines]
+
+    def fails(self, sql, *texts):
+        try:
+            self(sql)
+        except Failure as error:
+            assert all(text in str(error).removeprefix(sql) for text in texts), error
+        else:
+            raise AssertionError(f"no error from {sql}")
+
+    def reaches(self, sql, expected):
+        """Waits until a query has this result, without asking any mirror to catch up."""
+        last = []
+
+        def matches():
+            try:
+                last[:] = [self(sql)]
+            except Failure as error:
+                last[:] = [error]
+            return last == [expected]
+
+        try:
+            eventually(matches)
+        except AssertionError:
+            raise AssertionError((sql, last, expected, self("FROM maniac_tenants() WHERE error NOT NULL"))) from None
+
+    def count(self, kind):
+        return len(os.listdir(f"/proc/{self.process.pid}/{kind}"))
+
+    def open_paths(self):
+        paths = []
+        for descriptor in pathlib.Path(f"/proc/{self.process.pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                paths.append(os.readlink(descriptor))
+        return paths
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def close(self):
+        self.process.stdin.close()
+        assert self.process.stdout.read() == "" and self.process.wait() in (0, 1)
+
+
+def open_tenant(path):
+    pathlib.Path(path).parent.mkdir(exist_ok=True)
+    if path.endswith(".db"):
+        return connect(path)
+    path, _, branch = path.partition("@")
+    return connect(f"{path}?vfs=maniac" + (f"&branch={branch}" if branch else ""))
+
+
+def write(path, script):
+    with contextlib.closing(open_tenant(path)) as db:
+        db.executescript(f"PRAGMA synchronous = OFF; {script}")
+
+
+def stores():
+    for name in "acme", "it's a.b":
+        write(f"tenants/{name}.maniac", ORDERS)
+    pathlib.Path("tenants/junk.maniac").mkdir()
+    db, attach = DuckDB(), "CALL maniac_attach_all('tenants/*.maniac', combine := true)"
+    states = [("acme", "Streaming"), ("it's a.b", "Streaming"), ("junk", "Error")]
+    for _ in range(2):
+        assert [(row[1], row[4].replace("CatchingUp", "Streaming")) for row in db(attach)] == states
+    write("tenants/acme.maniac", "UPDATE orders SET amount = 11")
+    db.fails("CALL maniac_wait('tenants')", "1 of the tenants", "junk")
+    assert db("FROM tenants__acme.orders") == [(1, 11)]
+    write("tenants/junk.maniac", "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount REAL, tenant TEXT);"
+          "INSERT INTO orders VALUES (1, 0.5, 'own'); CREATE TABLE notes(note TEXT)")
+    rows = [("acme", 1, 11, None), ("it's a.b", 1, 10, None), ("junk", 1, 0.5, "own")]
+    db.reaches("FROM tenants.orders ORDER BY ALL", rows)
+    write("tenants/acme.maniac", "INSERT INTO orders VALUES (2, 9007199254740993)")
+    db("CALL maniac_wait('tenants')")
+    db.fails("SELECT sum(amount) FROM tenants.orders", "DOUBLE cannot hold")
+    shutil.rmtree("tenants/junk.maniac")
+    db.reaches("SELECT view_name FROM duckdb_views() WHERE schema_name = 'tenants'", [("orders",)])
+    db.reaches("SELECT max(amount) FROM tenants.orders", [(9007199254740993,)])
+    assert db("SELECT count(*) FROM tenants__junk.orders") == [(1,)]
+
+    db("CALL maniac_pause('tenants')")
+    write("tenants/acme.maniac", "DELETE FROM orders WHERE id = 2")
+    db.fails("CALL maniac_wait('tenants__acme')", "paused")
+    db("CALL maniac_resume('tenants')")
+    db.reaches("SELECT count(*) FROM tenants.orders", [(2,)])
+    db("CALL maniac_view('tenants__acme', 'total', 'SELECT sum(amount)::BIGINT AS total FROM orders')")
+    write("tenants/acme.maniac", "INSERT INTO orders VALUES (3, 4)")
+    db.reaches("FROM tenants__acme.total", [(15,)])
+    db("CALL maniac_detach('tenants__acme')")
+    assert db("SELECT state FROM maniac_tenants() WHERE tenant = 'acme'") == [("Detached",)]
+    db(attach)
+    assert len(db("CALL maniac_detach('tenants')")) == 2
+    assert db("FROM maniac_tenants()") == db("FROM maniac_status()") == []
+    assert db("SELECT count(*) FROM tenants.orders") == [(3,)]
+    db.close()
+
+
+def errors():
+    write("tenants/a.maniac", ORDERS)
+    db = DuckDB()
+    for arguments, text in [
+        ("'tenants/a.maniac'", "has no wildcard"),
+        ("'nowhere/*'", "cannot list the tenants"),
+        ("'s3://bucket/*'", "is a URL"),
+        ("'tenants/*/../*'", "after a wildcard"),
+        ("'tenants/[a'", "not a valid pattern"),
+        ("'tenants/*', threads := 0", "out of range"),
+        ("'tenants/*', mode := 'fast'", "is not known"),
+        ("'tenants/*', direct_writes := true", "give lake"),
+        ("'tenants/*', tenant_config := 'a.toml'", "{tenant}"),
+        ("'tenants/a.maniac', branches := '*', branch := 'main'", "leave branch"),
+    ]:
+        db.fails(f"CALL maniac_attach_all({arguments})", text)
+    db("CALL maniac_attach_all('tenants/*.maniac', combine := true)")
+    db.fails("CALL maniac_attach_all('tenants/*.maniac')", "with other arguments")
+    db.fails("CALL maniac_attach('tenants/a.maniac', schema := 'tenants')", "a set of tenants named")
+    db.fails("CALL maniac_wait('tenants', version := 1)", "its own versions")
+    write("tenants/A.maniac", ORDERS)
+    db.fails("CALL maniac_wait('tenants')", "would share a schema")
+    assert db("SELECT tenant FROM tenants.orders") == [("a",)]
+    os.rename("tenants", "moved")
+    db.reaches("SELECT error_kind NOT NULL FROM maniac_tenants() WHERE tenant IS NULL", db("SELECT true"))
+    assert db("SELECT tenant FROM tenants.orders") == [("a",)]
+    db("SET enable_external_access = false")
+    db.fails("CALL maniac_attach_all('moved/*')", "enable_external_access")
+    db.close()
+
+
+def mappings():
+    for name in "abc":
+        write(f"tenants/{name}.maniac", ORDERS)
+    write("tenants/d.maniac", "CREATE TABLE other(x)")
+    pathlib.Path("all.toml").write_text('[tables.orders]\nexclude_columns = ["amount"]\n')
+    pathlib.Path("b.toml").write_text('[tables.orders]\nrename = { amount = "total" }\n')
+    pathlib.Path("c.toml").write_text("[tables.orders\n")
+    db = DuckDB("CALL maniac_attach_all('tenants/*.maniac', combine := true, config := 'all.toml', "
+                "tenant_config := '{tenant}.toml')")
+    assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("c",), ("d",)]
+    assert db("FROM tenants.orders ORDER BY ALL") == [("a", 1, None), ("b", 1, 10)]
+    os.remove("c.toml")
+    db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'})")
+    db.reaches("SELECT tenant, total FROM tenants.orders ORDER BY ALL", [("a", 20), ("b", 10), ("c", None)])
+    db.close()
+
+
+def many(suffix, count):
+    """More tenants than connections, open stores and descriptors. Commits wake the closed ones."""
+    paths = [f"tenants/{number:03}{suffix}" for number in range(count)]
+    for number, path in enumerate(paths):
+        write(path, ("PRAGMA journal_mode = WAL;" if suffix == ".db" and number % 4 else "") + ORDERS)
+    db = DuckDB("ATTACH ':memory:' AS memory", open_files=600)
+    db(f"CALL maniac_attach_all('tenants/*{suffix}', database := 'memory', combine := true)")
+    assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
+    assert db.count("task") < (count // 2 if suffix == ".db" else 16) + os.cpu_count()
+    eventually(lambda: not any("tenants/000" in path and ".maniac" in path for path in db.open_paths()))
+    for path in paths:
+        write(path, "UPDATE orders SET amount = 20")
+    db.reaches("SELECT sum(amount)::BIGINT FROM memory.tenants.orders", [(20 * count,)])
+    assert db("SELECT count(*) FROM maniac_status() WHERE errors > 0") == [(0,)]
+    return db, paths
+
+
+def many_stores():
+    db, paths = many(".maniac", 70)
+
+    # A closed store is restored from a backup, and gets another history of the same length.
+    shutil.copytree(paths[0], "backup.maniac")
+    write(paths[0], "UPDATE orders SET amount = 21")
+    db("CALL maniac_wait('tenants')")
+    for path in paths[1:40]:
+        db(f"FROM maniac_query_at('tenants__{path[8:11]}', 'SELECT 1 FROM orders', version := 1)")
+    eventually(lambda: not any(paths[0] in path for path in db.open_paths()))
+    db("CALL maniac_pause('tenants__000')")
+    write("backup.maniac", "UPDATE orders SET amount = 22")
+    for name in os.listdir(paths[0]):
+        os.rename(f"{paths[0]}/{name}", f"old-{name}")
+    shutil.copytree("backup.maniac", paths[0], dirs_exist_ok=True)
+    db("CALL maniac_resume('tenants__000')")
+    db.fails("CALL maniac_wait('tenants__000')", "maniac_resync")
+    db("CALL maniac_resync('tenants__000')")
+    assert db("FROM memory.tenants__000.orders") == [(1, 22)]
+    db.close()
+
+
+def many_files():
+    db, paths = many(".db", 100)
+    held = [path for path in db.open_paths() if path.endswith(".db") and "/tenants/" in path]
+    assert len(held) < len(paths), "the descriptors of closed files are kept"
+    db.close()
+
+
+def branches():
+    write("./saas.maniac", ORDERS + "; SELECT maniac_branch_create('tenant_a'), maniac_branch_create('other')")
+    db = DuckDB(f"{LAKE}; CALL maniac_attach_all('saas.maniac', branches := 'tenant_*', lake := 'lake', "
+                "combine := true, threads := 1)")
+    write("./saas.maniac", "SELECT maniac_branch_create('tenant_b')")
+    write("./saas.maniac@tenant_b", "UPDATE orders SET amount = 20")
+    db.reaches("FROM saas.orders ORDER BY ALL", [("a", 1, 10), ("b", 1, 20)])
+    write("./saas.maniac@tenant_a", "INSERT INTO orders VALUES (2, 30)")
+    db.reaches("SELECT count(*) FROM lake.saas__a.orders", [(2,)])
+    write("./saas.maniac", "SELECT maniac_branch_drop('tenant_b')")
+    db.reaches("SELECT DISTINCT tenant FROM saas.orders", [("a",)])
+    with contextlib.closing(open_tenant("./saas.maniac@other")) as other:
+        other.execute("DELETE FROM orders")
+        [(version,)] = other.execute("SELECT max(version) FROM maniac_log")
+    db(f"CALL maniac_wait('saas__a', version := {version})")
+    db.close()
+
+
+class RandomTenant:
+    """A tenant that changes its rows and tables, and that can be made unreadable."""
+
+    def __init__(self, rng, name, path):
+        self.rng, self.name, self.path, self.names, self.is_broken = rng, name, path, 0, False
+        self.hidden = f"hidden-{name}"
+        write(path, rng.choice(["PRAGMA journal_mode = WAL", "SELECT 1"]) if path.endswith(".db") else "SELECT 1")
+        self.change()
+
+    def contents(self):
+        """Returns the columns and the rows of each table."""
+        with contextlib.closing(open_tenant(self.path)) as db:
+            tables = [name for name, in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
+            cursors = {table: db.execute(f"SELECT * FROM {table} ORDER BY id") for table in tables}
+            return {table: ([column[0] for column in rows.description], rows.fetchall()) for table, rows in cursors.items()}
+
+    def change(self):
+        rng, tables = self.rng, self.contents()
+        free = [name for name in ("t0", "t1", "t2") if name not in tables]
+        if free and (not tables or rng.random() < 0.1):
+            return write(self.path, f"CREATE TABLE {rng.choice(free)}(id INTEGER PRIMARY KEY, v {rng.choice(['INTEGER', 'TEXT'])})")
+        table = rng.choice(sorted(tables))
+        columns = tables[table][0]
+        self.names += 1
+        schema_changes = [f"ALTER TABLE {table} ADD COLUMN c{self.names} INTEGER DEFAULT {rng.randrange(9)}", f"DROP TABLE {table}"]
+        schema_changes += [f"ALTER TABLE {table} RENAME TO {name}" for name in free[:1]]
+        schema_changes += [f"ALTER TABLE {table} DROP COLUMN {name}" for name in columns[2:3]]
+        schema_changes += [f"ALTER TABLE {table} RENAME {name} TO c{self.names}" for name in columns[2:3]]
+        row_change = lambda: rng.choice([
+            f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, {rng.randrange(999)})",
+            f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, NULL), ({rng.randrange(20)}, 1)",
+            f"UPDATE {table} SET {rng.choice(columns[1:])} = {rng.randrange(999)} WHERE id % 3 = {rng.randrange(3)}",
+            f"DELETE FROM {table} WHERE id % 7 = {rng.randrange(7)}",
+        ])
+        statements = [row_change() for _ in range(rng.randint(1, 5))]
+        write(self.path, ";".join(statements + ([rng.choice(schema_changes)] if rng.random() < 0.3 else [])))
+
+    def toggle(self):
+        """Moves the tenant away, and sometimes leaves garbage in its place. Or puts it back."""
+        if self.is_broken:
+            pathlib.Path(self.path).unlink(missing_ok=True)
+            os.rename(self.hidden, self.path)
+        else:
+            os.rename(self.path, self.hidden)
+            if self.rng.random() < 0.7 and not self.path.endswith(".db"):
+                pathlib.Path(self.path).write_text("not a database")
+        self.is_broken = not self.is_broken
+
+
+def check_equal(db, tenants, is_settled):
+    """Compares each readable tenant with SQLite, and the combined views if all are readable."""
+    text = lambda rows: [tuple(None if value is None else str(value) for value in row) for row in rows]
+    combined = {}
+    for tenant in (tenant for tenant in tenants if not tenant.is_broken):
+        contents, name = tenant.contents(), f"tenants__{tenant.name}"
+        schema = f'"{name}"'
+        tables = f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}' AND table_name[1] = 't' ORDER BY 1"
+        expected = {tables: [(table,) for table in sorted(contents)]}
+        for table, (columns, rows) in contents.items():
+            expected[f"SELECT column_name FROM (DESCRIBE {schema}.{table})"] = [(column,) for column in columns]
+            expected[f"FROM {schema}.{table} ORDER BY id"] = rows
+            combined.setdefault(table, []).extend((tenant.name, *row[:2]) for row in rows)
+        for sql, rows in expected.items():
+            if not is_settled:
+                db.reaches(sql, rows)
+            assert db(sql) == rows, (sql, db(sql), rows)
+    if is_settled:
+        views = db("SELECT view_name FROM duckdb_views() WHERE schema_name = 'tenants' ORDER BY 1")
+        assert views == [(table,) for table in sorted(combined)], views
+        for table, rows in combined.items():
+            assert text(db(f"SELECT tenant, id, v FROM tenants.{table} ORDER BY 1, 2")) == text(rows), table
+
+
+def simulation():
+    rng, tenants = random.Random(SEED), []
+    print(f"MANIAC_SEED={SEED}", file=sys.stderr)
+    os.mkdir("tenants")
+    attach = f"CALL maniac_attach_all('tenants/*', combine := true, threads := {rng.randint(1, 3)})"
+    db = DuckDB(attach)
+
+    def add():
+        name = f"{len(tenants):03}{rng.choice(['.maniac', '.maniac', '.db'])}"
+        tenants.append(RandomTenant(rng, name, f"tenants/{name}"))
+
+    # More tenants than can be open at once.
+    for _ in range(36):
+        add()
+    for round_number in range(int(os.environ.get("MANIAC_ROUNDS", 4))):
+        for _ in range(50):
+            tenant, choice = rng.choice(tenants), rng.random()
+            if choice < 0.03:
+                add()
+            elif choice < 0.05:
+                db.kill()
+                db = DuckDB(attach)
+            elif choice < 0.15 or tenant.is_broken:
+                tenant.toggle()
+            else:
+                tenant.change()
+        if round_number % 2 == 0:
+            check_equal(db, tenants, is_settled=False)
+            # The kill meets batches and loads.
+            for tenant in rng.sample([tenant for tenant in tenants if not tenant.is_broken], 10):
+                tenant.change()
+            db.kill()
+            db = DuckDB(attach)
+        else:
+            for tenant in tenants:
+                if tenant.is_broken:
+                    tenant.toggle()
+            db("CALL maniac_wait('tenants', timeout := '5 minutes')")
+            check_equal(db, tenants, is_settled=True)
+    db.close()
+
+
+run_case(globals())
