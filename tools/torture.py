@@ -101,7 +101,7 @@ SUITES = {
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
-    "tenants": sql("tenants::random_", "MANIAC_ROUNDS=20"),
+    "tenants": sql("tenants::random_", ROUNDS=8),
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.

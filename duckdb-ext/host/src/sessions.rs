@@ -184,6 +184,15 @@ impl Lease {
         look(self)
     }
 
+    /// Like `with_writers_paused`, but lets the mirrors continue if none has ever been in a lake.
+    /// A pause waits for the longest transaction, and blocks all other mirrors meanwhile.
+    pub fn with_lakes_paused<T>(&self, look: impl FnOnce(&Session) -> T) -> T {
+        let Some(sessions) = self.sessions.upgrade() else { return look(self) };
+        // The first mirror in a lake pauses the writers before it begins, and so waits for this.
+        let native_only = Some(sessions.quiet.read()).filter(|_| sessions.lakes.is_empty());
+        if native_only.is_some() { look(self) } else { self.with_writers_paused(look) }
+    }
+
     /// Moves the connection to a new lease. This one must not be used until it is replaced.
     pub fn take(&mut self) -> Lease {
         let mut taken = Lease { session: self.session.take(), sessions: self.sessions.clone() };

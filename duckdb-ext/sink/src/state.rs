@@ -84,6 +84,10 @@ impl VersionChange {
 /// # Errors
 /// Fails if a catalog or the state row cannot be read.
 pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)> {
+    // This is much cheaper than listing the tables of all mirrors.
+    if !target.lake && columns(session, &target.catalog, &target.schema, STATE_TABLE).is_some() {
+        return Ok((true, Some(read(session, target)?)));
+    }
     let in_schema = |column: &'static str| {
         sql!(
             "lower(database_name) = lower({}) AND lower({column}) = lower({})",

@@ -216,12 +216,24 @@ pub(crate) fn is_intact(Connection { session, target, .. }: &Connection, table: 
     found.iter().map(|(name, column_type)| (name.as_str(), *column_type)).eq(expected)
 }
 
-/// Returns the source names of the tables that are missing or have unexpected columns. This reads
-/// the catalogs of all databases once, which is cheaper than one query per table.
+/// Returns the source names of the tables that are missing or have unexpected columns. Unless
+/// a few native tables are all intact, this reads the catalogs of all databases once.
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn drifted_tables(session: &Session, target: &Target, tables: &Tables) -> Result<HashSet<String>> {
+    /// Beyond this, a query per table may cost more than listing the columns of all mirrors.
+    const MAX_DESCRIBED_TABLES: usize = 100;
+    let is_described = |table: &Arc<MirrorTable>| {
+        session.query(&sql!("DESCRIBE {}", target.table(&table.name))).is_ok_and(|rows| {
+            let (visible, found) =
+                (table.output_columns(), rows.iter().map(|row| (row[0].as_deref(), row[1].as_deref())));
+            found.eq(visible.iter().map(|(name, data_type)| (Some(*name), Some(data_type.as_str()))))
+        })
+    };
+    if !target.lake && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described) {
+        return Ok(HashSet::new());
+    }
     let columns = session.query(&sql!(
         "SELECT table_name, column_name, data_type FROM duckdb_columns() WHERE lower(database_name) = lower({}) \
          AND lower(schema_name) = lower({}) ORDER BY table_name, column_index",

@@ -44,9 +44,9 @@ pub fn attach(
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
     let (source, target) = (mirror.source.clone(), mirror.target.clone());
     let _span = tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
-    let (schema_exists, state) = session.with_writers_paused(|session| state::find(session, &target))?;
-    let predecessor = (state.is_none() && options.over.is_none())
-        .then(|| session.with_writers_paused(|session| Predecessor::find(session, &target, &source.identity())));
+    let (schema_exists, state) = session.with_lakes_paused(|session| state::find(session, &target))?;
+    let predecessor =
+        (state.is_none() && options.over.is_none()).then(|| Predecessor::find(&session, &target, &source.identity()));
     let predecessor = predecessor.transpose()?.flatten();
     if let Some(Predecessor { state, .. }) = &predecessor {
         if options.selection.is_all() {
@@ -56,7 +56,7 @@ pub fn attach(
     }
     let on_mismatch = options.on_mismatch.or(state.as_ref().map(|state| state.on_mismatch)).unwrap_or_default();
     let stored = match (&state, &options.config) {
-        (Some(_), None) => session.with_writers_paused(|session| Mapper::read(session, &target))?,
+        (Some(_), None) => session.with_lakes_paused(|session| Mapper::read(session, &target))?,
         _ => None,
     };
     let stored = stored.and_then(|mapper| mapper.config().maintenance.direct_writes.clone());
@@ -113,7 +113,7 @@ impl Bootstrap<'_> {
         if options.config.is_none() && options.link.is_none() {
             inherit::check_not_superseded(&cx, state.version)?;
         }
-        *cx.source_views = session.with_writers_paused(|session| SourceViews::find(session, target))?;
+        *cx.source_views = session.with_lakes_paused(|session| SourceViews::find(session, target))?;
         let loaded = resume::resume(applier, state, options.maintenance, options.resync, self.progress)?;
         if !self.is_lake_tier {
             inherit::adopt_backup(applier, self.progress)?;
@@ -193,7 +193,7 @@ impl InitialLoad<'_> {
         cx.sink.pin_schema();
         let Connection { session, target, .. } = cx.sink.connection();
         if self.schema_exists {
-            session.with_writers_paused(|session| check_names_free(session, target, &tables))?;
+            session.with_lakes_paused(|session| check_names_free(session, target, &tables))?;
         } else {
             session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
         }
@@ -211,7 +211,7 @@ impl InitialLoad<'_> {
 /// Drops the schema after a failed load, unless another client has created something in it.
 fn drop_empty_schema(Connection { session, target, .. }: &Connection) {
     let statement = sql!("DROP SCHEMA {}", target.schema_name());
-    if let Err(error) = session.with_writers_paused(|session| session.run(&statement)) {
+    if let Err(error) = session.with_lakes_paused(|session| session.run(&statement)) {
         tracing::warn!(kind = ?error.kind(), "cannot drop the schema of a failed initial load");
     }
 }

@@ -54,7 +54,7 @@ pub fn definition(
 /// Fails if the mirror has moved to another database, and has excluded a column there.
 pub fn check_not_superseded(cx: &Context, version: Version) -> Result<()> {
     let Connection { session, target, branch, .. } = cx.sink.connection();
-    let other = session.with_writers_paused(|session| Predecessor::find(session, target, branch))?;
+    let other = Predecessor::find(session, target, branch)?;
     let Some(Predecessor { target: other, definition, .. }) =
         other.filter(|other| other.definition.version >= version.0)
     else {

@@ -4,6 +4,7 @@
 //! predecessor of a lost native database. See docs/design/075-mapping-lineage.md.
 
 use maniac_base::Version;
+use maniac_host::sessions::Lease;
 use maniac_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE};
@@ -67,7 +68,20 @@ pub struct Predecessor {
 
 impl Predecessor {
     /// Returns the most recent mirror of the same branch and name. Looks into all databases.
-    pub fn find(session: &Session, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
+    /// The caller must not hold `Sessions::work`.
+    pub fn find(session: &Lease, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
+        // Listing the tables of a thousand mirrors takes a tenth of a second.
+        let other = sql!(
+            "SELECT database_name FROM duckdb_databases() WHERE NOT internal AND database_name <> {}",
+            literal(&target.catalog)
+        );
+        match session.with_lakes_paused(|session| session.value(&other))? {
+            Some(_) => session.with_writers_paused(|session| Predecessor::search(session, target, of)),
+            None => Ok(None),
+        }
+    }
+
+    fn search(session: &Session, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
         let rows = session.query(&sql!(
             "SELECT database_name, type FROM duckdb_tables() JOIN duckdb_databases() USING (database_name) \
              WHERE lower(schema_name) = lower({}) AND table_name = '{STATE_TABLE}' AND database_name <> {} \

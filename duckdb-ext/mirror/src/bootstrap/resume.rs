@@ -109,7 +109,7 @@ fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
     check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
     cx.state.read_tables(cx.sink.connection())?;
     if maniac_views::has_catalog(cx.sink.connection()) {
-        let functions = cx.sink.session().with_writers_paused(Functions::read)?;
+        let functions = cx.sink.session().with_lakes_paused(Functions::read)?;
         cx.state.views.set_functions(Arc::new(functions));
         cx.state.read_views(cx.sink.connection())?;
     }
@@ -134,8 +134,7 @@ fn validate_tables(applier: &mut Applier, sources: &[SourceTable], drift: Drift,
     // Plan the views again, because they may read columns that mappings compute.
     cx.state.read_views(cx.sink.connection())?;
     let Connection { session, target, .. } = cx.sink.connection();
-    let mut drifted =
-        session.with_writers_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
+    let mut drifted = session.with_lakes_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
     drifted.extend(renewed);
     drifted.extend(drift.tables);
     if !drifted.is_empty() || cx.state.tables.len() < known {

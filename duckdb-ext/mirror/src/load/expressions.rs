@@ -90,7 +90,7 @@ fn nondeterministic(session: &Lease, uses: &Uses) -> Result<Option<String>> {
     if queries.is_empty() {
         return Ok(None);
     }
-    session.with_writers_paused(|session| session.value(&sql!("{} LIMIT 1", queries.iter().joined(" UNION ALL "))))
+    session.with_lakes_paused(|session| session.value(&sql!("{} LIMIT 1", queries.iter().joined(" UNION ALL "))))
 }
 
 /// Returns the mirror table for a mapped source table, without reserving its name. Columns that

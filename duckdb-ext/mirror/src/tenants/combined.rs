@@ -50,7 +50,7 @@ impl CombinedViews {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn open(sessions: &Arc<Sessions>, target: Target) -> Result<CombinedViews> {
-        let names = sessions.lease()?.with_writers_paused(|session| {
+        let names = sessions.lease()?.with_lakes_paused(|session| {
             session.run(&sql!("CREATE SCHEMA IF NOT EXISTS {}", target.schema_name()))?;
             session.query(&sql!(
                 "SELECT view_name FROM duckdb_views() WHERE database_name = {} AND lower(schema_name) = lower({}) \
