@@ -9,6 +9,7 @@ import resource
 import shutil
 import subprocess
 import sys
+import threading
 
 from following import DIST, ROOT, connect, eventually, run_case
 
@@ -187,6 +188,36 @@ def mappings():
     db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'})")
     db.reaches("SELECT tenant, total FROM tenants.orders ORDER BY ALL", [("a", 20), ("b", 10), ("c", None)])
     db.close()
+
+
+def neighbours():
+    """With one thread, a tenant advances beside a nonstop writer, a locked file and a failing mirror."""
+    for name in "busy.maniac", "quiet.maniac", "failing.maniac", "locked.db":
+        write(f"tenants/{name}", ORDERS)
+    db = DuckDB("CALL maniac_attach_all('tenants/*', threads := 1, mode := 'streaming', on_mismatch := 'error')")
+    write("tenants/failing.maniac", "INSERT INTO orders VALUES (2, 'text')")
+    locked, is_done = open_tenant("tenants/locked.db"), threading.Event()
+    locked.executescript("BEGIN EXCLUSIVE; UPDATE orders SET amount = 11")
+
+    def write_nonstop():
+        busy = open_tenant("tenants/busy.maniac")
+        while not is_done.is_set():
+            busy.execute("UPDATE orders SET amount = amount + 1")
+
+    writer = threading.Thread(target=write_nonstop, daemon=True)
+    writer.start()
+    for amount in range(5):
+        write("tenants/quiet.maniac", f"UPDATE orders SET amount = {amount}")
+        db.reaches('SELECT amount FROM "tenants__quiet.maniac".orders', [(amount,)])
+    db.reaches("SELECT state FROM maniac_tenants() WHERE tenant = 'failing.maniac'", [("Error",)])
+    locked.execute("COMMIT")
+    db.reaches('SELECT amount FROM "tenants__locked.db".orders', [(11,)])
+    # The store that a deleted file leaves is no tenant.
+    os.remove("tenants/locked.db")
+    db.reaches("SELECT count(*) FROM maniac_tenants()", [(3,)])
+    db.close()
+    is_done.set()
+    writer.join()
 
 
 def many(suffix, count):

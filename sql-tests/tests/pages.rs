@@ -147,6 +147,11 @@ fn tour() {
 }
 
 #[test]
+fn tenants() {
+    assert_eq!(run("docs/tenants.md"), 2);
+}
+
+#[test]
 fn follow() {
     assert_eq!(run("docs/follow.md"), 3);
 }
@@ -251,6 +256,7 @@ fn every_page_is_run() {
         "mappings.md",
         "evolution.md",
         "branches.md",
+        "tenants.md",
         "lakes.md",
         "tiers.md",
         "remote.md",

@@ -1,10 +1,10 @@
 //! `maniac_attach_all`. The cases are in `hosts/tenants.py`.
 
-use maniac_sql_tests::python::run_cases;
+use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases};
 
 #[test]
 fn tenants_are_attached_and_combined() {
-    run_cases("tenants.py", &["stores", "mappings", "branches", "errors"]);
+    run_cases("tenants.py", &["stores", "mappings", "branches", "neighbours", "errors"]);
 }
 
 #[test]
@@ -20,4 +20,23 @@ fn idle_files_are_closed_and_reopened() {
 #[test]
 fn random_tenants_equal_sqlite() {
     run_cases("tenants.py", &["simulation"]);
+}
+
+#[test]
+fn a_closed_database_is_released_by_its_tenants() {
+    const SCRIPT: &str = "
+import time
+for id in 2001, 2002:
+    con = connect('olap.db')
+    con.execute(\"CALL maniac_attach_all('*.maniac', schema := 'shops', combine := true)\")
+    write(f'INSERT INTO t VALUES ({id}, NULL)')
+    con.execute(\"CALL maniac_wait('shops')\")
+    print(con.execute('SELECT max(tenant), max(id) FROM shops.t').fetchone())
+    con.close()
+    while 'maniac-tenants' in os.popen(f'cat /proc/{os.getpid()}/task/*/comm 2>&1').read():
+        time.sleep(0.01)
+";
+    for version in VERSIONS {
+        prints(&Host::new().python(version, SCRIPT), "('shop', 2001)\n('shop', 2002)");
+    }
 }

@@ -71,13 +71,23 @@ impl Predecessor {
     /// The caller must not hold `Sessions::work`.
     pub fn find(session: &Lease, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
         // Listing the tables of a thousand mirrors takes a tenth of a second.
-        let other = sql!(
-            "SELECT database_name FROM duckdb_databases() WHERE NOT internal AND database_name <> {}",
+        let others = sql!(
+            "SELECT database_name, readonly::VARCHAR FROM duckdb_databases() \
+             WHERE NOT internal AND type IN ('duckdb', 'ducklake') AND database_name <> {}",
             literal(&target.catalog)
         );
-        match session.with_lakes_paused(|session| session.value(&other))? {
-            Some(_) => session.with_writers_paused(|session| Predecessor::search(session, target, of)),
-            None => Ok(None),
+        // `columns` does not find the tables of a read-only database.
+        let may_have_mirror = |row: &Vec<Option<String>>| match row.as_slice() {
+            [Some(name), Some(readonly)] => {
+                readonly == "true" || columns(session, name, &target.schema, STATE_TABLE).is_some()
+            }
+            _ => true,
+        };
+        match session
+            .with_lakes_paused(|session| session.query(&others).map(|rows| rows.iter().any(may_have_mirror)))?
+        {
+            true => session.with_writers_paused(|session| Predecessor::search(session, target, of)),
+            false => Ok(None),
         }
     }
 

@@ -118,10 +118,8 @@ impl TenantListing {
             let (location, relative) = (path.to_str()?, path.strip_prefix(directory).ok()?.to_str()?);
             let is_hidden = relative.split('/').any(|part| part.starts_with('.'));
             let is_sibling = SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();
-            // The store of a plain file that is itself a tenant.
-            let is_derived = relative
-                .strip_suffix(".maniac")
-                .is_some_and(|file| self.pattern.matches(file) && is_plain_file(&directory.join(file)));
+            let file = relative.strip_suffix(".maniac").filter(|file| self.pattern.matches(file));
+            let is_derived = file.is_some_and(|file| is_store_of(path, &directory.join(file)));
             (!is_hidden && !is_sibling && !is_derived).then(|| TenantAddress {
                 name: tenant_name(self.pattern.as_str(), relative).to_owned(),
                 location: location.to_owned(),
@@ -130,6 +128,13 @@ impl TenantListing {
         };
         Ok(paths.iter().filter_map(address).collect())
     }
+}
+
+/// Returns true if `store` belongs to the plain file beside it, even if that has been deleted.
+fn is_store_of(store: &Path, file: &Path) -> bool {
+    // `SOURCE` has the path of the followed file (docs/format.md).
+    let followed = || std::fs::read_to_string(store.join("SOURCE"));
+    is_plain_file(file) || followed().is_ok_and(|path| Path::new(&path).file_name() == file.file_name())
 }
 
 fn parse(pattern: &str) -> Result<Pattern> {
