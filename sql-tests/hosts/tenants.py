@@ -1,6 +1,7 @@
 """Tests of maniac_attach_all. Arguments: the SQLite extension, and the name of a case."""
 
 import contextlib
+import http.client
 import json
 import os
 import pathlib
@@ -10,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import threading
+import urllib.parse
 
 from following import DIST, ROOT, connect, eventually, run_case
 
@@ -102,6 +104,12 @@ def write(path, script):
         db.executescript(f"PRAGMA synchronous = OFF; {script}")
 
 
+def health(url):
+    with contextlib.closing(http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc)) as connection:
+        connection.request("GET", "/healthz")
+        return connection.getresponse().status
+
+
 def stores():
     for name in "acme", "it's a.b":
         write(f"tenants/{name}.maniac", ORDERS)
@@ -110,6 +118,8 @@ def stores():
     states = [("acme", "Streaming"), ("it's a.b", "Streaming"), ("junk", "Error")]
     for _ in range(2):
         assert [(row[1], row[4].replace("CatchingUp", "Streaming")) for row in db(attach)] == states
+    [(url, *_)] = db("CALL maniac_dashboard(port := 0)")
+    assert health(url) == 503
     write("tenants/acme.maniac", "UPDATE orders SET amount = 11")
     db.fails("CALL maniac_wait('tenants')", "1 of the tenants", "junk")
     assert db("FROM tenants__acme.orders") == [(1, 11)]
@@ -117,6 +127,7 @@ def stores():
           "INSERT INTO orders VALUES (1, 0.5, 'own'); CREATE TABLE notes(note TEXT)")
     rows = [("acme", 1, 11, None), ("it's a.b", 1, 10, None), ("junk", 1, 0.5, "own")]
     db.reaches("FROM tenants.orders ORDER BY ALL", rows)
+    eventually(lambda: health(url) == 200)
     write("tenants/acme.maniac", "INSERT INTO orders VALUES (2, 9007199254740993)")
     db("CALL maniac_wait('tenants')")
     db.fails("SELECT sum(amount) FROM tenants.orders", "DOUBLE cannot hold")

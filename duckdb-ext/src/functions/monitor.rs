@@ -16,7 +16,7 @@ use maniac_sink::tiered::DataFile;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{history, listen, status};
+use super::{history, listen, status, tenants};
 use crate::instance::Instance;
 
 /// How long a server reuses the measured sizes of databases and lakes.
@@ -92,7 +92,10 @@ impl Observer for InstanceObserver {
 
     fn mirrors(&self) -> Vec<Value> {
         let names = || status::STATUS.columns.iter().map(|(name, _)| *name);
-        self.attached().iter().map(|mirror| names().zip(status::row(mirror).into_iter().map(json)).collect()).collect()
+        let attached = self.attached().into_iter().map(|mirror| status::row(&mirror));
+        let sets = self.instance.upgrade().map(|instance| instance.tenant_sets()).unwrap_or_default();
+        let rows = attached.chain(sets.iter().flat_map(|set| tenants::failures_as_status(set)));
+        rows.map(|row| names().zip(row.into_iter().map(json)).collect()).collect()
     }
 
     fn storage(&self) -> Vec<Value> {

@@ -8,7 +8,9 @@ use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{Tenant, TenantMirror, TenantSet};
 use maniac_mirror::{Mirror, State};
 use maniac_model::error::{Error, Result};
+use maniac_model::source::now_ms;
 
+use super::status::STATUS;
 use crate::instance::Instance;
 
 pub const COLUMNS: &[(&str, Kind)] = &[
@@ -91,6 +93,32 @@ impl Status {
         };
         Status { state: if error.is_some() { State::Error } else { state }, version, error }
     }
+}
+
+/// Returns a row in the form of `maniac_status` for each failure that no mirror reports: that of a
+/// tenant which cannot be attached, and that of the set. It reads only memory.
+pub fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
+    let row = |name: &str, source: Option<String>, kind: maniac_base::Kind, message: String| {
+        let field = |(column, _): &(&str, Kind)| match *column {
+            "mirror" => Field::text(name),
+            "source" => Field::optional(source.clone()),
+            "state" => Field::text(State::Error.to_string()),
+            "errors" => Field::Integer(1),
+            "error_kind" => Field::text(kind.codes().name),
+            "last_error" => Field::text(&message),
+            // The next scan decides whether the attempt is repeated.
+            "retry_at" => Field::Integer(now_ms() * 1000),
+            _ => Field::Null,
+        };
+        STATUS.columns.iter().map(field).collect()
+    };
+    let failed = set.tenants().into_iter().filter_map(|tenant| match tenant.mirror {
+        TenantMirror::Failed(kind, message) => {
+            Some(row(&tenant.mirror_name, Some(tenant.address.location), kind, message))
+        }
+        TenantMirror::Pending | TenantMirror::Attached(_) => None,
+    });
+    set.error().map(|(kind, message)| row(set.name(), None, kind, message)).into_iter().chain(failed).collect()
 }
 
 /// Returns the mirrors of a set that have not been detached.
