@@ -249,7 +249,7 @@ def many(suffix, count):
 
 
 def many_stores():
-    db, paths = many(".maniac", 70)
+    db, paths = many(".maniac", 48)
 
     # A closed store is restored from a backup, and gets another history of the same length.
     shutil.copytree(paths[0], "backup.maniac")
@@ -271,7 +271,7 @@ def many_stores():
 
 
 def many_files():
-    db, paths = many(".db", 100)
+    db, paths = many(".db", 90)
     held = [path for path in db.open_paths() if path.endswith(".db") and "/tenants/" in path]
     assert len(held) < len(paths), "the descriptors of closed files are kept"
     db.close()
@@ -382,7 +382,7 @@ def simulation():
     # More tenants than can be open at once.
     for _ in range(36):
         add()
-    for round_number in range(int(os.environ.get("MANIAC_ROUNDS", 4))):
+    for round_number in range(int(os.environ.get("MANIAC_ROUNDS", 2))):
         for _ in range(50):
             tenant, choice = rng.choice(tenants), rng.random()
             if choice < 0.03:

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
@@ -258,6 +259,9 @@ impl Report {
     }
 }
 
+/// The sum of `Report::table_changes` over all mirrors that the process has had.
+pub(crate) static TABLE_CHANGES: AtomicU64 = AtomicU64::new(0);
+
 /// Collects the status of an applier's tables, and returns a function that stores it in a report.
 pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (altered, mapper) = (applier.state().altered_columns(), &applier.state().mapper);
@@ -265,6 +269,7 @@ pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let (mappings, lineage) = (mapper.mappings().clone(), Arc::new(mapper.lineage().clone()));
     move |report| {
         report.table_changes += 1;
+        TABLE_CHANGES.fetch_add(1, Ordering::SeqCst);
         (report.altered_columns, report.stopped, report.mappings, report.lineage) =
             (altered, stopped, mappings, lineage)
     }

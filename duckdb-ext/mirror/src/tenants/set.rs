@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use maniac_sink::Target;
 use parking_lot::{Condvar, Mutex};
 
 use crate::mirror::Mirror;
-use crate::report::State;
+use crate::report::{State, TABLE_CHANGES};
 use crate::tenants::combined::{CombinedViews, Member};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,7 +73,10 @@ pub struct Tenant {
 #[derive(Default)]
 struct Inner {
     tenants: BTreeMap<String, Tenant>,
-    attempts: u64,
+    /// Increases when a tenant is added or removed, and with each attempt to attach one.
+    changes: u64,
+    /// The values of `changes` and `TABLE_CHANGES` that the combined views reflect.
+    combined: Option<(u64, u64)>,
     listing_error: Option<(Kind, String)>,
     views_error: Option<(Kind, String)>,
     is_stopped: bool,
@@ -182,6 +186,7 @@ impl TenantSet {
         let mut inner = self.inner.lock();
         let is_gone = |name: &String, tenant: &mut Tenant| listed.remove(name).is_none_or(|now| now != tenant.address);
         let gone: Vec<(String, Tenant)> = inner.tenants.extract_if(.., is_gone).collect();
+        inner.changes += (gone.len() + listed.len()) as u64;
         for (name, address) in listed {
             let (mirror_name, retry) = (format!("{}__{name}", self.name()), Backoff::default());
             inner
@@ -232,11 +237,11 @@ impl TenantSet {
         let attached =
             self.check_name(name).and_then(|()| self.host.attach(&tenant.address, &tenant.mirror_name, resync));
         let inner = &mut *self.inner.lock();
-        inner.attempts += 1;
+        inner.changes += 1;
         let Some(tenant) = inner.tenants.get_mut(name) else { return attached };
         match &attached {
             Ok(mirror) => {
-                (tenant.mirror, tenant.attempt) = (TenantMirror::Attached(mirror.clone()), inner.attempts);
+                (tenant.mirror, tenant.attempt) = (TenantMirror::Attached(mirror.clone()), inner.changes);
                 tenant.retry = Backoff::default();
             }
             // A resync can fail before it has stopped the mirror.
@@ -245,7 +250,7 @@ impl TenantSet {
             Err(error) => {
                 tracing::warn!(kind = ?error.kind(), mirror = tenant.mirror_name, "cannot attach a tenant");
                 (tenant.mirror, tenant.attempt) =
-                    (TenantMirror::Failed(error.kind(), error.to_string()), inner.attempts);
+                    (TenantMirror::Failed(error.kind(), error.to_string()), inner.changes);
                 tenant.retry.schedule();
             }
         }
@@ -276,8 +281,13 @@ impl TenantSet {
     /// Fails if a view cannot be created. The others are still updated.
     pub fn refresh_views(&self) -> Result<()> {
         let Some(mut views) = self.views.as_ref().map(Mutex::lock) else { return Ok(()) };
+        let changes = Some((self.inner.lock().changes, TABLE_CHANGES.load(Ordering::SeqCst)));
+        if self.inner.lock().combined == changes {
+            return Ok(());
+        }
         let outcome = views.refresh(&self.members());
-        self.inner.lock().views_error = describe(&outcome);
+        let mut inner = self.inner.lock();
+        (inner.views_error, inner.combined) = (describe(&outcome), changes.filter(|_| outcome.is_ok()));
         outcome
     }
 

@@ -25,10 +25,12 @@ use crate::pipeline::Pipeline;
 use crate::worker::thread::Worker;
 use crate::worker::turn::{Turn, Wakeup};
 
-/// The watcher's pause is this multiple of the CPU time of its last round, within the two limits.
-const PAUSE_PER_CPU_TIME: u32 = 100;
-const MIN_PAUSE: Duration = Duration::from_millis(10);
-const MAX_PAUSE: Duration = Duration::from_millis(200);
+/// The watcher polls the workers that have been parked for less than `RECENT` at this interval.
+const WATCH_INTERVAL: Duration = Duration::from_millis(10);
+const RECENT: Duration = Duration::from_secs(10);
+/// It polls all workers after this multiple of the CPU time that doing so took, or after `MAX_PAUSE`.
+const PAUSE_PER_CPU_TIME: u32 = 200;
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// A fixed number of threads and connections for any number of mirrors.
 pub struct WorkerPool {
@@ -57,6 +59,7 @@ struct QueueState {
 struct Member {
     mirror: Arc<Mirror>,
     phase: Phase,
+    parked_at: Instant,
 }
 
 enum Phase {
@@ -104,7 +107,14 @@ impl WorkerPool {
         }
         let (id, queue) = (state.next_id, Arc::downgrade(&self.queue));
         state.next_id += 1;
-        state.members.insert(id, Member { mirror: mirror.clone(), phase: Phase::Parked(worker, Wakeup::default()) });
+        state.members.insert(
+            id,
+            Member {
+                mirror: mirror.clone(),
+                phase: Phase::Parked(worker, Wakeup::default()),
+                parked_at: Instant::now(),
+            },
+        );
         drop(state);
         mirror.set_waker(Box::new(move || queue.upgrade().map_or((), |queue| queue.wake(&[id]))));
         self.queue.wake(&[id]);
@@ -199,7 +209,7 @@ impl Queue {
             state = self.state.lock();
             let Some(member) = state.members.get_mut(&id) else { continue };
             let is_woken = matches!(member.phase, Phase::Running { is_woken: true });
-            member.phase = Phase::Parked(worker, wakeup);
+            (member.phase, member.parked_at) = (Phase::Parked(worker, wakeup), Instant::now());
             if is_woken || wakeup.at.is_some_and(|at| at <= Instant::now()) {
                 state.wake(id);
             }
@@ -211,20 +221,26 @@ impl Queue {
     }
 
     fn watch(&self) {
+        let mut next_full_round = Instant::now();
         loop {
-            let (start, state) = (thread_cpu_time(), self.state.lock());
+            let (now, start, state) = (Instant::now(), thread_cpu_time(), self.state.lock());
             if state.is_closed {
                 return;
             }
-            let parked = state.members.iter().filter_map(|(id, member)| match &member.phase {
+            let is_full_round = now >= next_full_round;
+            let polled = state.members.iter().filter(|(_, member)| is_full_round || now < member.parked_at + RECENT);
+            let parked = polled.filter_map(|(id, member)| match &member.phase {
                 Phase::Parked(_, wakeup) => Some((*id, member.mirror.clone(), *wakeup)),
                 Phase::Ready | Phase::Running { .. } => None,
             });
-            let (parked, now) = (parked.collect::<Vec<_>>(), Instant::now());
+            let parked: Vec<_> = parked.collect();
             drop(state);
             let due = parked.into_iter().filter(|(_, mirror, wakeup)| wakeup.is_due(mirror, now));
             self.wake(&due.map(|(id, ..)| id).collect::<Vec<_>>());
-            thread::sleep((thread_cpu_time().saturating_sub(start) * PAUSE_PER_CPU_TIME).clamp(MIN_PAUSE, MAX_PAUSE));
+            if is_full_round {
+                next_full_round = now + (thread_cpu_time().saturating_sub(start) * PAUSE_PER_CPU_TIME).min(MAX_PAUSE);
+            }
+            thread::sleep(WATCH_INTERVAL);
         }
     }
 }
