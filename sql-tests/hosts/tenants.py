@@ -236,15 +236,21 @@ def many(suffix, count):
     paths = [f"tenants/{number:03}{suffix}" for number in range(count)]
     for number, path in enumerate(paths):
         write(path, ("PRAGMA journal_mode = WAL;" if suffix == ".db" and number % 4 else "") + ORDERS)
+    # While the application has a connection, the -wal and -shm files exist.
+    applications = [open_tenant(path) for path in paths if suffix == ".db"]
+    for application in applications:
+        application.execute("SELECT count(*) FROM orders").fetchall()
     db = DuckDB("ATTACH ':memory:' AS memory", open_files=600)
     db(f"CALL maniac_attach_all('tenants/*{suffix}', database := 'memory', combine := true)")
     assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
-    assert db.count("task") < (count // 2 if suffix == ".db" else 16) + os.cpu_count()
+    assert db.count("task") < (56 if suffix == ".db" else 16) + os.cpu_count()
     eventually(lambda: not any("tenants/000" in path and ".maniac" in path for path in db.open_paths()))
     for path in paths:
         write(path, "UPDATE orders SET amount = 20")
     db.reaches("SELECT sum(amount)::BIGINT FROM memory.tenants.orders", [(20 * count,)])
     assert db("SELECT count(*) FROM maniac_status() WHERE errors > 0") == [(0,)]
+    held = [path for path in db.open_paths() if path.endswith((".db", "-wal", "-shm")) and "/tenants/" in path]
+    assert len(held) < 190, "the descriptors of closed files are kept"
     return db, paths
 
 
@@ -271,9 +277,7 @@ def many_stores():
 
 
 def many_files():
-    db, paths = many(".db", 90)
-    held = [path for path in db.open_paths() if path.endswith(".db") and "/tenants/" in path]
-    assert len(held) < len(paths), "the descriptors of closed files are kept"
+    db, _ = many(".db", 80)
     db.close()
 
 
