@@ -472,8 +472,8 @@ impl Mirror {
         }
     }
 
-    /// Reports the pause, and sleeps until it ends or a command arrives. A worker in a pool does not
-    /// sleep, and gets false if it would have to.
+    /// Reports the pause, and sleeps until it ends or a command arrives. A worker in a pool does
+    /// not sleep, and gets false if it would have to.
     pub(crate) fn sleep_while_paused(&self) -> bool {
         let mut inner = self.inner.lock();
         // Report the pause under the lock and after every wakeup: a caller may have resumed, or

@@ -146,7 +146,8 @@ impl Host {
     fn arguments(&self, tenant: &TenantAddress, name: &str, resync: bool) -> Result<Args> {
         let of_tenant = |option| self.args.text(option).map(|path| path.replace(PLACEHOLDER, &tenant.name));
         let mut config = of_tenant("tenant_config");
-        // A file that exists and cannot be read must not be ignored, because it may exclude columns.
+        // A file that exists and cannot be read must not be ignored, because it may exclude
+        // columns.
         if let Some(path) = &config
             && !Path::new(path).try_exists().map_err(|error| Error::source(format!("{path}: {error}")))?
         {

@@ -291,8 +291,8 @@ impl TenantSet {
         outcome
     }
 
-    /// A tenant without a mirror is included with the rows of its last one, unless they may be those
-    /// of a tenant whose name differs only in case.
+    /// A tenant without a mirror is included with the rows of its last one, unless they may be
+    /// those of a tenant whose name differs only in case.
     fn members(&self) -> Vec<Member> {
         let inner = self.inner.lock();
         let mut spellings = HashMap::<String, usize>::new();

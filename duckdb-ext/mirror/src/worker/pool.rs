@@ -5,8 +5,8 @@
 //!     ^───────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Ready workers run in order of arrival. One more thread, the watcher, polls the commits and timers
-//! of the parked ones.
+//! Ready workers run in order of arrival. One more thread, the watcher, polls the commits and
+//! timers of the parked ones.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,8 @@ use crate::worker::turn::{Turn, Wakeup};
 /// The watcher polls the workers that have been parked for less than `RECENT` at this interval.
 const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 const RECENT: Duration = Duration::from_secs(10);
-/// It polls all workers after this multiple of the CPU time that doing so took, or after `MAX_PAUSE`.
+/// It polls all workers after this multiple of the CPU time that doing so took, or after
+/// `MAX_PAUSE`.
 const PAUSE_PER_CPU_TIME: u32 = 200;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 

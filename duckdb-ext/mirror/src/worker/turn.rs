@@ -45,7 +45,8 @@ impl Turn {
     }
 
     /// Returns `None` if the worker should poll its source now, and otherwise ends the turn. Waits
-    /// up to `linger` for `wakeup` while no other worker needs the thread. Every turn may poll once.
+    /// up to `linger` for `wakeup` while no other worker needs the thread. Every turn may poll
+    /// once.
     pub fn next_poll(&mut self, mirror: &Mirror, wakeup: Wakeup, linger: Duration) -> Result<Option<Wakeup>> {
         let is_due = || mirror.has_request() || wakeup.is_due(mirror, Instant::now());
         if !linger.is_zero() {

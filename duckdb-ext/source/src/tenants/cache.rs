@@ -43,8 +43,8 @@ impl SourceCache {
         Ok(cache)
     }
 
-    /// Opens a branch of the local store at `location`, as a source that is closed while it is idle.
-    /// `file` is the plain file that the store follows, if there is one.
+    /// Opens a branch of the local store at `location`, as a source that is closed while it is
+    /// idle. `file` is the plain file that the store follows, if there is one.
     ///
     /// # Errors
     /// Fails if the store or the branch cannot be opened, or if the file cannot be followed.

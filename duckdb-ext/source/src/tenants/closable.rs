@@ -147,7 +147,8 @@ impl ClosableSource {
         Ok(source)
     }
 
-    /// Returns the open source without keeping it open for longer, for callers that only monitor it.
+    /// Returns the open source without keeping it open for longer, for callers that only monitor
+    /// it.
     fn peek(&self) -> Result<Arc<LocalSource>> {
         if let Some(source) = self.if_open() {
             return Ok(source);

@@ -141,7 +141,8 @@ fn parse(pattern: &str) -> Result<Pattern> {
     Pattern::new(pattern).map_err(|error| Error::input(format!("{pattern} is not a valid pattern: {}", error.msg)))
 }
 
-/// Returns the part of `matched` from the first wildcard to the last, or all of it if that is empty.
+/// Returns the part of `matched` from the first wildcard to the last, or all of it if that is
+/// empty.
 fn tenant_name<'a>(pattern: &str, matched: &'a str) -> &'a str {
     let prefix = &pattern[..pattern.find(WILDCARDS).unwrap_or(0)];
     let suffix = pattern.rfind(['*', '?', ']']).map_or("", |last| &pattern[last + 1..]);

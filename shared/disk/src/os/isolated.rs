@@ -1,7 +1,7 @@
 //! Keeps files open in a descriptor table of their own, which one thread of the process has.
 //!
-//! Linux attributes a POSIX lock to a descriptor table (fcntl_locking(2)). Closing a file in another
-//! table therefore releases none of the locks of the process's other threads.
+//! Linux attributes a POSIX lock to a descriptor table (fcntl_locking(2)). Closing a file in
+//! another table therefore releases none of the locks of the process's other threads.
 
 use std::fs::File;
 use std::io;
