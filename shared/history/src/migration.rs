@@ -81,7 +81,7 @@ impl Record {
         if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
             each_row(&snapshot, table, &mut |_, values| found = Record::of_row(store, name, &values))?;
         }
-        let mut record = found.ok_or_else(|| HistoryError::MigrationRecord { branch: branch.name })?;
+        let mut record = found.ok_or(HistoryError::MigrationRecord { branch: branch.name })?;
         // The process may have ended between the switch and its record.
         if record.state == State::Cutover && record.cutover_version()?.is_some() {
             record.state = State::Completed;
