@@ -16,7 +16,7 @@ const MAX_OPEN: usize = 32;
 /// A source is closed when it has not been read for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two rounds over all sources is this multiple of a round's CPU time.
-const PAUSE_PER_CPU_TIME: u32 = 60;
+const PAUSE_PER_CPU_TIME: u32 = 100;
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
