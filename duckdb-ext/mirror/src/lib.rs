@@ -17,7 +17,9 @@ mod bootstrap;
 mod branches;
 #[cfg(test)]
 mod fixtures;
+mod iceberg;
 mod load;
+mod maintenance;
 pub mod materialized;
 mod migration;
 mod mirror;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_host::sessions::Sessions;
 use maniac_host::{Activity, Args};
+use maniac_iceberg::{Listing, Status};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
 use maniac_sink::Target;
@@ -70,6 +71,7 @@ pub struct Mirror {
     pub activity: OnceLock<Arc<Activity>>,
     /// Schedules the worker, if it runs in a pool.
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    pub(crate) listing: Arc<Listing>,
     inner: Mutex<Inner>,
     changed: Condvar,
 }
@@ -117,6 +119,7 @@ impl Mirror {
             activity: OnceLock::new(),
             arguments: OnceLock::new(),
             waker: OnceLock::new(),
+            listing: Arc::default(),
             inner: Mutex::new(Inner {
                 desired_state: DesiredState::Running,
                 urgent: Version(0),
@@ -154,7 +157,14 @@ impl Mirror {
 
     /// Returns a copy of the current status.
     pub fn report(&self) -> Report {
-        self.inner.lock().report.clone()
+        let mut report = self.inner.lock().report.clone();
+        self.listing.status().into_iter().for_each(|iceberg| report.include_iceberg(iceberg));
+        report
+    }
+
+    /// Returns what the mirror or its lake tier has published to Iceberg, if it publishes.
+    pub fn iceberg(&self) -> Option<Status> {
+        self.in_lake()?.listing.status()
     }
 
     /// Returns the requested state, which the worker may not have reached yet.

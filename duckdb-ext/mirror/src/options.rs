@@ -23,6 +23,8 @@ pub struct MirrorOptions {
     pub maintenance: MaintenanceChange,
     /// Whether small batches may bypass DuckLake and write to its catalog.
     pub direct_writes: Option<bool>,
+    /// Whether a mirror in a lake publishes to Iceberg.
+    pub iceberg: Option<bool>,
     /// The batch options of the call, with defaults filled in.
     pub batching: BatchOptions,
     /// A configuration that replaces the stored one entirely.

@@ -1,16 +1,15 @@
 //! Groups the parts of an attached mirror that its worker thread owns.
 
-use maniac_host::columns;
 use maniac_model::error::Result;
-use maniac_sink::{MaintenanceRequest, StepReport, state};
+use maniac_sink::{MaintenanceRequest, MaintenanceStep, StepReport, state};
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
-use crate::apply::mapper::Evolution;
+use crate::iceberg::IcebergExport;
 use crate::migration::driver::Migration;
-use crate::tiers;
 use crate::tiers::backup;
 use crate::tiers::lake_tier::{InventoryTrigger, LakeTier};
+use crate::{maintenance, tiers};
 
 /// An applier, and the background activities that use it between batches.
 pub struct Pipeline {
@@ -19,27 +18,45 @@ pub struct Pipeline {
     /// Changes mappings and view queries online.
     pub migration: Migration,
     lake_tier: Option<LakeTier>,
+    iceberg: Option<IcebergExport>,
 }
 
 impl Pipeline {
-    pub(crate) fn new(applier: Applier, lake_tier: Option<LakeTier>) -> Pipeline {
-        Pipeline { applier, migration: Migration::default(), lake_tier }
+    pub(crate) fn new(applier: Applier, lake_tier: Option<LakeTier>, iceberg: Option<IcebergExport>) -> Pipeline {
+        Pipeline { applier, migration: Migration::default(), lake_tier, iceberg }
     }
 
     /// Runs maintenance on all of the mirror's tables, including views, histories and shadows.
+    /// A mirror that publishes to Iceberg then does so, and shows a failure in its status.
     ///
     /// # Errors
     /// The error names the step that failed. Earlier steps remain done.
     pub fn maintain(&mut self, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
-        self.applier.reconcile()?;
-        let Context { sink, state, options, .. } = self.applier.context();
-        let mut shadows: Vec<String> =
-            state.mapper.evolutions().iter().filter(|one| !one.is_view).map(Evolution::shadow_name).collect();
-        shadows.retain(|name| columns(sink.session(), &sink.target().catalog, &sink.target().schema, name).is_some());
-        let others =
-            [state.views.tables(), state.history_names(), shadows, backup::table_names(sink.connection())?].concat();
-        let Some(sink) = sink.maintenance_mut() else { return Ok(Vec::new()) };
-        sink.maintain(request, options.maintenance.keep, (&state.tables, &others), state.version)
+        let done = maintenance::run(&mut self.applier, request);
+        let Some(iceberg) = self.iceberg.as_mut().filter(|_| !request.dry_run) else { return done };
+        let has = |step| request.steps.contains(&step);
+        if done.is_ok() && (has(MaintenanceStep::Flush) || has(MaintenanceStep::Rewrite)) {
+            iceberg.record_flush(&self.applier);
+        }
+        let retention = request.older_than.filter(|_| has(MaintenanceStep::Expire));
+        drop(iceberg.publish(&mut self.applier, retention));
+        let mut done = done?;
+        if retention.is_some() && has(MaintenanceStep::Clean) {
+            // The snapshots that have just expired may have released files that are old enough.
+            let clean = MaintenanceRequest { steps: vec![MaintenanceStep::Clean], ..*request };
+            done.extend(maintenance::run(&mut self.applier, &clean)?);
+        }
+        Ok(done)
+    }
+
+    /// Flushes the lake and publishes it to Iceberg, if the mirror does that.
+    ///
+    /// # Errors
+    /// The error names the tables that failed. The others have been published.
+    pub fn publish_to_iceberg(&mut self) -> Result<()> {
+        let Some(iceberg) = &mut self.iceberg else { return Ok(()) };
+        iceberg.invalidate();
+        iceberg.publish(&mut self.applier, None)
     }
 
     /// Runs a tier's work between batches. The lake tier adopts the hot tier's mappings and
@@ -49,10 +66,13 @@ impl Pipeline {
     /// Fails if DuckDB or a mapping fails. The work may have been committed; calling again is safe.
     pub fn sync_tiers(&mut self) -> Result<()> {
         self.applier.reconcile()?;
-        match &mut self.lake_tier {
-            Some(lake_tier) => lake_tier.sync(&mut self.applier),
-            None => tiers::make_move(&mut self.applier),
+        let Some(lake_tier) = &mut self.lake_tier else { return tiers::make_move(&mut self.applier) };
+        let synced = lake_tier.sync(&mut self.applier);
+        if let Some(iceberg) = self.iceberg.as_mut().filter(|iceberg| iceberg.is_due(&self.applier)) {
+            // The status shows a failure, and the next flush or maintenance retries.
+            drop(iceberg.publish(&mut self.applier, None));
         }
+        synced
     }
 
     /// In a lake tier, publishes the lake's current contents to the hot tier.

@@ -117,6 +117,8 @@ pub struct Report {
     pub maintained_ms: Option<i64>,
     /// The time of the next scheduled maintenance in ms since 1970, if the last one has failed.
     pub(crate) maintenance_retry_ms: Option<i64>,
+    /// True if the last attempt to publish to Iceberg has failed.
+    is_iceberg_failing: bool,
     /// For a lake, says whether batches may bypass DuckLake, or why they may not.
     pub direct_writes: Option<String>,
     /// The time and the transaction count of each batch within `RATE_WINDOW`.
@@ -155,6 +157,7 @@ impl Report {
             copying: None,
             maintained_ms: None,
             maintenance_retry_ms: None,
+            is_iceberg_failing: false,
             direct_writes: None,
             attempts: 0,
             failed_attempt: 0,
@@ -197,6 +200,15 @@ impl Report {
         self.last_error_kind = Some(error.kind());
     }
 
+    /// Adds the errors of publishing. An error that stops the mirror takes precedence.
+    pub(crate) fn include_iceberg(&mut self, iceberg: maniac_iceberg::Status) {
+        self.errors += iceberg.errors;
+        self.is_iceberg_failing = iceberg.error.is_some();
+        if iceberg.error.is_some() && self.state != State::Error {
+            (self.last_error_kind, self.last_error) = iceberg.error.unzip();
+        }
+    }
+
     pub(crate) fn record_success(&mut self, state: State) {
         self.retry = None;
         self.stuck = None;
@@ -212,10 +224,11 @@ impl Report {
     }
 
     /// Returns the state that users see, and the time of the next retry in ms since 1970. Failing
-    /// maintenance counts as `Error`, although batches continue.
+    /// maintenance or publishing counts as `Error`, although batches continue.
     pub fn visible_state(&self) -> (State, Option<i64>) {
         match (self.state, self.maintenance_retry_ms) {
             (State::Streaming | State::CatchingUp, Some(at_ms)) => (State::Error, Some(at_ms)),
+            (State::Streaming | State::CatchingUp, None) if self.is_iceberg_failing => (State::Error, None),
             (state, _) => (state, self.retry.map(|retry| retry.at_ms)),
         }
     }

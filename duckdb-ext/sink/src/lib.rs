@@ -50,7 +50,10 @@ mod wal;
 
 pub use capabilities::{Capabilities, Costs};
 pub use connection::Connection;
-pub use ducklake::{CatalogFiles, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};
+pub use ducklake::{
+    CatalogFiles, Pins, applied_time, applied_version, catalog_database, history, own_snapshot_filter,
+    snapshot_at_version,
+};
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use locator::{Locators, ROW_FILTER};

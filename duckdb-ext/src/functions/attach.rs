@@ -11,7 +11,7 @@ use super::lake_tier::{self, LakeTier};
 use super::progress::Progress;
 use super::reattach::{self, rows};
 use super::shared_resources::SharedResources;
-use super::{limits, tier_rules};
+use super::{iceberg, limits, tier_rules};
 use crate::instance::Instance;
 use maniac_follow::{FileFollower, default_store, is_plain_file};
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Session};
@@ -44,6 +44,7 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("maintenance_interval", Kind::Duration),
         Parameter::Named("snapshot_retention", Kind::Duration),
         Parameter::Named("direct_writes", Kind::Boolean),
+        Parameter::Named("iceberg", Kind::Boolean),
         Parameter::Named("config", Kind::Text),
         Parameter::Named("resync", Kind::Boolean),
         Parameter::Named("hot_for", Kind::Duration),
@@ -138,6 +139,7 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
         on_mismatch,
         maintenance,
         direct_writes,
+        iceberg: args.boolean("iceberg"),
         batching: settings,
         config,
         over,
@@ -202,6 +204,7 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
         return Err(error);
     }
     mirror.back_up();
+    iceberg::publish_first(&mirror);
     Ok(rows)
 }
 
@@ -212,6 +215,9 @@ pub fn check_lake_options(args: &Args, has_lake: bool) -> Result<()> {
         return Err(Error::input(
             "maintenance_interval, snapshot_retention and direct_writes are for mirrors in a DuckLake: give lake := '...' too",
         ));
+    }
+    if !has_lake && args.flag("iceberg") {
+        return Err(Error::input("iceberg := true publishes the files of a DuckLake: give lake := '...' too"));
     }
     Ok(())
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use maniac_history::relations::{self, FunctionInfo};
 
 use super::{
-    attach, attach_all, branches, config, control, copy, evolve, history, maintain, map, materialized_views, monitor,
-    rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, views,
+    attach, attach_all, branches, config, control, copy, evolve, history, iceberg, maintain, map, materialized_views,
+    monitor, rows, scan, snapshot, status, tenants, tiers, time_travel, transaction, views,
 };
 use crate::instance::Instance;
 use maniac_host::{
@@ -59,6 +59,8 @@ static TABLES: &[&Function<Instance>] = &[
     &monitor::METRICS,
     &monitor::DASHBOARD,
     &maintain::MAINTAIN,
+    &iceberg::PUBLISH,
+    &iceberg::SERVE,
     &tiers::FLUSH,
     &tiers::TIERS,
     &tiers::TEMPERATURE,

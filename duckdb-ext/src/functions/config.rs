@@ -45,6 +45,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             current_duration(config.maintenance.snapshot_retention.take(), maintenance.keep);
         let direct_writes = current(config.maintenance.direct_writes.take(), mirror.settings().direct_writes);
         config.maintenance.direct_writes = direct_writes.filter(|_| mirror.tiers().is_none());
+        config.maintenance.iceberg = mirror.iceberg().and_then(|_| current(config.maintenance.iceberg.take(), true));
     }
     let views = mirror.report().maintained_views.into_iter().map(|view| {
         let refresh = view.refresh.map(|refresh| match refresh.as_secs() {

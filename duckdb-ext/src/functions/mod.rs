@@ -13,6 +13,7 @@ mod copy;
 mod evolve;
 mod fill;
 mod history;
+mod iceberg;
 mod lake_tier;
 mod limits;
 mod listen;

@@ -44,6 +44,7 @@ pub static STATUS: Function<Instance> = Function {
         ("flushed_version", Kind::Integer),
         ("unflushed_rows", Kind::Integer),
         ("back_pressure", Kind::Text),
+        ("iceberg_version", Kind::Integer),
     ],
     is_long: |_, _| false,
     start: status,
@@ -125,6 +126,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         lake.as_ref().map_or(Field::Null, |(_, lake)| Field::Integer(lake.applied.0 as i64)),
         lake.as_ref().map_or(Field::Null, |(link, _)| Field::Integer(link.unflushed().0 as i64)),
         Field::optional(back_pressure(mirror, state, pending)),
+        mirror.iceberg().and_then(|iceberg| iceberg.version).map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
     ]
 }
 

@@ -89,11 +89,12 @@ fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink
     Ok((mirror, link, lake))
 }
 
-fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let (mirror, link, lake) = tiered(instance, args)?;
+/// Waits until the mirror has its source's head. A tiered mirror then flushes it to its lake.
+pub fn catch_up(mirror: &Mirror) -> Result<()> {
     mirror.source.catch_up(super::control::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
+    let Some((link, lake)) = mirror.tiers() else { return Ok(()) };
     // The hot tier publishes its mappings only between batches, so publish the current ones now.
     let (mappings, version) = mirror.with_applier(|applier| Ok((applier.mappings().clone(), applier.version())))?;
     link.set_mappings(&mappings, version);
@@ -103,7 +104,12 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             .sync_tiers()
             .and_then(|()| pipeline.back_up_hot_tier())
             .and_then(|()| pipeline.publish_inventory(InventoryTrigger::Call))
-    })?;
+    })
+}
+
+fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let (mirror, link, _) = tiered(instance, args)?;
+    catch_up(&mirror)?;
     let inventory = link.inventory().ok_or_else(|| Error::input("the lake's inventory is not available yet"))?;
     mirror.wait(inventory.version, TIMEOUT)?;
     finish_moves(&mirror)?;

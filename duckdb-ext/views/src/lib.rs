@@ -18,6 +18,7 @@ mod plan;
 pub use maintain::catalog::has_catalog;
 pub use maintain::ddl::{MaterializedView, PlannedView, Readiness};
 pub use maintain::definitions::ViewDefinitions;
+pub use maintain::definitions::stored_view_names;
 pub use maintain::materialized_views::MaterializedViews;
 pub use maintain::view::{ALWAYS, OLD, SHADOW, ViewRequest};
 pub use parse::functions::Functions;

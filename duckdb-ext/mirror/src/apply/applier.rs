@@ -36,6 +36,10 @@ enum InDoubt {
     Configuration,
 }
 
+/// Identifies the contents of a mirror. It changes whenever they may have changed.
+#[derive(Clone, Copy, PartialEq)]
+pub struct Generation(Version, u64);
+
 /// Applies one source to one sink. Only one thread at a time uses an applier.
 ///
 /// Between calls no transaction is open, and the state describes the sink's committed contents
@@ -54,6 +58,8 @@ pub struct Applier {
     source_views: SourceViews,
     /// Schedules the next attempt to restart stopped tables.
     restart: Backoff,
+    /// The number of transactions begun. A direct write changes only the version.
+    transactions: u64,
 }
 
 impl Applier {
@@ -68,12 +74,17 @@ impl Applier {
             rejects: Rejects::default(),
             source_views: SourceViews::default(),
             restart: Backoff::default(),
+            transactions: 0,
         }
     }
 
     /// Returns the source version that the mirror contains.
     pub fn version(&self) -> Version {
         self.state.version
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        Generation(self.state.version, self.transactions)
     }
 
     /// Returns the options that are stored in the mirror's state row.
@@ -138,6 +149,7 @@ impl Applier {
     /// Runs `work` in a transaction on a draft of the state, which becomes the state on commit.
     /// Also returns the discarded state: the previous one on success, and the draft on failure.
     fn try_commit<T>(&mut self, work: impl FnOnce(&mut Context) -> Result<T>) -> (Result<T>, MirrorState) {
+        self.transactions += 1;
         let Context { source, sink, options, state, rejects, source_views } = self.context();
         let mut draft = state.clone();
         let outcome = in_transaction(sink, |sink| {

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use maniac_base::Version;
 use maniac_host::Session;
 use maniac_host::sessions::Lease;
+use maniac_iceberg::prepare_lake;
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Tables;
@@ -23,6 +24,7 @@ use crate::apply::source_views::SourceViews;
 use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::predecessor::Predecessor;
 use crate::bootstrap::{inherit, reload, resume};
+use crate::iceberg::IcebergExport;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 use crate::mirror::Mirror;
@@ -77,6 +79,7 @@ pub fn attach(
     let mut applier =
         Applier::new(sink, StoredOptions { selection: options.selection.clone(), on_mismatch, maintenance });
     let bootstrap = Bootstrap { lake_lock: mirror.lake_lock.as_deref(), is_lake_tier: lake_tier.is_some(), progress };
+    let wants_iceberg = options.iceberg;
     let loaded = match state {
         Some(state) => bootstrap.reopen(&mut applier, &state, options)?,
         None => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
@@ -85,7 +88,9 @@ pub fn attach(
     cx.sink.reload(&cx.state.tables)?;
     let _lake = bootstrap.lake_lock.map(Mutex::lock);
     reload::refresh_all_views(&mut applier)?;
-    Ok((Pipeline::new(applier, lake_tier), loaded))
+    let hot = lake_tier.as_ref().map(LakeTier::hot_target);
+    let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
+    Ok((Pipeline::new(applier, lake_tier, iceberg), loaded))
 }
 
 struct Bootstrap<'a> {
@@ -109,6 +114,9 @@ impl Bootstrap<'_> {
         let _lake = self.lake_lock.map(Mutex::lock);
         let cx = applier.context();
         let Connection { session, target, .. } = cx.sink.connection();
+        if options.iceberg == Some(true) && target.lake {
+            prepare_lake(cx.sink.connection())?;
+        }
         cx.state.mapper = Mapper::read(session, target)?.unwrap_or_default();
         if options.config.is_none() && options.link.is_none() {
             inherit::check_not_superseded(&cx, state.version)?;
@@ -154,8 +162,13 @@ impl Bootstrap<'_> {
             at = Some(inherit::definition(cx, definition, !has_config, self.is_lake_tier, start)?);
         }
         let schema_exists = schema_exists || has_created_schema;
-        let loaded =
-            self.load(applier, &InitialLoad { at, over: over.as_ref(), predecessor, schema_exists, has_own_mappings });
+        let mut prepared = Ok(());
+        if options.iceberg == Some(true) && applier.connection().target.lake {
+            let _lake = self.lake_lock.map(Mutex::lock);
+            prepared = prepare_lake(applier.connection());
+        }
+        let load = InitialLoad { at, over: over.as_ref(), predecessor, schema_exists, has_own_mappings };
+        let loaded = prepared.and_then(|()| self.load(applier, &load));
         if loaded.is_err() && has_created_schema {
             let _lake = self.lake_lock.map(Mutex::lock);
             drop_empty_schema(applier.connection());

@@ -137,6 +137,9 @@ pub struct Maintenance {
     /// Whether the mirror may write directly to the lake's catalog.
     #[serde(skip_serializing_if = "is_default")]
     pub direct_writes: Option<ConfigValue<bool>>,
+    /// Whether the mirror publishes its tables to Iceberg.
+    #[serde(skip_serializing_if = "is_default")]
+    pub iceberg: Option<ConfigValue<bool>>,
 }
 
 /// The `[tiers]` section. Durations are text, such as `24 hours`.
@@ -239,6 +242,8 @@ impl Config {
         {
             found.extend(duration_parameter("maintenance", name, value)?);
         }
+        let iceberg = resolved("maintenance", "iceberg", &self.maintenance.iceberg)?;
+        found.extend(iceberg.map(|wanted| ("iceberg", Field::Boolean(wanted))));
         found.extend(self.tiers.parameters()?);
         Ok(found)
     }

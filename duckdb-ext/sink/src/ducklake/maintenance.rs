@@ -19,6 +19,7 @@ use super::ducklake_1_5::{
     was_stale, with_retries,
 };
 use super::files::CatalogFiles;
+use super::pins::Pins;
 use super::watermark;
 use crate::tiered::{DataFile, TierLink, TierRules};
 use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport};
@@ -343,7 +344,11 @@ impl Run<'_> {
 
     fn clean(&mut self) -> Result<()> {
         let age = self.request.older_than.unwrap_or(GRACE);
-        let paths = self.lake.connection.session.query(&sql!(
+        let Connection { session, target, .. } = &self.lake.connection;
+        if let Some(catalog) = Pins::find(session, target) {
+            Pins { session, catalog: &catalog }.hold()?;
+        }
+        let paths = session.query(&sql!(
             "SELECT path::VARCHAR FROM ducklake_cleanup_old_files({}, \
              older_than => now() - to_seconds({}), dry_run => {})",
             self.lake_name(),

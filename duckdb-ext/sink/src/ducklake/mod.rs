@@ -6,6 +6,7 @@
 //!     inlining          chooses between inlined rows and files
 //!   maintenance         flush, rewrite, merge, move, expire, clean
 //!     compaction, cold  compact and move the files of a tiered mirror, listed by files
+//!     pins              keeps the files that Iceberg snapshots need
 //!   connection          runs transactions and labels their snapshots
 //!   watermark           derives the applied version from those labels
 //!   ducklake_1_5/       workarounds for DuckLake bugs
@@ -21,11 +22,15 @@ mod ducklake_1_5;
 mod files;
 mod inlining;
 mod maintenance;
+mod pins;
 mod sink;
 mod watermark;
 
 pub use files::CatalogFiles;
+pub use pins::Pins;
 #[cfg(test)]
 pub use sink::COSTS;
 pub use sink::DuckLakeSink;
-pub use watermark::{applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version};
+pub use watermark::{
+    applied_time, applied_version, history, metadata as catalog_database, own_snapshot_filter, snapshot_at_version,
+};

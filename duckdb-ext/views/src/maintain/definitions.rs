@@ -34,3 +34,16 @@ impl ViewDefinitions {
         self.views.is_empty()
     }
 }
+
+/// Returns the names of a mirror's views that store rows and are being maintained, except shadows
+/// and retained old versions.
+///
+/// # Errors
+/// Fails if the table of definitions cannot be read.
+pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<String>> {
+    let views = catalog::read(session, target)?.into_iter().filter(|view| {
+        let is_internal = view.name.starts_with(SHADOW) || view.name.starts_with(OLD);
+        !is_internal && view.stopped.is_none() && !view.backing_table.is_empty() && view.refresh != Some(0)
+    });
+    Ok(views.map(|view| view.name).collect())
+}

@@ -1,0 +1,128 @@
+//! Reads the footers of Parquet files, to learn whether Iceberg readers can use them, and their
+//! column statistics.
+
+use std::collections::{BTreeMap, HashMap};
+
+use maniac_host::Session;
+use maniac_model::error::Result;
+use maniac_model::sql::{Sql, literals, sql};
+
+use crate::bounds::Bound;
+use crate::manifest::ColumnMetrics;
+use crate::row::query;
+use crate::schema::Field;
+
+/// The encodings of Parquet version 1. Trino 434 and Sail 0.7.2 refuse some of the newer ones.
+const ENCODINGS: [&str; 5] = ["PLAIN", "PLAIN_DICTIONARY", "RLE_DICTIONARY", "RLE", "BIT_PACKED"];
+const CODECS: [&str; 4] = ["UNCOMPRESSED", "SNAPPY", "GZIP", "ZSTD"];
+
+/// The description of one file.
+#[derive(Default)]
+pub struct Footer {
+    /// The columns and their parts, by field id.
+    fields: HashMap<i32, StoredField>,
+    /// True if a column has an encoding or a codec that some readers lack.
+    is_exotic: bool,
+}
+
+#[derive(Default)]
+struct StoredField {
+    name: String,
+    /// DuckDB's type of a primitive field.
+    data_type: Option<String>,
+    chunks: Vec<Chunk>,
+}
+
+/// The statistics of a column in one row group.
+struct Chunk {
+    values: i64,
+    nulls: Option<i64>,
+    bytes: i64,
+    /// The minimum and maximum. Dates and times are numbers of days or microseconds.
+    range: [Option<String>; 2],
+}
+
+/// Reads the footers of the files. The result is keyed by path.
+pub fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, Footer>> {
+    let mut footers: HashMap<String, Footer> = HashMap::new();
+    if paths.is_empty() {
+        return Ok(footers);
+    }
+    let bound = |column: &'static str| -> Sql {
+        sql!(
+            "CASE duckdb_type WHEN 'DATE' THEN (TRY_CAST({column} AS DATE) - DATE '1970-01-01')::VARCHAR \
+             WHEN 'TIME' THEN epoch_us(TRY_CAST({column} AS TIME))::VARCHAR \
+             WHEN 'TIMESTAMP' THEN epoch_us(TRY_CAST({column} AS TIMESTAMP))::VARCHAR \
+             WHEN 'TIMESTAMP WITH TIME ZONE' THEN epoch_us(TRY_CAST({column} AS TIMESTAMPTZ))::VARCHAR \
+             ELSE {column} END"
+        )
+    };
+    let paths = literals(paths);
+    // `parquet_metadata` numbers only the primitive fields, and `parquet_schema` numbers all.
+    let statement = sql!(
+        "SELECT file_name, field_id, name, duckdb_type, num_values, stats_null_count, total_compressed_size, \
+           {} AS min, {} AS max, encodings, compression \
+         FROM (SELECT file_name, field_id, name, duckdb_type, CASE WHEN duckdb_type IS NOT NULL THEN \
+                 count(duckdb_type) OVER (PARTITION BY file_name ORDER BY column_id) - 1 END AS column_id \
+               FROM parquet_schema([{paths}])) \
+           LEFT JOIN parquet_metadata([{paths}]) USING (file_name, column_id) \
+         WHERE field_id IS NOT NULL",
+        bound("stats_min_value"),
+        bound("stats_max_value"),
+    );
+    for mut row in query(session, &statement)? {
+        let footer = footers.entry(row.get()?).or_default();
+        let field = footer.fields.entry(row.get()?).or_default();
+        (field.name, field.data_type) = (row.get()?, row.optional()?);
+        let Some(values) = row.optional()? else { continue };
+        let (nulls, bytes, range) = (row.optional()?, row.get()?, [row.optional()?, row.optional()?]);
+        field.chunks.push(Chunk { values, nulls, bytes, range });
+        let (encodings, codec): (String, String) = (row.get()?, row.get()?);
+        footer.is_exotic |= !encodings.split(", ").all(|encoding| ENCODINGS.contains(&encoding));
+        footer.is_exotic |= !CODECS.contains(&codec.as_str());
+    }
+    Ok(footers)
+}
+
+impl Footer {
+    /// Returns the name that a column had when the file was written, or `None` if it is absent.
+    pub fn name_of(&self, column: &Field) -> Option<&str> {
+        self.fields.get(&column.id).map(|stored| stored.name.as_str())
+    }
+
+    /// Returns the names of the file's columns by id, without the nested parts of `current`.
+    pub fn columns(&self, current: &[Field]) -> BTreeMap<i32, String> {
+        fn is_part(id: i32, of: &Field) -> bool {
+            of.kind.children().iter().any(|part| part.id == id || is_part(id, part))
+        }
+        let columns = self.fields.iter().filter(|(id, _)| !current.iter().any(|field| is_part(**id, field)));
+        columns.map(|(id, stored)| (*id, stored.name.clone())).collect()
+    }
+
+    /// Returns true if the file has the column in a form that Iceberg readers read correctly.
+    pub fn is_readable(&self, column: &Field) -> bool {
+        let stored = |leaf: &Field| self.fields.get(&leaf.id)?.data_type.as_deref();
+        !self.is_exotic && column.all_leaves(&|leaf| stored(leaf).is_some_and(|stored| leaf.kind.reads(stored)))
+    }
+
+    /// Returns the metrics of the primitive columns that the file has.
+    pub fn metrics(&self, columns: &[Field]) -> Vec<ColumnMetrics> {
+        let metrics = |column: &Field| {
+            let chunks = &self.fields.get(&column.id).filter(|stored| stored.data_type.is_some())?.chunks;
+            let ends = |end: usize| -> Option<Vec<Bound>> {
+                let filled = chunks.iter().filter(|chunk| chunk.nulls != Some(chunk.values));
+                filled.map(|chunk| Bound::parse(&column.kind, chunk.range[end].as_ref()?)).collect()
+            };
+            let min = ends(0).and_then(|all| all.into_iter().reduce(|min, one| if one < min { one } else { min }));
+            let max = ends(1).and_then(|all| all.into_iter().reduce(|max, one| if one > max { one } else { max }));
+            Some(ColumnMetrics {
+                id: column.id,
+                bytes: Some(chunks.iter().map(|chunk| chunk.bytes).sum()),
+                nulls: chunks.iter().map(|chunk| chunk.nulls).sum(),
+                lower: min.map(|min| min.lower(&column.kind)),
+                upper: max.and_then(|max| max.upper(&column.kind)),
+            })
+        };
+        columns.iter().filter_map(metrics).collect()
+    }
+}

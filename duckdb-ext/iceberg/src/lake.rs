@@ -1,0 +1,183 @@
+//! Reads a schema's columns and files from the lake's catalog (DuckLake specification, "Tables").
+
+use std::collections::HashMap;
+
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{Sql, literal, sql};
+use maniac_sink::{Connection, Target, catalog_database};
+
+use crate::row::query;
+use crate::schema::{Field, Type};
+
+/// A mirror's schema in a lake.
+pub struct Lake {
+    /// The database that holds the catalog's tables.
+    pub catalog: Sql,
+    pub schema: String,
+    pub schema_id: i64,
+    /// The end of the schema's UUID. It marks the files that belong to this schema's publisher.
+    pub tag: String,
+    /// The lake's data path: absolute, and with a final slash.
+    pub data_path: String,
+    /// The directory of the schema, in the same form.
+    schema_path: String,
+}
+
+/// A table of the lake, at its newest snapshot.
+#[derive(Default)]
+pub struct LakeTable {
+    pub id: i64,
+    columns: Vec<LakeColumn>,
+    pub files: Vec<LakeFile>,
+    /// True if a file needs a name mapping or has a deletion vector. Mirrors write neither.
+    pub has_foreign_files: bool,
+}
+
+struct LakeColumn {
+    id: i32,
+    parent: Option<i32>,
+    name: String,
+    data_type: String,
+    default: Option<String>,
+}
+
+/// A data file and its delete file. Their paths are absolute.
+pub struct LakeFile {
+    pub path: String,
+    pub rows: i64,
+    pub bytes: i64,
+    pub deletes: Option<String>,
+}
+
+/// Checks that a lake can be published, and makes the mirror's schema get Parquet files of
+/// version 1. Call it outside a transaction, before tables are loaded.
+///
+/// # Errors
+/// Returns an input error if the lake is encrypted or its catalog has a name of the user's choice.
+pub fn prepare_lake(Connection { session, target, .. }: &Connection) -> Result<()> {
+    let schema = literal(&Lake::find(session, target)?.schema);
+    let (options, set) = (target.function("options"), target.function("set_option"));
+    let chosen = sql!("SELECT value FROM {options}() WHERE option_name = 'parquet_version' AND scope_entry = {schema}");
+    if session.value(&chosen)?.as_deref() != Some("V1") {
+        session.run(&sql!("CALL {set}('parquet_version', 1, schema => {schema})"))?;
+    }
+    Ok(())
+}
+
+impl Lake {
+    pub fn find(session: &Session, target: &Target) -> Result<Lake> {
+        let name = &target.catalog;
+        let catalog = catalog_database(session, target).ok_or_else(|| {
+            Error::input(format!(
+                "publishing to Iceberg reads the catalog of {name}: attach the lake without METADATA_CATALOG and \
+                 METADATA_SCHEMA"
+            ))
+        })?;
+        let statement = sql!(
+            "SELECT schema_name, schema_id, right(schema_uuid::VARCHAR, 8) AS tag, \
+               (SELECT data_path FROM ducklake_settings({})) AS data_path, path, path_is_relative::BOOLEAN AS relative, \
+               EXISTS (FROM {catalog}.ducklake_metadata WHERE key = 'encrypted' AND value = 'true') AS encrypted \
+             FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL AND lower(schema_name) = lower({})",
+            literal(name),
+            literal(&target.schema)
+        );
+        let row = query(session, &statement)?.pop();
+        let mut row = row.ok_or_else(|| Error::not_found(format!("{} does not exist", target.display_name())))?;
+        let (schema, schema_id, tag) = (row.get()?, row.get()?, row.get()?);
+        let data_path = absolute(&row.get::<String>()?)?;
+        let schema_path = resolve(&data_path, &row.get::<String>()?, row.get()?)?;
+        if row.get()? {
+            return Err(Error::input(format!(
+                "{name} is encrypted, and Iceberg readers cannot decrypt its files: use a lake without ENCRYPTED"
+            )));
+        }
+        Ok(Lake { catalog, schema, schema_id, tag, data_path, schema_path })
+    }
+
+    /// Returns the schema's tables by name. Rows and deletions that are inlined are not listed.
+    pub fn tables(&self, session: &Session) -> Result<HashMap<String, LakeTable>> {
+        let Lake { catalog, schema_id, .. } = self;
+        let live = |table: &'static str| sql!("(FROM {catalog}.ducklake_{table} WHERE end_snapshot IS NULL)");
+        let own = sql!("(FROM {} WHERE schema_id = {schema_id}) AS t", live("table"));
+        let mut tables: HashMap<String, LakeTable> = HashMap::new();
+        let columns = sql!(
+            "SELECT table_name, table_id, column_id, parent_column, column_name, column_type, initial_default \
+             FROM {own} JOIN {} USING (table_id) ORDER BY table_id, column_order",
+            live("column")
+        );
+        for mut row in query(session, &columns)? {
+            let table = tables.entry(row.get()?).or_default();
+            table.id = row.get()?;
+            let (id, parent, name, data_type) = (row.get()?, row.optional()?, row.get()?, row.get()?);
+            table.columns.push(LakeColumn { id, parent, name, data_type, default: row.optional()? });
+        }
+        let files = sql!(
+            "SELECT table_name, t.path, t.path_is_relative::BOOLEAN, f.path, f.path_is_relative::BOOLEAN, \
+               f.record_count, f.file_size_bytes, f.mapping_id IS NOT NULL OR ifnull(d.format, 'parquet') <> 'parquet', \
+               d.path, d.path_is_relative::BOOLEAN \
+             FROM {own} JOIN {} AS f USING (table_id) LEFT JOIN {} AS d USING (data_file_id) ORDER BY data_file_id",
+            live("data_file"),
+            live("delete_file")
+        );
+        for mut row in query(session, &files)? {
+            let table = tables.entry(row.get()?).or_default();
+            let directory = resolve(&self.schema_path, &row.get::<String>()?, row.get()?)?;
+            let path = resolve(&directory, &row.get::<String>()?, row.get()?)?;
+            let (rows, bytes) = (row.get()?, row.get()?);
+            table.has_foreign_files |= row.get::<bool>()?;
+            let deletes = row.optional::<String>()?.map(|path| resolve(&directory, &path, row.get()?)).transpose()?;
+            table.files.push(LakeFile { path, rows, bytes, deletes });
+        }
+        Ok(tables)
+    }
+}
+
+impl LakeTable {
+    /// Returns the columns with their Iceberg types. Their ids are DuckLake's.
+    pub fn fields(&self) -> Result<Vec<Field>> {
+        self.children(None, None)
+    }
+
+    fn children(&self, parent: Option<i32>, top: Option<&str>) -> Result<Vec<Field>> {
+        let field = |column: &LakeColumn| {
+            let top = top.unwrap_or(&column.name);
+            let children = || self.children(Some(column.id), Some(top));
+            let malformed = || Error::source(format!("column {top} is malformed in the lake's catalog"));
+            let kind = match column.data_type.as_str() {
+                "list" => Type::List(Box::new(children()?.pop().ok_or_else(malformed)?)),
+                "map" => Type::Map(children()?.try_into().map_err(|_| malformed())?),
+                "struct" => Type::Struct(children()?),
+                primitive => Type::holding(primitive, top)?,
+            };
+            Ok(Field { id: column.id, name: column.name.clone(), kind })
+        };
+        self.columns.iter().filter(|column| column.parent == parent).map(field).collect()
+    }
+
+    /// Returns the value that a column has in the rows that are older than it, unless that is NULL.
+    pub fn default_of(&self, field: &Field) -> Option<&str> {
+        self.columns.iter().find(|column| column.id == field.id)?.default.as_deref()
+    }
+}
+
+fn resolve(directory: &str, path: &str, is_relative: bool) -> Result<String> {
+    if is_relative { Ok(format!("{directory}{path}")) } else { absolute(path) }
+}
+
+/// Resolves a local path as DuckDB does, and removes its `..`, which Trino keeps.
+fn absolute(path: &str) -> Result<String> {
+    let local = match path.strip_prefix("file://").or(path.strip_prefix("file:")) {
+        Some(local) => local,
+        None if path.contains("://") => return Ok(path.to_string()),
+        None => path,
+    };
+    let in_home = local.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
+    let failed = |error| Error::input(format!("cannot resolve the path {path}: {error}"));
+    let mut resolved = std::path::absolute(in_home.as_deref().unwrap_or(local.as_ref())).map_err(failed)?;
+    if let Some(parent) = resolved.ancestors().find(|ancestor| ancestor.ends_with("..")) {
+        resolved = parent.canonicalize().map_err(failed)?.join(resolved.strip_prefix(parent).unwrap_or(&resolved));
+    }
+    let resolved = resolved.to_string_lossy();
+    Ok(format!("{}{}", resolved.trim_end_matches('/'), if local.ends_with('/') { "/" } else { "" }))
+}

@@ -1,0 +1,40 @@
+//! Publishes a mirror's tables in a DuckLake as Apache Iceberg tables of format version 2.
+//!
+//! The metadata refers to the lake's own data files. A file is copied only if Iceberg readers would
+//! misread it. See docs/design/091-iceberg.md, and <https://iceberg.apache.org/spec/>.
+//!
+//! ```text
+//!   publisher          runs a publication, and commits it for all tables at once
+//!     lake             lists the columns and files of the lake's tables
+//!     contents         maps those files to manifest entries, using footer and bounds
+//!     commit           turns changed entries into manifests and a snapshot
+//!       manifest, avro the entries, and their Avro files
+//!       table, schema  the snapshots and columns of a table, and their JSON
+//!     storage          names and writes files
+//!     records          keeps the publisher's state in the lake's catalog
+//!   listing, rest      the published tables, and the REST catalog's answers about them
+//! ```
+
+#![warn(missing_docs)]
+
+mod avro;
+mod bounds;
+mod commit;
+mod contents;
+mod footer;
+mod lake;
+mod listing;
+mod manifest;
+mod publisher;
+mod records;
+pub mod rest;
+mod row;
+mod schema;
+mod sql_type;
+mod storage;
+mod table;
+
+pub use contents::{Relation, Rows};
+pub use lake::prepare_lake;
+pub use listing::{Listing, PublishedTable, Status};
+pub use publisher::{Publication, Publisher};

@@ -1,0 +1,59 @@
+//! The entries of manifests, as the publisher keeps them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::storage::Location;
+
+/// Distinguishes data files from position delete files. The values are the specification's.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Content {
+    Data = 0,
+    Deletes = 1,
+}
+
+/// A data file or a delete file of a table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Entry {
+    pub content: Content,
+    pub file: Location,
+    /// Identifies what the file was derived from. While that is unchanged, the entry is reused.
+    pub source: String,
+    /// The names that the columns have in a data file, by field id.
+    pub columns: BTreeMap<i32, String>,
+    pub rows: i64,
+    pub bytes: i64,
+    pub metrics: Vec<ColumnMetrics>,
+    pub added: SnapshotKey,
+}
+
+/// The statistics of a column in a file. Bounds are in Iceberg's binary form.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ColumnMetrics {
+    pub id: i32,
+    pub bytes: Option<i64>,
+    pub nulls: Option<i64>,
+    pub lower: Option<Vec<u8>>,
+    pub upper: Option<Vec<u8>>,
+}
+
+/// The id and the sequence number of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SnapshotKey {
+    pub id: i64,
+    pub sequence: i64,
+}
+
+/// A manifest file. Snapshots share it until one of its entries is removed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    pub file: Location,
+    pub bytes: i64,
+    pub content: Content,
+    pub added: SnapshotKey,
+    /// The entries with the status ADDED or EXISTING.
+    pub entries: Vec<Entry>,
+    /// The numbers of files and rows in the entries with the status DELETED.
+    pub removed: (i32, i64),
+}

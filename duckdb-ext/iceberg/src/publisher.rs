@@ -1,0 +1,233 @@
+//! Runs the publications of one mirror.
+//!
+//! A publication writes new files under unique names, and then commits them in the lake's catalog.
+//! The files of an interrupted publication are found and discarded when the state is next read.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::now_ms;
+use maniac_sink::{Connection, Pins, state};
+
+use crate::commit::{Commit, TableState};
+use crate::contents::{Builder, Relation, Rows};
+use crate::lake::{Lake, LakeTable};
+use crate::listing::{Listing, PublishedTable};
+use crate::records::{Head, Records, is_published};
+use crate::storage::{Storage, list_own_files};
+
+/// What a publication shows.
+pub struct Publication {
+    /// The source's version that the lake has. None of its rows or deletions may be inlined.
+    pub version: Version,
+    /// The tables and views. Published tables that are not among them are dropped.
+    pub relations: Vec<Relation>,
+    /// False if the mirror is unchanged since the last publication. Relations that are published as
+    /// copies are then not read.
+    pub has_changes: bool,
+    /// How long a snapshot is kept after it was superseded.
+    pub retention: Duration,
+}
+
+/// Publishes one mirror. Only its worker thread uses it, between transactions.
+pub struct Publisher {
+    listing: Arc<Listing>,
+    /// The committed state, or `None` if it must be read from the catalog.
+    state: Option<Published>,
+}
+
+struct Published {
+    lake: Lake,
+    head: Head,
+    tables: BTreeMap<String, TableState>,
+    /// The tables whose version hints may be outdated.
+    stale_hints: BTreeSet<String>,
+}
+
+impl Publisher {
+    /// Returns the publisher of a mirror in a lake, or `None` if it does not publish. `wanted`
+    /// switches publishing on or off, and that choice is stored in the lake.
+    ///
+    /// # Errors
+    /// Fails if the lake cannot be published, or if its catalog cannot be read or written.
+    pub fn open(connection: &Connection, wanted: Option<bool>, listing: Arc<Listing>) -> Result<Option<Publisher>> {
+        let Connection { session, target, .. } = connection;
+        let catalog = Pins::find(session, target);
+        let stored = catalog.map_or(Ok(false), |catalog| is_published(session, &catalog, &target.schema))?;
+        let wanted = wanted.unwrap_or(stored);
+        if wanted != stored {
+            let records = Records { session, lake: &Lake::find(session, target)? };
+            in_transaction(connection, || if wanted { records.create() } else { records.remove() })?;
+        }
+        Ok(wanted.then(|| {
+            listing.update(|_| ());
+            Publisher { listing, state: None }
+        }))
+    }
+
+    /// Publishes the relations that have changed, expires old snapshots, and updates the listing.
+    ///
+    /// # Errors
+    /// A table that fails keeps its last snapshot, and the error names it. The other tables are
+    /// published nevertheless. After any other error, calling again is safe.
+    pub fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<()> {
+        let mut state = self.state.take().map_or_else(|| self.read(connection), Ok)?;
+        let failures = state.publish(connection, publication)?;
+        let state = self.state.insert(state);
+        state.list(connection, &self.listing);
+        Pins { session: &connection.session, catalog: &state.lake.catalog }.hold()?;
+        state.write_hints(connection)?;
+        let Some(first) = failures.first() else { return Ok(()) };
+        let messages: Vec<String> = failures.iter().map(Error::to_string).collect();
+        Err(Error::with_kind(first.kind(), messages.join("; ")))
+    }
+
+    /// Shows the outcome of an attempt to publish in the listing, and adds context to its error.
+    ///
+    /// # Errors
+    /// Returns the attempt's error.
+    pub fn report(&self, connection: &Connection, outcome: Result<()>) -> Result<()> {
+        let outcome = outcome.map_err(|error| {
+            tracing::warn!(kind = ?error.kind(), "publishing to Iceberg failed");
+            Error::with_kind(
+                error.kind(),
+                format!("publishing {} to Iceberg: {error}", connection.target.display_name()),
+            )
+        });
+        self.listing.update(|status| {
+            status.error = outcome.as_ref().err().map(|error| (error.kind(), error.to_string()));
+            status.errors += u64::from(outcome.is_err());
+        });
+        outcome
+    }
+
+    fn read(&self, connection @ Connection { session, target, owner, .. }: &Connection) -> Result<Published> {
+        let lake = Lake::find(session, target)?;
+        let records = Records { session, lake: &lake };
+        let (head, tables) = in_transaction(connection, || records.read())?;
+        let state = Published { stale_hints: tables.keys().cloned().collect(), lake, head, tables };
+        state.list(connection, &self.listing);
+        // The listing must precede the check, because a new owner's files are not orphans.
+        let files = list_own_files(session, &state.lake)?;
+        state::check_owner(session, target, owner)?;
+        in_transaction(connection, || Records { session, lake: &state.lake }.discard(files))?;
+        Ok(state)
+    }
+}
+
+impl Published {
+    /// Returns the errors of the tables that failed. After `Err`, the state is unknown.
+    fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<Vec<Error>> {
+        let Connection { session, target, owner, .. } = connection;
+        let lake_tables = self.lake.tables(session)?;
+        let time_ms = now_ms().max(self.head.time_ms + 1);
+        let run = Run { connection, publication, lake_tables, time_ms };
+        let mut relations: BTreeMap<&str, Option<&Relation>> = self.tables.keys().map(|name| (&**name, None)).collect();
+        relations.extend(publication.relations.iter().map(|relation| (&*relation.name, Some(relation))));
+        let (mut commits, mut failures, mut garbage, empty) =
+            (Vec::new(), Vec::new(), Vec::new(), TableState::default());
+        for (name, relation) in relations {
+            let (storage, before) = (Storage::new(session, &self.lake, name), self.tables.get(name).unwrap_or(&empty));
+            match run.table(&storage, before, relation) {
+                Ok(commit) => commits.extend(commit.map(|commit| (name.to_string(), storage.version_hint(), commit))),
+                Err(error) => {
+                    failures.push(Error::with_kind(error.kind(), format!("table {name}: {}", error.summary())));
+                    garbage.extend(storage.into_written());
+                }
+            }
+        }
+        let version = if failures.is_empty() { Some(publication.version) } else { self.head.version };
+        if commits.is_empty() && garbage.is_empty() && version == self.head.version {
+            return Ok(failures);
+        }
+        // The files that were read have the mirror's version only if nobody else has written yet.
+        state::check_owner(session, target, owner)?;
+        let (records, head) = (Records { session, lake: &self.lake }, Head { version, time_ms });
+        in_transaction(connection, || {
+            records.advance(self.head, head)?;
+            for (name, hint, commit) in &commits {
+                records.write(name, hint, self.tables.get(name).unwrap_or(&empty), commit)?;
+            }
+            records.discard(garbage)
+        })?;
+        tracing::info!(version = publication.version.0, tables = commits.len(), "published to Iceberg");
+        self.head = head;
+        for (name, _, commit) in commits {
+            self.stale_hints.insert(name.clone());
+            self.tables.insert(name, commit.state);
+        }
+        self.tables.retain(|_, table| !table.history.snapshots.is_empty());
+        Ok(failures)
+    }
+
+    fn list(&self, connection: &Connection, listing: &Listing) {
+        let listed = listing.status().unwrap_or_default().tables;
+        let published = |(name, table): (&String, &TableState)| {
+            let metadata_location =
+                Storage::new(&connection.session, &self.lake, name).uri(table.history.metadata.as_ref()?);
+            let metadata = match listed.get(name).filter(|known| known.metadata_location == metadata_location) {
+                Some(known) => known.metadata.clone(),
+                None => table.history.metadata_json()?.into(),
+            };
+            Some((name.clone(), PublishedTable { metadata_location, metadata }))
+        };
+        let tables = Arc::new(self.tables.iter().filter_map(published).collect());
+        listing.update(|status| {
+            (status.tables, status.version, status.published_ms) = (tables, self.head.version, self.head.time_ms);
+        });
+    }
+
+    fn write_hints(&mut self, connection: &Connection) -> Result<()> {
+        while let Some(name) = self.stale_hints.first() {
+            if let Some(metadata) = self.tables.get(name).and_then(|table| table.history.metadata.as_ref()) {
+                let storage = Storage::new(&connection.session, &self.lake, name);
+                let file = metadata.pin().0.rsplit('/').next().unwrap_or_default();
+                storage.write(&storage.version_hint(), file.trim_end_matches(".metadata.json").as_bytes())?;
+            }
+            self.stale_hints.pop_first();
+        }
+        Ok(())
+    }
+}
+
+/// The inputs that all tables of one publication share.
+struct Run<'r> {
+    connection: &'r Connection,
+    publication: &'r Publication,
+    lake_tables: HashMap<String, LakeTable>,
+    time_ms: i64,
+}
+
+impl Run<'_> {
+    /// Writes the files for the next state of one name. Returns `None` if it is unchanged.
+    fn table(&self, storage: &Storage, before: &TableState, relation: Option<&Relation>) -> Result<Option<Commit>> {
+        let (mut commit, snapshot) = (Commit::new(before, self.time_ms), before.history.next_key());
+        // If the lake has moved, its files have other paths, and no entry can be reused.
+        let table = before.history.table.as_ref().filter(|table| table.location == storage.location());
+        let previous = before.entries().filter(|_| table.is_some()).map(|entry| (&*entry.source, entry)).collect();
+        let builder = Builder { storage, previous, snapshot };
+        let files = relation.and_then(|relation| self.lake_tables.get(&relation.name));
+        match (relation, files.filter(|files| !files.has_foreign_files)) {
+            (None, _) => commit.drop_table(),
+            (Some(Relation { rows: Rows::Lake(version), .. }), Some(files)) => {
+                commit.add_snapshot(storage, snapshot, builder.in_place(files, *version)?)?;
+            }
+            (Some(relation), _) if self.publication.has_changes => {
+                commit.add_snapshot(storage, snapshot, builder.copied(self.connection, relation)?)?;
+            }
+            (Some(_), _) => {}
+        }
+        let retention_ms = i64::try_from(self.publication.retention.as_millis()).unwrap_or(i64::MAX);
+        commit.finish(storage, self.time_ms - retention_ms)
+    }
+}
+
+fn in_transaction<T>(connection: &Connection, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    connection.begin()?;
+    let outcome = work();
+    let ended = connection.end(outcome.is_ok());
+    outcome.and_then(|value| ended.map(|()| value))
+}

@@ -1,0 +1,67 @@
+//! Answers the read requests of Iceberg's REST catalog API, version 1. A mirror is a namespace.
+//!
+//! The API is specified in `open-api/rest-catalog-open-api.yaml` of Apache Iceberg.
+
+use maniac_http::{Request, Response};
+use serde_json::{Value, json};
+
+use crate::listing::Status;
+
+const ENDPOINTS: [&str; 4] = [
+    "GET /v1/{prefix}/namespaces",
+    "GET /v1/{prefix}/namespaces/{namespace}",
+    "GET /v1/{prefix}/namespaces/{namespace}/tables",
+    "GET /v1/{prefix}/namespaces/{namespace}/tables/{table}",
+];
+
+/// Answers a request from the names and states of the mirrors that publish.
+pub fn respond(request: &Request, mirrors: &[(String, Status)]) -> Response {
+    match request.segments()[..] {
+        ["v1", "config"] => Response::json(200, &json!({"defaults": {}, "overrides": {}, "endpoints": ENDPOINTS})),
+        ["v1", "namespaces"] => match request.parameter("parent").filter(|parent| !parent.is_empty()) {
+            Some(parent) => in_namespace(mirrors, parent, |_, _| Response::json(200, &json!({"namespaces": []}))),
+            None => {
+                let names: Vec<[&String; 1]> = mirrors.iter().map(|(name, _)| [name]).collect();
+                Response::json(200, &json!({"namespaces": names}))
+            }
+        },
+        ["v1", "namespaces", namespace] => in_namespace(mirrors, namespace, |name, status| {
+            let mut properties = json!({"maniac.published-ms": status.published_ms.to_string()});
+            if let Some(version) = status.version {
+                properties["maniac.version"] = version.to_string().into();
+            }
+            Response::json(200, &json!({"namespace": [name], "properties": properties}))
+        }),
+        ["v1", "namespaces", namespace, "tables"] => in_namespace(mirrors, namespace, |name, status| {
+            let tables = status.tables.keys().map(|table| json!({"namespace": [name], "name": table}));
+            Response::json(200, &json!({"identifiers": tables.collect::<Vec<_>>()}))
+        }),
+        ["v1", "namespaces", namespace, "tables", table] => in_namespace(mirrors, namespace, |name, status| {
+            let Some((_, table)) = find(status.tables.iter(), table) else {
+                return not_found("NoSuchTableException", format!("mirror {name} has not published a table {table}"));
+            };
+            let (location, metadata) = (Value::from(&*table.metadata_location), &table.metadata);
+            Response::json(200, &format!(r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#))
+        }),
+        _ => not_found("NotFoundException", "this is a read-only Iceberg REST catalog; see /v1/config".to_string()),
+    }
+}
+
+fn in_namespace(mirrors: &[(String, Status)], name: &str, answer: impl FnOnce(&str, &Status) -> Response) -> Response {
+    match find(mirrors.iter().map(|(name, status)| (name, status)), name) {
+        Some((name, status)) => answer(name, status),
+        None => not_found("NoSuchNamespaceException", format!("no mirror {name} is attached with iceberg := true")),
+    }
+}
+
+/// Finds a name, preferring the exact one. Trino asks for names in lower case, and Java's clients
+/// encode a space as `+`.
+fn find<'n, T>(all: impl Iterator<Item = (&'n String, T)>, wanted: &str) -> Option<(&'n String, T)> {
+    let fold = |name: &str| name.to_lowercase().replace('+', " ");
+    let folded = fold(wanted);
+    all.filter(|(name, _)| fold(name) == folded).min_by_key(|(name, _)| *name != wanted)
+}
+
+fn not_found(kind: &str, message: String) -> Response {
+    Response::json(404, &json!({"error": {"message": message, "type": kind, "code": 404}}))
+}

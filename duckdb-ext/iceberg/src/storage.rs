@@ -1,0 +1,167 @@
+//! Names and writes the publisher's own files. All writes go through DuckDB, so they use its file
+//! systems and secrets.
+//!
+//! ```text
+//!   DATA_PATH/shop/orders/ducklake-*.parquet      the lake's files
+//!   DATA_PATH/shop.iceberg/orders/metadata/       *.metadata.json, *.avro, version-hint.text
+//!   DATA_PATH/shop.iceberg/orders/data/           delete files and converted copies, as *.parq
+//! ```
+//!
+//! No name ends in `.parquet`, because `ducklake_delete_orphaned_files` would delete such a file.
+
+use std::cell::RefCell;
+use std::fmt::Write;
+use std::path::Path;
+
+use maniac_base::Kind;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{Sql, literal, sql};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::lake::Lake;
+use crate::row::query;
+use crate::schema::{Field, field_ids};
+
+/// The longest part of a name that appears in a directory's name.
+const MAX_NAME_BYTES: usize = 100;
+
+/// A file that published metadata refers to.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Location {
+    /// One of the lake's data files, by its absolute path or URL.
+    Lake(String),
+    /// A file that the publisher wrote, relative to the lake's data path.
+    Own(String),
+}
+
+impl Location {
+    /// Returns the path under which the file is pinned, and whether it is an own file.
+    pub fn pin(&self) -> (&str, bool) {
+        match self {
+            Location::Lake(path) => (path.rsplit('/').next().unwrap_or_default(), false),
+            Location::Own(path) => (path, true),
+        }
+    }
+}
+
+/// The files of one table during one publication.
+pub struct Storage<'s> {
+    pub session: &'s Session,
+    lake: &'s Lake,
+    /// The table's directory, relative to the lake's data path.
+    directory: String,
+    /// The files that were begun, which are garbage unless the publication commits.
+    written: RefCell<Vec<String>>,
+}
+
+impl<'s> Storage<'s> {
+    pub fn new(session: &'s Session, lake: &'s Lake, table: &str) -> Storage<'s> {
+        let directory = format!("{}/{}", schema_directory(lake), directory_name(table));
+        Storage { session, lake, directory, written: RefCell::default() }
+    }
+
+    /// Returns the path by which DuckDB opens a file.
+    pub fn path(&self, file: &Location) -> String {
+        match file {
+            Location::Lake(path) => path.clone(),
+            Location::Own(path) => format!("{}{path}", self.lake.data_path),
+        }
+    }
+
+    /// Returns the URI by which metadata refers to a file. Manifests and delete files must use the
+    /// same text, or readers ignore the deletions.
+    pub fn uri(&self, file: &Location) -> String {
+        let path = self.path(file);
+        if path.starts_with('/') { format!("file://{path}") } else { path }
+    }
+
+    /// Returns the URI of the table's directory.
+    pub fn location(&self) -> String {
+        self.uri(&Location::Own(self.directory.clone()))
+    }
+
+    /// Returns the file that names the current metadata, for readers without a catalog.
+    pub fn version_hint(&self) -> Location {
+        Location::Own(format!("{}/metadata/version-hint.text", self.directory))
+    }
+
+    /// Returns an unused name that begins with `prefix`, which includes a subdirectory.
+    fn new_file(&self, prefix: &str, suffix: &str) -> Location {
+        let path = format!("{}/{prefix}-{}{}.{suffix}", self.directory, self.lake.tag, Uuid::new_v4().simple());
+        self.written.borrow_mut().push(path.clone());
+        Location::Own(path)
+    }
+
+    /// Writes a new metadata file.
+    pub fn write_metadata(&self, prefix: &str, suffix: &str, bytes: &[u8]) -> Result<Location> {
+        let file = self.new_file(&format!("metadata/{prefix}"), suffix);
+        self.write(&file, bytes).map(|()| file)
+    }
+
+    /// Creates or replaces a file.
+    pub fn write(&self, file: &Location, bytes: &[u8]) -> Result<()> {
+        let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
+            write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
+            hex
+        });
+        let statement = sql!("COPY (SELECT unhex({})) TO {} (FORMAT blob)", literal(&hex), self.prepare(file)?);
+        self.session.run(&statement).map(drop)
+    }
+
+    /// Writes the rows of a query to a new Parquet file. Returns it with its rows and bytes.
+    pub fn write_rows(&self, prefix: &str, rows: &Sql, fields: &[Field]) -> Result<(Location, i64, i64)> {
+        let file = self.new_file(&format!("data/{prefix}"), "parq");
+        let (path, ids) = (self.prepare(&file)?, field_ids(fields));
+        let options = sql!("FORMAT parquet, PARQUET_VERSION V1, COMPRESSION zstd, FIELD_IDS {ids}");
+        let count = self.session.run(&sql!("COPY ({rows}) TO {path} ({options})"))?;
+        let size = query(self.session, &sql!("SELECT size FROM read_blob({path})"))?.pop();
+        let mut size = size.ok_or_else(|| Error::with_kind(Kind::Unavailable, format!("{path} was not written")))?;
+        Ok((file, count as i64, size.get()?))
+    }
+
+    /// Creates a local file's directory, and returns its path as a literal.
+    fn prepare(&self, file: &Location) -> Result<Sql> {
+        let path = self.path(file);
+        if let Some(directory) = Path::new(&path).parent().filter(|directory| directory.is_absolute()) {
+            std::fs::create_dir_all(directory).map_err(|error| {
+                Error::with_kind(Kind::Unavailable, format!("cannot create {}: {error}", directory.display()))
+            })?;
+        }
+        Ok(literal(&path))
+    }
+
+    /// Returns the paths of the new files, relative to the lake's data path.
+    pub fn into_written(self) -> Vec<String> {
+        self.written.into_inner()
+    }
+}
+
+/// Lists the files that publishers of this schema have written, except the version hints. The paths
+/// are relative to the lake's data path.
+pub fn list_own_files(session: &Session, lake: &Lake) -> Result<Vec<String>> {
+    let directory = schema_directory(lake);
+    let pattern = literal(&format!("{}{directory}/*/*/*-{}*", lake.data_path, lake.tag));
+    let relative = |path: String| Some(format!("{directory}/{}", path.rsplit_once(&format!("/{directory}/"))?.1));
+    Ok(session.query(&sql!("FROM glob({pattern})"))?.into_iter().flatten().flatten().filter_map(relative).collect())
+}
+
+/// The dot keeps this name apart from the directories that DuckLake creates.
+fn schema_directory(lake: &Lake) -> String {
+    format!("{}.iceberg", directory_name(&lake.schema))
+}
+
+/// Returns a name that needs no escapes in a URI. A name that had to change gets a hash.
+fn directory_name(name: &str) -> String {
+    let is_plain = |character: &char| character.is_ascii_alphanumeric() || matches!(character, '_' | '-');
+    let plain: String = name.chars().filter(is_plain).take(MAX_NAME_BYTES).collect();
+    if plain == name && !name.is_empty() {
+        return plain;
+    }
+    // FNV-1a, because the name must be the same in every build.
+    let hash = name
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+    format!("{plain}.{hash:016x}")
+}

@@ -1,0 +1,104 @@
+//! Decides when a mirror in a lake publishes to Iceberg, and which of its tables.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::Version;
+use maniac_iceberg::{Listing, Publication, Publisher, Relation, Rows};
+use maniac_model::error::Result;
+use maniac_sink::{Connection, MaintenanceRequest, MaintenanceStep, Target};
+use maniac_views::stored_view_names;
+
+use crate::apply::applier::{Applier, Generation};
+use crate::bootstrap::predecessor::Definition;
+use crate::maintenance;
+
+/// The longest time for which a superseded snapshot is kept. It holds files that the lake has
+/// compacted, so it is much shorter than the lake's own retention.
+const MAX_RETENTION: Duration = Duration::from_secs(60 * 60);
+
+/// The publisher of a mirror, and how far it has got.
+pub struct IcebergExport {
+    publisher: Publisher,
+    /// The hot tier, if the mirror is a lake tier. It has the materialized views.
+    hot: Option<Target>,
+    /// The last generation at which the lake had no inlined rows or deletions.
+    flushed: Option<Generation>,
+    attempted: Option<Generation>,
+    published: Option<Generation>,
+}
+
+impl IcebergExport {
+    /// Returns `None` unless the mirror is in a lake and publishes. `wanted` changes that.
+    pub fn open(
+        connection: &Connection,
+        wanted: Option<bool>,
+        hot: Option<&Target>,
+        listing: Arc<Listing>,
+    ) -> Result<Option<IcebergExport>> {
+        let publisher = if connection.target.lake { Publisher::open(connection, wanted, listing)? } else { None };
+        let hot = hot.cloned();
+        Ok(publisher.map(|publisher| IcebergExport { publisher, hot, flushed: None, attempted: None, published: None }))
+    }
+
+    /// Returns true if the mirror has changed since the last attempt to publish.
+    pub fn is_due(&self, applier: &Applier) -> bool {
+        self.attempted != Some(applier.generation())
+    }
+
+    /// Records that maintenance has just flushed the lake.
+    pub fn record_flush(&mut self, applier: &Applier) {
+        self.flushed = Some(applier.generation());
+    }
+
+    /// Makes the next publication read the views again, which change in the hot tier on their own.
+    pub fn invalidate(&mut self) {
+        self.published = None;
+    }
+
+    /// Flushes if necessary, and publishes. `retention` overrides how long snapshots are kept. The
+    /// mirror's status shows the outcome.
+    pub fn publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
+        let outcome = self.flush_and_publish(applier, retention);
+        self.attempted = Some(applier.generation());
+        self.publisher.report(applier.connection(), outcome)
+    }
+
+    fn flush_and_publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
+        applier.reconcile()?;
+        // A lake tier inlines nothing, but the mirror may have done so before it had tiers.
+        if self.flushed.is_none_or(|flushed| self.hot.is_none() && flushed != applier.generation()) {
+            let flush = MaintenanceRequest { steps: vec![MaintenanceStep::Flush], dry_run: false, older_than: None };
+            maintenance::run(applier, &flush)?;
+            self.record_flush(applier);
+        }
+        let publication = Publication {
+            version: applier.version(),
+            relations: self.relations(applier)?,
+            has_changes: self.published != Some(applier.generation()),
+            retention: retention.unwrap_or(applier.options().maintenance.keep.min(MAX_RETENTION)),
+        };
+        self.publisher.publish(applier.connection(), &publication)?;
+        self.published = Some(applier.generation());
+        Ok(())
+    }
+
+    /// Lists the tables, the histories and the materialized views.
+    fn relations(&self, applier: &Applier) -> Result<Vec<Relation>> {
+        let (Connection { session, target, .. }, state) = (applier.connection(), applier.state());
+        let in_lake = |name: String, version: Version| Relation { name, rows: Rows::Lake(version) };
+        let names = state.tables.iter().map(|table| table.name.clone()).chain(state.history_names());
+        let mut relations: Vec<Relation> = names.map(|name| in_lake(name, state.version)).collect();
+        let Some(hot) = &self.hot else {
+            relations.extend(stored_view_names(session, target)?.into_iter().map(|name| in_lake(name, state.version)));
+            return Ok(relations);
+        };
+        if let Some(backup) = Definition::backup(session, target)? {
+            let histories = backup.histories(session, target).into_iter();
+            relations.extend(histories.map(|(_, history)| in_lake(history.name, Version(backup.version))));
+        }
+        let views = stored_view_names(session, hot)?.into_iter();
+        relations.extend(views.map(|name| Relation { name, rows: Rows::Hot(hot.clone()) }));
+        Ok(relations)
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps the files that published Iceberg snapshots need from being deleted.
+//!
+//! DuckLake deletes a file some time after it was scheduled for deletion. A pinned file is *held*:
+//! its time in that schedule is set to the far future. The pins of all mirrors are in one table in
+//! the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
+
+use maniac_host::{Session, columns};
+use maniac_model::error::Result;
+use maniac_model::sql::{Sql, ident, sql};
+
+use crate::Target;
+
+const SCHEDULE: &str = "ducklake_files_scheduled_for_deletion";
+const NEVER: &str = "TIMESTAMPTZ '9999-01-01 00:00:00+00'";
+/// Own files are scheduled under ids from here up to twice this. DuckLake's ids are smaller, and
+/// those of files that moved to cold storage are larger.
+const FIRST_ID: i64 = 1 << 61;
+
+/// The pins in a lake's catalog. Methods fail if DuckDB rejects a statement.
+///
+/// A pin names a file that Maniac wrote by its path relative to the lake's data path, and a file of
+/// the lake by its base name.
+pub struct Pins<'p> {
+    /// The session on which statements run.
+    pub session: &'p Session,
+    /// The database that holds the catalog's tables.
+    pub catalog: &'p Sql,
+}
+
+impl Pins<'_> {
+    /// The name of the table of pins. docs/format.md describes its columns.
+    pub const TABLE: &'static str = "maniac_iceberg_files";
+
+    /// Returns the database that holds a lake's catalog, if that has a table of pins.
+    pub fn find(session: &Session, target: &Target) -> Option<Sql> {
+        let catalog = target.metadata_database();
+        columns(session, &catalog, "", Pins::TABLE).map(|_| ident(&catalog))
+    }
+
+    fn table(&self) -> Sql {
+        sql!("{}.{}", self.catalog, Pins::TABLE)
+    }
+
+    /// Creates the table if it does not exist.
+    pub fn create(&self) -> Result<()> {
+        let columns = "schema_id BIGINT, table_name VARCHAR, path VARCHAR, is_own BIGINT, last_sequence BIGINT, \
+                       manifest VARCHAR";
+        self.session.run(&sql!("CREATE TABLE IF NOT EXISTS {} ({columns})", self.table())).map(drop)
+    }
+
+    /// Returns a predicate that is true if the column `schema_id` names a dropped schema.
+    pub fn is_dropped(&self) -> Sql {
+        sql!("schema_id NOT IN (SELECT schema_id FROM {}.ducklake_schema WHERE end_snapshot IS NULL)", self.catalog)
+    }
+
+    /// Removes the pins that match `condition`, and schedules their own files for deletion.
+    pub fn release(&self, condition: &Sql) -> Result<()> {
+        let pins = self.table();
+        self.schedule_deletion(&sql!("SELECT path FROM {pins} WHERE is_own = 1 AND {condition}"))?;
+        self.session.run(&sql!("DELETE FROM {pins} WHERE {condition}")).map(drop)
+    }
+
+    /// Schedules own files for deletion. `files` is a query with the column `path`.
+    pub fn schedule_deletion(&self, files: &Sql) -> Result<()> {
+        let id = sql!("{FIRST_ID} + (hash(uuid()) % {FIRST_ID})::BIGINT");
+        let statement = sql!("INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})", self.catalog);
+        self.session.run(&statement).map(drop)
+    }
+
+    /// Holds the scheduled files that are pinned, and restarts the grace period of held files that
+    /// are no longer pinned.
+    pub fn hold(&self) -> Result<()> {
+        let (pins, schedule) = (self.table(), sql!("{}.{SCHEDULE}", self.catalog));
+        if self.session.value(&sql!("SELECT path FROM {pins} WHERE {} LIMIT 1", self.is_dropped()))?.is_some() {
+            self.release(&self.is_dropped())?;
+        }
+        let is_pinned = sql!(
+            "(path IN (SELECT path FROM {pins} WHERE is_own = 1) \
+             OR parse_filename(path) IN (SELECT path FROM {pins} WHERE is_own = 0))"
+        );
+        let is_wrong = sql!("{is_pinned} <> (schedule_start::TIMESTAMPTZ = {NEVER})");
+        // A catalog in SQLite would take its write lock even for an update of no rows.
+        if self.session.value(&sql!("SELECT path FROM {schedule} WHERE {is_wrong} LIMIT 1"))?.is_some() {
+            let time = sql!("CASE WHEN {is_pinned} THEN {NEVER} ELSE now() END");
+            self.session.run(&sql!("UPDATE {schedule} SET schedule_start = {time} WHERE {is_wrong}"))?;
+        }
+        Ok(())
+    }
+}
