@@ -17,7 +17,7 @@ export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release dist manual demo slt test-fast test test-dist verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release dist manual demo demo-trino slt test-fast test test-dist verify check fix proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
@@ -57,6 +57,9 @@ manual: setup-manual ## build the manual as a website, into dist/manual/
 
 demo: setup-demo build ## the main job on real data: 336,776 flights in SQLite, analysed in DuckDB while they change
 	$(PYTHON) tools/demo.py
+
+demo-trino: setup-trino build ## Trino answers TPC-H from Iceberg tables while SQLite changes them; needs micromamba
+	$(PYTHON) tools/demo_trino.py
 
 slt: setup-test-fast build ## run one .slt file: make slt FILE=merge/columns
 	@tools/test.sh slt '$(FILE)'

@@ -8,7 +8,7 @@
 #   test       the other hosts and servers
 #   test-dist  Zig, mdBook and dbt
 #
-# `dist` and `manual` are the level `demo`, with Zig or mdBook.
+# `dist`, `manual` and `trino` are the level `demo`, with Zig, mdBook or Trino.
 #
 # System packages come from apt. Everything else goes to .venv/. With DRY_RUN=1, the script only
 # prints the list.
@@ -17,15 +17,16 @@ cd "$(dirname "$0")/.."
 
 NEXTEST_VERSION=0.9.143
 MDBOOK_VERSION=0.5.4
+TRINO_VERSION=434
 # The newest DuckDB that the extension must refuse, the one that has a DuckLake, and the newest two.
 DUCKDB_VERSIONS="1.4.4 1.5.5 1.5.6 2.0.1"
 
 case ${1:-} in
 build) level=1 ;;
-demo | dist | manual) level=2 ;;
+demo | dist | manual | trino) level=2 ;;
 test-fast) level=3 ;;
 test | test-dist) level=4 ;;
-*) echo "usage: tools/setup.sh build|demo|test-fast|test|dist|manual|test-dist" >&2 && exit 2 ;;
+*) echo "usage: tools/setup.sh build|demo|test-fast|test|dist|manual|trino|test-dist" >&2 && exit 2 ;;
 esac
 command -v cargo >/dev/null || { echo "setup: Rust 1.95 or newer is required; see https://rustup.rs" >&2; exit 1; }
 PATH=$PWD/.venv/cargo/bin:$PATH
@@ -45,6 +46,7 @@ pins() {
     case $1 in
     nextest) echo "$NEXTEST_VERSION" ;;
     mdbook) echo "$MDBOOK_VERSION" ;;
+    trino) echo "$TRINO_VERSION" ;;
     duckdb) echo "$DUCKDB_VERSIONS" ;;
     node) cat tools/requirements-node.txt sql-tests/hosts/node/package-lock.json ;;
     *) cat "tools/requirements-$1.txt" ;;
@@ -95,9 +97,16 @@ install_test() {
 
 install_duckdb() { for version in $DUCKDB_VERSIONS; do pip_host "$version" "duckdb==$version"; done; }
 install_events() { pip_host events -r tools/requirements-events.txt; }
+install_iceberg() { pip_host iceberg -r tools/requirements-iceberg.txt; }
 install_orms() { pip_host orms -r tools/requirements-orms.txt; }
 install_pocketbase() { pip_host pocketbase -r tools/requirements-pocketbase.txt; }
 install_s3() { pip_host s3 -r tools/requirements-s3.txt; }
+
+install_trino() {
+    command -v micromamba >/dev/null || { echo "setup: Trino comes from conda-forge; install micromamba first" >&2; exit 1; }
+    rm -rf .venv/hosts/trino
+    micromamba create -q -y -p "$PWD/.venv/hosts/trino" -c conda-forge "trino-server=$TRINO_VERSION"
+}
 
 # better-sqlite3 is compiled here, because its install script would download a binary. The tests
 # do not need it optimised.
@@ -147,11 +156,16 @@ if [ $level -ge 4 ]; then
     component test "apsw and four DuckDB extensions"
     component duckdb "DuckDB for Python ($DUCKDB_VERSIONS)"
     component events "clients for Kafka and NATS"
+    component iceberg "PyIceberg and Sail, which read Iceberg tables"
     component orms "Django, SQLAlchemy and Alembic"
     component pocketbase "PocketBase, an application with SQLite built in"
     component s3 "moto, an S3 server"
     component pytest "pytest and pytest-xdist"
     component node "Node, better-sqlite3 and DuckDB for Node"
+fi
+if [ "$1" = trino ]; then
+    component test "apsw and four DuckDB extensions"
+    component trino "Trino $TRINO_VERSION and Java (1.4 GB)"
 fi
 case $1 in dist) package openssl command -v openssl ;; esac
 case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac

@@ -65,6 +65,10 @@ def kafka(transaction_version):
 LONG = "MANIAC_STEPS=60"
 BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
+TRINO_RULES = (
+    """directory=$(mktemp -d) && trap 'rm -rf "$directory"' EXIT && cd "$directory" && """
+    f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/hosts/iceberg_rules.py' '{ROOT}/dist/maniac' trino"
+)
 COPY_ALL = (
     "cargo build --locked --workspace --lib --example header --features maniac-sink/copy-all"
     f" && tools/dist.sh '{TARGET}/debug' '{TARGET}/copy-all'"
@@ -102,6 +106,9 @@ SUITES = {
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
     "tenants": sql("tenants::random_", ROUNDS=8),
+    "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
+    "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
+    "trino_rules": Suite(TRINO_RULES, ["tools/setup.sh trino"], {}, 1),
     "buckets": sql(BUCKETS, CASES=2),
     "bucket_kills": sql("bucket_kills::", STRIDE=41),
     # A second S3 server, so that no quirk of the first is mistaken for the protocol.

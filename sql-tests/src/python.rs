@@ -113,9 +113,14 @@ pub fn run_cases(program: &str, cases: &[&str]) {
 
 /// Like [`run_cases`], with more environment variables.
 pub fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &std::ffi::OsStr)]) {
+    run_cases_in(&python(), program, cases, environment);
+}
+
+/// Like [`run_cases_with`], in another Python.
+pub fn run_cases_in(python: &std::path::Path, program: &str, cases: &[&str], environment: &[(&str, &std::ffi::OsStr)]) {
     let failure = |case: &&str| {
         let directory = tempfile::tempdir().unwrap();
-        let mut python = Command::new(python());
+        let mut python = Command::new(python);
         python.arg(workspace_root().join("sql-tests/hosts").join(program)).envs(environment.iter().copied());
         let output = python.arg(Tools::find().dist.join("maniac")).arg(case).current_dir(&directory).output().unwrap();
         (!output.status.success()).then(|| format!("{case}: {}", String::from_utf8_lossy(&output.stderr)))

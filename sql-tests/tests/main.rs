@@ -36,6 +36,7 @@ mod follow;
 mod followed_files;
 mod history_batches;
 mod host_features;
+mod iceberg;
 mod incremental_blobs;
 mod interrupts;
 mod kill_nine;

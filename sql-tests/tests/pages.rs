@@ -192,6 +192,11 @@ fn the_page_on_monitoring() {
 }
 
 #[test]
+fn the_page_on_iceberg() {
+    assert_eq!(run("docs/iceberg.md"), 2);
+}
+
+#[test]
 fn duckdb() {
     assert!(run("docs/duckdb.md") >= 5);
 }

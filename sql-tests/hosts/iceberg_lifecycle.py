@@ -1,0 +1,251 @@
+"""Publishing to Iceberg under maintenance, restarts and kills. PyIceberg reads."""
+
+import csv
+import random
+import select
+import subprocess
+
+from iceberg_readers import *
+
+SEED, SCALE = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_SCALE", 1))
+ORDERS = f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INTEGER, v TEXT);
+    INSERT INTO t SELECT i, i % 5, 'row ' || i FROM {numbers(1000)};"""
+ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
+PURGE = "CALL maniac_maintain('shop', older_than := 0)"
+GROUPS = "SELECT k, count(*) AS n, sum(id) AS total, avg(id) AS mean FROM t GROUP BY k"
+
+
+def start(options=", iceberg := true", setup=ORDERS):
+    db = open_store("shop")
+    db.execute(setup)
+    run, url = start_duckdb()
+    run(ATTACH.format(options))
+    return db, run, PyIceberg(url)
+
+
+def append(db, count=300):
+    db.execute(f"INSERT INTO t(k, v) SELECT i % 5, 'more' FROM {numbers(count)}")
+
+
+def files():
+    return {path for path in pathlib.Path("lake files").rglob("*") if path.is_file()}
+
+
+def maintenance():
+    """Files survive while a snapshot needs them, whichever mirror cleans, and no longer."""
+    db, run, reader = start()
+    run("CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'other', maintenance_interval := 0)")
+    for _ in range(8):
+        append(db)
+        run("CALL maniac_wait('shop')")
+    run("CALL maniac_iceberg('shop')")
+    before = entries(reader.table("shop", "t"))[0]
+    assert ("merge", "t") in [row[:2] for row in run("CALL maniac_maintain('shop')")]
+    db.execute("DELETE FROM t WHERE id % 2")
+    run("CALL maniac_wait('shop'); CALL maniac_maintain('shop'); CALL maniac_detach('shop')")
+    run("CALL ducklake_expire_snapshots('lake', older_than => now()); CALL maniac_maintain('other', older_than := 0)")
+    run("CALL ducklake_cleanup_old_files('lake', older_than => now() + INTERVAL 1 DAY)")
+    run(ATTACH.format(""))
+    table = reader.table("shop", "t")
+    assert len(table.snapshots()) == 4 and copies(table) == []
+    assert_snapshots(table, "t")
+    assert_snapshots(StaticTable.from_metadata(table.location(), PROPERTIES), "t")
+    run(PURGE)
+    table = reader.table("shop", "t")
+    assert len(table.snapshots()) == 1 and not any(table.io.new_input(file.file_path).exists() for file in before)
+    assert_snapshots(table, "t")
+    assert_no_garbage(run)
+    run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false") + ";" + PURGE)
+    assert reader.catalog.list_namespaces() == []
+    refused(run, "CALL maniac_iceberg('shop')", "iceberg := true")
+    assert_no_garbage(run)
+
+
+def cost():
+    """A publication writes files only for what has changed."""
+    db, run, reader = start(setup=ORDERS + "CREATE TABLE quiet(id INTEGER PRIMARY KEY)")
+    run("CALL maniac_map('shop', 't', computed := {part: 'id // 5'}, partition_by := ['part'])")
+    locations, before = dict(run("CALL maniac_iceberg('shop')")), files()
+    run("CALL maniac_detach('shop');" + ATTACH.format(""))
+    assert dict(run("CALL maniac_iceberg('shop')")) == locations
+    db.execute("DELETE FROM t WHERE id = 7; INSERT INTO t(id) VALUES (2000)")
+    assert dict(run("CALL maniac_iceberg('shop')"))["quiet"] == locations["quiet"]
+    written = sorted(path.name.split("-")[0] for path in files() - before if "shop.iceberg" in path.parts)
+    assert written == ["00003", "deletes", "manifest", "manifest", "snap"], written
+    table = reader.table("shop", "t")
+    assert len(entries(table)[0]) == 202 and len(table.scan().to_arrow()) == 1000
+    assert run("SELECT iceberg_version FROM maniac_status()") == [(head(db),)]
+
+
+def check_views(db, run, reader):
+    run(f"CALL maniac_view('shop', 'groups', '{GROUPS}'); CALL maniac_view('shop', 'few', 'SELECT id FROM t WHERE k = 1')")
+    run("CALL maniac_map('shop', 't', history_table := 'history')")
+    for change in "DELETE FROM t WHERE id % 7 = 0", "UPDATE t SET k = 1 WHERE id < 20":
+        db.execute(change)
+        assert [name for name, _ in run("CALL maniac_iceberg('shop')")] == ["few", "groups", "history", "t"]
+        assert_rows(reader.read("shop", "groups"), rows(db, GROUPS), "groups")
+        assert_rows(reader.read("shop", "few"), rows(db, "SELECT id FROM t WHERE k = 1"), "few")
+        assert version_of(reader.table("shop", "groups").current_snapshot()) == head(db)
+    assert_snapshots(reader.table("shop", "t"), "t")
+    assert run("CALL maniac_iceberg('shop')") == run("CALL maniac_iceberg('shop')")
+    run("CALL maniac_view_drop('shop', 'few'); CALL maniac_iceberg('shop')")
+    assert not reader.catalog.table_exists("shop.few")
+
+
+def views():
+    db, run, reader = start()
+    check_views(db, run, reader)
+    assert len(reader.read("shop", "history")) == run("SELECT count(*) FROM lake.shop.history")[0][0] > 1000
+    rows(db, "SELECT maniac_branch_create('dev')")
+    run("CALL maniac_map('shop', 't')")
+    (dev := open_store("shop", "&branch=dev")).execute("DELETE FROM t WHERE id > 900")
+    run("CALL maniac_attach('shop.maniac', branch := 'dev', lake := 'lake', base_mirror := 'shop', iceberg := true)")
+    assert_rows(reader.read("shop__dev", "t"), rows(dev, "SELECT * FROM t"), "a mirror on a base mirror")
+
+
+def tiers():
+    db, run, reader = start(f", iceberg := true, hot_for := '1 second', cold_after := '2 seconds', cold_path := '{os.getcwd()}/cold', flush_rows := 100")
+    append(db)
+    eventually(lambda: version_of(reader.table("shop", "t").current_snapshot()) == head(db))
+    check_views(db, run, reader)
+    assert len(reader.read("shop", "history")) == run("SELECT count(*) FROM shop.history")[0][0] > 1000
+    is_cold = lambda: all("/cold/" in file.file_path for file in entries(reader.table("shop", "t"))[0])
+    db.execute("DELETE FROM t WHERE id = 500")
+    run("CALL maniac_iceberg('shop')")
+    eventually(lambda: run("CALL maniac_maintain('shop', step := 'move')") is not None and is_cold())
+    run("CALL maniac_maintain('shop', step := 'clean', older_than := 0)")
+    assert entries(reader.table("shop", "t"))[1]
+    assert_snapshots(reader.table("shop", "t"), "t")
+
+
+def errors():
+    db, run, reader = start()
+    refused(run, "CALL maniac_attach('shop.maniac', schema := 'native', iceberg := true)", "give lake :=")
+    refused(run, ATTACH.format(", iceberg := false"), "iceberg := true, not false")
+    for name, option, text in ("secret", "ENCRYPTED", "is encrypted"), ("named", "METADATA_CATALOG 'm'", "METADATA_CATALOG"):
+        run(f"ATTACH 'ducklake:{name}.ducklake' AS {name} (DATA_PATH '{name}', {option})")
+        refused(run, f"CALL maniac_attach('shop.maniac', lake := '{name}', schema := 's', iceberg := true)", text)
+    assert "iceberg = true" in run("FROM maniac_config('shop')")[0][0]
+    # Scheduled maintenance publishes, reports its failure while batches continue, and recovers.
+    run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 second')")
+    (obstacle := pathlib.Path("lake files/shop.iceberg/t/data")).touch()
+    db.execute("DELETE FROM t WHERE id = 1")
+    status = lambda: run("SELECT state, last_error, iceberg_version FROM maniac_status()")[0]
+    state, error, version = eventually(lambda: (found := status())[0] == "Error" and found)
+    assert "publishing lake.shop to Iceberg: table t: cannot create" in error and version < head(db), error
+    append(db)
+    run("CALL maniac_wait('shop')")
+    obstacle.unlink()
+    eventually(lambda: status()[::2] == ("Streaming", head(db)))
+    assert_snapshots(reader.table("shop", "t"), "t")
+    run("CALL maniac_detach('shop'); DROP SCHEMA lake.shop CASCADE")
+    run("CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'next'); CALL maniac_maintain('next', older_than := 0)")
+    assert not any("shop.iceberg" in path.parts for path in files())
+
+
+class Host:
+    """A DuckDB process that can be killed."""
+
+    def __init__(self, options):
+        arguments = "-batch -unsigned -bail -init /dev/null -csv -noheader olap.db".split()
+        self.process = subprocess.Popen([ROOT / ".venv/tools/duckdb", *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.run(f"LOAD '{DIST}/maniac.duckdb_extension'; {LAKE}; {ATTACH.format(options)}")
+        self.reader = PyIceberg(self.run("CALL maniac_iceberg_serve(port := 0)")[0][0])
+
+    def send(self, sql):
+        print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
+
+    def run(self, sql):
+        self.send(sql)
+        lines = []
+        while (line := self.process.stdout.readline()) != "@@\n":
+            assert line, f"DuckDB has failed at: {sql}"
+            lines.append(line.strip())
+        return list(map(tuple, csv.reader(lines)))
+
+    def kill_during(self, sql, dice):
+        """Kills the process while it runs `sql`, most often just after it has written a file."""
+        count = lambda: len(list(pathlib.Path("lake files/shop.iceberg").glob("*/*/*")))
+        before, files = count(), dice.randrange(1, 6)
+        self.send(sql)
+        deadline = time.monotonic() + dice.choice([0.05, 0.3, 60, 60, 60])
+        is_done = lambda: select.select([self.process.stdout], [], [], 0.0005)[0]
+        while abs(count() - before) < files and time.monotonic() < deadline and not is_done():
+            pass
+        self.process.kill()
+        self.process.wait()
+
+
+def random_change(db, dice, number):
+    tables = [name for name, in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")]
+    free = sorted({"t", "u", "w"} - {*tables})
+    if not tables or free and dice.random() < 0.1:
+        return f"CREATE TABLE {dice.choice(free)}(id INTEGER PRIMARY KEY, k INTEGER, v TEXT)"
+    table = dice.choice(tables)
+    columns = [name for name, in rows(db, "SELECT name FROM pragma_table_info(?) WHERE NOT pk", table)]
+    column, some = dice.choice(columns), f"id % {dice.choice([2, 9, 101])} = {dice.randrange(2)}"
+    name = dice.choice([name for name in ("k", "v", f"c{number}") if name not in columns])
+    insert = f"INSERT INTO {table}({column}) SELECT i * {number} FROM {numbers(dice.choice([1, 20, 300]))}"
+    default = dice.choice(["", f" DEFAULT {number}"])
+    return dice.choice([
+        *[insert] * 6,
+        *[f"UPDATE {table} SET {column} = {number} WHERE {some}", f"DELETE FROM {table} WHERE {some}"] * 3,
+        f"UPDATE {table} SET {column} = 'text' WHERE {some}",
+        *[f"ALTER TABLE {table} ADD {name} {dice.choice(['INTEGER', 'TEXT'])}{default}"] * 2,
+        f"ALTER TABLE {table} RENAME {column} TO {name}",
+        f"ALTER TABLE {table} DROP {column}" if len(columns) > 1 else f"DELETE FROM {table}",
+        dice.choice([f"DROP TABLE {table}", *(f"ALTER TABLE {table} RENAME TO {new}" for new in free)]),
+    ])
+
+
+def history(options):
+    """Every listed snapshot equals SQLite at its version, after any change, maintenance or kill."""
+    dice, db = random.Random(f"{SEED}{options}"), open_store("shop")
+    db.execute(ORDERS)
+    host, checked, listed = Host(", iceberg := true" + options), set(), {}
+    steps = ["flush", "rewrite", "merge"]
+    commands = ["CALL maniac_iceberg('shop')"] * 5 + [f"CALL maniac_maintain('shop', step := '{step}')" for step in steps]
+    commands += ["CALL maniac_maintain('shop')", "CALL maniac_maintain('shop', step := 'clean', older_than := 0)", PURGE]
+    for step in range(6 * SCALE):
+        for number in range(step * 5, step * 5 + dice.randint(1, 5)):
+            db.execute(change := random_change(db, dice, number + 1))
+            print(change, file=sys.stderr)
+        command = dice.choice(commands)
+        print(command, file=sys.stderr)
+        host.run(f"CALL maniac_{'flush' if options and dice.random() < 0.5 else 'wait'}('shop')")
+        if step % 3 == 1:
+            print("kill", file=sys.stderr)
+            host.kill_during(command, dice)
+            # Only a cleanup without a grace period removes the files of a table that was dropped.
+            for name, table in listed.items() if command != PURGE else ():
+                assert_snapshots(StaticTable.from_metadata(table.location()), name)
+            host = Host(options)
+        else:
+            host.run(command)
+        listed = {name: host.reader.table("shop", name) for _, name in host.reader.catalog.list_tables("shop")}
+        checked = set() if "older_than" in command else checked
+        for name, table in listed.items():
+            for snapshot in table.snapshots():
+                if snapshot.snapshot_id not in checked:
+                    assert_snapshot(table, name, snapshot)
+                    checked.add(snapshot.snapshot_id)
+        if "maniac_iceberg" in command and step % 3 != 1:
+            assert sorted(listed) == [name for name, in rows(db, "SELECT name FROM sqlite_schema ORDER BY 1")]
+            for name, table in listed.items():
+                found = [tuple(map(str, row)) for row in tuples(table.scan().to_arrow())]
+                assert_rows(found, [map(str, row) for row in rows(db, f"SELECT * FROM {name}")], f"{name} at the head")
+    assert host.run("SELECT state, errors FROM maniac_status()")[0][1] == "0", host.run("FROM maniac_status()")
+    host.run(PURGE)
+    assert_no_garbage(host.run)
+    host.process.communicate()
+
+
+def random_history():
+    history("")
+
+
+def random_tiered_history():
+    history(", hot_for := '1 second'")
+
+
+globals()[sys.argv[2]]()

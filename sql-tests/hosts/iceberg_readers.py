@@ -1,0 +1,180 @@
+"""Helpers for the tests of Iceberg: readers, and the comparison of what they read with SQLite.
+
+The readers are installed for the Python of .venv, whose sqlite3 may lack extensions, so apsw writes.
+The programs that import this take two arguments: the SQLite extension, and the name of a case.
+"""
+
+import collections
+import contextlib
+import datetime
+import decimal
+import os
+import pathlib
+import sys
+import time
+import uuid
+import warnings
+
+import apsw
+
+ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
+DIST = pathlib.Path(sys.argv[1]).parent
+sys.path[:0] = [str(ROOT / folder) for folder in (".venv/hosts/iceberg", ".venv/hosts/1.5.5", "tools")]
+warnings.filterwarnings("ignore", module="pyspark")
+
+from pyiceberg.catalog.rest import RestCatalog
+from pyiceberg.table import StaticTable
+
+DUCKLAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'"
+#: The statements that attach the lake. MANIAC_LAKE selects another catalog, or a bucket.
+LAKE = os.environ.get("MANIAC_LAKE", f"{DUCKLAKE}; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake files')")
+S3 = {"s3.access-key-id": "test", "s3.secret-access-key": "test", "s3.region": "us-east-1"}
+PROPERTIES = {**S3, "s3.endpoint": "http://" + os.environ["MANIAC_S3"]} if "MANIAC_S3" in os.environ else {}
+
+_loader = apsw.Connection(":memory:")
+_loader.enable_load_extension(True)
+_loader.load_extension(sys.argv[1])
+
+
+def open_store(name, parameters=""):
+    flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
+    return apsw.Connection(f"file:{name}.maniac?vfs=maniac{parameters}", flags)
+
+
+def rows(db, sql, *parameters):
+    return db.execute(sql, parameters).fetchall()
+
+
+def head(db):
+    return rows(db, "SELECT maniac_head()")[0][0]
+
+
+def numbers(count):
+    return f"(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {count}) SELECT i FROM s)"
+
+
+def eventually(condition):
+    deadline = time.monotonic() + 120
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "the condition stays false"
+        time.sleep(0.05)
+    return result
+
+
+def start_duckdb(lake=LAKE):
+    """Returns a function that runs SQL in this process, and the URL of its REST catalog."""
+    import duckdb
+
+    connection = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true"})
+    run = lambda sql: connection.execute(sql).fetchall()
+    run(f"SET enable_progress_bar = false; LOAD '{DIST}/maniac.duckdb_extension'; {lake}")
+    return run, run("CALL maniac_iceberg_serve(port := 0)")[0][0]
+
+
+def refused(run, sql, *texts):
+    try:
+        run(sql)
+    except Exception as error:
+        assert all(text in str(error) for text in texts), error
+    else:
+        raise AssertionError(f"no error with {texts}")
+
+
+def tuples(arrow):
+    return list(zip(*(column.to_pylist() for column in arrow.columns)))
+
+
+class PyIceberg:
+    name = "PyIceberg 0.12.0"
+
+    def __init__(self, url):
+        self.catalog = RestCatalog("ice", uri=url, **PROPERTIES)
+
+    def table(self, mirror, table):
+        return self.catalog.load_table((mirror, table))
+
+    def read(self, mirror, table, where="true"):
+        return tuples(self.table(mirror, table).scan(row_filter=where.replace("DATE ", "")).to_arrow())
+
+
+class Sail:
+    name = "Sail 0.7.2"
+
+    def __init__(self, url):
+        os.environ.update(SAIL_CATALOG__DEFAULT_CATALOG="ice", RUST_LOG="error")
+        os.environ["SAIL_CATALOG__LIST"] = f'[{{type="iceberg-rest",name="ice",uri="{url}"}}]'
+        from pysail.spark import SparkConnectServer
+        from pyspark.sql import SparkSession
+
+        self.server = SparkConnectServer("127.0.0.1", 0)
+        self.server.start()
+        self.session = SparkSession.builder.remote(f"sc://127.0.0.1:{self.server.listening_address[1]}").getOrCreate()
+
+    def read(self, mirror, table, where="true"):
+        return tuples(self.session.sql(f"SELECT * FROM ice.`{mirror}`.`{table}` WHERE {where}").toArrow())
+
+
+class Trino:
+    name = "Trino 434"
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    def read(self, mirror, table, where="true"):
+        return self.cluster.query(f'SELECT * FROM ice."{mirror}"."{table}" WHERE {where}')
+
+
+def comparable(value):
+    """Returns a value in the form in which the tests store it in SQLite."""
+    # Sail returns a UUID as bytes.
+    value = uuid.UUID(bytes=value) if isinstance(value, bytes) and len(value) == 16 else value
+    if isinstance(value, (datetime.date, datetime.time, uuid.UUID)):
+        return str(value)
+    return float(value) if isinstance(value, decimal.Decimal) else value
+
+
+def assert_rows(found, expected, context):
+    found, expected = (collections.Counter(tuple(map(comparable, row)) for row in all) for all in (found, expected))
+    assert found == expected, f"{context}: {list(found - expected)[:3]} instead of {list(expected - found)[:3]}"
+
+
+def version_of(snapshot):
+    return int(snapshot.summary["maniac.version"])
+
+
+def assert_snapshot(table, name, snapshot, store="shop"):
+    """Compares a snapshot's columns and rows with SQLite at the version in its summary."""
+    arrow = table.scan(snapshot_id=snapshot.snapshot_id).to_arrow()
+    with contextlib.closing(open_store(store, f"&at={version_of(snapshot)}")) as past:
+        stored = rows(past, f'SELECT * FROM "{name}"')
+        assert arrow.column_names == [column for column, in rows(past, "SELECT name FROM pragma_table_info(?)", name)], (name, arrow.column_names)
+        # A column that has been widened to text shows its numbers as text.
+        is_text = ["string" in str(field.type) for field in arrow.schema]
+        expected = [[str(v) if text and v is not None else v for v, text in zip(row, is_text)] for row in stored]
+    assert_rows(tuples(arrow), expected, f"{name} at version {version_of(snapshot)}")
+
+
+def assert_snapshots(table, name, store="shop"):
+    assert table.snapshots(), name
+    for snapshot in table.snapshots():
+        assert_snapshot(table, name, snapshot, store)
+
+
+def entries(table):
+    """Returns the data files and the delete files of the current snapshot."""
+    manifests = table.current_snapshot().manifests(table.io)
+    files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(table.io)]
+    return [file for file in files if file.content == 0], [file for file in files if file.content == 1]
+
+
+def copies(table):
+    """Returns the data files that are not the lake's own."""
+    return [file.file_path for file in entries(table)[0] if ".iceberg/" in file.file_path]
+
+
+def assert_no_garbage(run):
+    """Checks that after a full cleanup the publisher's files are exactly those that are pinned."""
+    [(path,)] = run("SELECT data_path FROM ducklake_settings('lake')")
+    stored = {file.removeprefix(path) for file, in run(f"FROM glob('{path}*.iceberg/**')")}
+    pinned = {file for file, in run("SELECT path FROM __ducklake_metadata_lake.maniac_iceberg_files WHERE is_own = 1")}
+    assert stored == pinned, (stored - pinned, pinned - stored)

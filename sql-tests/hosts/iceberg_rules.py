@@ -1,0 +1,237 @@
+"""Each case is a way in which readers misread the obvious Iceberg metadata for a DuckLake 1.5.5.
+
+A case's docstring names the reader and version that shows the fault. All readers run all cases.
+The argument `readers` selects PyIceberg and Sail, and `trino` a Trino cluster.
+"""
+
+import urllib.request
+
+from iceberg_readers import *
+
+import pyarrow.parquet
+
+CASES = []
+case = lambda function: CASES.append(function)
+
+
+class Mirror:
+    """A store with a mirror of the same name. Each has a lake, because a small lake is faster."""
+
+    def __init__(self, name, setup, options="iceberg := true"):
+        self.name, self.db = name, open_store(name)
+        self.db.execute(setup)
+        # Sail 0.7.2 does not find a table whose directory has a space.
+        files = f"{name} files" if sys.argv[2] == "trino" else f"{name}_files"
+        run(f"ATTACH 'ducklake:{name}.ducklake' AS lake_{name} (DATA_PATH '{files}')")
+        self.attach(options)
+
+    def attach(self, options):
+        run(f"CALL maniac_attach('{self.name}.maniac', lake := 'lake_{self.name}', maintenance_interval := 0, {options})")
+
+    def check(self, table="t", *filters, expected=None):
+        """Publishes, compares each reader's rows with SQLite's, and returns PyIceberg's table."""
+        run(f"CALL maniac_iceberg('{self.name}')")
+        for where in ("true", *filters):
+            query = f"SELECT * FROM ({expected or f'SELECT * FROM [{table}]'}) WHERE {where.replace('DATE ', '')}"
+            assert (wanted := rows(self.db, query)) or where == "true", f"no row has {where}"
+            for reader in readers:
+                assert_rows(reader.read(self.name, table, where), wanted, f"{reader.name}, {self.name}.{table}, {where}")
+        return pyiceberg.table(self.name, table)
+
+
+def table_of(count):
+    return f"CREATE TABLE t(id INTEGER PRIMARY KEY, x REAL); INSERT INTO t SELECT i, i / 7.0 FROM {numbers(count)};"
+
+
+def parquet(file):
+    return pyarrow.parquet.ParquetFile(file.file_path.removeprefix("file://"))
+
+
+@case
+def delete_files_have_icebergs_field_ids():
+    """Trino 434 fails with `position is null` on DuckLake's delete files. DuckLake deletes foreign
+    files that are named *.parquet."""
+    mirror = Mirror("deletes", table_of(1000))
+    mirror.db.execute("DELETE FROM t WHERE id % 3 = 0; UPDATE t SET x = -1 WHERE id < 10")
+    run("CALL maniac_iceberg('deletes'); CALL ducklake_delete_orphaned_files('lake_deletes', cleanup_all => true)")
+    table = mirror.check("t", "id < 20")
+    [deletes] = entries(table)[1]
+    assert [field.metadata[b"PARQUET:field_id"] for field in parquet(deletes).schema_arrow] == [b"2147483546", b"2147483545"]
+    assert copies(table) == []
+
+
+@case
+def paths_match_to_the_letter():
+    """Trino 434, Sail 0.7.2 and Daft 0.7.26 return deleted rows if the delete file says /x and the
+    manifest file:///x. Sail does not find a bare path that contains %20."""
+    mirror = Mirror("paths", f"CREATE TABLE t(id INTEGER PRIMARY KEY, k TEXT); INSERT INTO t SELECT i, 'a b#?' || (i % 2) FROM {numbers(900)}")
+    run("CALL maniac_map('paths', 't', partition_by := ['k'])")
+    mirror.db.execute("DELETE FROM t WHERE id % 3 = 0")
+    data, deletes = entries(mirror.check())
+    named = {path for file in deletes for path in parquet(file).read()["file_path"].to_pylist()}
+    assert named == {file.file_path for file in data} and len(named) == 2
+    assert all(path.startswith("file:///") and "%20" in path for path in named), named
+
+
+@case
+def parquet_has_version_1():
+    """Trino 434 refuses BYTE_STREAM_SPLIT, and Sail 0.7.2 cannot skip rows in DELTA_BINARY_PACKED.
+    A copy must keep the positions of rows, whatever the settings and the names of columns."""
+    mirror = Mirror("old", table_of(130_000) + "ALTER TABLE t ADD file_row_number INT; UPDATE t SET file_row_number = -id", "iceberg := false")
+    run("CALL maniac_detach('old'); SET preserve_insertion_order = false")
+    mirror.db.execute("DELETE FROM t WHERE id % 100 = 0 AND id > 100000")
+    mirror.attach("iceberg := true")
+    mirror.db.execute(f"INSERT INTO t(x) SELECT i / 3.0 FROM {numbers(1000)}")
+    run("CALL maniac_iceberg('old'); RESET preserve_insertion_order")
+    table, where = pyiceberg.table("old", "t"), "id > 122000"
+    for reader in readers:
+        assert_rows(reader.read("old", "t", where), rows(mirror.db, f"SELECT * FROM t WHERE {where}"), reader.name)
+    data, deletes = entries(table)
+    assert deletes and 0 < len(copies(table)) < len(data), data
+    for file in data:
+        assert not {"BYTE_STREAM_SPLIT", "DELTA_BINARY_PACKED"} & {*parquet(file).metadata.row_group(0).column(0).encodings}
+    run("CALL maniac_resync('old')")
+    assert copies(pyiceberg.table("old", "t")) == []
+
+
+@case
+def old_rows_have_the_default_of_a_new_column():
+    """Trino 434 refuses format version 3, and reads NULL despite `initial-default` in version 2."""
+    mirror = Mirror("defaults", table_of(500))
+    mirror.db.execute("DELETE FROM t WHERE id % 7 = 0")
+    mirror.db.execute("ALTER TABLE t ADD plain TEXT")
+    assert copies(mirror.check("t", "plain IS NULL")) == []
+    defaults = ["TEXT DEFAULT 'it''s'", "TEXT DEFAULT ''", "TEXT DEFAULT 'NULL'", "REAL DEFAULT 0.41000000000000003"]
+    defaults += ["BLOB DEFAULT x'005c78'", "BOOLEAN DEFAULT 1", "DATE DEFAULT '2026-01-31'", "DECIMAL(5,2) DEFAULT -1.5"]
+    mirror.db.execute("".join(f"ALTER TABLE t ADD d{n} {default};" for n, default in enumerate(defaults)))
+    mirror.db.execute("INSERT INTO t(id, d0) VALUES (501, NULL)")
+    table = mirror.check("t", "d0 IS NULL", "d1 = ''")
+    assert table.format_version == 2 and len(table.snapshots()) == 3
+    assert_snapshots(table, "t", "defaults")
+
+
+@case
+def columns_keep_their_identity():
+    """Trino 434 loses rows if a filter's column has the name of another column of the file. DuckLake
+    1.5.5 numbers a reloaded table's columns anew."""
+    mirror = Mirror("columns", f"CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, c INT); INSERT INTO t SELECT i, i, -i, 7 FROM {numbers(300)}")
+    mirror.db.execute("ALTER TABLE t RENAME a TO z")
+    assert copies(mirror.check("t", "z > 290")) == []
+    mirror.db.execute("ALTER TABLE t RENAME b TO a; ALTER TABLE t RENAME z TO b")
+    mirror.check("t", "a < -290")
+    mirror.db.execute("ALTER TABLE t DROP b; ALTER TABLE t DROP c; ALTER TABLE t ADD c TEXT")
+    before = mirror.check("t", "c IS NULL")
+    assert_snapshots(before, "t", "columns")
+    mirror.db.execute("UPDATE t SET a = 'text' WHERE id = 1")
+    after = mirror.check(expected="SELECT id, CAST(a AS TEXT), c FROM t")
+    assert after.metadata.table_uuid != before.metadata.table_uuid and len(after.snapshots()) == 1
+
+
+@case
+def partitions_are_pruned_by_bounds():
+    """DuckLake 1.5.5 counts months from 1 to 12, so Trino 434 and Sail 0.7.2 find no rows if that is
+    taken for Iceberg's `month`. Its buckets of DECIMAL and UUID are not Iceberg's either."""
+    mirror = Mirror("parts", f"""CREATE TABLE t(id INTEGER PRIMARY KEY, day DATE, price DECIMAL(9,2), u UUID);
+        INSERT INTO t SELECT i, date('2026-01-01', (i % 90) || ' days'), i % 50, printf('%08x-0000-4000-8000-000000000000', i * 4000000)
+        FROM {numbers(900)}""")
+    run("CALL maniac_map('parts', 't', partition_by := ['month(day)', 'bucket(2, price)', 'bucket(2, u)'])")
+    table = mirror.check("t", "day = DATE '2026-02-03'", "price = 7.00")
+    assert table.spec().is_unpartitioned() and copies(table) == []
+    assert [len(table.scan(row_filter=where).plan_files()) for where in ("true", "day = '2026-02-03'")] == [12, 4]
+
+
+@case
+def names_ignore_case_and_escapes():
+    """Trino 434 asks for names in lower case, and Sail 0.7.2 sends `_` as %5F."""
+    names = ["Mixed", "with_underscore", "two words", "ünï%20+", "_iceberg"]
+    mirror = Mirror("My_Shop", "".join(f"CREATE TABLE [{name}](id INTEGER PRIMARY KEY, [A b] TEXT); INSERT INTO [{name}] VALUES (1, '{name}');" for name in names))
+    for name in names:
+        mirror.check(name)
+    assert sorted(name for _, name in pyiceberg.catalog.list_tables("my_shop")) == sorted(names)
+
+
+@case
+def the_catalog_is_read_only():
+    """In Trino 434, DROP TABLE on a table from `register_table` deletes the lake's data files."""
+    mirror = Mirror("guarded", table_of(300))
+    for method, path in ("DELETE", "/t?purgeRequested=true"), ("POST", "/t"), ("POST", ""):
+        request = urllib.request.Request(f"{url}/v1/namespaces/guarded/tables{path}", method=method)
+        refused(urllib.request.urlopen, request, "405")
+    for reader in readers:
+        if isinstance(reader, Trino):
+            refused(reader.cluster.query, "DROP TABLE ice.guarded.t")
+    assert mirror.check().properties["gc.enabled"] == "false"
+    assert not pyiceberg.catalog.table_exists("guarded.missing") and not pyiceberg.catalog.namespace_exists("missing")
+
+
+@case
+def all_types_and_their_bounds():
+    """Bounds that are too narrow lose rows, so each column is searched for its extremes."""
+    columns = {
+        "i INTEGER": ["-9223372036854775807", "9223372036854775807"],
+        "r REAL": ["-0.25", "1234567.5"],
+        "s TEXT": ["'" + "a" * 70 + "'", "'" + "日" * 70 + "'"],
+        "d4 DECIMAL(4,1)": ["-12.9", "12.8"],
+        "d18 DECIMAL(18,2)": ["-1.29", "123456789012.25"],
+        "d38 DECIMAL(38,2)": ["-123456789012.25", "1.28"],
+        "day DATE": ["DATE '1969-12-31'", "DATE '2026-02-28'"],
+        "ok BOOLEAN": ["false", "true"],
+    }
+    others = {
+        "b BLOB": ["x''", "x'00ff'"],
+        "tm TIME": ["'00:00:00'", "'23:59:59.999999'"],
+        "ts DATETIME": ["'1969-12-31 23:59:59.000001'", "'2026-01-31 10:15:00'"],
+        "u UUID": ["'00000000-0000-4000-8000-000000000001'", "'ffffffff-0000-4000-8000-000000000000'"],
+        "j JSON": ["'{}'", "'[1]'"],
+    }
+    mirror = Mirror("types", f"CREATE TABLE t(id INTEGER PRIMARY KEY, {', '.join(columns | others)})")
+    mirror.check()
+    for end in 0, 1:
+        mirror.db.execute(f"INSERT INTO t VALUES ({end}, {', '.join(ends[end] for ends in (columns | others).values()).replace('DATE ', '')})")
+    mirror.db.execute("INSERT INTO t(id) VALUES (2)")
+    # Sail 0.7.2 converts some decimal literals to DOUBLE inexactly, so r is not searched by equality.
+    filters = [f"{column.split()[0]} = {end}" for column, ends in columns.items() for end in ends if column != "r REAL"]
+    filters += ["r < -0.24", "r > 1234567.4"]
+    table = mirror.check("t", *filters, "i IS NULL")
+    assert copies(table) == []
+    for name, ends in ("ts", others["ts DATETIME"]), ("tm", others["tm TIME"]):
+        assert all(len(table.scan(row_filter=f"{name} = {end.replace(' ', 'T')}").to_arrow()) == 1 for end in ends)
+    beyond = ["r > 1234567.5", "s < 'a'", "d4 < -12.9", "d38 > 1.28", "day > '2026-02-28'", "ts > '2026-01-31T10:15:00'"]
+    assert [where for where in beyond if table.scan(row_filter=where).plan_files()] == []
+
+
+@case
+def other_types_are_converted_or_refused():
+    """Trino 434 reads UINTEGER from 2^31 as negative, and refuses UBIGINT."""
+    mirror = Mirror("casts", table_of(300) + "CREATE TABLE other(id INTEGER PRIMARY KEY)")
+    computed = "a: '(id + 4000000000)::UINTEGER', b: '(id * 1000)::UBIGINT', c: '(id % 100)::TINYINT', d: 'id::FLOAT'"
+    run(f"CALL maniac_map('casts', 't', computed := {{{computed}}})")
+    mirror.db.execute("DELETE FROM t WHERE id % 2")
+    mirror.check("t", "a > 4000000290", expected="SELECT *, id + 4000000000 AS a, id * 1000, id % 100, id FROM t")
+    run("CALL maniac_map('casts', 't', columns := ['id'], computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})")
+    run("CALL maniac_iceberg('casts')")
+    assert pyiceberg.read("casts", "t", "id = 2") == [(2, [2], {"a": 2}, [("k", 2)])]
+    assert all(reader.read("casts", "t", "id = 2")[0][1] == [2] for reader in readers)
+    run("CALL maniac_map('casts', 't', computed := {nanos: 'make_timestamp_ns(id)'})")
+    mirror.db.execute("INSERT INTO other VALUES (1)")
+    refused(run, "CALL maniac_iceberg('casts')", "table t: column nanos has the type TIMESTAMP_NS")
+    [(state, error)] = run("SELECT state, last_error FROM maniac_status(mirror := 'casts')")
+    assert state == "Error" and "TIMESTAMP_NS" in error, error
+    assert pyiceberg.read("casts", "other") == [(1,)]
+    run("CALL maniac_map('casts', 't')")
+    mirror.check()
+    assert run("SELECT state FROM maniac_status(mirror := 'casts')") == [("Streaming",)]
+
+
+run, url = start_duckdb(DUCKLAKE)
+pyiceberg = PyIceberg(url)
+with contextlib.ExitStack() as stack:
+    if sys.argv[2] == "trino":
+        from trino_cluster import TrinoCluster
+
+        readers = [Trino(stack.enter_context(TrinoCluster(pathlib.Path("trino"), url, workers=1)))]
+    else:
+        readers = [pyiceberg, Sail(url)]
+    for function in CASES:
+        print(function.__name__, file=sys.stderr)
+        function()
