@@ -91,8 +91,12 @@ fn rows(argument: Option<&String>) -> Outcome<Option<u64>> {
 
 /// Runs a Python script that prints its own report.
 fn script(name: &str) -> Outcome<String> {
+    script_in(python(), name)
+}
+
+fn script_in(python: std::path::PathBuf, name: &str) -> Outcome<String> {
     let (directory, extension) = (engine::scratch()?, Tools::find().dist.join("maniac"));
-    let mut python = Command::new(python());
+    let mut python = Command::new(python);
     python.arg(workspace_root().join("bench").join(name)).arg(extension).arg(directory.path()).stderr(Stdio::inherit());
     let output = python.output()?;
     if output.status.success() { Ok(String::from_utf8(output.stdout)?) } else { Err(format!("{name} failed").into()) }
@@ -119,6 +123,7 @@ fn main() -> ExitCode {
         Some("monitoring") => script("monitoring.py"),
         Some("events") => script("events.py"),
         Some("tenants") => script("tenants.py"),
+        Some("iceberg") => script_in(workspace_root().join(".venv/bin/python"), "iceberg.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),
