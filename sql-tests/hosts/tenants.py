@@ -201,6 +201,26 @@ def mappings():
     db.close()
 
 
+def combined_rows():
+    """The combined views have no rows of another source, and a wait reports stale ones."""
+    for name in "abc":
+        write(f"tenants/{name}.maniac", ORDERS)
+    write("./other.maniac", ORDERS)
+    os.mkfifo("tenants/pipe.maniac")
+    db = DuckDB("CALL maniac_attach('other.maniac', schema := 'tenants__b'); CALL maniac_detach('tenants__b');"
+                "CALL maniac_attach_all('tenants/*.maniac', combine := true)")
+    assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("b",)]
+    assert db("SELECT tenant FROM tenants.orders ORDER BY ALL") == [("a",), ("c",)]
+    shutil.rmtree("tenants/b.maniac")
+    db("CALL maniac_detach('tenants__c'); DROP SCHEMA tenants__c CASCADE")
+    assert db("SELECT tenant FROM tenants.orders") == [("a",)]
+    db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'}); CALL maniac_wait('tenants')")
+    write("tenants/a.maniac", "ALTER TABLE orders DROP COLUMN amount")
+    db.fails("CALL maniac_wait('tenants')", "1 of the tenants", "amount")
+    assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("a",)]
+    db.close()
+
+
 def neighbours():
     """With one thread, a tenant advances beside a nonstop writer, a locked file and a failing mirror."""
     for name in "busy.maniac", "quiet.maniac", "failing.maniac", "locked.db":

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use maniac_host::sessions::MIRROR_LIMIT;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::tenants::{CombinedViews, TenantHost, TenantSet};
+use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool};
 use maniac_model::config::Document;
 use maniac_model::error::{Error, Result};
@@ -62,7 +62,7 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let unnamed = || Error::input(format!("{} gives no name: choose one with schema := '...'", listing.location()));
     let (name, arguments) = (name.ok_or_else(unnamed)?, format!("{} {}", listing.location(), args.describe()));
     if let Some(set) = instance.tenant_set(&name).filter(|set| set.arguments == arguments) {
-        set.scan(true)?;
+        set.scan(Scan::Complete)?;
         set.reattach_stopped();
         return set.refresh_views().map(|()| tenants::rows(&[set]));
     }
@@ -92,7 +92,7 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     };
     let set = Arc::new(TenantSet::new(target, arguments, Box::new(host), views));
     instance.add_tenant_set(&set)?;
-    if let Err(error) = set.scan(true).and_then(|()| set.refresh_views()).and_then(|()| set.start()) {
+    if let Err(error) = set.scan(Scan::Complete).and_then(|()| set.refresh_views()).and_then(|()| set.start()) {
         instance.detach_tenant_set(&set);
         return Err(error);
     }

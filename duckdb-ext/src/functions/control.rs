@@ -34,6 +34,7 @@ pub static DETACH: Function<Instance> = Function {
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
         instance.close_idle(Duration::ZERO);
+        instance.tenant_sets().iter().try_for_each(|set| set.release(&mirror))?;
         Ok(state_rows(&[mirror]))
     },
 };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::tenants::{Tenant, TenantMirror, TenantSet};
+use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
 use maniac_mirror::{Mirror, State};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
@@ -35,6 +35,13 @@ pub static TENANTS: Function<Instance> = Function {
 
 /// The error of a wait names at most this many tenants.
 const MAX_NAMED_TENANTS: usize = 5;
+/// After the timeout, each further tenant still gets this long to show that it is current.
+const MIN_CATCH_UP: Duration = Duration::from_millis(100);
+
+/// Fails if a tenant has stopped tables, whose rows are stale although its mirror advances.
+fn check_tables(stopped: &[String]) -> Result<()> {
+    if stopped.is_empty() { Ok(()) } else { Err(Error::input(stopped.join("; "))) }
+}
 
 fn list(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let Some(name) = args.text("tenant_set") else { return Ok(rows(&instance.tenant_sets())) };
@@ -87,6 +94,7 @@ impl Status {
             State::Error => report.last_error_kind.zip(report.last_error),
             State::Streaming | State::CatchingUp => {
                 let outcome = mirror.source.head().and_then(|_| mirror.source.check_contact());
+                let outcome = outcome.and_then(|()| check_tables(&report.stopped));
                 outcome.err().map(|error| (error.kind(), error.to_string()))
             }
             State::Copying | State::Paused | State::Detached => None,
@@ -134,17 +142,21 @@ pub fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
 /// A tenant's failure is returned only after the wait for the others.
 pub fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
-    set.scan(true)?;
+    set.scan(Scan::Until(deadline))?;
     let wait_for = |mirror: &Mirror| {
-        mirror.source.catch_up(timeout)?;
-        mirror.wait(mirror.source.head()?, deadline.saturating_duration_since(Instant::now()))
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        mirror.source.catch_up(remaining().max(MIN_CATCH_UP))?;
+        check_tables(&mirror.wait(mirror.source.head()?, remaining())?.stopped)
     };
     let failure = |tenant: Tenant| match &tenant.mirror {
         TenantMirror::Failed(kind, message) => Some((*kind, format!("{}: {message}", tenant.address.name))),
         TenantMirror::Attached(mirror) if mirror.report().state != State::Detached => {
             wait_for(mirror).err().map(|error| (error.kind(), format!("{}: {error}", tenant.address.name)))
         }
-        TenantMirror::Attached(_) | TenantMirror::Pending => None,
+        TenantMirror::Attached(_) => None,
+        TenantMirror::Pending => {
+            Some((maniac_base::Kind::Busy, format!("{}: it is not attached yet", tenant.address.name)))
+        }
     };
     let failures: Vec<_> = set.tenants().into_iter().filter_map(failure).collect();
     set.refresh_views()?;

@@ -4,4 +4,4 @@ mod combined;
 mod set;
 
 pub use combined::CombinedViews;
-pub use set::{Tenant, TenantHost, TenantMirror, TenantSet};
+pub use set::{Scan, Tenant, TenantHost, TenantMirror, TenantSet};

@@ -1,6 +1,6 @@
 //! Attaches the tenants that appear, detaches those that disappear, and retries those that fail.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
@@ -68,6 +68,19 @@ pub struct Tenant {
     /// Differs for each attempt to attach a tenant of the set.
     attempt: u64,
     retry: Backoff,
+    /// True if the user has detached the mirror, and may then drop its schema.
+    is_released: bool,
+}
+
+/// Selects the attempts that a scan makes.
+#[derive(Clone, Copy)]
+pub enum Scan {
+    /// It attaches all new tenants, and retries failed ones that are due, for about a second.
+    Background,
+    /// It attaches all new and failed tenants.
+    Complete,
+    /// It is complete, except that it starts no attempt after this time.
+    Until(Instant),
 }
 
 #[derive(Default)]
@@ -131,7 +144,7 @@ impl TenantSet {
     /// # Errors
     /// Fails if a thread cannot be started.
     pub fn start(self: &Arc<Self>) -> Result<()> {
-        self.repeat("maniac-scan", SCAN_INTERVAL, |set| set.scan(false))?;
+        self.repeat("maniac-scan", SCAN_INTERVAL, |set| set.scan(Scan::Background))?;
         self.views.as_ref().map_or(Ok(()), |_| self.repeat("maniac-combine", VIEWS_INTERVAL, TenantSet::refresh_views))
     }
 
@@ -171,14 +184,17 @@ impl TenantSet {
         self.tenants().iter().for_each(|tenant| self.detach(tenant));
     }
 
-    /// Lists the tenants, and attaches or detaches the ones that differ. `retries_all` repeats
-    /// failed attempts without waiting for their backoff.
+    /// Lists the tenants, and attaches or detaches the ones that differ.
     ///
     /// # Errors
-    /// Fails if the tenants cannot be listed; the known ones then remain. A tenant's own failure is
-    /// only recorded.
-    pub fn scan(&self, retries_all: bool) -> Result<()> {
-        let _scanning = self.scanning.lock();
+    /// Fails if the tenants cannot be listed; the known ones then remain. Fails with `Busy` if
+    /// another scan lasts beyond the deadline. A tenant's own failure is only recorded.
+    pub fn scan(&self, scan: Scan) -> Result<()> {
+        let busy = || Error::with_kind(Kind::Busy, format!("tenants of {} are still being attached", self.name()));
+        let _scanning = match scan {
+            Scan::Until(deadline) => self.scanning.try_lock_until(deadline).ok_or_else(busy)?,
+            Scan::Background | Scan::Complete => self.scanning.lock(),
+        };
         let listed = self.host.list();
         self.inner.lock().listing_error = describe(&listed);
         let mut listed: BTreeMap<String, TenantAddress> =
@@ -189,25 +205,43 @@ impl TenantSet {
         inner.changes += (gone.len() + listed.len()) as u64;
         for (name, address) in listed {
             let (mirror_name, retry) = (format!("{}__{name}", self.name()), Backoff::default());
-            inner
-                .tenants
-                .insert(name, Tenant { address, mirror_name, mirror: TenantMirror::Pending, attempt: 0, retry });
+            let mirror = TenantMirror::Pending;
+            inner.tenants.insert(name, Tenant { address, mirror_name, mirror, attempt: 0, retry, is_released: false });
         }
-        let due = inner.tenants.values_mut().filter_map(|tenant| {
-            let is_due = match tenant.mirror {
-                TenantMirror::Pending => true,
-                TenantMirror::Attached(_) => false,
-                TenantMirror::Failed(..) => tenant.retry.take_due() || retries_all,
-            };
-            is_due.then(|| tenant.clone())
-        });
-        let mut due: Vec<Tenant> = due.collect();
+        let is_due = |tenant: &&Tenant| match (&tenant.mirror, scan) {
+            (TenantMirror::Attached(_), _) => false,
+            (TenantMirror::Failed(..), Scan::Background) => tenant.retry.remaining() == Some(Duration::ZERO),
+            _ => true,
+        };
+        let mut due: Vec<Tenant> = inner.tenants.values().filter(is_due).cloned().collect();
         drop(inner);
         gone.iter().for_each(|(_, tenant)| self.detach(tenant));
         // A failure may take seconds, and must not delay the new tenants.
-        due.sort_by_key(|tenant| matches!(tenant.mirror, TenantMirror::Failed(..)));
-        due.iter().for_each(|tenant| drop(self.attach(tenant, false)));
+        let has_failed = |tenant: &Tenant| matches!(tenant.mirror, TenantMirror::Failed(..));
+        due.sort_by_key(|tenant| (has_failed(tenant), tenant.attempt));
+        let start = Instant::now();
+        let is_in_time = |tenant: &&Tenant| match scan {
+            Scan::Background => !has_failed(tenant) || start.elapsed() < SCAN_INTERVAL,
+            Scan::Complete => true,
+            Scan::Until(deadline) => Instant::now() < deadline,
+        };
+        due.iter().take_while(is_in_time).for_each(|tenant| drop(self.attach(tenant, false)));
         Ok(())
+    }
+
+    /// Removes the tenant from the combined views, if the user has detached one of this set.
+    ///
+    /// # Errors
+    /// Fails as [`TenantSet::refresh_views`] does.
+    pub fn release(&self, mirror: &Arc<Mirror>) -> Result<()> {
+        let mut inner = self.inner.lock();
+        let has_it =
+            |tenant: &&mut Tenant| matches!(&tenant.mirror, TenantMirror::Attached(own) if Arc::ptr_eq(own, mirror));
+        let Some(tenant) = inner.tenants.values_mut().find(has_it) else { return Ok(()) };
+        tenant.is_released = true;
+        inner.changes += 1;
+        drop(inner);
+        self.refresh_views()
     }
 
     /// Attaches the tenants again that `maniac_detach` has stopped, or that have given up.
@@ -242,7 +276,7 @@ impl TenantSet {
         match &attached {
             Ok(mirror) => {
                 (tenant.mirror, tenant.attempt) = (TenantMirror::Attached(mirror.clone()), inner.changes);
-                tenant.retry = Backoff::default();
+                (tenant.retry, tenant.is_released) = (Backoff::default(), false);
             }
             // A resync can fail before it has stopped the mirror.
             Err(_) if matches!(&tenant.mirror, TenantMirror::Attached(old) if old.report().state != State::Detached) => {
@@ -251,6 +285,7 @@ impl TenantSet {
                 tracing::warn!(kind = ?error.kind(), mirror = tenant.mirror_name, "cannot attach a tenant");
                 (tenant.mirror, tenant.attempt) =
                     (TenantMirror::Failed(error.kind(), error.to_string()), inner.changes);
+                tenant.retry.take_due();
                 tenant.retry.schedule();
             }
         }
@@ -291,19 +326,14 @@ impl TenantSet {
         outcome
     }
 
-    /// A tenant without a mirror is included with the rows of its last one, unless they may be
-    /// those of a tenant whose name differs only in case.
+    /// A tenant without a mirror is left out. Its schema may have another source's rows, or columns
+    /// that its configuration now excludes.
     fn members(&self) -> Vec<Member> {
         let inner = self.inner.lock();
-        let mut spellings = HashMap::<String, usize>::new();
-        if inner.tenants.values().any(|tenant| !matches!(tenant.mirror, TenantMirror::Attached(_))) {
-            inner.tenants.keys().for_each(|name| *spellings.entry(name.to_ascii_lowercase()).or_default() += 1);
-        }
         let member = |(name, tenant): (&String, &Tenant)| {
             let table_changes = match &tenant.mirror {
-                TenantMirror::Attached(mirror) => mirror.table_changes(),
-                _ if spellings[&name.to_ascii_lowercase()] > 1 => return None,
-                TenantMirror::Pending | TenantMirror::Failed(..) => 0,
+                TenantMirror::Attached(mirror) if !tenant.is_released => mirror.table_changes(),
+                _ => return None,
             };
             let target =
                 Target { schema: tenant.mirror_name.clone(), catalog: self.target.catalog.clone(), ..self.target };

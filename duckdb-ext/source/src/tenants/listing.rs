@@ -120,7 +120,9 @@ impl TenantListing {
             let is_sibling = SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();
             let file = relative.strip_suffix(".maniac").filter(|file| self.pattern.matches(file));
             let is_derived = file.is_some_and(|file| is_store_of(path, &directory.join(file)));
-            (!is_hidden && !is_sibling && !is_derived).then(|| TenantAddress {
+            // Opening a FIFO or a device could block forever.
+            let is_special = path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
+            (!is_hidden && !is_sibling && !is_derived && !is_special).then(|| TenantAddress {
                 name: tenant_name(self.pattern.as_str(), relative).to_owned(),
                 location: location.to_owned(),
                 branch: None,
