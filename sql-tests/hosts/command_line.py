@@ -46,6 +46,10 @@ def branches_and_history():
     assert maniac_json("tag", "shop.maniac") == []
     assert maniac_json("gc", "shop.maniac", "--dry-run") == maniac_json("gc", "shop.maniac")
     assert "Version:" in maniac("status", "shop.maniac")
+    create("encoding = 'UTF-16le'", name="wide.db").close()
+    maniac("follow", "wide.db", "--once")
+    maniac("export", "wide.db", "exported.db")
+    assert value(connect("exported.db"), "PRAGMA encoding") == "UTF-16le"
 
 
 def errors():

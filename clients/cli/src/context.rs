@@ -151,6 +151,9 @@ impl Session {
         sqlite_maniac::load()?;
         let session = Session { connection: Connection::open_in_memory()? };
         signals::watch(&session.connection);
+        // SQLite attaches only a database that has the text encoding of the main one.
+        let source = Session::uninterruptible(database.read(branch.as_deref(), at.as_deref())?);
+        session.connection.pragma_update(None, "encoding", source.value("PRAGMA encoding", [])?.as_str())?;
         let uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
         session.connection.execute("ATTACH ? AS source", [uri]).map_err(|error| session.explain(error))?;
         Ok(session)
