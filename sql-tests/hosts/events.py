@@ -137,6 +137,8 @@ def torn_file():
         path.write_bytes(whole[:length])
         maniac("publish", SHOP, File.url, "--once")
         assert path.read_bytes() == whole
+    assert "another name" in maniac("publish", SHOP, File.url, "--once", "--name", "sho", code=4)
+    assert "secret" not in maniac("publish", SHOP, "user:secret@localhost:4222", "--once", code=2)
     with Service("publish", SHOP, File.url):
         assert "another publisher" in maniac("publish", SHOP, File.url, code=5)
 
@@ -251,6 +253,10 @@ def nats_limits():
         assert Consumer("shop").consume(sink.read("shop")).seen["u"] == 1
         sink.call(lambda jetstream: jetstream.add_stream(name="shared", subjects=["x.>", "y"]))
         assert "exactly" in maniac("publish", SHOP, sink.url, "--once", "--name", "x", code=1)
+        db.executescript("CREATE TABLE keys(k TEXT PRIMARY KEY); INSERT INTO keys VALUES (hex(zeroblob(35000)))")
+        maniac("publish", SHOP, sink.url, "--once", "--name", "large", "--table", "keys")
+        sink.call(lambda jetstream: jetstream.add_stream(name="small", subjects=["small", "small.>"], max_msg_size=5000))
+        assert "max_msg_size" in maniac("publish", SHOP, sink.url, "--name", "small", "--table", "keys", code=1)
 
 
 def nats_rivals():

@@ -28,7 +28,7 @@ impl Lines {
     }
 
     /// Locks the file, and removes the incomplete line that a killed publisher may have left.
-    pub fn open(path: &Path) -> Result<(Lines, SinkState)> {
+    pub fn open(path: &Path, name: &str) -> Result<(Lines, SinkState)> {
         // A pipe that its writer also reads would never report that the consumer has gone.
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
         // The events of an encrypted or private store are plain text.
@@ -45,7 +45,20 @@ impl Lines {
         }?;
         let foreign = || Failure::new("input", format!("{} has other content than events", path.display()));
         let state = lines.recover().map_err(at_path(path))?.ok_or_else(foreign)?;
+        if matches!(state, SinkState::At(_)) && !lines.ends_with_event_of(name).map_err(at_path(path))? {
+            let message =
+                format!("{} has the events of another name: give that --name, or another file", path.display());
+            return Err(Failure::new("not found", message));
+        }
         Ok((lines, state))
+    }
+
+    /// Returns true if the topic of the last line is `name`, or starts with it and a dot.
+    fn ends_with_event_of(&self, name: &str) -> io::Result<bool> {
+        let (length, prefix) = (self.file.metadata()?.len(), format!("{LINE_START}{name}"));
+        let start = self.end_of_last_line(length - 1)?;
+        let head = self.read(start, length.min(start + prefix.len() as u64 + 1))?;
+        Ok(matches!(head.strip_prefix(prefix.as_bytes()), Some(b"." | b"\"")))
     }
 
     /// Returns `None`, and changes nothing, if the file does not end with events.

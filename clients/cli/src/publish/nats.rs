@@ -4,6 +4,7 @@
 //! expects a sequence number, and each other one expects the id of its predecessor. A lost message
 //! or a second publisher can therefore cause neither a gap nor a repetition.
 
+use std::error::Error;
 use std::fmt::{self, Display};
 use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
@@ -21,6 +22,8 @@ use crate::failure::{Failure, Result, at_path};
 
 const KEY_HEADER: &str = "Maniac-Key";
 const POSITION_HEADER: &str = "Maniac-Position";
+/// JetStream refuses a message with more than 64 KiB of headers, so a longer key is omitted.
+const MAX_KEY_BYTES: usize = 60_000;
 /// The number of messages that await their acknowledgement. The client allows 5,000.
 const WINDOW: usize = 2_000;
 
@@ -183,7 +186,8 @@ impl EventStream {
                 true => message.expected_last_sequence(previous),
                 false => message.expected_last_message_id(id(previous)),
             };
-            let message = message.header(KEY_HEADER, key).header(POSITION_HEADER, position);
+            let message = if key.len() <= MAX_KEY_BYTES { message.header(KEY_HEADER, key) } else { message };
+            let message = message.header(POSITION_HEADER, position);
             match self.context.send_publish(topic.clone(), message.payload(value.unwrap_or_default().into())).await {
                 Ok(acknowledgement) => acknowledgements.push((topic, acknowledgement)),
                 Err(error) => {
@@ -205,7 +209,16 @@ impl EventStream {
     }
 
     async fn explain(&self, topic: &str, error: &PublishError) -> Failure {
+        let code =
+            error.source().and_then(|source| source.downcast_ref::<jetstream::Error>()).map(|it| it.error_code());
         match error.kind() {
+            _ if code == Some(jetstream::ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM) => {
+                self.failure("input", format!("an event of {topic} is too large. Raise the stream's max_msg_size"))
+            }
+            PublishErrorKind::TimedOut => {
+                let problem = format!("an event of {topic} was not acknowledged: check that the user may publish it");
+                self.failure("unavailable", problem)
+            }
             PublishErrorKind::MaxPayloadExceeded => self
                 .failure("input", format!("an event of {topic} is too large: {error}. Raise the server's max_payload")),
             // A publisher that has not written yet may have raced with its killed predecessor.

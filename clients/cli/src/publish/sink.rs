@@ -58,6 +58,11 @@ impl Destination {
     pub fn parse(url: &str) -> Result<Destination> {
         match url.split_once("://") {
             None if url == "-" => Ok(Destination::Stdout),
+            // The argument is not repeated, because a mistyped URL may have a password.
+            None if url.split('/').next().is_some_and(|first| first.contains(':')) => Err(Failure::new(
+                "usage",
+                "the destination is not a URL: begin it with kafka:// or nats://, or with ./ if it is a file",
+            )),
             None => Ok(Destination::File(url.into())),
             Some(("kafka", servers)) => match servers.trim_end_matches('/') {
                 servers if servers.is_empty() || servers.contains(['@', '/', '?']) => Err(Failure::new(
@@ -86,7 +91,7 @@ impl Destination {
         }
         match self {
             Destination::Stdout => Ok(boxed((Lines::stdout()?, SinkState::Empty))),
-            Destination::File(path) => Lines::open(path).map(boxed),
+            Destination::File(path) => Lines::open(path, name).map(boxed),
             Destination::Kafka(servers) => KafkaSink::open(Executor::new()?, servers, name).map(boxed),
             Destination::Nats(server) => NatsSink::open(Executor::new()?, server, name).map(boxed),
         }
