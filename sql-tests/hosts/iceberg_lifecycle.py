@@ -55,7 +55,16 @@ def maintenance():
     assert len(table.snapshots()) == 1 and not any(table.io.new_input(file.file_path).exists() for file in before)
     assert_snapshots(table, "t")
     assert_no_garbage(run)
-    run("CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false") + ";" + PURGE)
+    db.execute("CREATE TABLE brief(id INTEGER PRIMARY KEY)")
+    run("CALL maniac_iceberg('shop')")
+    brief = reader.table("shop", "brief")
+    db.execute("DROP TABLE brief")
+    run("CALL maniac_iceberg('shop'); CALL maniac_detach('shop');" + ATTACH.format(", iceberg := false"))
+    for directory in brief.location(), table.location():
+        with contextlib.suppress(FileNotFoundError):
+            StaticTable.from_metadata(directory, PROPERTIES)
+            raise AssertionError(f"{directory} is still readable")
+    run(PURGE)
     assert reader.catalog.list_namespaces() == []
     refused(run, "CALL maniac_iceberg('shop')", "iceberg := true")
     assert_no_garbage(run)

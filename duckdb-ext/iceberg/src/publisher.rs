@@ -17,7 +17,7 @@ use crate::contents::{Builder, Relation, Rows};
 use crate::lake::{Lake, LakeTable};
 use crate::listing::{Listing, PublishedTable};
 use crate::records::{Head, Records, is_published};
-use crate::storage::{Storage, list_own_files};
+use crate::storage::{Location, Storage, list_own_files};
 
 /// What a publication shows.
 pub struct Publication {
@@ -60,7 +60,13 @@ impl Publisher {
         let wanted = wanted.unwrap_or(stored);
         if wanted != stored {
             let records = Records { session, lake: &Lake::find(session, target)? };
-            in_transaction(connection, || if wanted { records.create() } else { records.remove() })?;
+            if wanted {
+                in_transaction(connection, || records.create())?;
+            } else {
+                let (_, tables) = in_transaction(connection, || records.read())?;
+                in_transaction(connection, || records.remove())?;
+                current(&tables).try_for_each(|name| write_hint(&Storage::new(session, records.lake, name), None))?;
+            }
         }
         Ok(wanted.then(|| {
             listing.update(|_| ());
@@ -108,7 +114,7 @@ impl Publisher {
         let lake = Lake::find(session, target)?;
         let records = Records { session, lake: &lake };
         let (head, tables) = in_transaction(connection, || records.read())?;
-        let state = Published { stale_hints: tables.keys().cloned().collect(), lake, head, tables };
+        let state = Published { stale_hints: current(&tables).cloned().collect(), lake, head, tables };
         state.list(connection, &self.listing);
         // The listing must precede the check, because a new owner's files are not orphans.
         let files = list_own_files(session, &state.lake)?;
@@ -156,7 +162,10 @@ impl Published {
         tracing::info!(version = publication.version.0, tables = commits.len(), "published to Iceberg");
         self.head = head;
         for (name, _, commit) in commits {
-            self.stale_hints.insert(name.clone());
+            let has_hint = |state: &TableState| state.history.metadata.is_some();
+            if has_hint(&commit.state) || self.tables.get(&name).is_some_and(has_hint) {
+                self.stale_hints.insert(name.clone());
+            }
             self.tables.insert(name, commit.state);
         }
         self.tables.retain(|_, table| !table.history.snapshots.is_empty());
@@ -182,15 +191,24 @@ impl Published {
 
     fn write_hints(&mut self, connection: &Connection) -> Result<()> {
         while let Some(name) = self.stale_hints.first() {
-            if let Some(metadata) = self.tables.get(name).and_then(|table| table.history.metadata.as_ref()) {
-                let storage = Storage::new(&connection.session, &self.lake, name);
-                let file = metadata.pin().0.rsplit('/').next().unwrap_or_default();
-                storage.write(&storage.version_hint(), file.trim_end_matches(".metadata.json").as_bytes())?;
-            }
+            let metadata = self.tables.get(name).and_then(|table| table.history.metadata.as_ref());
+            write_hint(&Storage::new(&connection.session, &self.lake, name), metadata)?;
             self.stale_hints.pop_first();
         }
         Ok(())
     }
+}
+
+/// Returns the names of the tables that have not been dropped.
+fn current(tables: &BTreeMap<String, TableState>) -> impl Iterator<Item = &String> {
+    tables.iter().filter(|(_, table)| table.history.metadata.is_some()).map(|(name, _)| name)
+}
+
+/// Points a table's version hint at its metadata. That of a dropped table names no file until it is
+/// deleted, so that a reader fails instead of returning stale rows.
+fn write_hint(storage: &Storage, metadata: Option<&Location>) -> Result<()> {
+    let file = metadata.and_then(|metadata| metadata.pin().0.rsplit('/').next()).unwrap_or("dropped");
+    storage.write(&storage.version_hint(), file.trim_end_matches(".metadata.json").as_bytes())
 }
 
 /// The inputs that all tables of one publication share.
