@@ -255,6 +255,8 @@ fn every_page_is_run() {
         "migrations.md",
         "clones.md",
         "monitoring.md",
+        "iceberg.md",
+        "events.md",
         "duckdb.md",
         "types.md",
         "views.md",
