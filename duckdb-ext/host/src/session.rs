@@ -218,6 +218,17 @@ impl Session {
         self.query(sql).map(only_value)
     }
 
+    /// Runs `work` in a transaction, which commits if it succeeds and is rolled back otherwise.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or DuckDB's.
+    pub fn in_transaction<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.run("BEGIN")?;
+        let outcome = work().and_then(|value| self.run("COMMIT").map(|_| value));
+        // ROLLBACK fails if the transaction has already ended, which is harmless.
+        outcome.inspect_err(|_| drop(self.run("ROLLBACK")))
+    }
+
     /// Prepares a query for repeated execution.
     ///
     /// # Errors

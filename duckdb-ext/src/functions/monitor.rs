@@ -12,11 +12,10 @@ use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 use maniac_monitor::{DEFAULT_PORT, Dashboard, Observation, Observer, StoreReader};
 use maniac_sink::Target;
-use maniac_sink::tiered::DataFile;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{history, listen, status, tenants};
+use super::{history, listen, status, tenants, tiers};
 use crate::instance::Instance;
 
 /// How long a server reuses the measured sizes of databases and lakes.
@@ -118,11 +117,10 @@ impl Observer for InstanceObserver {
         for mirror in self.attached() {
             let Some((link, _)) = mirror.tiers() else { continue };
             let Some(inventory) = link.inventory() else { continue };
-            let is_cold = |file: &&DataFile| link.rules.cold.as_ref().is_some_and(|(cold, _)| file.is_in(cold));
             for (_, lake) in inventory.tables.iter().collect::<BTreeMap<_, _>>() {
-                let (cold, warm): (Vec<_>, Vec<_>) = lake.files.iter().partition(is_cold);
-                let tiers = [("warm", warm), ("cold", cold)].into_iter().filter(|(_, files)| !files.is_empty());
-                rows.extend(tiers.map(|(tier, files)| {
+                let (cold, warm) = tiers::cold_and_warm(link, lake);
+                let used = [("warm", warm), ("cold", cold)].into_iter().filter(|(_, files)| !files.is_empty());
+                rows.extend(used.map(|(tier, files)| {
                     json!({
                         "mirror": mirror.name,
                         "table": lake.table.name,

@@ -146,12 +146,16 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             rows.push(row(&table, tier, native_stats(&session, &mirror.target, &table, &part, age)?));
         }
         let Some(lake) = inventory.as_ref().and_then(|inventory| inventory.table(&table.source)) else { continue };
-        let is_cold = |file: &&DataFile| link.rules.cold.as_ref().is_some_and(|(directory, _)| file.is_in(directory));
-        let (cold, warm): (Vec<&DataFile>, Vec<&DataFile>) = lake.files.iter().partition(is_cold);
+        let (cold, warm) = cold_and_warm(&link, lake);
         rows.push(row(&table, "warm", file_stats(&warm, Some(lake))));
         rows.extend((!cold.is_empty()).then(|| row(&table, "cold", file_stats(&cold, None))));
     }
     Ok(Box::new(rows.into_iter().map(Ok)))
+}
+
+/// Divides a table's files into those under the mirror's `cold_path` and the others.
+pub fn cold_and_warm<'t>(link: &TierLink, table: &'t LakeTable) -> (Vec<&'t DataFile>, Vec<&'t DataFile>) {
+    table.files.iter().partition(|file| link.rules.cold.as_ref().is_some_and(|(directory, _)| file.is_in(directory)))
 }
 
 /// The values of `maniac_tiers`, from the column `rows` on.

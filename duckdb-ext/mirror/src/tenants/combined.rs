@@ -88,7 +88,7 @@ impl CombinedViews {
         self.members.retain(|tenant, _| names.contains(tenant));
         for member in changed {
             outcomes.push(with_duckdb(&mut || {
-                let tables = in_transaction(&session, || read_tables(&session, &member.target))?;
+                let tables = session.in_transaction(|| read_tables(&session, &member.target))?;
                 self.members.insert(member.tenant.clone(), (member.revision, tables));
                 Ok(())
             }));
@@ -115,7 +115,7 @@ impl CombinedViews {
         let view = self.target.table(name);
         // A user's view is not replaced.
         let replace = if self.views.contains_key(key) { "OR REPLACE" } else { "" };
-        let created = in_transaction(session, || {
+        let created = session.in_transaction(|| {
             session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
             session.run(&sql!("COMMENT ON VIEW {view} IS '{MARK}'"))
         });
@@ -204,11 +204,4 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<Table>> {
         Ok(Table { name, columns: columns.collect() })
     };
     names.into_iter().filter(|name| session.bind(&sql!("FROM {}", target.table(name))).is_ok()).map(describe).collect()
-}
-
-fn in_transaction<T>(session: &Session, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    session.run("BEGIN")?;
-    let outcome = work().and_then(|value| session.run("COMMIT").map(|_| value));
-    // ROLLBACK fails if the transaction has already ended, which is harmless.
-    outcome.inspect_err(|_| drop(session.run("ROLLBACK")))
 }

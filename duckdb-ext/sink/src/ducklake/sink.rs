@@ -382,15 +382,10 @@ impl Sink for DuckLakeSink {
     fn create_schema(&mut self) -> Result<bool> {
         let Connection { session, target, .. } = &self.lake.connection;
         session.with_writers_paused(|session| {
-            session.run("BEGIN")?;
-            let made = session.run(&sql!("CREATE SCHEMA {}", target.schema_name()));
-            let made = made
-                .and_then(|_| self.lake.set_commit_message("schema made", None))
-                .and_then(|()| session.run("COMMIT"));
-            if made.is_err() {
-                drop(session.run("ROLLBACK"));
-            }
-            made?;
+            session.in_transaction(|| {
+                session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
+                self.lake.set_commit_message("schema made", None)
+            })?;
             // Parquet version 2 delta-encodes integers, which then take a quarter to a half of the
             // space. A failure only results in larger files.
             if let Err(error) = set_default_option(&self.lake.connection, "parquet_version", "2") {
