@@ -80,6 +80,7 @@ def service_health():
         db = create()
         health(url, 200)
         eventually(lambda: (values := scrape(url))["backup_version"] == values["store_version"] != [0])
+        assert maniac_json("status", "app.db")["remote"]["upload_interval_ms"] == 10
         os.rename("bucket", "aside")
         pathlib.Path("bucket").touch()
         db.execute("INSERT INTO t VALUES (1, 1)")

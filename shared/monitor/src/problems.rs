@@ -5,6 +5,8 @@ use serde_json::Value;
 
 use crate::observation::{Observation, StoreStatus, text};
 
+const MAX_OVERDUE_MS: u64 = 600_000;
+
 /// Something that has stopped, or keeps failing.
 pub struct Problem {
     /// The mirror's name or the store's directory.
@@ -79,6 +81,9 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     }
     if let Some(error) = status.remote["last_error"].as_str() {
         add("backup", error, "Check the bucket, its credentials and the network, then call maniac_wait_remote.");
+    } else if is_stalled(&status.remote) {
+        let advice = "Resume or restart the process that uploads, and check its bandwidth.";
+        add("backup", "a commit is ten minutes overdue in the bucket, although no upload has failed", advice);
     }
     let file = text(&status.follower["file"]);
     match text(&status.follower["state"]) {
@@ -100,8 +105,46 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     problems
 }
 
+/// An upload that is suspended midway reports no error, so only its lag shows that it has stopped.
+/// The interval is unknown until the first upload has ended, which may take hours.
+fn is_stalled(remote: &Value) -> bool {
+    let [lag, interval] = ["lag_ms", "upload_interval_ms"].map(|column| remote[column].as_u64());
+    lag.zip(interval).is_some_and(|(lag, interval)| lag.saturating_sub(interval) > MAX_OVERDUE_MS)
+}
+
 /// Returns the advice of `docs/errors.md` as a sentence.
 fn advice_for(kind: &str) -> String {
     let advice = CODES.iter().find(|codes| codes.name == kind).map_or("see docs/errors.md", |codes| codes.what_to_do);
     format!("{}{}.", advice[..1].to_uppercase(), &advice[1..])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::observation::{Failure, Query, StoreReader};
+
+    struct Bucket(Value);
+
+    impl StoreReader for Bucket {
+        fn location(&self) -> String {
+            "shop.maniac".into()
+        }
+
+        fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {
+            Ok(matches!(query, Query::Remote).then(|| self.0.clone()).into_iter().collect())
+        }
+    }
+
+    #[test]
+    fn an_overdue_backup_is_a_problem_without_an_error() {
+        let hour = 3_600_000;
+        for (lag, interval, expected) in
+            [(601_000, Some(1000), 0), (601_001, Some(1000), 1), (hour, Some(hour), 0), (hour, None, 0)]
+        {
+            let status = StoreStatus::read(&Bucket(json!({"lag_ms": lag, "upload_interval_ms": interval})));
+            assert_eq!(store_problems(&status).len(), expected, "{lag} ms of {interval:?}");
+        }
+    }
 }

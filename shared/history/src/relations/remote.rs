@@ -22,6 +22,7 @@ pub const REMOTE: Relation = Relation {
         ("sent_bytes", Type::Integer),
         ("failures", Type::Integer),
         ("last_error", Type::Text),
+        ("upload_interval_ms", Type::Integer),
     ],
 };
 
@@ -59,6 +60,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         Field::count(shipped.bytes),
         Field::count(shipped.failures),
         shipped.corruption.or(shipped.error).or(stopped).into(),
+        if shipped.interval_ms == 0 { Field::Null } else { Field::count(shipped.interval_ms) },
     ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }
