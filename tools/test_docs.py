@@ -62,6 +62,11 @@ def missing_sources(page):
                 yield f"{page.relative_to(ROOT)}:{number}: {path} is not there"
 
 
+def named_tests(page):
+    """The files that a page names from the top, such as `torture/tests/past.rs`."""
+    return [path for _, line in prose(page) for path in re.findall(r"`([\w.-]+/[\w./-]+)`", line)]
+
+
 def long_lines(page):
     """What a program prints can't be broken. Outside the strict pages, table rows and links may be long too."""
     for number, line, block in lines(page):
@@ -79,6 +84,11 @@ class Docs(unittest.TestCase):
 
     def test_sources_are_where_pages_say(self):
         self.assertEqual([missing for page in pages() for missing in missing_sources(page)], [])
+
+    def test_the_tests_of_features_exist(self):
+        named = named_tests(ROOT / "docs" / "features.md")
+        self.assertGreater(len(named), 0)
+        self.assertEqual([path for path in named if not (ROOT / path).exists()], [])
 
     def test_lines_are_short(self):
         written = [page for page in pages() if page.parent != GENERATED and page.name != "RESULTS.md"]
