@@ -38,7 +38,7 @@ def main():
     place.mkdir(parents=True, exist_ok=True)
     link(package_dir("duckdb_cli") / "duckdb", place / "duckdb")
     link(extension("ducklake"), place / "ducklake.duckdb_extension")
-    for name in ("sqlite_scanner", "postgres_scanner", "httpfs", "tpch"):
+    for name in ("sqlite_scanner", "postgres_scanner", "httpfs", "tpch", "tpcds"):
         # The demo does not install these.
         if importlib.util.find_spec(f"duckdb_extension_{name}"):
             link(extension(name), place / f"{name}.duckdb_extension")

@@ -124,6 +124,7 @@ fn main() -> ExitCode {
         Some("events") => script("events.py"),
         Some("tenants") => script("tenants.py"),
         Some("iceberg") => script_in(workspace_root().join(".venv/bin/python"), "iceberg.py"),
+        Some("tpc_views") => script_in(workspace_root().join(".venv/bin/python"), "tpc_views.py"),
         Some("speedtest1") => script("speedtest1.py"),
         Some("store") => store::run(),
         Some("life") => life::run(),

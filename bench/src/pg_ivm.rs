@@ -50,7 +50,7 @@ impl PgIvm {
         let mut line = String::new();
         self.answers.read_line(&mut line)?;
         let (seconds, value) = line.split_once(' ').ok_or("PGlite has ended")?;
-        Ok((seconds.parse()?, value.trim().to_string()))
+        Ok((seconds.parse().map_err(|_| format!("PGlite: {value}"))?, value.trim().to_string()))
     }
 }
 

@@ -12,7 +12,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, query, tables};
+use maniac_sql_tests::python::{Host, VERSIONS, WITH_DUCKLAKE, prints};
+use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, composed, tables};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -76,7 +77,8 @@ fn run(seed: u64, steps: u64) {
         }
     }
     for view in 0..6 {
-        let (query, columns) = query(&mut dice, &relations, if large { 1 } else { 3 });
+        let depth = dice.below(if large { 2 } else { 3 });
+        let (query, columns) = composed(&mut dice, &relations, if large { 1 } else { 3 }, depth);
         let quoted = query.replace('\'', "''");
         let made = duckdb.run(&format!("CALL maniac_view('shop', 'v{view}', '{quoted}')"));
         let made = made.unwrap_or_else(|error| panic!("{query}: {error}"));
@@ -165,5 +167,67 @@ fn views_match_their_queries() {
             println!("materialized_views: failed with MANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps}");
             std::panic::resume_unwind(panic);
         }
+    }
+}
+
+/// Runs `script` after the oracle, with these Python statements before it.
+fn compare_in(version: &str, settings: &str, script: &str) {
+    let script = format!("{}\n{settings}\n{script}", include_str!("../hosts/view_oracle.py"));
+    prints(&Host::new().python(version, &script), "compared");
+}
+
+#[test]
+fn random_views_match_in_the_newest_duckdb() {
+    let mut dice = Dice::seeded(number("MANIAC_SEED", 1));
+    let setup = format!("{TABLES} {}", changes(&mut dice, 80));
+    let queries: Vec<String> = (0..12).map(|index| composed(&mut dice, &tables(), 2, index % 3).0).collect();
+    let batches: Vec<String> = (0..number("MANIAC_STEPS", 5)).map(|_| changes(&mut dice, 8)).collect();
+    let script = "
+oracle = Oracle(lambda db: db.execute(SETUP))
+for index, query in enumerate(QUERIES):
+    assert (reason := oracle.create(f'v{index}', query)) is None, (query, reason)
+for batch in BATCHES:
+    oracle.change(batch)
+    assert not (differences := oracle.differences()), (batch, differences)
+print('compared')";
+    compare_in(VERSIONS[2], &format!("SETUP, QUERIES, BATCHES = {setup:?}, {queries:?}, {batches:?}"), script);
+}
+
+#[test]
+fn composed_views_match_in_the_newest_duckdb() {
+    compare_in(VERSIONS[2], "LAKE = False", include_str!("../hosts/composed_views.py"));
+}
+
+#[test]
+fn composed_views_match_natively() {
+    compare_in(WITH_DUCKLAKE, "LAKE = False", include_str!("../hosts/composed_views.py"));
+}
+
+#[test]
+#[ignore = "it takes a minute; `make torture` runs it"]
+fn composed_views_match_in_a_lake() {
+    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../hosts/composed_views.py"));
+}
+
+/// Requires `accepted` views of the benchmark's queries, and compares them after each round.
+fn compare_benchmark(version: &str, (benchmark, scale, accepted): (&str, f64, u32), is_lake: bool, rounds: u64) {
+    let lake = if is_lake { "True" } else { "False" };
+    let settings =
+        format!("BENCHMARK, SCALE, MIN_ACCEPTED, LAKE, ROUNDS = '{benchmark}', {scale}, {accepted}, {lake}, {rounds}");
+    compare_in(version, &settings, concat!(include_str!("../hosts/tpc.py"), include_str!("../hosts/tpc_views.py")));
+}
+
+#[test]
+fn tpch_queries_are_views() {
+    compare_benchmark(WITH_DUCKLAKE, ("tpch", 0.01, 22), false, 1);
+}
+
+#[test]
+#[ignore = "it takes several minutes; `make torture` runs it"]
+fn tpc_queries_are_views_everywhere() {
+    compare_benchmark(WITH_DUCKLAKE, ("tpch", 0.01, 22), true, 2);
+    compare_benchmark(VERSIONS[2], ("tpch", 0.01, 22), false, 2);
+    for version in [WITH_DUCKLAKE, VERSIONS[2]] {
+        compare_benchmark(version, ("tpcds", 0.01, 90), false, 1);
     }
 }

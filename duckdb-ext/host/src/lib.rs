@@ -13,6 +13,7 @@
 mod activity;
 mod allocation;
 mod any_value;
+mod background;
 mod caller;
 mod chunk;
 mod columns;
@@ -40,6 +41,7 @@ mod vector;
 mod vector_copy;
 
 pub use activity::Activity;
+pub use background::BackgroundStatement;
 pub use caller::{Context, WorkersHeld};
 pub use chunk::TableWriter;
 pub use columns::columns;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use maniac_model::error::{Error, Result};
-use maniac_views::{Functions, MaterializedView, OLD, PlannedView, SHADOW, ViewRequest};
+use maniac_views::{Functions, MaterializedView, OLD, PlannedStep, SHADOW, ViewRequest};
 
 use crate::apply::applier::Applier;
 use crate::migration::driver::Migration;
 
 /// Returns how a query would be maintained as a view, without creating one.
-pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> PlannedView {
+pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<PlannedStep> {
     let cx = applier.context();
     cx.state.views.set_functions(functions);
     cx.state.views.explain(cx.sink.connection(), &cx.state.tables, sql)
@@ -35,7 +35,7 @@ pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Fun
         let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
         applier.change_views(&format!("view {name} made"), name, |cx| {
             cx.state.views.add(&mut *cx.sink, asked, plan.clone())?;
-            cx.finish_views(true).map(drop)
+            cx.finish_views(false).map(drop)
         })?;
         let state = applier.context().state;
         state.views.reserve_names(&mut state.tables);

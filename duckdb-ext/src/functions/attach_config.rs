@@ -89,10 +89,10 @@ impl AttachConfig {
     /// error.
     pub fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
         let known = mirror.report().maintained_views;
-        for (name, ViewConfig { query, refresh }) in &self.config.views.0 {
+        for (name, config @ ViewConfig { query, .. }) in &self.config.views.0 {
             let has_stopped =
                 known.iter().any(|view| view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live);
-            match make_view(instance, mirror, name, query, refresh.as_deref()) {
+            match make_view(instance, mirror, name, config) {
                 Err(Error::Input(_)) if has_stopped => {}
                 Err(Error::Input(message)) => return Err(self.document.error_at(&format!("views.{name}"), &message)),
                 made => drop(made?),

@@ -52,7 +52,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             0 => "always".to_string(),
             seconds => format!("{seconds} seconds"),
         });
-        (view.name, ViewConfig { query: view.sql, refresh })
+        (view.name, ViewConfig { query: view.sql, refresh, deferred: view.is_deferred })
     });
     config.views = Pairs(views.collect());
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(config.to_text().trim_end())]))))

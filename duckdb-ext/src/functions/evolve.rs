@@ -66,7 +66,12 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let (name, functions) = (args.text_at(1, "the view's name")?, functions(instance)?);
             mirror.with_pipeline(move |Pipeline { applier, migration, .. }| {
-                migration.evolve_view(applier, &ViewRequest { name: &name, sql: &sql, refresh }, functions, keep)?;
+                migration.evolve_view(
+                    applier,
+                    &ViewRequest { name: &name, sql: &sql, refresh, is_deferred: false },
+                    functions,
+                    keep,
+                )?;
                 Ok(migration.statuses(applier))
             })
         }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use crate::instance::Instance;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
-use maniac_mirror::Mirror;
+use maniac_mirror::{Mirror, State};
+use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 
-use maniac_model::sql::{Joined, Sql, sql};
-use maniac_views::{ALWAYS, Functions, MaterializedView, ViewRequest};
+use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
 
 pub static VIEW: Function<Instance> = Function {
     name: "maniac_view",
@@ -19,6 +20,7 @@ pub static VIEW: Function<Instance> = Function {
         Parameter::Positional("name", Kind::Text),
         Parameter::Positional("query", Kind::Text),
         Parameter::Named("refresh", Kind::Duration),
+        Parameter::Named("deferred", Kind::Boolean),
     ],
     columns: &[("view", Kind::Text), ("class", Kind::Text), ("reason", Kind::Text), ("rows", Kind::Integer)],
     is_long: |_, _| true,
@@ -29,7 +31,15 @@ pub static VIEW_PLAN: Function<Instance> = Function {
     name: "maniac_view_plan",
     description: "Explains how a query would be maintained as a materialized view.",
     parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("query", Kind::Text)],
-    columns: &[("class", Kind::Text), ("reason", Kind::Text), ("runs", Kind::Text), ("statement", Kind::Text)],
+    columns: &[
+        ("step", Kind::Integer),
+        ("class", Kind::Text),
+        ("cost", Kind::Text),
+        ("reason", Kind::Text),
+        ("query", Kind::Text),
+        ("runs", Kind::Text),
+        ("statement", Kind::Text),
+    ],
     is_long: |_, _| true,
     start: plan,
 };
@@ -63,26 +73,56 @@ pub fn functions(instance: &Instance) -> Result<Arc<Functions>> {
 fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let (name, sql) = (args.text_at(1, VIEW_NAME)?, args.text_at(2, QUERY)?);
-    let made = make_view(instance, &mirror, &name, &sql, args.text("refresh").as_deref())?;
-    let rows = count(instance, &mirror, &sql!("SELECT count(*)::VARCHAR FROM {}", mirror.target.table(&made.name)))?;
+    let is_new = !mirror.report().maintained_views.iter().any(|view| view.name.eq_ignore_ascii_case(&name));
+    let config = ViewConfig { query: sql, refresh: args.text("refresh"), deferred: args.flag("deferred") };
+    let made = await_rows(&mirror, make_view(instance, &mirror, &name, &config)?);
+    if !made.is_live {
+        if is_new {
+            mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))?;
+            mirror.back_up();
+        }
+        return Err(Error::input(format!("view {}: {}", made.name, made.reason)));
+    }
+    let rows = match made.is_awaiting_rows {
+        true => Field::Null,
+        false => Field::Integer(count(
+            instance,
+            &mirror,
+            &sql!("SELECT count(*)::VARCHAR FROM {}", mirror.target.table(&made.name)),
+        )?),
+    };
     let class = Field::optional(made.class.map(|class| class.name()));
-    let row = vec![Field::text(made.name), class, Field::text(made.reason), Field::Integer(rows)];
+    let row = vec![Field::text(made.name), class, Field::text(made.reason), rows];
     Ok(Box::new(std::iter::once(Ok(row))))
 }
 
+/// Waits until a deferred view has rows or has stopped, unless the mirror is not running.
+fn await_rows(mirror: &Mirror, mut view: MaterializedView) -> MaterializedView {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    while view.is_awaiting_rows && matches!(mirror.report().state, State::Streaming | State::CatchingUp) {
+        std::thread::sleep(POLL_INTERVAL);
+        match mirror.report().maintained_views.into_iter().find(|known| known.name == view.name) {
+            Some(current) => view = current,
+            None => break,
+        }
+    }
+    view
+}
+
 /// Creates or replaces a view. Does nothing if its definition is unchanged.
-pub fn make_view(
-    instance: &Instance,
-    mirror: &Mirror,
-    name: &str,
-    sql: &str,
-    refresh: Option<&str>,
-) -> Result<MaterializedView> {
-    let refresh = refresh_of(refresh)?;
-    let (name, sql, functions) = (name.to_string(), sql.to_string(), functions(instance)?);
+pub fn make_view(instance: &Instance, mirror: &Mirror, name: &str, config: &ViewConfig) -> Result<MaterializedView> {
+    let (refresh, is_deferred) = (refresh_of(config.refresh.as_deref())?, config.deferred);
+    if is_deferred && refresh == Some(ALWAYS) {
+        return Err(Error::input(format!("view {name}: refresh := 'always' stores no rows, so leave out deferred")));
+    }
+    let (name, sql, functions) = (name.to_string(), config.query.clone(), functions(instance)?);
     mirror
         .with_applier(move |applier| {
-            maniac_mirror::materialized::create(applier, &ViewRequest { name: &name, sql: &sql, refresh }, functions)
+            maniac_mirror::materialized::create(
+                applier,
+                &ViewRequest { name: &name, sql: &sql, refresh, is_deferred },
+                functions,
+            )
         })
         .inspect(|_| mirror.back_up())
 }
@@ -100,22 +140,33 @@ fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let functions = functions(instance)?;
     let planned =
         mirror.with_applier(move |applier| Ok(maniac_mirror::materialized::plan(applier, &sql, functions)))?;
-    let class = planned.class.map_or("refused", |class| class.name());
-    let mut statements: Vec<_> = planned.statements.into_iter().map(|(runs, sql)| (Some(runs), Some(sql))).collect();
-    if statements.is_empty() {
-        statements.push((None, None));
+    let mut rows = Vec::new();
+    for (PlannedStep { class, cost, reason, query, statements }, number) in planned.into_iter().zip(1..) {
+        let mut statements: Vec<_> = statements.into_iter().map(|(runs, sql)| (Some(runs), Some(sql))).collect();
+        if statements.is_empty() {
+            statements.push((None, None));
+        }
+        rows.extend(statements.into_iter().map(|(runs, statement)| {
+            vec![
+                Field::Integer(number),
+                Field::text(class.map_or("refused", |class| class.name())),
+                Field::optional(cost.map(|cost| cost.name())),
+                Field::text(reason.clone()),
+                Field::optional(query.clone()),
+                Field::optional(runs),
+                Field::optional(statement),
+            ]
+        }));
     }
-    let reason = planned.reason;
-    Ok(Box::new(statements.into_iter().map(move |(runs, statement)| {
-        Ok(vec![Field::text(class), Field::text(reason.clone()), Field::optional(runs), Field::optional(statement)])
-    })))
+    Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
 /// Recomputes views and compares the results with their stored rows.
 fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let wanted = args.text("view");
-    let views: Vec<_> = mirror.report().maintained_views.into_iter().filter(|view| view.is_live).collect();
+    let views: Vec<_> =
+        mirror.report().maintained_views.into_iter().filter(|view| view.is_live && !view.is_awaiting_rows).collect();
     let chosen = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(name));
     if let Some(name) = wanted.as_ref().filter(|_| !views.iter().any(|view| chosen(&view.name))) {
         return Err(Error::with_kind(
@@ -125,8 +176,13 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     let mut rows = Vec::new();
     for view in views.iter().filter(|view| chosen(&view.name)) {
-        let stored = sql!("(SELECT * FROM {})", mirror.target.table(&view.name));
-        let computed = sql!("(SELECT * FROM ({}))", Sql::unchecked(view.query.as_str()));
+        // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
+        let approximate =
+            |name: &String| sql!("TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}", ident(name), ident(name));
+        let replaced = view.approximate_columns.iter().map(approximate).joined(", ");
+        let columns = if replaced.is_empty() { Sql::new("*") } else { sql!("* REPLACE ({replaced})") };
+        let stored = sql!("(SELECT {columns} FROM {})", mirror.target.table(&view.name));
+        let computed = sql!("(SELECT {columns} FROM ({}))", Sql::unchecked(view.query.as_str()));
         // Use one statement, so that all counts see the same version.
         let counted = |from: &Sql| sql!("(SELECT count(*) FROM {from})");
         let counts = [

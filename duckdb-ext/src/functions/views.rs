@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::instance::Instance;
+use maniac_base::Version;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_model::error::Result;
 
@@ -18,6 +19,7 @@ pub static VIEWS: Function<Instance> = Function {
         ("available", Kind::Boolean),
         ("reason", Kind::Text),
         ("sql", Kind::Text),
+        ("version", Kind::Integer),
     ],
     is_long: |_, _| false,
     start: views,
@@ -29,21 +31,28 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let report = mirror.report();
         let row = |view: String,
                    (kind, class): (&str, Option<&str>),
-                   available,
                    reason: Option<String>,
-                   sql: String| {
-            let (kind, class) = (Field::text(kind), Field::optional(class));
-            let (available, reason) = (Field::Boolean(available), Field::optional(reason));
-            vec![Field::text(mirror.name.clone()), Field::text(view), kind, class, available, reason, Field::text(sql)]
+                   sql: String,
+                   version: Option<Version>| {
+            vec![
+                Field::text(mirror.name.clone()),
+                Field::text(view),
+                Field::text(kind),
+                Field::optional(class),
+                Field::Boolean(version.is_some()),
+                Field::optional(reason),
+                Field::text(sql),
+                version.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
+            ]
         };
-        let of_source = report.views.into_iter();
-        rows.extend(
-            of_source.map(|view| row(view.name, ("source", None), view.reason.is_none(), view.reason, view.sql)),
-        );
-        let maintained = report.maintained_views.into_iter();
-        rows.extend(maintained.map(|view| {
-            let class = view.class.map(|class| class.name());
-            row(view.name, ("maintained", class), view.is_live, Some(view.reason), view.sql)
+        let current = report.complete.max(report.applied);
+        rows.extend(report.views.into_iter().map(|view| {
+            let version = view.reason.is_none().then_some(current);
+            row(view.name, ("source", None), view.reason, view.sql, version)
+        }));
+        rows.extend(report.maintained_views.into_iter().map(|view| {
+            let version = (view.is_live && !view.is_awaiting_rows).then(|| view.version.unwrap_or(current));
+            row(view.name, ("maintained", view.class.map(|class| class.name())), Some(view.reason), view.sql, version)
         }));
     }
     Ok(Box::new(rows.into_iter().map(Ok)))

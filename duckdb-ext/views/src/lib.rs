@@ -4,22 +4,26 @@
 //! ```text
 //!   parse      query -> syntax tree -> joins, select list and groups
 //!   plan       -> maintenance plan -> statements       repeated when the schema changes
+//!   decompose  any other query -> a graph of steps, each with such a plan
 //!   maintain   table delta -> delta of the joined rows -> backing table       in every batch
 //! ```
 //!
-//! Each module uses only the ones above it. See docs/design/055-materialized-views.md.
+//! See docs/design/055-materialized-views.md and 095-composed-views.md.
 
 #![warn(missing_docs)]
 
+mod decompose;
 mod maintain;
 mod parse;
 mod plan;
 
 pub use maintain::catalog::has_catalog;
-pub use maintain::ddl::{MaterializedView, PlannedView, Readiness};
+pub use maintain::ddl::{MaterializedView, Readiness};
 pub use maintain::definitions::ViewDefinitions;
 pub use maintain::definitions::stored_view_names;
+pub use maintain::explain::PlannedStep;
 pub use maintain::materialized_views::MaterializedViews;
+pub use maintain::refresh::{Refresh, Refreshes};
 pub use maintain::view::{ALWAYS, OLD, SHADOW, ViewRequest};
 pub use parse::functions::Functions;
 pub use parse::references;

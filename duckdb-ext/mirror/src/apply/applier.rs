@@ -12,7 +12,7 @@ use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
 use maniac_sink::{Committed, Connection, MaintenanceSettings, Prepared, Sink, applied_version, state};
-use maniac_views::MaterializedView;
+use maniac_views::{MaterializedView, Refreshes};
 
 use crate::apply::context::Context;
 use crate::apply::loader::Progress;
@@ -56,6 +56,7 @@ pub struct Applier {
     in_doubt_after: Option<i64>,
     rejects: Rejects,
     source_views: SourceViews,
+    refreshes: Refreshes,
     /// Schedules the next attempt to restart stopped tables.
     restart: Backoff,
     /// The number of transactions begun. A direct write changes only the version.
@@ -73,6 +74,7 @@ impl Applier {
             in_doubt_after: None,
             rejects: Rejects::default(),
             source_views: SourceViews::default(),
+            refreshes: Refreshes::default(),
             restart: Backoff::default(),
             transactions: 0,
         }
@@ -404,10 +406,11 @@ impl Applier {
 
     /// Returns the time until `refresh` has work to do.
     pub(crate) fn next_refresh(&self) -> Option<Duration> {
-        self.state.views.next_refresh().into_iter().chain(self.restart.remaining()).min()
+        let views = &self.state.views;
+        [views.next_rebuild(), self.refreshes.next_due(views), self.restart.remaining()].into_iter().flatten().min()
     }
 
-    /// Restarts the stopped tables, and recomputes the views, whose timers have expired.
+    /// Restarts the stopped tables, and refreshes or rebuilds the views, whose timers have expired.
     pub(crate) fn refresh(&mut self) -> Result<()> {
         if self.restart.take_due() {
             if remap::can_restart(&self.context())? {
@@ -417,8 +420,21 @@ impl Applier {
                 self.restart = Backoff::default();
             }
         }
-        self.state.views.refresh();
-        self.recompute_stale_views(false)
+        while let Some(refresh) = self.refreshes.take_finished(&self.state.views) {
+            let applied = refresh.outcome().and_then(|()| {
+                self.change_views(&format!("view {} refreshed", refresh.view()), refresh.view(), |cx| {
+                    refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
+                    cx.finish_views(false)?;
+                    cx.state.views.write(&mut *cx.sink)
+                })
+            });
+            applied.unwrap_or_else(|error| refresh.fail(&mut self.state.views, &error));
+            self.reconcile()?;
+        }
+        self.state.views.restart_due();
+        self.recompute_stale_views(false)?;
+        self.refreshes.start_due(&mut self.state.views, self.sink.connection(), self.state.version);
+        Ok(())
     }
 
     /// Recomputes stale views outside a batch. `replan` says that their tables were reloaded.

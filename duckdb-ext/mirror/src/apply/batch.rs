@@ -159,7 +159,7 @@ pub fn write(
     }
     history::close_dropped(cx, &before, &mapper, at)?;
     let reshaped = cx.state.tables.unlike(&before).next().is_some() || before.unlike(&cx.state.tables).next().is_some();
-    let remade = cx.finish_views(reshaped)?;
+    let remade = cx.state.views.finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
     stats.altered = altered || remade || !copied.is_empty() || !cx.state.mapper.is_unchanged_since(&mapper);
     cx.sink.advance(VersionChange { from: cx.state.version, to: at, time_ms: last.time_ms }, stats.altered)?;
     cx.write_tables(&before)?;

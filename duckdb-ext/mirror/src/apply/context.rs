@@ -45,7 +45,7 @@ impl Context<'_> {
     /// Brings the materialized views up to date. `replan` says that their inputs may have other
     /// columns now. Returns true if a view was recreated.
     pub fn finish_views(&mut self, replan: bool) -> Result<bool> {
-        self.state.views.finish(&mut *self.sink, &self.state.tables, replan)
+        self.state.views.finish(&mut *self.sink, &self.state.tables, replan, self.state.version)
     }
 }
 

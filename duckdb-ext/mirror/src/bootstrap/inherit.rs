@@ -107,6 +107,6 @@ pub fn adopt_backup(applier: &mut Applier, progress: Progress) -> Result<()> {
         own.clone().clear(&mut *cx.sink)?;
         cx.sink.drop_table(BACKUP_TABLE, true)?;
         cx.state.views.create_catalog(&mut *cx.sink)?;
-        if own.tables().is_empty() { Ok(()) } else { cx.state.views.write(&*cx.sink) }
+        if own.tables().is_empty() { Ok(()) } else { cx.state.views.write(&mut *cx.sink) }
     })
 }

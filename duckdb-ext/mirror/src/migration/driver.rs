@@ -77,15 +77,20 @@ impl Migration {
         keep: Duration,
     ) -> Result<()> {
         let (name, new) = (asked.name, Evolution { is_view: true, ..begin_evolution(applier, asked.name, keep)? });
-        if !applier.materialized_views().iter().any(|view| view.name.eq_ignore_ascii_case(name)) {
-            return Err(Error::not_found(format!("the mirror has no view {name}: make it with maniac_view")));
+        let view = applier.materialized_views().into_iter().find(|view| view.name.eq_ignore_ascii_case(name));
+        let view =
+            view.ok_or_else(|| Error::not_found(format!("the mirror has no view {name}: make it with maniac_view")))?;
+        if view.is_deferred {
+            return Err(Error::input(format!(
+                "view {name} is deferred: maniac_view replaces its query in the background"
+            )));
         }
         applier.context().state.views.set_functions(functions);
         let plan = applier.state().views.plan(applier.connection(), &applier.state().tables, asked)?;
         self.commit(applier, &new, &|cx| {
             records::drop_shadow(cx, name)?;
             cx.state.views.add(&mut *cx.sink, &ViewRequest { name: &new.shadow_name(), ..*asked }, plan.clone())?;
-            cx.state.views.write(&*cx.sink)
+            cx.state.views.write(&mut *cx.sink)
         })
     }
 
@@ -221,7 +226,7 @@ impl Migration {
             Readiness::Filled(query) => check.map_or_else(|| session.query_in_background(query), Ok)?,
             Readiness::Filling(_) => {
                 return applier.change_views(&format!("{} evolves", evolution.table), &shadow, |cx| {
-                    cx.state.views.backfill_slice(&*cx.sink, &cx.state.tables, &shadow)?;
+                    cx.state.views.backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
                     cx.finish_views(false).map(|_| false)
                 });
             }

@@ -401,7 +401,7 @@ impl Worker {
             lake.expedite(last);
         }
         let tables = stats.altered.then(|| report_tables(&self.pipeline.applier));
-        if stats.altered {
+        if stats.altered || self.pipeline.applier.state().views.has_refreshed_views() {
             report_views(mirror, &self.pipeline.applier);
         }
         mirror.update(|report| {

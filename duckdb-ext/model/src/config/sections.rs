@@ -47,6 +47,9 @@ pub struct ViewConfig {
     /// The interval between full refreshes, such as `1 minute`, or `always`.
     #[serde(skip_serializing_if = "is_default")]
     pub refresh: Option<String>,
+    /// True if the view is recomputed in the background, and never in the mirror's transaction.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deferred: bool,
 }
 
 /// The `[mirror]` section.

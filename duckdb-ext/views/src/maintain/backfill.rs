@@ -3,7 +3,7 @@
 //! Between slices, the view is maintained as if its query selected only the completed ranges.
 
 use crate::plan::affected_keys::round_trips;
-use crate::plan::view_plan::{JoinedRows, Plan};
+use crate::plan::step_plan::{JoinedRows, StepPlan};
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
@@ -33,7 +33,7 @@ impl Backfill {
     /// Chooses the slice bounds from a sample. `table` resolves the plan's inputs.
     pub fn sample(
         connection: &Connection,
-        plan: &Plan,
+        plan: &StepPlan,
         table: &dyn Fn(&str) -> Option<MirrorTable>,
     ) -> Result<Backfill> {
         let (Connection { session, target, .. }, mut slices) = (connection, Backfill::default());
@@ -86,13 +86,13 @@ impl Backfill {
     }
 
     /// Restricts a plan to the completed slices. Its `query`, which creates the table, is empty.
-    pub fn completed_plan(&self, plan: &Plan) -> Plan {
+    pub fn completed_plan(&self, plan: &StepPlan) -> StepPlan {
         let done = self.narrowed(plan, &|part| part.up_to(self.done));
-        Plan { query: sql!("SELECT * FROM ({}) LIMIT 0", plan.query), ..done }
+        StepPlan { query: sql!("SELECT * FROM ({}) LIMIT 0", plan.query), ..done }
     }
 
     /// Restricts a plan to the next slice.
-    pub fn next_plan(&self, plan: &Plan) -> Plan {
+    pub fn next_plan(&self, plan: &StepPlan) -> StepPlan {
         self.narrowed(plan, &|part| {
             let (column, upper) = (&part.column, part.up_to(self.done + 1));
             match self.done.checked_sub(1).map(|last| part.bounds.get(last)) {
@@ -104,13 +104,13 @@ impl Backfill {
         })
     }
 
-    fn narrowed(&self, plan: &Plan, condition: &dyn Fn(&KeyRanges) -> Sql) -> Plan {
+    fn narrowed(&self, plan: &StepPlan, condition: &dyn Fn(&KeyRanges) -> Sql) -> StepPlan {
         let narrowed = plan.joined.iter().enumerate().map(|(index, joined)| {
             let (own, more) =
                 (joined.filter.clone().unwrap_or(Sql::new("true")), self.ranges.get(index).map(condition));
             JoinedRows { filter: Some(sql!("({own}) AND {}", more.unwrap_or(Sql::new("false")))), ..joined.clone() }
         });
-        Plan { joined: narrowed.collect(), ..plan.clone() }
+        StepPlan { joined: narrowed.collect(), ..plan.clone() }
     }
 }
 

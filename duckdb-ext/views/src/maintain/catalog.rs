@@ -2,11 +2,12 @@
 //!
 //! Plans are not stored, because they depend on the version of DuckDB.
 
+use maniac_base::Version;
 use maniac_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};
-use maniac_sink::{Connection, Target};
+use maniac_sink::{Connection, RowWriter, Target};
 
 /// A row of the table of definitions.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -19,7 +20,28 @@ pub struct StoredView {
     pub refresh: Option<u64>,
     /// The reason why the view has stopped.
     pub stopped: Option<String>,
+    #[serde(default)]
+    pub is_deferred: bool,
+    /// The version at which a refreshed view was computed.
+    #[serde(skip)]
+    pub version: Option<Version>,
+    /// The hidden steps that exist.
+    #[serde(skip)]
+    pub steps: Vec<StoredStep>,
 }
+
+/// A hidden step. If a view is planned with other steps than the stored ones, it is rebuilt.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct StoredStep {
+    pub name: String,
+    pub table: String,
+    pub query: Sql,
+}
+
+const FIRST_COLUMNS: &str =
+    "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, stopped VARCHAR";
+/// The columns that the tables of earlier builds lack.
+const LATER_COLUMNS: [&str; 3] = ["is_deferred BOOLEAN", "version BIGINT", "steps VARCHAR"];
 
 /// Returns true if the mirror has the table of view definitions.
 pub fn has_catalog(connection: &Connection) -> bool {
@@ -29,23 +51,40 @@ pub fn has_catalog(connection: &Connection) -> bool {
 
 pub fn create(session: &Session, target: &Target) -> Result<()> {
     let table = target.table(VIEWS_TABLE);
-    let columns = "place BIGINT, view_name VARCHAR, query VARCHAR, kept_in VARCHAR, refresh_s BIGINT, stopped VARCHAR";
-    session.run(&sql!("CREATE TABLE IF NOT EXISTS {table} ({columns})")).map(drop)
+    let later = LATER_COLUMNS.iter().joined(", ");
+    session.run(&sql!("CREATE TABLE IF NOT EXISTS {table} ({FIRST_COLUMNS}, {later})")).map(drop)
+}
+
+/// Returns whether the table has `LATER_COLUMNS`, or `None` if it does not exist.
+fn has_later_columns(session: &Session, target: &Target) -> Option<bool> {
+    Some(columns(session, &target.catalog, &target.schema, VIEWS_TABLE)?.iter().any(|(name, _)| name == "steps"))
 }
 
 /// Returns the stored views in dependency order.
 pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
-    if columns(session, &target.catalog, &target.schema, VIEWS_TABLE).is_none() {
-        return Ok(Vec::new());
-    }
+    let later = match has_later_columns(session, target) {
+        None => return Ok(Vec::new()),
+        Some(true) => "is_deferred::VARCHAR, version::VARCHAR, steps",
+        // Any view with a refresh interval may have been stale.
+        Some(false) => "'false', CASE WHEN refresh_s > 0 THEN '0' END, NULL::VARCHAR",
+    };
     let rows = session.query(&sql!(
-        "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped FROM {} ORDER BY place",
+        "SELECT view_name, query, kept_in, refresh_s::VARCHAR, stopped, {later} FROM {} ORDER BY place",
         target.table(VIEWS_TABLE)
     ))?;
-    let stored = rows.into_iter().filter_map(|row| match <[Option<String>; 5]>::try_from(row) {
-        Ok([Some(name), Some(sql), Some(backing_table), refresh, stopped]) => {
-            let refresh = refresh.and_then(|seconds| seconds.parse().ok());
-            Some(StoredView { name, sql, backing_table, refresh, stopped })
+    let number = |text: Option<String>| text.and_then(|text| text.parse().ok());
+    let stored = rows.into_iter().filter_map(|row| match <[Option<String>; 8]>::try_from(row) {
+        Ok([Some(name), Some(sql), Some(backing_table), refresh, stopped, is_deferred, version, steps]) => {
+            Some(StoredView {
+                name,
+                sql,
+                backing_table,
+                refresh: number(refresh),
+                stopped,
+                is_deferred: is_deferred.as_deref() == Some("true"),
+                version: number(version).map(Version),
+                steps: steps.and_then(|steps| serde_json::from_str(&steps).ok()).unwrap_or_default(),
+            })
         }
         _ => None,
     });
@@ -53,14 +92,30 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 }
 
 /// Replaces all stored views.
-pub fn write(session: &Session, target: &Target, views: &[StoredView]) -> Result<()> {
-    let table = target.table(VIEWS_TABLE);
+pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
+    let table = writer.connection().target.table(VIEWS_TABLE);
+    if has_later_columns(&writer.connection().session, &writer.connection().target) == Some(false) {
+        writer.pin_schema();
+        for column in LATER_COLUMNS {
+            writer.connection().session.run(&sql!("ALTER TABLE {table} ADD COLUMN {column}"))?;
+        }
+        writer.pin_schema();
+    }
+    let session = &writer.connection().session;
     session.run(&sql!("DELETE FROM {table}"))?;
     let rows = views.iter().enumerate().map(|(position, view)| {
-        let stopped = view.stopped.as_deref().map_or(Sql::new("NULL"), literal);
-        let refresh = view.refresh.map_or(Sql::new("NULL"), |seconds| sql!("{seconds}"));
+        let text = |text: Option<&str>| text.map_or(Sql::new("NULL"), literal);
+        let number = |number: Option<u64>| number.map_or(Sql::new("NULL"), |number| sql!("{number}"));
+        let steps = serde_json::to_string(&view.steps).ok().filter(|_| !view.steps.is_empty());
         let texts = [&view.name, &view.sql, &view.backing_table].map(|text| literal(text)).iter().joined(", ");
-        sql!("({position}, {texts}, {refresh}, {stopped})")
+        sql!(
+            "({position}, {texts}, {}, {}, {}, {}, {})",
+            number(view.refresh),
+            text(view.stopped.as_deref()),
+            view.is_deferred,
+            number(view.version.map(|version| version.0)),
+            text(steps.as_deref())
+        )
     });
     let rows = rows.joined(", ");
     if rows.is_empty() { Ok(()) } else { session.run(&sql!("INSERT INTO {table} VALUES {rows}")).map(drop) }

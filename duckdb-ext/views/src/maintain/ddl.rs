@@ -7,13 +7,16 @@ use super::backfill::Backfill;
 use super::catalog;
 use super::histories::with_histories;
 use super::materialized_views::{MaterializedViews, pending_delta};
+use super::step::Step;
 use super::view::{View, ViewRequest, ViewState};
-use crate::plan::delta::{DELTA, TableDelta};
-use crate::plan::statements::{Statements, verification_query};
-use crate::plan::view_plan::{Class, Plan};
+use crate::plan::float_sum::is_float;
+use crate::plan::statements::verification_query;
+use crate::plan::step_plan::Class;
+use crate::plan::view_plan::ViewPlan;
+use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Tables;
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::{Connection, RowWriter, Target};
 
 /// The status of a materialized view, as shown to users.
@@ -33,22 +36,19 @@ pub struct MaterializedView {
     pub query: Sql,
     /// The refresh interval, used if the view cannot be maintained incrementally.
     pub refresh: Option<Duration>,
-}
-
-/// Explains how a query would be maintained as a materialized view.
-#[derive(Clone, Debug)]
-pub struct PlannedView {
-    /// The maintenance class, or `None` if the query cannot be a view.
-    pub class: Option<Class>,
-    /// The reason for the class or the rejection.
-    pub reason: String,
-    /// Pairs of a phase and a statement that runs in that phase.
-    pub statements: Vec<(String, Sql)>,
+    /// True if the view is never computed in a transaction of the mirror.
+    pub is_deferred: bool,
+    /// True for a deferred view whose present query has not run yet.
+    pub is_awaiting_rows: bool,
+    /// The version of the rows, if that may be older than the mirror's.
+    pub version: Option<Version>,
+    /// The floating-point columns that may hold sums, whose last digits can differ from DuckDB's.
+    pub approximate_columns: Vec<String>,
 }
 
 /// The progress of a shadow view, which is built to replace another view.
 pub enum Readiness {
-    /// The backfill has read about this many rows of the view's first table.
+    /// The backfill has read about this many rows of the current step's first table.
     Filling(u64),
     /// The backfill is complete. This query returns `true` if the rows are correct.
     Filled(Sql),
@@ -60,11 +60,13 @@ impl MaterializedViews {
     /// Returns the status of every view except shadows and retained old versions.
     pub fn statuses(&self, target: &Target) -> Vec<MaterializedView> {
         let reports = self.list.iter().filter(|view| !view.is_shadow_or_old()).map(|view| {
-            let plan = view.plan.as_ref();
+            let plan = view.plan.as_ref().map(|plan| &plan.definition);
             let reason = match &view.state {
                 ViewState::Failed(reason) | ViewState::Stopped(reason) => reason.clone(),
                 _ => plan.map_or(String::new(), |plan| plan.reason.clone()),
             };
+            let has_float_sums = view.steps.iter().any(|step| step.plan.has_float_sums());
+            let floats = plan.iter().flat_map(|plan| &plan.columns).filter(|column| is_float(&column.data_type));
             MaterializedView {
                 name: view.name.clone(),
                 sql: view.sql.clone(),
@@ -73,6 +75,10 @@ impl MaterializedViews {
                 is_live: view.state == ViewState::Live,
                 query: plan.map_or(Sql::default(), |plan| plan.query(target)),
                 refresh: view.refresh,
+                is_deferred: view.is_deferred,
+                is_awaiting_rows: view.is_awaiting_rows(),
+                version: self.version_of(view),
+                approximate_columns: floats.filter(|_| has_float_sums).map(|column| column.name.clone()).collect(),
             }
         });
         reports.collect()
@@ -82,7 +88,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Returns [`Error::Input`] with the reason if the query cannot be maintained.
-    pub fn plan(&self, connection: &Connection, tables: &Tables, request: &ViewRequest<'_>) -> Result<Plan> {
+    pub fn plan(&self, connection: &Connection, tables: &Tables, request: &ViewRequest<'_>) -> Result<ViewPlan> {
         self.resolver.plan_request(&self.list, connection, tables, request).map_err(|error| {
             let hint = match error.is_final {
                 true => "",
@@ -92,43 +98,11 @@ impl MaterializedViews {
         })
     }
 
-    /// Explains how `sql` would be maintained. A rejected query has no statements.
-    pub fn explain(&self, connection: &Connection, tables: &Tables, sql: &str) -> PlannedView {
-        let target = &connection.target;
-        let plan = match self.resolver.plan_request(
-            &self.list,
-            connection,
-            tables,
-            &ViewRequest { name: "", sql, refresh: None },
-        ) {
-            Ok(plan) => plan,
-            Err(error) => {
-                let class = (!error.is_final).then_some(Class::Whole);
-                return PlannedView { class, reason: error.message(sql), statements: Vec::new() };
-            }
-        };
-        let rows = Statements { target, name: "NAME", plan: &plan };
-        let named = |phase: &str, statements: Vec<Sql>| {
-            let named = statements.into_iter().map(|statement| (phase.to_string(), statement));
-            named.collect::<Vec<_>>()
-        };
-        let mut statements = named("made", rows.creation());
-        let views = self.list.iter().filter_map(|view| Some(Arc::new(view.plan.as_ref()?.as_table(&view.name))));
-        let tables = with_histories(connection, tables).into_iter().chain(views);
-        for table in tables.filter(|table| plan.reads(&table.name)) {
-            let propagation =
-                rows.propagate(&TableDelta { target, table: &table, delta: DELTA }, &pending_delta(0), true);
-            statements.extend(named(&format!("{} changes", table.name), propagation));
-        }
-        statements.extend(named("end of a batch", rows.explain_update(&pending_delta(0))));
-        PlannedView { class: Some(plan.class), reason: plan.reason.clone(), statements }
-    }
-
     /// Adds a view or replaces its query. [`Self::finish`] then computes its rows.
     ///
     /// # Errors
     /// Fails if the table of view definitions cannot be created.
-    pub fn add(&mut self, writer: &mut dyn RowWriter, request: &ViewRequest<'_>, plan: Plan) -> Result<()> {
+    pub fn add(&mut self, writer: &mut dyn RowWriter, request: &ViewRequest<'_>, plan: ViewPlan) -> Result<()> {
         if !catalog::has_catalog(writer.connection()) {
             writer.pin_schema();
             let Connection { session, target, .. } = writer.connection();
@@ -139,9 +113,12 @@ impl MaterializedViews {
         let mut view = known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
         // The view keeps its position unless it reads a later view, so that stopped views that read
         // it can restart.
-        let after_inputs = self.list.iter().rposition(|other| plan.reads(&other.name)).map_or(0, |index| index + 1);
+        let after_inputs =
+            self.list.iter().rposition(|other| plan.definition.reads(&other.name)).map_or(0, |index| index + 1);
         let position = known.unwrap_or(self.list.len()).max(after_inputs);
-        (view.sql, view.refresh) = (request.sql.to_string(), request.refresh);
+        (view.sql, view.refresh, view.is_deferred) = (request.sql.to_string(), request.refresh, request.is_deferred);
+        // Only then can other views be affected.
+        self.needs_replan |= known.is_some() || self.has_stopped();
         (view.plan, view.state) = (Some(Arc::new(plan)), ViewState::NeedsRebuild);
         self.list.insert(position, view);
         Ok(())
@@ -154,9 +131,15 @@ impl MaterializedViews {
 
     /// Returns true if the requested view already exists, is live and can be read.
     pub fn is_current(&self, connection: &Connection, request: &ViewRequest<'_>) -> bool {
-        let same =
-            |view: &View| view.is_named(request.name) && view.sql == request.sql && view.refresh == request.refresh;
-        self.list.iter().any(|view| same(view) && view.state == ViewState::Live && view.is_intact(connection))
+        let same = |view: &View| {
+            view.is_named(request.name)
+                && view.sql == request.sql
+                && view.refresh == request.refresh
+                && view.is_deferred == request.is_deferred
+        };
+        self.list.iter().any(|view| {
+            same(view) && view.state == ViewState::Live && (view.is_awaiting_rows() || view.is_intact(connection))
+        })
     }
 
     /// Drops a view in the current transaction. Returns false if it does not exist.
@@ -179,10 +162,16 @@ impl MaterializedViews {
             Some(View { state: ViewState::Stopped(reason) | ViewState::Failed(reason), .. }) => {
                 Readiness::Stopped(reason.clone())
             }
-            Some(View { state: ViewState::Live, backfill: None, plan: Some(plan), .. }) => {
-                Readiness::Filled(verification_query(target, name, plan))
+            Some(view) if view.state == ViewState::Live && view.is_complete() => {
+                let checks = view
+                    .steps
+                    .iter()
+                    .map(|step| sql!("({}) = 'true'", verification_query(target, &step.name, &step.plan)));
+                Readiness::Filled(sql!("SELECT ({})::VARCHAR", checks.joined(" AND ")))
             }
-            Some(view) => Readiness::Filling(view.backfill.as_ref().map_or(0, Backfill::rows_read)),
+            Some(view) => Readiness::Filling(
+                view.steps.last().and_then(|step| step.backfill.as_ref()).map_or(0, Backfill::rows_read),
+            ),
             None => Readiness::Stopped("it was dropped".to_string()),
         }
     }
@@ -191,23 +180,33 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the view was dropped, or if a statement fails.
-    pub fn backfill_slice(&mut self, writer: &dyn RowWriter, tables: &Tables, name: &str) -> Result<()> {
-        let (index, connection) = (self.position(name)?, writer.connection());
-        let View { plan: Some(plan), backfill: Some(mut slices), state: ViewState::Live, .. } =
-            self.list[index].clone()
-        else {
+    pub fn backfill_slice(&mut self, writer: &mut dyn RowWriter, tables: &Tables, name: &str) -> Result<()> {
+        let index = self.position(name)?;
+        let view = &self.list[index];
+        if view.state != ViewState::Live || view.is_complete() {
             return Ok(());
+        }
+        let Some(Step { plan, backfill: Some(mut slices), .. }) = view.steps.last().cloned() else {
+            return self.list[index].create_steps(writer, None);
         };
+        let (connection, last) = (writer.connection(), view.steps.len() - 1);
         if !slices.has_begun() {
             let tables = with_histories(connection, tables);
             slices = Backfill::sample(connection, &plan, &|name| {
-                let view = || Some(self.list[self.position(name).ok()?].plan.as_ref()?.as_table(name));
-                tables.iter().find(|table| table.name == name).map(|table| (**table).clone()).or_else(view)
+                let other = || Some(self.list[self.position(name).ok()?].plan.as_ref()?.as_table(name));
+                let step = || Some(view.steps.iter().find(|step| step.name == name)?.plan.as_table(name));
+                tables
+                    .iter()
+                    .find(|table| table.name == name)
+                    .map(|table| (**table).clone())
+                    .or_else(other)
+                    .or_else(step)
             })?;
         }
         let rows = slices.next_plan(&plan).rows(&connection.target);
-        connection.session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} AS {rows}", pending_delta(index)))?;
-        (self.list[index].backfill, self.list[index].has_changes) = (slices.advance(), true);
+        connection.session.run(&sql!("CREATE OR REPLACE TEMP TABLE {} AS {rows}", pending_delta(index, last)))?;
+        let step = &mut self.list[index].steps[last];
+        (step.backfill, step.has_changes) = (slices.advance(), true);
         Ok(())
     }
 

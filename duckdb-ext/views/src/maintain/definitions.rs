@@ -25,7 +25,15 @@ impl ViewDefinitions {
         let views = catalog::read(session, target)?
             .into_iter()
             .filter(|view| ![OLD, SHADOW].iter().any(|prefix| view.name.starts_with(prefix)));
-        let views = views.map(|view| StoredView { backing_table: String::new(), stopped: None, ..view }).collect();
+        let views = views
+            .map(|view| StoredView {
+                backing_table: String::new(),
+                stopped: None,
+                version: None,
+                steps: Vec::new(),
+                ..view
+            })
+            .collect();
         Ok(ViewDefinitions { views, renames: Renames::read(session, target)? })
     }
 

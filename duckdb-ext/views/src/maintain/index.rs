@@ -1,7 +1,7 @@
 //! Indexes a large native aggregate view by its first group key, if that key is selective. Without
 //! the index, each changed group costs the scan of a row group.
 
-use crate::plan::view_plan::{Plan, Shape};
+use crate::plan::step_plan::{Shape, StepPlan};
 use maniac_model::error::Result;
 use maniac_model::sql::{ident, sql};
 use maniac_sink::Connection;
@@ -20,10 +20,11 @@ pub struct Index {
 impl Index {
     /// Creates the index if it is worthwhile. Call this outside a transaction. A failed attempt is
     /// repeated later.
-    pub fn add_if_due(&mut self, Connection { session, target, .. }: &Connection, plan: &Plan, table: &str) {
+    pub fn add_if_due(&mut self, Connection { session, target, .. }: &Connection, plan: &StepPlan, step: &str) {
         let has_key = matches!(&plan.shape, Shape::Aggregation(aggregation) if aggregation.keys.first().is_some_and(|kind| kind == "BIGINT"));
         if has_key && target.has_indexes() && !self.exists && self.batches.is_multiple_of(CHECK_INTERVAL) {
-            let (index, table) = (ident(&name(table)), target.table(table));
+            let table = plan.backing_table(step, target);
+            let (index, table) = (ident(&name(&table)), target.table(&table));
             let worthwhile = session.value(&sql!(
                 "SELECT 'yes' FROM {table} \
                  HAVING count(*) BETWEEN {MIN_GROUPS} AND {MAX_GROUPS_PER_KEY} * approx_count_distinct(k0)"

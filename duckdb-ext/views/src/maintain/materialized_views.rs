@@ -15,9 +15,12 @@ use super::small_delta::MAX_CHANGED;
 use super::table::ViewTable;
 use super::view::{ALWAYS, View, ViewState};
 use crate::parse::functions::Functions;
+use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_query};
 use crate::plan::statements::Statements;
-use crate::plan::view_plan::substitute_tables;
+use crate::plan::step_plan::substitute_tables;
+use crate::plan::view_plan::{Graph, PROJECTED, ViewPlan};
+use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
 use maniac_model::source::Value;
@@ -38,7 +41,7 @@ pub struct MaterializedViews {
     /// The view whose statement is running. It stays set if the statement fails.
     running: Option<String>,
     /// True if `finish` must plan again even though no table was altered.
-    needs_replan: bool,
+    pub(super) needs_replan: bool,
 }
 
 impl MaterializedViews {
@@ -78,7 +81,7 @@ impl MaterializedViews {
             let plan = view.plan.as_ref().filter(|_| view.sql.to_lowercase().contains(&target.schema.to_lowercase()));
             let sql = plan.map_or_else(
                 || view.sql.clone(),
-                |plan| substitute_tables(&plan.query, &|index| ident(&plan.reads[index])).into(),
+                |plan| substitute_tables(&plan.definition.query, &|index| ident(&plan.definition.reads[index])).into(),
             );
             (query.sql, query.refresh) = (sql, Some(ALWAYS));
             query
@@ -115,14 +118,14 @@ impl MaterializedViews {
     /// Reserves the names of the views and their backing tables, so that no source table gets one.
     pub fn reserve_names(&self, tables: &mut Tables) {
         for view in &self.list {
-            [&view.name, &view.backing_table].into_iter().for_each(|name| tables.names().keep(name));
+            let steps = view.stored_steps.iter().flat_map(|step| [&step.name, &step.table]);
+            steps.chain([&view.name, &view.backing_table]).for_each(|name| tables.names().keep(name));
         }
     }
 
     /// Returns the names of the backing tables and of the table of definitions.
     pub fn tables(&self) -> Vec<String> {
-        let own = self.list.iter().filter(|view| view.stores_rows() && !view.backing_table.is_empty());
-        let own = own.map(|view| view.backing_table.clone());
+        let own = self.list.iter().flat_map(View::tables);
         own.chain((!self.list.is_empty()).then(|| VIEWS_TABLE.to_string())).collect()
     }
 
@@ -138,18 +141,17 @@ impl MaterializedViews {
 
     /// Indexes the views that have become large. Call this before a batch's transaction.
     pub fn add_indexes(&mut self, connection: &Connection) {
-        for view in self.list.iter_mut().filter(|view| view.state == ViewState::Live && view.backfill.is_none()) {
-            if let Some(plan) = &view.plan {
-                view.index.add_if_due(connection, plan, &view.backing_table);
-            }
+        let steps = self.list.iter_mut().filter(|view| view.state == ViewState::Live).flat_map(|view| &mut view.steps);
+        for step in steps.filter(|step| step.backfill.is_none()) {
+            step.index.add_if_due(connection, &step.plan, &step.name);
         }
     }
 
     /// Estimates whether a view joins the delta of `changed` with `table` on that table's key.
     pub fn joins_by_key(&self, changed: &str, table: &MirrorTable) -> bool {
         let [key] = table.key[..] else { return false };
-        let plans =
-            self.list.iter().filter(|view| view.is_incremental_over(changed)).filter_map(|view| view.plan.as_ref());
+        let steps = self.list.iter().filter(|view| view.is_incremental_over(changed)).flat_map(|view| &view.steps);
+        let plans = steps.map(|step| &step.plan).filter(|plan| plan.reads(changed));
         plans.flat_map(|plan| &plan.joined).any(|joined| joined.joins_on(&table.name, &table.columns[key].name))
     }
 
@@ -259,72 +261,97 @@ impl MaterializedViews {
         self.list.iter_mut().filter(|view| view.reads(table)).for_each(View::invalidate);
     }
 
-    /// Marks the readers of `table` as stale, and returns the indexes of the incremental ones.
-    fn dependents(&mut self, table: &str) -> Vec<usize> {
+    /// Marks the views that read `table` as stale, and returns the steps that need its delta.
+    fn dependents(&mut self, table: &str) -> Vec<StepId> {
         self.invalidate_readers(table);
-        (0..self.list.len()).filter(|index| self.list[*index].is_incremental_over(table)).collect()
+        let views = (0..self.list.len()).filter(|view| self.list[*view].is_incremental_over(table));
+        views.flat_map(|view| self.readers_in(view, table)).collect()
     }
 
-    /// Applies a delta by the fast path where possible. Returns the indexes of the other views.
+    /// Returns the steps of one view that read a table, a view or a step.
+    fn readers_in(&self, view: usize, name: &str) -> Vec<StepId> {
+        let steps = self.list[view].steps.iter().enumerate();
+        steps.filter(|(_, step)| step.plan.reads(name)).map(|(step, _)| (view, step)).collect()
+    }
+
+    /// Returns true if the delta of a step is needed, by a later step or by another view.
+    fn is_read(&self, (view, step): StepId) -> bool {
+        step + 1 < self.list[view].steps.len() || self.has_dependents(&self.list[view].name)
+    }
+
+    /// Applies a delta by the fast path where possible. Returns the other steps.
     fn apply_small_delta(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,
         changes: &NetTable,
         delta: &Sql,
-    ) -> Result<Vec<usize>> {
+    ) -> Result<Vec<StepId>> {
         let Connection { session, target, .. } = connection;
         let mut remaining = Vec::new();
-        for index in self.dependents(&table.name) {
-            let view = &self.list[index];
-            let is_eligible =
-                changes.changes.len() <= MAX_CHANGED && !view.has_changes && !self.has_dependents(&view.name);
-            self.running = Some(view.name.clone());
-            let _announced = session.announce(&view.name);
-            let is_added = view.backfilled_plan().filter(|_| is_eligible).map_or(Ok(false), |plan| {
-                let rows = ViewTable { session, statements: Statements { target, name: &view.name, plan: &plan } };
-                rows.apply_small_delta(&TableDelta { target, table, delta }, view.index.exists)
-            })?;
+        for id @ (view, step) in self.dependents(&table.name) {
+            let (name, step) = (self.list[view].name.clone(), &self.list[view].steps[step]);
+            if changes.changes.len() > MAX_CHANGED || step.has_changes || self.is_read(id) {
+                remaining.push(id);
+                continue;
+            }
+            self.running = Some(name.clone());
+            let _announced = session.announce(&name);
+            let rows = ViewTable {
+                session,
+                statements: Statements { target, name: &step.name, plan: &step.backfilled_plan() },
+            };
+            let is_added = rows.apply_small_delta(&TableDelta { target, table, delta }, step.index.exists)?;
             self.running = None;
             match is_added {
-                true => self.invalidate_readers(&self.list[index].name.clone()),
-                false => remaining.push(index),
+                true => self.invalidate_readers(&name),
+                false => remaining.push(id),
             }
         }
         Ok(remaining)
     }
 
-    /// Propagates `DELTA` of a table or earlier view to the pending deltas of the given views.
+    /// Propagates `DELTA` of a table, a view or a step to the pending deltas of the given steps.
     fn propagate(
         &mut self,
         connection: &Connection,
         table: &MirrorTable,
-        positions: &[usize],
+        steps: &[StepId],
         has_removed: bool,
     ) -> Result<()> {
         let Connection { session, target, .. } = connection;
-        for &index in positions {
-            let view = &mut self.list[index];
-            let Some(plan) = view.backfilled_plan() else { continue };
-            let rows = Statements { target, name: &view.name, plan: &plan };
-            let statements =
-                rows.propagate(&TableDelta { target, table, delta: DELTA }, &pending_delta(index), !view.has_changes);
-            view.has_changes = true;
-            view.has_removed |= has_removed || plan.is_optional(&table.name);
-            self.running = Some(view.name.clone());
-            let _announced = session.announce(&view.name);
+        for &(view, index) in steps {
+            let View { name, steps, .. } = &mut self.list[view];
+            let step = &mut steps[index];
+            let rows = Statements { target, name: &step.name, plan: &step.backfilled_plan() };
+            let statements = rows.propagate(
+                &TableDelta { target, table, delta: DELTA },
+                &pending_delta(view, index),
+                !step.has_changes,
+            );
+            step.has_changes = true;
+            step.has_removed |= has_removed || step.plan.is_optional(&table.name);
+            let interrupted = self.running.replace(name.clone());
+            let _announced = session.announce(name);
             statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
-            self.running = None;
+            self.running = interrupted;
         }
         Ok(())
     }
 
     /// Updates, rebuilds or stops each view after all tables of a transaction are written.
-    /// `altered` is true after a schema change. Returns true if a view was built or dropped.
+    /// `altered` is true after a schema change, and `version` is the one that the tables now show.
+    /// Returns true if a view was built or dropped.
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn finish(&mut self, writer: &mut dyn RowWriter, tables: &Tables, altered: bool) -> Result<bool> {
+    pub fn finish(
+        &mut self,
+        writer: &mut dyn RowWriter,
+        tables: &Tables,
+        altered: bool,
+        version: Version,
+    ) -> Result<bool> {
         if std::mem::take(&mut self.needs_replan) || altered {
             self.resolver.replan(&mut self.list, writer.connection(), tables);
         }
@@ -337,7 +364,8 @@ impl MaterializedViews {
                 ViewState::Live => self.update(writer, index)?,
                 ViewState::NeedsRebuild => {
                     tracing::debug!(view = name, "rebuilding a materialized view");
-                    self.list[index].rebuild(writer)?;
+                    let version = self.input_version(&self.list[index]).unwrap_or(version);
+                    self.list[index].rebuild(writer, version)?;
                     self.table_reloaded(&name);
                     changed = true;
                 }
@@ -345,6 +373,9 @@ impl MaterializedViews {
                     tracing::warn!(view = name, "stopping a materialized view; maniac_views() has the reason");
                     self.list[index].drop(writer)?;
                     self.list[index].state = ViewState::Stopped(reason);
+                    if self.list[index].is_volatile() {
+                        self.list[index].invalidate();
+                    }
                     let reason = format!("it reads {name}, which has stopped");
                     let readers = self.list.iter_mut().filter(|reader| reader.reads(&name));
                     readers.for_each(|reader| reader.state = ViewState::Failed(reason.clone()));
@@ -360,38 +391,65 @@ impl MaterializedViews {
         Ok(changed)
     }
 
-    /// Applies a view's pending delta, and propagates the result to the views that read it.
-    fn update(&mut self, writer: &mut dyn RowWriter, index: usize) -> Result<()> {
-        let name = self.list[index].name.clone();
-        let has_dependents = self.has_dependents(&name);
-        let view = &mut self.list[index];
-        let plan = view.plan.clone();
-        if view.update(writer, &pending_delta(index), has_dependents)?
-            && let Some(plan) = plan
-        {
-            let dependents = self.dependents(&name);
-            self.propagate(writer.connection(), &plan.as_table(&name), &dependents, true)?;
+    /// Applies the pending deltas of a view's steps in order, and propagates the result of each.
+    fn update(&mut self, writer: &mut dyn RowWriter, view: usize) -> Result<()> {
+        for index in 0..self.list[view].steps.len() {
+            if !self.list[view].steps[index].has_changes {
+                continue;
+            }
+            let _announced = writer.connection().session.announce(&self.list[view].name);
+            let is_read = self.is_read((view, index));
+            let View { name, plan: Some(plan), steps, .. } = &mut self.list[view] else { continue };
+            if !steps[index].update(writer, &pending_delta(view, index), is_read)? {
+                continue;
+            }
+            let (table, readers) = if index + 1 < steps.len() {
+                let table = steps[index].plan.as_table(&steps[index].name);
+                let readers = self.readers_in(view, &table.name);
+                (table, readers)
+            } else {
+                let table = plan.as_table(name);
+                if is_read && !project_delta(writer.connection(), name, plan)? {
+                    continue;
+                }
+                let readers = self.dependents(&table.name);
+                (table, readers)
+            };
+            self.propagate(writer.connection(), &table, &readers, true)?;
         }
         Ok(())
     }
 
-    /// Returns the time until the next scheduled refresh or restart of a view.
-    pub fn next_refresh(&self) -> Option<Duration> {
+    /// Returns the version of a view's rows, or `None` if that is the mirror's version.
+    pub(super) fn version_of(&self, view: &View) -> Option<Version> {
+        let own = view.freshness.version.filter(|_| !view.freshness.is_current());
+        own.into_iter().chain(self.input_version(view)).min()
+    }
+
+    /// Returns the oldest version among the refreshed views that a view depends on, if one is stale.
+    pub(super) fn input_version(&self, view: &View) -> Option<Version> {
+        if !self.has_refreshed_views() {
+            return None;
+        }
+        self.list.iter().filter(|input| view.reads(&input.name)).filter_map(|input| self.version_of(input)).min()
+    }
+
+    /// Returns true if the rows of some view may be older than the mirror's version.
+    pub fn has_refreshed_views(&self) -> bool {
+        self.list.iter().any(|view| view.freshness.version.is_some())
+    }
+
+    /// Returns the time until the next scheduled rebuild or restart of a view.
+    pub fn next_rebuild(&self) -> Option<Duration> {
         self.list.iter().filter_map(View::time_to_rebuild).min()
     }
 
-    /// Marks the views whose refresh or restart is due for a rebuild.
-    pub fn refresh(&mut self) {
-        for view in &mut self.list {
-            let is_due = match view.state {
-                ViewState::Live => view.time_to_rebuild() == Some(Duration::ZERO),
-                ViewState::Stopped(_) => view.restart.take_due(),
-                _ => false,
-            };
-            if is_due {
+    /// Marks the stopped views whose restart is due for a rebuild.
+    pub fn restart_due(&mut self) {
+        for view in self.list.iter_mut().filter(|view| matches!(view.state, ViewState::Stopped(_))) {
+            if view.restart.take_due() {
                 // The views that read a stopped one need plans again.
-                self.needs_replan |= view.state != ViewState::Live;
-                view.state = ViewState::NeedsRebuild;
+                (self.needs_replan, view.state) = (true, ViewState::NeedsRebuild);
             }
         }
     }
@@ -400,9 +458,8 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the table of definitions cannot be written.
-    pub fn write(&self, writer: &dyn RowWriter) -> Result<()> {
-        let Connection { session, target, .. } = writer.connection();
-        catalog::write(session, target, &self.list.iter().map(View::stored).collect::<Vec<_>>())
+    pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
+        catalog::write(writer, &self.list.iter().map(View::stored).collect::<Vec<_>>())
     }
 
     /// Returns true if the statement that failed belongs to this view.
@@ -458,9 +515,27 @@ impl MaterializedViews {
     }
 }
 
-/// Returns the temporary table that holds the pending delta of the view at this index.
-pub(super) fn pending_delta(view: usize) -> Sql {
-    sql!("temp.main._maniac_changes_{view}")
+/// The index of a view, and the index of one of its steps.
+type StepId = (usize, usize);
+
+/// Returns the temporary table that holds the pending delta of a step.
+pub(super) fn pending_delta(view: usize, step: usize) -> Sql {
+    sql!("temp.main._maniac_changes_{view}_{step}")
+}
+
+/// Turns `DELTA` of a view's last step into that of the view. Returns false if it is empty.
+fn project_delta(Connection { session, target, .. }: &Connection, name: &str, plan: &ViewPlan) -> Result<bool> {
+    let Some(Graph { projection, .. }) = &plan.graph else { return Ok(true) };
+    session.run(&plan.project_delta(projection))?;
+    let mut affected = None;
+    if projection.key.is_none() {
+        let types = plan.definition.columns.iter().map(|column| column.data_type.clone()).collect();
+        affected = AffectedKeys::find(&**session, PROJECTED, types)?;
+        if affected.is_none() {
+            return Ok(false);
+        }
+    }
+    session.run(&plan.complete_delta(&target.table(name), affected.as_ref())).map(|_| true)
 }
 
 /// Returns the keys of the changes for which `of` is true.

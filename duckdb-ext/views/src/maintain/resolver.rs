@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::histories::with_histories;
 use super::renames::Renames;
-use super::view::{ALWAYS, View, ViewRequest, ViewState};
+use super::view::{View, ViewRequest, ViewState};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::functions::Functions;
-use crate::parse::source::Relation;
+use crate::parse::parser::Parser;
+use crate::parse::source::{Relation, Size};
 use crate::plan::planner::Planner;
-use crate::plan::view_plan::{Class, Plan, Shape, substitute_tables};
+use crate::plan::view_plan::{Mode, ViewPlan};
 use maniac_model::schema::{MirrorTable, Tables};
-use maniac_model::sql::sql;
 use maniac_sink::Connection;
 
 /// Resolves the function names and former table names in the queries of views.
@@ -22,56 +22,64 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Plans a view that may read the mirror's tables and `views`.
+    /// Plans a view that may read the mirror's tables and the views in `readable`. `prefix` begins
+    /// the names of its steps.
     fn plan_of(
         &self,
         connection: &Connection,
         tables: &Tables,
-        views: &[&View],
+        (readable, all): (&[&View], &[View]),
         request: &ViewRequest<'_>,
-    ) -> PlanResult<Plan> {
+        prefix: &str,
+    ) -> PlanResult<ViewPlan> {
         let Connection { session, target, .. } = connection;
         let of_table = |table: &Arc<MirrorTable>| Relation {
             name: table.name.clone(),
             columns: table.output_columns().into_iter().map(|(name, _)| name.to_string()).collect(),
             from: Some(target.table(&table.name)),
+            size: Size::Table,
         };
-        let mut relations: Vec<Relation> = with_histories(connection, tables).iter().map(of_table).collect();
-        for view in views {
-            let plan = view.plan.as_ref().filter(|_| matches!(view.state, ViewState::Live | ViewState::NeedsRebuild));
-            let from = |plan: &Arc<Plan>| {
-                let read = |index: usize| relations.iter().find(|relation| relation.name == plan.reads[index]);
-                sql!(
-                    "({})",
-                    substitute_tables(&plan.query, &|index| read(index)
-                        .and_then(|read| read.from.clone())
-                        .unwrap_or_default())
-                )
-            };
-            let columns = |plan: &Arc<Plan>| plan.columns.iter().map(|column| column.name.clone()).collect();
-            relations.push(Relation {
-                name: view.name.clone(),
-                columns: plan.map_or(Vec::new(), columns),
-                from: plan.map(from),
-            });
-        }
-        let planner = Planner { executor: &**session, target, functions: &self.functions, relations: &relations };
+        let of_view = |view: &&View| match view
+            .plan
+            .as_ref()
+            .filter(|_| matches!(view.state, ViewState::Live | ViewState::NeedsRebuild))
+        {
+            Some(plan) => plan.as_relation(&view.name),
+            None => Relation { name: view.name.clone(), columns: Vec::new(), from: None, size: Size::Table },
+        };
+        let relations: Vec<Relation> =
+            with_histories(connection, tables).iter().map(of_table).chain(readable.iter().map(of_view)).collect();
+        let later_views: Vec<&str> = all.iter().map(|view| view.name.as_str()).collect();
+        let (executor, functions) = (&**session, &self.functions);
+        let planner = Planner {
+            executor,
+            parser: &Parser::new(executor)?,
+            target,
+            functions,
+            relations: &relations,
+            later_views: &later_views,
+        };
         let sql = self.renames.apply(connection, request.sql, |name| {
             relations.iter().any(|relation| relation.name.eq_ignore_ascii_case(name))
         });
-        let plan = planner.plan(sql.as_deref().unwrap_or(request.sql), request.refresh.is_some())?;
-        if request.refresh == Some(ALWAYS) {
-            let reason = "it stores no rows: its query runs each time it is read".to_string();
-            return Ok(Plan { class: Class::Query, reason, joined: Vec::new(), shape: Shape::Whole, ..plan });
+        let plan = ViewPlan::new(&planner, sql.as_deref().unwrap_or(request.sql), request.mode(), prefix)?;
+        if request.mode() == Mode::Query {
+            return Ok(plan);
         }
-        if let Some(reason) = plan.unsupported_type(target) {
-            return Err(PlanError { reason: reason.to_string(), offset: None, is_final: true });
-        }
-        match views.iter().find(|view| !view.stores_rows() && plan.reads(&view.name)) {
-            Some(View { name, .. }) => {
-                let reason = format!("it reads {name}, which stores no rows: make that one with maniac_view first");
-                Err(PlanError { reason, offset: None, is_final: true })
-            }
+        let unsupported = plan.steps(request.name).into_iter().find_map(|(_, step)| step.unsupported_type(target));
+        let unreadable =
+            readable.iter().filter(|view| plan.definition.reads(&view.name)).find_map(|view @ View { name, .. }| {
+                if !view.stores_rows() {
+                    return Some(format!(
+                        "it reads {name}, which stores no rows: make that one with maniac_view first"
+                    ));
+                }
+                (view.is_deferred && !request.is_deferred).then(|| {
+                    format!("it reads {name}, which is deferred: give deferred := true for both or for neither")
+                })
+            });
+        match unsupported.map(str::to_string).or(unreadable) {
+            Some(reason) => Err(PlanError { reason, offset: None, is_final: true }),
             None => Ok(plan),
         }
     }
@@ -81,19 +89,12 @@ impl Resolver {
     pub fn replan(&self, views: &mut [View], connection: &Connection, tables: &Tables) {
         for index in 0..views.len() {
             let earlier: Vec<&View> = views[..index].iter().collect();
-            let plan = self.plan_of(connection, tables, &earlier, &views[index].request());
+            let own = views[index].step_names().next().map(|name| name.trim_end_matches(char::is_numeric).to_string());
+            let prefix = own.unwrap_or_else(|| unused_prefix(views));
+            let plan = self.plan_of(connection, tables, (&earlier, views), &views[index].request(), &prefix);
             let view = &mut views[index];
             match plan {
-                Ok(plan) => {
-                    let same = view.plan.as_deref().is_none_or(|before| *before == plan)
-                        && view.backing_table == plan.backing_table(&view.name, &connection.target);
-                    // A view that has just failed would fail again.
-                    let is_due = !same || matches!(view.state, ViewState::Stopped(_));
-                    if is_due && !matches!(view.state, ViewState::Failed(_)) {
-                        view.state = ViewState::NeedsRebuild;
-                    }
-                    view.plan = Some(Arc::new(plan));
-                }
+                Ok(plan) => view.set_plan(plan, &connection.target),
                 Err(error) => {
                     let reason = error.message(&view.sql);
                     view.plan = None;
@@ -112,11 +113,17 @@ impl Resolver {
         connection: &Connection,
         tables: &Tables,
         request: &ViewRequest<'_>,
-    ) -> PlanResult<Plan> {
+    ) -> PlanResult<ViewPlan> {
         // If other views read this one, it may read only earlier views. That rules out cycles.
         let known = views.iter().position(|view| view.is_named(request.name));
         let end = known.filter(|index| views.iter().any(|view| view.reads(&views[*index].name))).unwrap_or(views.len());
         let others = views.iter().take(end).filter(|view| !view.is_named(request.name) && !view.is_shadow_or_old());
-        self.plan_of(connection, tables, &others.collect::<Vec<_>>(), request)
+        self.plan_of(connection, tables, (&others.collect::<Vec<_>>(), views), request, &unused_prefix(views))
     }
+}
+
+/// Returns a prefix for the names of steps that none of `views` has.
+fn unused_prefix(views: &[View]) -> String {
+    let is_unused = |prefix: &String| !views.iter().flat_map(View::step_names).any(|name| name.starts_with(prefix));
+    (1..).map(|number| format!("_maniac_step_{number}_")).find(is_unused).unwrap_or_default()
 }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use super::table::ViewTable;
 use crate::plan::affected_keys::{all, round_trips, value_literal};
-use crate::plan::aggregation::{Accumulator, Aggregation};
+use crate::plan::aggregation::{Accumulator, Aggregate, Aggregation};
 use crate::plan::delta::TableDelta;
-use crate::plan::view_plan::Shape;
+use crate::plan::step_plan::Shape;
 use maniac_host::TextRow;
 use maniac_model::error::Result;
 use maniac_model::sql::{Joined, Sql, sql};
@@ -31,8 +31,8 @@ impl ViewTable<'_> {
         };
         let joined =
             self.statements.plan.joined.iter().map(|joined| changed.queries(joined)).collect::<Option<Vec<_>>>();
-        let is_eligible =
-            !aggregation.has_extremes() && aggregation.keys.iter().all(|data_type| round_trips(data_type));
+        let is_eligible = !aggregation.parts.iter().any(Aggregate::is_extreme)
+            && aggregation.keys.iter().all(|data_type| round_trips(data_type));
         let Some(joined) = joined.filter(|_| is_eligible) else { return Ok(false) };
 
         let added: Vec<Accumulator> =
@@ -45,7 +45,13 @@ impl ViewTable<'_> {
             joined.concat().iter().joined(" UNION ALL "),
             MAX_JOINED + 1
         ))?;
-        if rows.len() > MAX_JOINED || rows.iter().flatten().flatten().any(|text| text.contains('\0')) {
+        let is_irreversible = |row: &TextRow| {
+            added.iter().zip(&row[aggregation.keys.len()..]).any(|(state, term)| !state.is_reversible && term.is_some())
+        };
+        if rows.len() > MAX_JOINED
+            || rows.iter().any(is_irreversible)
+            || rows.iter().flatten().flatten().any(|text| text.contains('\0'))
+        {
             return Ok(false);
         }
         for (keys, terms) in groups(&rows, aggregation.keys.len()) {

@@ -1,9 +1,9 @@
 //! Runs the statements that apply a delta to the backing table of a view.
 
 use crate::plan::affected_keys::AffectedKeys;
-use crate::plan::delta::append_delta;
+use crate::plan::delta::{append_delta, net_change};
 use crate::plan::statements::{LOST_EXTREMES, NET, NET_EXPANDED, Statements};
-use crate::plan::view_plan::Shape;
+use crate::plan::step_plan::Shape;
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, sql};
@@ -22,11 +22,21 @@ impl ViewTable<'_> {
     pub fn update(&self, changes: &Sql, has_removed: bool, has_dependents: bool, has_index: bool) -> Result<bool> {
         let (session, statements) = (self.session, &self.statements);
         let run = |list: Vec<Sql>| list.iter().try_for_each(|sql| session.run(sql).map(drop));
+        if let Some(top) = statements.top() {
+            let Some(is_removed) = session.value(&top.effect(changes))? else { return Ok(false) };
+            let capture = |weight, is_new| {
+                Vec::from_iter(
+                    has_dependents.then(|| append_delta(&statements.target.table(statements.name), weight, is_new)),
+                )
+            };
+            let update = if is_removed == "true" { top.recompute() } else { top.add(changes) };
+            return run([capture(-1, true), update, capture(1, false)].concat()).map(|()| true);
+        }
         let changes = match &statements.plan.shape {
             Shape::Rows if !has_removed && !has_dependents => {
                 return run(vec![statements.insert_rows(changes)]).map(|()| true);
             }
-            Shape::Rows => {
+            Shape::Rows | Shape::Whole => {
                 run(vec![statements.net(changes)])?;
                 NET
             }
@@ -48,8 +58,8 @@ impl ViewTable<'_> {
         let output = statements.affected_rows(&affected);
         run(if has_dependents { vec![append_delta(&output, -1, true)] } else { Vec::new() })?;
         match &statements.plan.shape {
-            Shape::Rows => run(vec![statements.delete_rows(&affected), statements.insert_rows(NET)])?,
-            Shape::Groups { .. } | Shape::Whole => run(statements.recompute_groups(&affected))?,
+            Shape::Rows | Shape::Whole => run(vec![statements.delete_rows(&affected), statements.insert_rows(NET)])?,
+            Shape::Groups { .. } | Shape::Top { .. } => run(statements.recompute_groups(&affected))?,
             Shape::Aggregation(aggregation) => {
                 let lost = match aggregation.lost_extremes(&statements.backing_table(), changes).filter(|_| has_removed)
                 {
@@ -72,7 +82,11 @@ impl ViewTable<'_> {
                 }
             }
         }
-        run(if has_dependents { vec![append_delta(&output, 1, false)] } else { Vec::new() })?;
-        Ok(true)
+        if !has_dependents {
+            return Ok(true);
+        }
+        run(vec![append_delta(&output, 1, false)])?;
+        // A change of a group's state often leaves its row as it is, such as under DISTINCT.
+        Ok(changes == NET || session.value(&net_change())?.is_some())
     }
 }

@@ -1,19 +1,20 @@
-//! The state of one materialized view: its query, its plan and its backing table.
+//! The state of one materialized view: its query, its plan and its steps.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::backfill::Backfill;
-use super::catalog::StoredView;
-use super::index::Index;
-use super::table::ViewTable;
-use crate::plan::statements::Statements;
-use crate::plan::view_plan::{Plan, Shape};
+use super::catalog::{StoredStep, StoredView};
+use super::refresh::Freshness;
+use super::step::Step;
+use crate::plan::step_plan::Class;
+use crate::plan::view_plan::{Mode, ViewPlan};
+use maniac_base::Version;
 use maniac_host::columns;
 use maniac_model::backoff::Backoff;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident, sql};
-use maniac_sink::{Connection, RowWriter};
+use maniac_sink::{Connection, RowWriter, Target};
 
 /// The refresh interval of a plain view, which stores no rows.
 pub const ALWAYS: Duration = Duration::ZERO;
@@ -31,6 +32,19 @@ pub struct ViewRequest<'a> {
     pub sql: &'a str,
     /// The refresh interval, used if the query cannot be maintained incrementally.
     pub refresh: Option<Duration>,
+    /// True if the view must never be computed in a transaction of the mirror.
+    pub is_deferred: bool,
+}
+
+impl ViewRequest<'_> {
+    pub(super) fn mode(&self) -> Mode {
+        match self.refresh {
+            Some(ALWAYS) => Mode::Query,
+            _ if self.is_deferred => Mode::Deferred,
+            Some(_) => Mode::MayRefresh,
+            None => Mode::Incremental,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -51,21 +65,16 @@ pub struct View {
     pub sql: String,
     /// The table that stores the rows. Empty if the view has not been built.
     pub backing_table: String,
-    pub plan: Option<Arc<Plan>>,
+    /// The hidden steps that may exist in the mirror's schema.
+    pub stored_steps: Vec<StoredStep>,
+    pub plan: Option<Arc<ViewPlan>>,
+    /// The steps of `plan` that have been created. Only a shadow may lack some.
+    pub steps: Vec<Step>,
     pub state: ViewState,
-    /// True if the current transaction has a pending delta for this view.
-    pub has_changes: bool,
-    /// True if the pending delta may remove rows.
-    pub has_removed: bool,
     /// The refresh interval, used if the query cannot be maintained incrementally.
     pub refresh: Option<Duration>,
-    /// The time of the last rebuild.
-    refreshed: Instant,
-    /// True if an input may have changed since the last rebuild.
-    pub is_stale: bool,
-    /// The progress of the backfill, while it is incomplete.
-    pub backfill: Option<Backfill>,
-    pub index: Index,
+    pub is_deferred: bool,
+    pub freshness: Freshness,
     /// Schedules the next attempt to compute a view that has stopped.
     pub restart: Backoff,
 }
@@ -76,15 +85,13 @@ impl View {
             name: name.to_string(),
             sql: String::new(),
             backing_table: String::new(),
+            stored_steps: Vec::new(),
             plan: None,
+            steps: Vec::new(),
             state: ViewState::NeedsRebuild,
-            has_changes: false,
-            has_removed: false,
             refresh: None,
-            refreshed: Instant::now(),
-            is_stale: false,
-            backfill: None,
-            index: Index::default(),
+            is_deferred: false,
+            freshness: Freshness::new(None, false, Duration::ZERO),
             restart: Backoff::default(),
         }
     }
@@ -99,6 +106,9 @@ impl View {
                 ViewState::Stopped(reason) => Some(reason.clone()),
                 _ => None,
             },
+            is_deferred: self.is_deferred,
+            version: self.freshness.version,
+            steps: self.stored_steps.clone(),
         }
     }
 
@@ -109,18 +119,21 @@ impl View {
         } else {
             ViewState::Live
         };
+        let refresh = stored.refresh.map(Duration::from_secs);
         View {
             sql: stored.sql,
             backing_table: stored.backing_table,
+            stored_steps: stored.steps,
             state: stored.stopped.map_or(made, ViewState::Stopped),
-            refresh: stored.refresh.map(Duration::from_secs),
-            is_stale: true,
+            refresh,
+            is_deferred: stored.is_deferred,
+            freshness: Freshness::new(stored.version, true, stored.version.and(refresh).unwrap_or_default()),
             ..View::new(&stored.name)
         }
     }
 
     pub fn request(&self) -> ViewRequest<'_> {
-        ViewRequest { name: &self.name, sql: &self.sql, refresh: self.refresh }
+        ViewRequest { name: &self.name, sql: &self.sql, refresh: self.refresh, is_deferred: self.is_deferred }
     }
 
     pub fn is_shadow_or_old(&self) -> bool {
@@ -131,18 +144,12 @@ impl View {
         self.refresh != Some(ALWAYS)
     }
 
-    /// Returns the plan, restricted to the slices that have been backfilled.
-    pub fn backfilled_plan(&self) -> Option<Arc<Plan>> {
-        let plan = self.plan.as_ref()?;
-        Some(self.backfill.as_ref().map_or_else(|| plan.clone(), |slices| Arc::new(slices.completed_plan(plan))))
-    }
-
     pub fn is_named(&self, name: &str) -> bool {
         self.name.eq_ignore_ascii_case(name)
     }
 
     pub fn reads(&self, table: &str) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.reads(table))
+        self.plan.as_ref().is_some_and(|plan| plan.definition.reads(table))
     }
 
     /// Returns true if changes of `table` are applied to this view incrementally.
@@ -152,86 +159,155 @@ impl View {
 
     /// Notes that rows which the view reads have changed.
     pub fn invalidate(&mut self) {
-        self.is_stale = true;
+        self.freshness.is_stale = true;
         if matches!(self.state, ViewState::Stopped(_)) {
             self.restart.schedule();
         }
     }
 
     pub fn is_whole(&self) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.shape == Shape::Whole)
+        self.plan.as_ref().is_some_and(|plan| plan.is_whole())
+    }
+
+    pub fn is_volatile(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.is_whole() && plan.is_volatile)
+    }
+
+    /// Returns true for a deferred view whose present query has not run yet.
+    pub fn is_awaiting_rows(&self) -> bool {
+        self.is_deferred && self.state == ViewState::Live && self.freshness.version.is_none()
+    }
+
+    /// Returns true if all steps exist and have all their rows.
+    pub fn is_complete(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.steps(&self.name).len() == self.steps.len())
+            && self.steps.iter().all(|step| step.backfill.is_none())
     }
 
     /// Returns the time until the next rebuild, if one is scheduled.
     pub fn time_to_rebuild(&self) -> Option<Duration> {
         match self.state {
-            ViewState::Live if self.is_whole() && self.is_stale && self.stores_rows() => {
-                self.refresh.map(|refresh| refresh.saturating_sub(self.refreshed.elapsed()))
-            }
             ViewState::Live => None,
             ViewState::Stopped(_) => self.restart.remaining(),
             ViewState::NeedsRebuild | ViewState::Failed(_) => Some(Duration::ZERO),
         }
     }
 
+    /// Replaces the plan. The view must be rebuilt unless its tables are those of the new plan.
+    pub fn set_plan(&mut self, plan: ViewPlan, target: &Target) {
+        let is_same = self.plan.as_deref().is_none_or(|before| *before == plan)
+            && (self.is_awaiting_rows()
+                || self.backing_table == plan.backing_table(&self.name, target)
+                    && self.stored_steps == stored_steps(&plan, target)
+                    && self.freshness.version.is_some() == (plan.definition.class == Class::Whole));
+        match self.state {
+            // A view that has just failed would fail again.
+            ViewState::Failed(_) => {}
+            ViewState::Live if is_same && self.steps.is_empty() => {
+                self.steps = plan.steps(&self.name).into_iter().map(|(name, plan)| Step::new(name, plan)).collect();
+            }
+            ViewState::Live if is_same => {}
+            _ => self.state = ViewState::NeedsRebuild,
+        }
+        self.plan = Some(Arc::new(plan));
+    }
+
     /// Returns false if a user has dropped or replaced the view or its backing table.
     pub fn is_intact(&self, connection: &Connection) -> bool {
         let Connection { session, target, .. } = connection;
-        (!self.stores_rows() || is_table(connection, &self.backing_table))
+        self.tables().iter().all(|table| is_table(connection, table))
             && (self.backing_table == self.name || !is_table(connection, &self.name))
             && session.bind(&sql!("FROM {}", target.table(&self.name))).is_ok()
     }
 
     pub fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
+        self.steps.clear();
         if self.backing_table.is_empty() {
             return Ok(());
         }
         writer.pin_schema();
-        if is_table(writer.connection(), &self.backing_table) {
-            writer.drop_table(&self.backing_table, true)?;
+        let steps = self.stored_steps.iter().rev().map(|step| (&step.name, &step.table));
+        for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
+            if is_table(writer.connection(), table) {
+                writer.drop_table(table, true)?;
+            }
+            let connection @ Connection { session, target, .. } = writer.connection();
+            // If a user has replaced the view with a table, that table stays. DROP VIEW would fail.
+            if table != name && !is_table(connection, name) {
+                session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
+            }
         }
-        let connection @ Connection { session, target, .. } = writer.connection();
-        // If a user has replaced the view with a table, that table stays. DROP VIEW would fail.
-        if self.backing_table != self.name && !is_table(connection, &self.name) {
-            session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(&self.name)))?;
-        }
-
         writer.pin_schema();
-        (self.backing_table, self.index) = Default::default();
+        (self.backing_table, self.stored_steps) = Default::default();
         Ok(())
     }
 
-    pub fn rebuild(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
+    /// Recomputes the view from its inputs, which show `version`. A deferred view keeps its old
+    /// rows until its next refresh.
+    pub fn rebuild(&mut self, writer: &mut dyn RowWriter, version: Version) -> Result<()> {
+        if self.is_deferred {
+            self.steps.clear();
+            (self.state, self.freshness) = (ViewState::Live, Freshness::new(None, true, Duration::ZERO));
+            return Ok(());
+        }
+        self.create(writer, None)?;
+        let version = Some(version).filter(|_| self.is_whole() && self.stores_rows());
+        self.freshness = Freshness::new(version, self.is_volatile(), self.refresh.unwrap_or_default());
+        Ok(())
+    }
+
+    /// Replaces the view's tables. `rows` is a query for the result, if that is already known.
+    pub fn create(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
         self.drop(writer)?;
-        self.backfill = (self.name.starts_with(SHADOW) && !self.is_whole()).then(Backfill::default);
-        let Some(plan) = self.backfilled_plan() else { return Ok(()) };
-        writer.choose_view_storage(plan.has_floats())?;
-        let Connection { session, target, .. } = writer.connection();
-        let rows = Statements { target, name: &self.name, plan: &plan };
-        rows.creation().iter().try_for_each(|statement| session.run(statement).map(drop))?;
-        writer.choose_view_storage(false)?;
+        let Some(plan) = &self.plan else { return Ok(()) };
         let target = &writer.connection().target;
-        self.backing_table = plan.backing_table(&self.name, target);
-        self.state = ViewState::Live;
-        (self.has_changes, self.has_removed) = (false, false);
-        (self.refreshed, self.is_stale, self.restart) = (Instant::now(), false, Backoff::default());
+        (self.backing_table, self.stored_steps) = (plan.backing_table(&self.name, target), stored_steps(plan, target));
+        self.create_steps(writer, rows)?;
+        (self.state, self.restart) = (ViewState::Live, Backoff::default());
+        Ok(())
+    }
+
+    /// Creates the missing steps. In a shadow, it returns after one that has to be backfilled.
+    pub fn create_steps(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+        let Some(plan) = &self.plan else { return Ok(()) };
+        let planned = plan.steps(&self.name);
+        for (name, plan) in &planned[self.steps.len()..] {
+            let is_sliced = self.name.starts_with(SHADOW) && !matches!(plan.class, Class::Whole | Class::Query);
+            let step = Step { backfill: is_sliced.then(Backfill::default), ..Step::new(name, plan) };
+            step.create(writer, rows)?;
+            self.steps.push(step);
+            if is_sliced {
+                break;
+            }
+        }
+        let Connection { session, target, .. } = writer.connection();
+        if plan.graph.is_some() && self.steps.len() == planned.len() {
+            session.run(&sql!(
+                "CREATE VIEW {} AS {}",
+                target.table(&self.name),
+                plan.output(&self.name, target).unwrap_or_default()
+            ))?;
+        }
         writer.pin_schema();
         Ok(())
     }
 
-    /// Renames a live view and its backing table.
+    /// Renames a live view. Hidden steps keep their names.
     pub fn rename(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<()> {
         let Some(plan) = &self.plan else { return Ok(()) };
         writer.pin_schema();
         let Connection { session, target, .. } = writer.connection();
-        let backing_table = plan.backing_table(name, target);
-        if self.stores_rows() {
-            self.index.remove(writer.connection(), &self.backing_table)?;
-            session.run(&sql!(
-                "ALTER TABLE {} RENAME TO {}",
-                target.table(&self.backing_table),
-                ident(&backing_table)
-            ))?;
+        let (backing_table, stores_rows) = (plan.backing_table(name, target), self.stores_rows());
+        if let Some(step) = self.steps.first_mut().filter(|_| plan.graph.is_none()) {
+            step.name = name.to_string();
+            if stores_rows {
+                step.index.remove(writer.connection(), &self.backing_table)?;
+                session.run(&sql!(
+                    "ALTER TABLE {} RENAME TO {}",
+                    target.table(&self.backing_table),
+                    ident(&backing_table)
+                ))?;
+            }
         }
         if let Some(output) = plan.output(name, target) {
             session.run(&sql!("DROP VIEW {}", target.table(&self.name)))?;
@@ -242,18 +318,35 @@ impl View {
         Ok(())
     }
 
-    /// Applies the pending delta in `changes`. Returns false if there was none. With
-    /// `has_dependents`, leaves the view's own delta in `DELTA`.
-    pub fn update(&mut self, writer: &mut dyn RowWriter, changes: &Sql, has_dependents: bool) -> Result<bool> {
-        let Some(plan) = &self.backfilled_plan().filter(|_| self.has_changes) else { return Ok(false) };
-        writer.choose_view_storage(plan.has_floats())?;
-        let Connection { session, target, .. } = writer.connection();
-        let rows = ViewTable { session, statements: Statements { target, name: &self.name, plan } };
-        let changed = rows.update(changes, self.has_removed, has_dependents, self.index.exists)?;
-        writer.choose_view_storage(false)?;
-        (self.has_changes, self.has_removed) = (false, false);
-        Ok(changed)
+    /// Returns the names of all tables that store the view's rows or those of its steps.
+    pub fn tables(&self) -> Vec<String> {
+        match self.stored_steps.is_empty() {
+            true => Vec::from_iter(
+                (self.stores_rows() && !self.backing_table.is_empty()).then(|| self.backing_table.clone()),
+            ),
+            false => {
+                let created = if self.steps.is_empty() { self.stored_steps.len() } else { self.steps.len() };
+                self.stored_steps.iter().take(created).map(|step| step.table.clone()).collect()
+            }
+        }
     }
+
+    /// Returns the names of the hidden steps, the planned ones before the stored ones.
+    pub fn step_names(&self) -> impl Iterator<Item = &str> {
+        let planned = self.plan.iter().flat_map(|plan| &plan.graph).flat_map(|graph| &graph.steps);
+        planned.map(|step| step.name.as_str()).chain(self.stored_steps.iter().map(|step| step.name.as_str()))
+    }
+}
+
+fn stored_steps(plan: &ViewPlan, target: &Target) -> Vec<StoredStep> {
+    let steps = plan.graph.iter().flat_map(|graph| &graph.steps);
+    steps
+        .map(|step| StoredStep {
+            name: step.name.clone(),
+            table: step.plan.backing_table(&step.name, target),
+            query: step.query.clone(),
+        })
+        .collect()
 }
 
 /// Returns true if `name` is a table, and not a view, in the mirror's schema.

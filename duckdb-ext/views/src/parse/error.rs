@@ -21,6 +21,11 @@ impl PlanError {
         PlanError { reason: reason.into(), offset, is_final: false }
     }
 
+    /// The query is not a single step. The decomposition reports the reason if it fails too.
+    pub fn needs_steps() -> PlanError {
+        PlanError::not_incremental("a part of the query is not incremental", &Json::Null)
+    }
+
     pub fn invalid(reason: impl Into<String>, node: &Json) -> PlanError {
         PlanError { is_final: true, ..PlanError::not_incremental(reason, node) }
     }

@@ -29,8 +29,20 @@ const PURE_TABLE_FUNCTIONS: [&str; 3] = ["json_each", "json_tree", "unnest"];
 /// Functions that depend on the session, although DuckDB 1.5 lists them as consistent.
 const SESSION_FUNCTIONS: [&str; 6] =
     ["getvariable", "current_setting", "version", "current_localtime", "current_localtimestamp", "getenv"];
-/// Functions that are called without parentheses, and that DuckDB lists under other names.
-const KEYWORD_FUNCTIONS: [&str; 4] = ["current_time", "current_timestamp", "localtime", "localtimestamp"];
+/// Functions that are called without parentheses. All of them depend on the time or the session.
+const KEYWORD_FUNCTIONS: [&str; 11] = [
+    "current_catalog",
+    "current_date",
+    "current_role",
+    "current_schema",
+    "current_time",
+    "current_timestamp",
+    "current_user",
+    "localtime",
+    "localtimestamp",
+    "session_user",
+    "user",
+];
 
 /// The functions of a database by their names in lower case.
 #[derive(Debug, Default)]
@@ -96,9 +108,9 @@ impl Functions {
 /// call unless a table has a column of that name.
 pub fn check_functions(functions: &Functions, is_column: &dyn Fn(&str) -> bool, tree: &Json) -> PlanResult<()> {
     let refuse = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
-        Some(FunctionKind::Volatile) => Err(PlanError::invalid(format!("{name} is not deterministic"), node)),
+        Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(format!("{name} is not deterministic"), node)),
         Some(FunctionKind::Macro) => {
-            Err(PlanError::invalid(format!("{name} is a macro: replace it with its definition"), node))
+            Err(PlanError::not_incremental(format!("{name} is a macro: replace it with its definition"), node))
         }
         _ => Ok(()),
     };
@@ -106,7 +118,9 @@ pub fn check_functions(functions: &Functions, is_column: &dyn Fn(&str) -> bool, 
     let mut outcome = Ok(());
     columns(tree, &mut |node| {
         if let [name] = items(node, "column_names")
-            && let Some(name) = name.as_str().filter(|name| !is_column(name))
+            && let Some(name) = name
+                .as_str()
+                .filter(|name| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name))
             && outcome.is_ok()
         {
             outcome = refuse(name, node);

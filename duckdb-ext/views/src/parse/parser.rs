@@ -25,7 +25,23 @@ impl<'s> Parser<'s> {
     /// Parses one query into a tree that keeps its meaning when printed.
     pub fn read(&self, sql: &str) -> PlanResult<Json> {
         let mut statement = self.parse(sql)?;
+        self.replace_cross_joins(&mut statement, false)?;
         self.cast_numbers(&mut statement).map(|()| statement)
+    }
+
+    /// Rewrites a CROSS JOIN within another kind of join as `JOIN ... ON true`. DuckDB 1.5 prints it
+    /// as a comma, which binds less tightly (findings/duckdb-deserialize-cross-join.sh).
+    fn replace_cross_joins(&self, tree: &mut Json, is_in_join: bool) -> PlanResult<()> {
+        if is_in_join && text(tree, "ref_type") == "CROSS" {
+            tree["ref_type"] = Json::from("REGULAR");
+            tree["condition"] = self.parse("SELECT true")?["node"]["select_list"][0].take();
+        }
+        let is_join = text(tree, "type") == "JOIN" && text(tree, "ref_type") != "CROSS";
+        match tree {
+            Json::Array(items) => items.iter_mut().try_for_each(|item| self.replace_cross_joins(item, false)),
+            Json::Object(fields) => fields.values_mut().try_for_each(|field| self.replace_cross_joins(field, is_join)),
+            _ => Ok(()),
+        }
     }
 
     fn parse(&self, sql: &str) -> PlanResult<Json> {

@@ -16,7 +16,7 @@ pub struct Reference {
     /// The table name, without quotes.
     pub table: String,
     /// The byte offset of the name in the query.
-    offset: usize,
+    pub(crate) offset: usize,
     has_alias: bool,
 }
 
@@ -33,9 +33,14 @@ pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
     if tree.get("statements").and_then(Json::as_array).map_or(0, Vec::len) != 1 {
         return Err(Error::input("give one SELECT statement"));
     }
+    Ok(tables_in(&tree))
+}
+
+/// Returns the tables that a syntax tree reads, without its own common table expressions.
+pub(crate) fn tables_in(tree: &Json) -> Vec<Reference> {
     let mut finder = Finder::default();
-    finder.walk(&tree);
-    Ok(finder.found)
+    finder.walk(tree);
+    finder.found
 }
 
 /// Replaces table references in the user's query with FROM items, aliased as the tables.

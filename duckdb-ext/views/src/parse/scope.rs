@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use super::error::{PlanError, PlanResult};
 use super::functions::{Functions, calls};
 use super::source::{Relation, Source};
-use super::tree::{argument_mut, column, columns, items, normalized, qualifier, rewrite_method_call, text};
+use super::tree::{argument_mut, column, columns, items, normalized, qualifier, text};
 
 pub struct Scope<'f> {
     functions: &'f Functions,
@@ -65,6 +65,35 @@ impl<'f> Scope<'f> {
         found.first().copied().filter(|first| found.iter().all(|source| source == first))
     }
 
+    /// Returns true if equalities in `conditions` and USING connect all sources. Otherwise a
+    /// changed row is joined with all rows of another source.
+    pub fn is_connected(&self, conditions: &[&Json]) -> bool {
+        let using = self.merged.iter().map(|(_, left, right)| (*left, *right));
+        let edges: Vec<_> =
+            conditions.iter().flat_map(|condition| self.equated_sources(condition)).chain(using).collect();
+        let mut reached = vec![0];
+        while let Some((a, b)) = edges.iter().find(|(a, b)| reached.contains(a) != reached.contains(b)) {
+            reached.push(if reached.contains(a) { *b } else { *a });
+        }
+        reached.len() == self.sources.len()
+    }
+
+    /// Returns the pairs of sources between which a condition requires an equality.
+    fn equated_sources(&self, condition: &Json) -> Vec<(usize, usize)> {
+        let parts = items(condition, "children").iter().map(|part| self.equated_sources(part));
+        match text(condition, "type") {
+            "CONJUNCTION_AND" => parts.flatten().collect(),
+            "CONJUNCTION_OR" => parts
+                .reduce(|all, part| all.into_iter().filter(|pair| part.contains(pair)).collect())
+                .unwrap_or_default(),
+            "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {
+                let (left, right) = (self.sources_of(&condition["left"]), self.sources_of(&condition["right"]));
+                left.iter().flat_map(|a| right.iter().map(move |b| (*a.min(b), *a.max(b)))).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     fn named(&self, alias: &str) -> Option<usize> {
         self.sources.iter().position(|source| source.alias.eq_ignore_ascii_case(alias))
     }
@@ -82,7 +111,7 @@ impl<'f> Scope<'f> {
         }
         let plain = ["exclude_list", "replace_list", "qualified_exclude_list", "rename_list"];
         if tree["columns"] == Json::Bool(true) || plain.iter().any(|list| !items(tree, list).is_empty()) {
-            return Err(PlanError::not_incremental("name the columns: only plain * and table.* are incremental", tree));
+            return Err(PlanError::needs_steps());
         }
         let of = text(tree, "relation_name");
         let sources = self.sources.iter().enumerate();
@@ -111,21 +140,9 @@ impl<'f> Scope<'f> {
 
     fn check_part(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
         match text(tree, "class") {
-            "WINDOW" => Err(PlanError::not_incremental("a window function is not incremental", tree)),
-            "SUBQUERY" => {
-                Err(PlanError::not_incremental("a subquery is not incremental: make a view of it, and join that", tree))
-            }
-            "STAR" => Err(PlanError::not_incremental(
-                "name the columns: a star inside an expression is not incremental",
-                tree,
-            )),
-            "POSITIONAL_REFERENCE" => {
-                Err(PlanError::not_incremental("name the column: a positional reference is not incremental", tree))
-            }
+            "WINDOW" | "SUBQUERY" | "STAR" | "POSITIONAL_REFERENCE" => Err(PlanError::needs_steps()),
             "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
-            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => {
-                Err(PlanError::not_incremental("GROUPING is not incremental: with one set of groups it is 0", tree))
-            }
+            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => Err(PlanError::needs_steps()),
             "COLUMN_REF" => self.resolve(tree, context),
             "FUNCTION" => self.check_call(tree, context.clone()),
             _ => self.check_within(tree, context),
@@ -142,7 +159,6 @@ impl<'f> Scope<'f> {
 
     /// JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes the two.
     fn check_call(&self, call: &mut Json, mut context: Context<'_>) -> PlanResult<()> {
-        rewrite_method_call(call);
         let name = text(call, "function_name");
         context.groups = context.groups.filter(|_| !self.functions.is_aggregate(name));
         let index = self.functions.lambda_index(name);
@@ -156,11 +172,8 @@ impl<'f> Scope<'f> {
         self.check_part(&mut lambda["expr"], &context)?;
         // The parameter would shadow the table alias that now qualifies a column.
         let read = self.sources_of(&lambda["expr"]);
-        if let Some(name) =
-            context.parameters.iter().find(|name| self.named(name).is_some_and(|index| read.contains(&index)))
-        {
-            let reason = format!("{name} is a table too: give the parameter another name");
-            return Err(PlanError::not_incremental(reason, &lambda["lhs"]));
+        if context.parameters.iter().any(|name| self.named(name).is_some_and(|index| read.contains(&index))) {
+            return Err(PlanError::needs_steps());
         }
         *given = lambda;
         Ok(())
@@ -174,7 +187,7 @@ impl<'f> Scope<'f> {
             return Ok(());
         }
         let Some(qualified) = self.qualified(&names, context.first) else {
-            let missing = PlanError::invalid(format!("there is no column {}", names.join(".")), tree);
+            let missing = PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree);
             return self.substitute_alias(tree).then_some(()).ok_or(missing);
         };
         let mut found = tree.clone();
@@ -186,8 +199,7 @@ impl<'f> Scope<'f> {
             }
             // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not.
             if *by_all && !is_key {
-                let reason = "after GROUP BY ALL, a column in HAVING has to be among the view's: select it too";
-                return Err(PlanError::not_incremental(reason, tree));
+                return Err(PlanError::needs_steps());
             }
         }
         *tree = found;

@@ -1,4 +1,5 @@
-//! Analyzes one SELECT of a view: its joins, select list and grouping.
+//! Analyzes one SELECT that is a single step: its joins, select list and grouping. A query that is
+//! rejected here is decomposed into such steps.
 //!
 //! Inner joins and LEFT JOINs are incremental. A LEFT JOIN needs an equality condition, by which
 //! maintenance finds the left rows that gain their first match or lose their last.
@@ -9,7 +10,7 @@ use super::error::{PlanError, PlanResult};
 use super::functions::Functions;
 use super::parser::Parser;
 use super::scope::{Groups, Scope};
-use super::source::{OuterJoin, Relation, Source};
+use super::source::{Equality, OuterJoin, Relation, Size, Source};
 use super::tree::{column, items, normalized, rename_tables, text};
 use maniac_model::sql::Sql;
 
@@ -42,6 +43,8 @@ pub struct Select {
     pub items: Vec<Item>,
     pub grouping: Grouping,
     pub having: Option<Json>,
+    /// True if a changed row may have to be joined with all rows of another table.
+    pub is_cross_join: bool,
 }
 
 /// Analyzes the tree of a SELECT. `relations` resolves its table names.
@@ -79,11 +82,21 @@ pub fn read(
             tree,
         ));
     }
-    let (from, from_tree) = (parser.tables(&from)?, from);
-    Ok(Select { sources: reader.scope.sources, from, filter, from_tree, filter_tree, items: listed, grouping, having })
+    let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter_tree).collect();
+    let is_cross_join =
+        !reader.scope.is_connected(&conditions) && reader.scope.tables.iter().any(|table| table.size != Size::OneRow);
+    let (from, from_tree, sources) = (parser.tables(&from)?, from, reader.scope.sources);
+    Ok(Select { sources, from, filter, from_tree, filter_tree, items: listed, grouping, having, is_cross_join })
 }
 
-fn groups_by_all(node: &Json) -> bool {
+fn join_conditions(from: &Json) -> Vec<&Json> {
+    match text(from, "type") {
+        "JOIN" => [join_conditions(&from["left"]), join_conditions(&from["right"]), vec![&from["condition"]]].concat(),
+        _ => Vec::new(),
+    }
+}
+
+pub fn groups_by_all(node: &Json) -> bool {
     text(node, "aggregate_handling") == "FORCE_AGGREGATES"
 }
 
@@ -95,49 +108,15 @@ struct Reader<'r> {
 impl Reader<'_> {
     /// Rejects clauses that make a row depend on other groups. Returns true for SELECT DISTINCT.
     fn check_clauses(&self, node: &Json) -> PlanResult<bool> {
-        if !items(&node["cte_map"], "map").is_empty() {
-            return Err(PlanError::not_incremental(
-                "WITH is not incremental: make a view of that query, and read it here",
-                node,
-            ));
-        }
-        let mut distinct = false;
-        // The reverse order reports LIMIT rather than the ORDER BY before it.
-        for modifier in items(node, "modifiers").iter().rev() {
-            match text(modifier, "type") {
-                "DISTINCT_MODIFIER" if items(modifier, "distinct_on_targets").is_empty() => distinct = true,
-                "DISTINCT_MODIFIER" => {
-                    return Err(PlanError::not_incremental(
-                        "DISTINCT ON is not incremental: it depends on the order of the rows",
-                        node,
-                    ));
-                }
-                "ORDER_MODIFIER" => {
-                    return Err(PlanError::not_incremental(
-                        "ORDER BY is not incremental: the rows of a view have no order, so sort when you query the view",
-                        node,
-                    ));
-                }
-                _ => {
-                    return Err(PlanError::not_incremental("LIMIT is not incremental: it depends on all rows", node));
-                }
-            }
-        }
-        for (field, clause) in [("qualify", "QUALIFY"), ("sample", "a sample")] {
-            if let Some(tree) = node.get(field).filter(|tree| !tree.is_null()) {
-                return Err(PlanError::not_incremental(
-                    format!("{clause} is not incremental: it depends on all rows"),
-                    tree,
-                ));
-            }
-        }
-        if items(node, "group_sets").len() > 1 {
-            return Err(PlanError::not_incremental(
-                "GROUPING SETS, ROLLUP and CUBE are not incremental: make a view of each",
-                node,
-            ));
-        }
-        Ok(distinct)
+        let is_distinct = |modifier: &Json| {
+            text(modifier, "type") == "DISTINCT_MODIFIER" && items(modifier, "distinct_on_targets").is_empty()
+        };
+        let modifiers = items(node, "modifiers");
+        let is_plain = items(&node["cte_map"], "map").is_empty()
+            && modifiers.iter().all(is_distinct)
+            && ["qualify", "sample"].iter().all(|field| node[field].is_null())
+            && items(node, "group_sets").len() <= 1;
+        if is_plain { Ok(!modifiers.is_empty()) } else { Err(PlanError::needs_steps()) }
     }
 
     /// Records the sources in a node of the FROM clause, and replaces them with placeholders.
@@ -148,20 +127,13 @@ impl Reader<'_> {
                 let plain = matches!(text(node, "ref_type"), "REGULAR" | "CROSS");
                 let left_join = text(node, "join_type") == "LEFT";
                 if !plain || !left_join && text(node, "join_type") != "INNER" {
-                    let kind = [text(node, "ref_type"), text(node, "join_type")][usize::from(plain)].to_lowercase();
-                    return Err(PlanError::not_incremental(
-                        format!("inner and left joins are incremental, not {kind} joins"),
-                        node,
-                    ));
+                    return Err(PlanError::needs_steps());
                 }
                 let first = self.scope.sources.len();
                 self.join(parser, &mut node["left"])?;
                 let before = self.scope.sources.len();
                 if left_join && text(&node["right"], "type") != "BASE_TABLE" {
-                    return Err(PlanError::not_incremental(
-                        "a LEFT JOIN is incremental only if a table is on its right, not a join",
-                        &node["right"],
-                    ));
+                    return Err(PlanError::needs_steps());
                 }
                 self.join(parser, &mut node["right"])?;
                 let mut keys = Vec::new();
@@ -170,7 +142,7 @@ impl Reader<'_> {
                     let find = |from: usize, to: usize| (from..to).find(|index| self.scope.tables[*index].has(name));
                     if let (Some(left), Some(right)) = (find(first, before), find(before, self.scope.tables.len())) {
                         let side = |index: usize| column(&[&self.scope.sources[index].alias, name]);
-                        keys.push((left, side(left), side(right)));
+                        keys.push(Equality { source: left, sides: [side(left), side(right)], is_null_safe: false });
                         self.scope.merged.push((name.to_ascii_lowercase(), left, right));
                     }
                 }
@@ -184,18 +156,7 @@ impl Reader<'_> {
                 }
                 Ok(())
             }
-            "SUBQUERY" => Err(PlanError::not_incremental(
-                "a subquery is not incremental: make a view of it, and read that here",
-                node,
-            )),
-            "EMPTY" => Err(PlanError::not_incremental("the query reads no table", node)),
-            "TABLE_FUNCTION" => {
-                Err(PlanError::not_incremental("a table function is not incremental: read tables", node))
-            }
-            other => Err(PlanError::not_incremental(
-                format!("{} is not incremental: read tables", other.to_lowercase()),
-                node,
-            )),
+            _ => Err(PlanError::needs_steps()),
         }
     }
 
@@ -205,10 +166,7 @@ impl Reader<'_> {
             .ok_or_else(|| PlanError::invalid(format!("{name} is no table of the mirror"), node))?;
         let plain = ["sample", "at_clause"].iter().all(|field| node.get(field).is_none_or(Json::is_null));
         if !plain || !items(node, "column_name_alias").is_empty() {
-            return Err(PlanError::not_incremental(
-                "a table with a sample, an AT clause or column aliases is not incremental",
-                node,
-            ));
+            return Err(PlanError::needs_steps());
         }
         let alias = match text(node, "alias") {
             "" => name,
@@ -223,20 +181,24 @@ impl Reader<'_> {
     }
 
     /// Collects the equalities between the source at `index` and a single earlier source.
-    fn equalities(&self, condition: &Json, index: usize, keys: &mut Vec<(usize, Json, Json)>) {
+    fn equalities(&self, condition: &Json, index: usize, keys: &mut Vec<Equality>) {
         match text(condition, "type") {
             "CONJUNCTION_AND" => {
                 items(condition, "children").iter().for_each(|part| self.equalities(part, index, keys))
             }
             // Keys are looked up without the collation, which would miss matches.
-            "COMPARE_EQUAL" if !has_collation(condition) => {
+            comparison @ ("COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM") if !has_collation(condition) => {
                 let (left, right) = (&condition["left"], &condition["right"]);
                 for (outer, inner) in [(left, right), (right, left)] {
                     if let (Some(source), Some(joined)) = (self.scope.only_source(outer), self.scope.only_source(inner))
                         && source < index
                         && joined == index
                     {
-                        keys.push((source, outer.clone(), inner.clone()));
+                        keys.push(Equality {
+                            source,
+                            sides: [outer.clone(), inner.clone()],
+                            is_null_safe: comparison != "COMPARE_EQUAL",
+                        });
                     }
                 }
             }
@@ -250,10 +212,7 @@ impl Reader<'_> {
         let has_aggregate = listed.iter().any(|item| item.is_aggregate);
         let is_grouped = all || having || !items(node, "group_sets").is_empty() || has_aggregate;
         if distinct && is_grouped {
-            return Err(PlanError::not_incremental(
-                "DISTINCT in a grouped query is not incremental: leave it out, or group by every column",
-                node,
-            ));
+            return Err(PlanError::needs_steps());
         }
         if distinct {
             return Ok(Grouping::By((0..listed.len()).collect()));
@@ -264,10 +223,7 @@ impl Reader<'_> {
                 |index: &usize| !listed[*index].is_aggregate && !self.scope.sources_of(&listed[*index].tree).is_empty();
             let keys: Vec<usize> = (0..listed.len()).filter(is_key).collect();
             if keys.is_empty() && !has_aggregate {
-                return Err(PlanError::not_incremental(
-                    "GROUP BY ALL of constants alone is not incremental: write DISTINCT",
-                    node,
-                ));
+                return Err(PlanError::needs_steps());
             }
             return Ok(Grouping::By(keys));
         }
@@ -286,12 +242,7 @@ impl Reader<'_> {
                     listed.iter().position(|item| normalized(&item.tree) == normalized(&resolved))
                 }
             };
-            let index = index.ok_or_else(|| {
-                PlanError::not_incremental(
-                    "each GROUP BY expression has to be among the view's columns: select it too",
-                    expression,
-                )
-            })?;
+            let index = index.ok_or_else(PlanError::needs_steps)?;
             if !keys.contains(&index) {
                 keys.push(index);
             }
@@ -310,7 +261,7 @@ fn has_collation(tree: &Json) -> bool {
 }
 
 /// The number of a `GROUP BY 1`.
-fn ordinal(expression: &Json) -> Option<usize> {
+pub fn ordinal(expression: &Json) -> Option<usize> {
     let (value, literal) = (&expression["value"], &expression["literal"]);
     match text(expression, "class") {
         "CONSTANT" if value["type"]["id"] == "INTEGER" => usize::try_from(value["value"].as_u64()?).ok(),

@@ -11,9 +11,20 @@ use maniac_model::sql::Sql;
 pub struct Relation {
     pub name: String,
     pub columns: Vec<String>,
-    /// The FROM item used during planning. For a view this is its query, because its table may not
-    /// exist yet. `None` for a stopped view.
+    /// The FROM item used during planning. For a view it has only the types of the columns,
+    /// because its table may not exist yet. `None` for a stopped view.
     pub from: Option<Sql>,
+    pub size: Size,
+}
+
+/// A bound on the number of rows of a relation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Size {
+    OneRow,
+    /// The rows are groups, are limited in number, or are constant.
+    Groups,
+    /// There may be a row for each row of a table.
+    Table,
 }
 
 /// One occurrence of a table in a FROM clause.
@@ -32,6 +43,16 @@ pub struct OuterJoin {
     pub outer: usize,
     /// The left and the right expression of each equality.
     pub keys: Vec<(Sql, Sql)>,
+    /// The comparison of the equalities: `=` or `IS NOT DISTINCT FROM`.
+    pub operator: &'static str,
+}
+
+/// An equality in the condition of a LEFT JOIN.
+pub struct Equality {
+    /// The index of the source that the left side reads.
+    pub source: usize,
+    pub sides: [Json; 2],
+    pub is_null_safe: bool,
 }
 
 impl Relation {
@@ -42,24 +63,21 @@ impl Relation {
 
 impl OuterJoin {
     /// Keeps the equalities with one left source, preferably one that is not itself outer-joined.
-    pub fn new(
-        parser: &Parser<'_>,
-        keys: Vec<(usize, Json, Json)>,
-        sources: &[Source],
-        node: &Json,
-    ) -> PlanResult<OuterJoin> {
-        let outer = keys
-            .iter()
-            .map(|(source, ..)| *source)
-            .min_by_key(|source| (sources[*source].outer_join.is_some(), *source));
+    pub fn new(parser: &Parser<'_>, mut keys: Vec<Equality>, sources: &[Source], node: &Json) -> PlanResult<OuterJoin> {
+        let is_null_safe = keys.iter().all(|key| key.is_null_safe);
+        keys.retain(|key| key.is_null_safe == is_null_safe);
+        let outer =
+            keys.iter().map(|key| key.source).min_by_key(|source| (sources[*source].outer_join.is_some(), *source));
         let outer = outer.ok_or_else(|| {
             PlanError::not_incremental(
                 "a LEFT JOIN is incremental only if one of its conditions is an equality with a table before it",
                 node,
             )
         })?;
-        let of_outer = keys.into_iter().filter(|(source, ..)| *source == outer);
-        let keys = of_outer.map(|(_, left, right)| Ok((parser.expression(&left)?, parser.expression(&right)?)));
-        Ok(OuterJoin { outer, keys: keys.collect::<PlanResult<Vec<_>>>()? })
+        let of_outer = keys.into_iter().filter(|key| key.source == outer);
+        let keys = of_outer
+            .map(|Equality { sides: [left, right], .. }| Ok((parser.expression(&left)?, parser.expression(&right)?)));
+        let operator = if is_null_safe { "IS NOT DISTINCT FROM" } else { "=" };
+        Ok(OuterJoin { outer, keys: keys.collect::<PlanResult<Vec<_>>>()?, operator })
     }
 }

@@ -32,8 +32,19 @@ pub fn argument_mut(call: &mut Json, index: usize) -> Option<&mut Json> {
     }
 }
 
-/// Rewrites `x.abs()` as `abs(x)`. The parser takes `x` for a schema.
-pub fn rewrite_method_call(call: &mut Json) {
+/// Rewrites each `x.abs()` as `abs(x)`. The parser takes `x` for a schema.
+pub fn rewrite_method_calls(tree: &mut Json) {
+    if text(tree, "class") == "FUNCTION" {
+        rewrite_method_call(tree);
+    }
+    match tree {
+        Json::Array(items) => items.iter_mut().for_each(rewrite_method_calls),
+        Json::Object(fields) => fields.values_mut().for_each(rewrite_method_calls),
+        _ => {}
+    }
+}
+
+fn rewrite_method_call(call: &mut Json) {
     let names: Vec<&str> =
         [text(call, "catalog"), text(call, "schema")].into_iter().filter(|name| !name.is_empty()).collect();
     let has_functions = |name: &&str| ["system", "main", "pg_catalog"].iter().any(|own| own.eq_ignore_ascii_case(name));
@@ -48,6 +59,29 @@ pub fn rewrite_method_call(call: &mut Json) {
     } else if let Some(Json::Array(arguments)) = call.get_mut("arguments") {
         arguments.insert(0, json!({"name": "", "expression": value}));
         call["qualified_name"] = json!({"path": [call["function_name"]]});
+    }
+}
+
+/// Returns the operands of a set operation. DuckDB 1.5 has two, and 2.0 a list.
+pub fn operands(node: &Json) -> impl Iterator<Item = &Json> {
+    [&node["left"], &node["right"]].into_iter().filter(|side| !side.is_null()).chain(items(node, "children"))
+}
+
+/// Returns true for a call such as `struct_pack(a)`, which names a field after a column.
+pub fn has_unnamed_field(call: &Json) -> bool {
+    let is_unnamed = |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
+    ["struct_pack", "struct_insert", "struct_update", "union_value"].contains(&text(call, "function_name"))
+        && arguments(call).iter().any(is_unnamed)
+}
+
+/// Returns the aliases of all expressions in a tree.
+pub fn aliases(tree: &Json) -> Vec<&str> {
+    match tree {
+        Json::Array(items) => items.iter().flat_map(aliases).collect(),
+        Json::Object(fields) => {
+            fields.values().flat_map(aliases).chain(fields.get("alias").and_then(Json::as_str)).collect()
+        }
+        _ => Vec::new(),
     }
 }
 

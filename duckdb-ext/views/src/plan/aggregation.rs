@@ -6,12 +6,14 @@
 //!   c1          the number of non-NULL values; their sum is NULL at 0
 //!   s1          their sum
 //!   q1          their average, stored so that readers do not need the extension
+//!   h3, s3, l3  the parts of a sum of floating-point numbers, and in o3 its outliers
 //!   m2          a minimum or maximum, recomputed when its row is removed
 //! ```
 
 use super::affected_keys::{AffectedKeys, same};
 use super::average::average_expression;
 use super::column::{Column, stored_type};
+use super::float_sum;
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
 
@@ -57,6 +59,8 @@ pub struct Accumulator {
     pub data_type: Sql,
     /// The contribution of one joined row to a count or a sum. NULL contributes nothing.
     pub term: Option<Sql>,
+    /// False if a contribution cannot be subtracted again.
+    pub is_reversible: bool,
     /// The aggregate over weighted joined rows.
     total: Sql,
     /// The new value, from the stored row `v` and the delta.
@@ -79,7 +83,15 @@ impl Aggregate {
         matches!(self.kind, AggregateKind::Sum | AggregateKind::Average)
     }
 
-    fn is_extreme(&self) -> bool {
+    pub fn is_float_sum(&self) -> bool {
+        self.is_summed() && float_sum::is_float(&self.data_type)
+    }
+
+    fn as_double(&self) -> Sql {
+        if self.data_type == "DOUBLE" { sql!("({})", self.value()) } else { sql!("CAST({} AS DOUBLE)", self.value()) }
+    }
+
+    pub fn is_extreme(&self) -> bool {
         matches!(self.kind, AggregateKind::Min | AggregateKind::Max)
     }
 
@@ -117,6 +129,7 @@ impl Aggregation {
     pub fn accumulators_with(&self, target: &Target, change_of: &dyn Fn(&Sql) -> Sql) -> Vec<Accumulator> {
         let added = |name: Sql, term: Sql, total: Sql, data_type: &Sql| Accumulator {
             term: Some(term),
+            is_reversible: true,
             data_type: stored_type(target, data_type).clone(),
             total: sql!("CAST(coalesce({total}, 0) AS {})", stored_type(target, data_type)),
             merged: sql!("v.{name} + {}", change_of(&name)),
@@ -139,11 +152,27 @@ impl Aggregation {
                 let total = sql!("sum(CASE WHEN w > 0 THEN {value} ELSE -({value}) END)");
                 state.push(added(sql!("s{index}"), value, total, &data_type));
             }
-            if let (AggregateKind::Average, [.., count, sum]) = (part.kind, &state[..]) {
+            if part.is_float_sum() {
+                for (name, term) in ["h", "s", "l"].into_iter().zip(float_sum::parts(&part.as_double())) {
+                    state.push(added(
+                        sql!("{name}{index}"),
+                        term.clone(),
+                        sql!("sum({term} * w)"),
+                        &Sql::new("HUGEINT"),
+                    ));
+                }
+                let outlier = float_sum::outlier(&part.as_double());
+                let total = sql!("sum({outlier}) FILTER (WHERE w > 0)");
+                state.push(Accumulator {
+                    is_reversible: false,
+                    ..added(sql!("o{index}"), outlier, total, &Sql::new("DOUBLE"))
+                });
+            } else if let (AggregateKind::Average, [.., count, sum]) = (part.kind, &state[..]) {
                 state.push(Accumulator {
                     name: sql!("q{index}"),
                     data_type: Sql::new("DOUBLE"),
                     term: None,
+                    is_reversible: true,
                     total: average_expression(&part.data_type, &sum.total, &count.total),
                     merged: average_expression(&part.data_type, &sum.merged, &count.merged),
                     is_unchanged: Sql::new("true"),
@@ -154,6 +183,7 @@ impl Aggregation {
                     name: sql!("m{index}"),
                     data_type: stored_type(target, &part.data_type).clone(),
                     term: None,
+                    is_reversible: false,
                     total: sql!("{aggregate}({value}) FILTER (WHERE w > 0)"),
                     merged: sql!("{function}(v.m{index}, {})", change_of(&sql!("m{index}"))),
                     is_unchanged: sql!("m{index} IS NULL"),
@@ -195,6 +225,11 @@ impl Aggregation {
         let aggregates = self.parts.iter().enumerate().map(|(index, part)| match part.kind {
             AggregateKind::Rows if part.filter.is_none() => sql!("n AS a{index}"),
             AggregateKind::Rows | AggregateKind::Count => sql!("c{index} AS a{index}"),
+            AggregateKind::Sum | AggregateKind::Average if part.is_float_sum() => {
+                let sum = float_sum::total(["h", "s", "l"].map(|name| sql!("{name}{index}")), &sql!("o{index}"));
+                let value = if part.kind == AggregateKind::Sum { sum } else { sql!("{sum} / c{index}") };
+                sql!("CASE WHEN c{index} > 0 THEN {value} END AS a{index}")
+            }
             AggregateKind::Sum => {
                 let sum = typed(sql!("s{index}"), &sum_type(&part.data_type).unwrap_or_default());
                 sql!("CASE WHEN c{index} > 0 THEN {sum} END AS a{index}")
@@ -235,29 +270,35 @@ impl Aggregation {
         self.keys.iter().chain(self.parts.iter().filter(|part| part.is_extreme()).map(|part| &part.data_type))
     }
 
-    /// Returns true if an aggregate is `min` or `max`.
-    pub fn has_extremes(&self) -> bool {
-        self.parts.iter().any(Aggregate::is_extreme)
+    pub fn has_float_sums(&self) -> bool {
+        self.parts.iter().any(Aggregate::is_float_sum)
     }
 
-    /// Returns a query for the keys of the groups whose minimum or maximum the delta removes
-    /// without replacing it. Returns `None` if there is no such aggregate.
+    /// Returns true if removing a row may require the recomputation of its group.
+    pub fn has_extremes(&self) -> bool {
+        self.parts.iter().any(Aggregate::is_extreme) || self.has_float_sums()
+    }
+
+    /// Returns a query for the keys of the groups from which the delta removes an outlier, or a
+    /// minimum or maximum without replacing it. Returns `None` if there is no such aggregate.
     pub fn lost_extremes(&self, backing_table: &Sql, changes: &Sql) -> Option<Sql> {
-        let extremes = || self.parts.iter().enumerate().filter(|(_, part)| part.is_extreme());
-        if !self.has_extremes() {
+        let (mut columns, mut lost) = (Vec::new(), Vec::new());
+        for (index, part) in self.parts.iter().enumerate() {
+            if part.is_extreme() {
+                let ((aggregate, _, beyond), value) = (part.extreme(), part.value());
+                columns.push(sql!("{aggregate}({value}) FILTER (WHERE w > 0) AS m{index}"));
+                columns.push(sql!("{aggregate}({value}) FILTER (WHERE w < 0) AS g{index}"));
+                lost.push(sql!(
+                    "d.g{index} {beyond} v.m{index} AND NOT coalesce(d.m{index} {beyond} d.g{index}, false)"
+                ));
+            } else if part.is_float_sum() {
+                columns.push(sql!("count({}) FILTER (WHERE w < 0) AS g{index}", float_sum::outlier(&part.as_double())));
+                lost.push(sql!("d.g{index} > 0"));
+            }
+        }
+        if lost.is_empty() {
             return None;
         }
-        let columns = extremes().flat_map(|(index, part)| {
-            let ((aggregate, ..), value) = (part.extreme(), part.value());
-            ["m", "g"]
-                .into_iter()
-                .zip([">", "<"])
-                .map(move |(name, sign)| sql!("{aggregate}({value}) FILTER (WHERE w {sign} 0) AS {name}{index}"))
-        });
-        let lost = extremes().map(|(index, part)| {
-            let (.., beyond) = part.extreme();
-            sql!("d.g{index} {beyond} v.m{index} AND NOT coalesce(d.m{index} {beyond} d.g{index}, false)")
-        });
         let keys = self.key_names();
         let of = |side: &'static str| keys.iter().map(|key| sql!("{side}.{key}")).collect::<Vec<_>>();
         let same = same(&of("v"), &of("d"));
@@ -265,8 +306,8 @@ impl Aggregation {
         let listed = if keys.is_empty() { Sql::new("1") } else { listed.iter().joined(", ") };
         Some(sql!(
             "SELECT {listed} FROM {backing_table} AS v JOIN ({}) AS d ON {same} WHERE {}",
-            self.select(changes, columns),
-            lost.joined(" OR ")
+            self.select(changes, columns.into_iter()),
+            lost.iter().joined(" OR ")
         ))
     }
 }

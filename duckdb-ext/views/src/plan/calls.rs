@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 use super::aggregation::{Aggregate, AggregateKind, Aggregation, sum_type};
 use super::column::Column;
 use crate::parse::functions::Functions;
-use crate::parse::tree::{arguments, column, normalized, text};
+use crate::parse::tree::{arguments, column, has_unnamed_field, normalized, text};
 use maniac_model::sql::Sql;
 
 /// Collects the distinct aggregate calls of a query.
@@ -42,10 +42,7 @@ impl<'f> Calls<'f> {
             if class == "FUNCTION" && self.functions.is_aggregate(text(tree, "function_name")) {
                 return Ok(named(format!("a{}", self.call(tree, plain)?)));
             }
-            let is_unnamed = |field: &&Json| text(field, "class") == "COLUMN_REF" && text(field, "alias").is_empty();
-            let has_fields =
-                ["struct_", "union_value"].iter().any(|name| text(tree, "function_name").starts_with(name));
-            if has_fields && arguments(tree).iter().any(is_unnamed) {
+            if has_unnamed_field(tree) {
                 return Err("a struct field takes its name from a column".to_string());
             }
             if matches!(class, "COLUMN_REF" | "LAMBDA") {
@@ -108,16 +105,8 @@ impl<'f> Calls<'f> {
         for (_, mut part) in self.found {
             part.data_type =
                 part.value.and_then(|index| types.get(index)).map_or(Sql::default(), |column| column.data_type.clone());
-            match part.kind {
-                AggregateKind::Sum | AggregateKind::Average
-                    if ["FLOAT", "DOUBLE"].contains(&part.data_type.as_str()) =>
-                {
-                    return Err(format!("sums of {} depend on the order of the rows", part.data_type));
-                }
-                AggregateKind::Sum | AggregateKind::Average if sum_type(&part.data_type).is_none() => {
-                    return Err(format!("values of {} have no exact sum", part.data_type));
-                }
-                _ => (),
+            if part.is_summed() && !part.is_float_sum() && sum_type(&part.data_type).is_none() {
+                return Err(format!("values of {} have no exact sum", part.data_type));
             }
             parts.push(part);
         }

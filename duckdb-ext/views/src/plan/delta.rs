@@ -8,7 +8,7 @@
 //! is the new join minus the old join, restricted to the join keys in the delta.
 
 use super::affected_keys::all;
-use super::view_plan::JoinedRows;
+use super::step_plan::JoinedRows;
 use crate::parse::source::OuterJoin;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
@@ -18,7 +18,8 @@ use maniac_sink::Target;
 pub const DELTA: &Sql = &Sql::new("temp.main._maniac_delta");
 /// The delta, and the unchanged rows that have the same LEFT JOIN keys.
 const NEIGHBORS: &str = "temp.main._maniac_near";
-const WEIGHT: &str = "_maniac_w";
+/// The column of `DELTA` that is -1 for an old row and 1 for a new one.
+pub const WEIGHT: &str = "_maniac_w";
 
 /// A changed table and its delta.
 pub struct TableDelta<'c> {
@@ -131,7 +132,11 @@ impl TableDelta<'_> {
     fn collect_neighbors(&self, outer_join: &OuterJoin, alias: &Sql) -> Sql {
         let columns = self.columns();
         let own = self.table.output_columns().into_iter().map(|(name, _)| sql!("{alias}.{}", ident(name)));
-        let same = outer_join.keys.iter().enumerate().map(|(index, (_, inner))| sql!("{inner} = _maniac_l.l{index}"));
+        let same = outer_join
+            .keys
+            .iter()
+            .enumerate()
+            .map(|(index, (_, inner))| sql!("({inner}) {} _maniac_l.l{index}", outer_join.operator));
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NEIGHBORS} AS SELECT {}, 0 AS {WEIGHT} FROM {} AS {alias} SEMI JOIN {} ON {} WHERE {} \
              UNION ALL SELECT {columns}, {WEIGHT} FROM {}",
@@ -152,7 +157,11 @@ impl TableDelta<'_> {
 }
 
 fn join_condition(outer_join: &OuterJoin) -> Sql {
-    let same = outer_join.keys.iter().enumerate().map(|(index, (outer, _))| sql!("{outer} = _maniac_l.l{index}"));
+    let same = outer_join
+        .keys
+        .iter()
+        .enumerate()
+        .map(|(index, (outer, _))| sql!("({outer}) {} _maniac_l.l{index}", outer_join.operator));
     same.joined(" AND ")
 }
 
@@ -173,4 +182,11 @@ pub fn delta_query(old: &Sql, new: &Sql) -> Sql {
 /// Returns the statement that creates `DELTA` from the result of `delta_query`.
 pub fn create_delta(delta_query: &Sql) -> Sql {
     sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS FROM {delta_query}")
+}
+
+/// Returns a query that has a row unless the old and the new rows in `DELTA` are the same.
+pub fn net_change() -> Sql {
+    sql!(
+        "SELECT 'one' FROM (SELECT * EXCLUDE ({WEIGHT}), sum({WEIGHT}) AS _maniac_n FROM {DELTA} GROUP BY ALL) WHERE _maniac_n <> 0 LIMIT 1"
+    )
 }

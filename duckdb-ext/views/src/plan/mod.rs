@@ -9,9 +9,12 @@ pub mod average;
 pub mod calls;
 pub mod column;
 pub mod delta;
+pub mod float_sum;
 pub mod planner;
 pub mod split;
 pub mod statements;
+pub mod step_plan;
+pub mod top;
 pub mod view_plan;
 
 #[cfg(test)]

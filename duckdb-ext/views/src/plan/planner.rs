@@ -1,4 +1,4 @@
-//! Turns the query of a view into a maintenance plan, or rejects it with a reason.
+//! Plans a query as a single step.
 
 use serde_json::Value as Json;
 
@@ -6,120 +6,150 @@ use super::aggregation::Aggregation;
 use super::calls::Calls;
 use super::column::Column;
 use super::split::split;
-use super::view_plan::{Class, JoinedRows, Plan, Shape, substitute_tables};
+use super::step_plan::{Class, Cost, JoinedRows, Shape, StepPlan, substitute_tables};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::executor::Executor;
-use crate::parse::functions::{Functions, check_functions};
+use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
+use crate::parse::references::tables_in;
 use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
 use crate::parse::source::Relation;
-use crate::parse::tree::{items, normalized, rename_tables, text};
-use maniac_model::sql::{Sql, sql};
+use crate::parse::tree::{items, normalized, operands, rename_tables, text};
+use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
 
+const ROWS: &str = "each joined row is one row of the view";
+
 /// The inputs of planning.
+#[derive(Clone, Copy)]
 pub struct Planner<'p> {
     pub executor: &'p dyn Executor,
+    pub parser: &'p Parser<'p>,
     pub target: &'p Target,
     pub functions: &'p Functions,
     /// Tables and views that can be read.
     pub relations: &'p [Relation],
+    /// The mirror's views that must not be read, because that could form a cycle.
+    pub later_views: &'p [&'p str],
+}
+
+/// The maintenance of a step.
+struct Strategy {
+    class: Class,
+    reason: String,
+    joined: Vec<JoinedRows>,
+    shape: Shape,
+    is_cross_join: bool,
 }
 
 impl Planner<'_> {
-    /// Plans `sql`. With `may_refresh`, a query that is not incremental gets a full refresh plan.
-    pub fn plan(&self, sql: &str, may_refresh: bool) -> PlanResult<Plan> {
-        if let Some(index) = sql.find(PLACEHOLDER) {
-            return Err(PlanError {
-                reason: format!("names that contain {PLACEHOLDER} are reserved"),
-                offset: Some(index),
-                is_final: true,
-            });
-        }
-        let parser = Parser::new(self.executor)?;
-        let statement = parser.read(sql)?;
-        let has =
-            |relation: &Relation, name: &str| relation.columns.iter().any(|column| column.eq_ignore_ascii_case(name));
-        let is_column = |name: &str| self.relations.iter().any(|relation| has(relation, name));
-        check_functions(self.functions, &is_column, &statement)?;
-        let (query, reads) = self.query(&parser, &statement)?;
-        let columns = self.describe(&substitute_tables(&query, &|index| self.from(&reads[index])))?;
-        for (index, column) in columns.iter().enumerate() {
-            let other = columns[..index].iter().any(|other| other.name.eq_ignore_ascii_case(&column.name));
-            if other || column.name.eq_ignore_ascii_case("rowid") {
-                let reason = format!("a column called {} needs another name: give it one with AS", column.name);
-                return Err(PlanError { reason, offset: None, is_final: true });
-            }
-        }
-        let (class, reason, joined, shape) = match self.shape(&parser, &statement["node"], &columns) {
-            Err(error) if may_refresh && !error.is_final => {
-                (Class::Whole, error.message(sql), Vec::new(), Shape::Whole)
-            }
-            shape => shape?,
-        };
-        Ok(Plan { class, reason, query, reads, columns, joined, shape })
+    /// Plans a generated query as a single step.
+    pub fn step(&self, query: &Sql) -> PlanResult<StepPlan> {
+        let statement = self.parser.read(query)?;
+        self.incremental(&statement, self.unplanned(&statement)?.0)
     }
 
-    fn shape(
-        &self,
-        parser: &Parser<'_>,
-        node: &Json,
-        columns: &[Column],
-    ) -> PlanResult<(Class, String, Vec<JoinedRows>, Shape)> {
-        if text(node, "type") != "SELECT_NODE" {
-            let (mut parts, mut joined) = (Vec::new(), Vec::new());
-            let distinct = parts_of(node, &mut parts)?;
-            for part in parts {
-                let select = self.select(parser, part, columns)?;
-                if select.grouping != Grouping::None {
-                    return Err(PlanError::not_incremental(
-                        "a union of groups is not incremental: make a view of each part",
-                        part,
-                    ));
-                }
-                let row = expressions(parser, &mut select.items.iter().map(|item| &item.tree))?;
-                let row = row.iter().zip(columns).map(|(text, column)| sql!("CAST({text} AS {})", column.data_type));
-                joined.push(joined_of(&select, row.collect()));
+    /// Plans the full recomputation of a generated query.
+    pub fn whole(&self, query: &Sql) -> PlanResult<StepPlan> {
+        Ok(self.unplanned(&self.parser.read(query)?)?.0)
+    }
+
+    /// Resolves the tables and the columns of a query, and plans its full recomputation. Also
+    /// returns an error for the first table that is not the mirror's, if there is one.
+    pub fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
+        let (query, reads, foreign) = self.query(statement)?;
+        let columns = match (self.describe(&substitute_tables(&query, &|index| self.from(&reads[index]))), &foreign) {
+            (Err(error), Some(foreign)) if error.reason.contains("does not exist") => {
+                return Err(PlanError { is_final: true, ..foreign.clone() });
             }
-            let (reason, shape) = match distinct {
-                true => ("duplicate rows are counted", Shape::Aggregation(Aggregation::of_rows(columns))),
-                false => ("each joined row is one row of the view", Shape::Rows),
-            };
-            return Ok((Class::Additive, reason.to_string(), joined, shape));
+            (columns, _) => columns?,
+        };
+        let (class, cost, reason, joined) = (Class::Whole, Cost::Data, String::new(), Vec::new());
+        Ok((StepPlan { class, cost, reason, query, reads, columns, joined, shape: Shape::Whole }, foreign))
+    }
+
+    /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
+    /// group, which every change would recompute.
+    pub fn incremental(&self, statement: &Json, whole: StepPlan) -> PlanResult<StepPlan> {
+        let Strategy { class, mut reason, joined, shape, is_cross_join } =
+            self.strategy(&statement["node"], &whole.columns)?;
+        if is_cross_join {
+            reason.push_str("; a join has no equality, so its cost follows the data");
         }
-        let select = self.select(parser, node, columns)?;
+        let cost = if is_cross_join || class == Class::Whole { Cost::Data } else { Cost::Change };
+        Ok(StepPlan { class, cost, reason, joined, shape, ..whole })
+    }
+
+    fn strategy(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
+        let parser = self.parser;
+        if text(node, "type") != "SELECT_NODE" {
+            return self.union(node, columns);
+        }
+        let select = self.select(node, columns)?;
+        let strategy = |class, reason: &str, joined, shape| {
+            Ok(Strategy { class, reason: reason.to_string(), joined, shape, is_cross_join: select.is_cross_join })
+        };
         let mut listed = select.items.iter().map(|item| &item.tree);
         let Grouping::By(keys) = &select.grouping else {
-            let joined = joined_of(&select, expressions(parser, &mut listed)?);
-            return Ok((
+            return strategy(
                 Class::Additive,
-                "each joined row is one row of the view".to_string(),
-                vec![joined],
+                ROWS,
+                vec![joined_of(&select, expressions(parser, &mut listed)?)],
                 Shape::Rows,
-            ));
+            );
         };
-        match self.aggregation(parser, &select, keys)? {
+        let reason = match self.aggregation(parser, &select, keys)? {
             Ok((joined, aggregation)) => {
-                let reason = "it uses only counts, exact sums, min and max".to_string();
-                Ok((Class::Additive, reason, joined, Shape::Aggregation(aggregation)))
+                return strategy(
+                    Class::Additive,
+                    "it uses only counts, sums, min and max",
+                    joined,
+                    Shape::Aggregation(aggregation),
+                );
             }
-            Err(reason) if keys.is_empty() => {
-                let reason = format!("without groups, every change would recompute the whole view, since {reason}");
-                Err(PlanError::not_incremental(reason, node))
-            }
-            Err(reason) => {
-                let having = select.having.as_ref().map(|tree| parser.expression(tree)).transpose()?;
-                let columns = expressions(parser, &mut listed)?;
-                let row = expressions(parser, &mut keys.iter().map(|index| &select.items[*index].tree))?;
-                let shape = Shape::Groups { columns, having, keys: keys.clone() };
-                Ok((Class::Groups, reason, vec![joined_of(&select, row)], shape))
-            }
+            Err(reason) => reason,
+        };
+        let row = expressions(parser, &mut keys.iter().map(|index| &select.items[*index].tree))?;
+        // GROUP BY would read a bare number as a column position.
+        let cast = |text: &Sql| text.parse::<i128>().map_or(text.clone(), |_| sql!("CAST({text} AS VARCHAR)"));
+        let mut clauses =
+            if row.is_empty() { Sql::default() } else { sql!(" GROUP BY {}", row.iter().map(cast).joined(", ")) };
+        if let Some(having) = &select.having {
+            clauses.push(sql!(" HAVING {}", parser.expression(having)?));
         }
+        let shape = Shape::Groups { columns: expressions(parser, &mut listed)?, clauses, keys: keys.clone() };
+        strategy(
+            if keys.is_empty() { Class::Whole } else { Class::Groups },
+            &reason,
+            vec![joined_of(&select, row)],
+            shape,
+        )
+    }
+
+    fn union(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
+        let (mut parts, mut joined, mut is_cross_join) = (Vec::new(), Vec::new(), false);
+        let distinct = parts_of(node, &mut parts)?;
+        for part in parts {
+            let select = self.select(part, columns)?;
+            if select.grouping != Grouping::None {
+                return Err(PlanError::needs_steps());
+            }
+            let row = expressions(self.parser, &mut select.items.iter().map(|item| &item.tree))?;
+            let row = row.iter().zip(columns).map(|(text, column)| sql!("CAST({text} AS {})", column.data_type));
+            joined.push(joined_of(&select, row.collect()));
+            is_cross_join |= select.is_cross_join;
+        }
+        let (reason, shape) = match distinct {
+            true => ("duplicate rows are counted", Shape::Aggregation(Aggregation::of_rows(columns))),
+            false => (ROWS, Shape::Rows),
+        };
+        Ok(Strategy { class: Class::Additive, reason: reason.to_string(), joined, shape, is_cross_join })
     }
 
     /// Analyzes a SELECT. LEFT JOIN keys are cast to the type in which the join compares them,
     /// because '1' and '01' may match the same number.
-    fn select(&self, parser: &Parser<'_>, node: &Json, columns: &[Column]) -> PlanResult<Select> {
+    fn select(&self, node: &Json, columns: &[Column]) -> PlanResult<Select> {
+        let parser = self.parser;
         let mut select = select::read(parser, self.functions, &|name| self.relation(name), node)?;
         if select.items.len() != columns.len() || self.unnests_fields(parser, &select)? {
             return Err(PlanError::not_incremental(
@@ -159,7 +189,7 @@ impl Planner<'_> {
         Ok(columns.iter().take(joined.row.len()).enumerate().any(|(index, column)| column.name != format!("r{index}")))
     }
 
-    fn relation(&self, name: &str) -> Option<Relation> {
+    pub fn relation(&self, name: &str) -> Option<Relation> {
         self.relations.iter().find(|relation| relation.name.eq_ignore_ascii_case(name)).cloned()
     }
 
@@ -168,21 +198,18 @@ impl Planner<'_> {
         self.relation(name).and_then(|relation| relation.from).unwrap_or_default()
     }
 
-    /// Returns the query with placeholders for its tables, and the names of those tables.
-    fn query(&self, parser: &Parser<'_>, statement: &Json) -> PlanResult<(Sql, Vec<String>)> {
-        let mut locals = Vec::new();
-        collect_cte_names(statement, &mut locals);
-        let mut reads = Vec::new();
+    /// Returns the query with placeholders for the mirror's tables, the names of those tables, and
+    /// an error for the first other table.
+    fn query(&self, statement: &Json) -> PlanResult<(Sql, Vec<String>, Option<PlanError>)> {
+        let (tables, mut reads, mut foreign) = (tables_in(statement), Vec::new(), None);
         let mut named = statement.clone();
         let own = [self.target.schema.to_ascii_lowercase(), self.target.display_name().to_ascii_lowercase()];
         rename_tables(&mut named, &mut |prefix, name, node| {
-            let is_local = prefix.is_empty() && locals.contains(&name.to_ascii_lowercase());
-            let relation =
-                self.relation(name).filter(|_| prefix.is_empty() || own.contains(&prefix.to_ascii_lowercase()));
-            match relation {
-                Some(_) if is_local => {
-                    Err(PlanError::invalid(format!("{name} is a table too: give the query in WITH another name"), node))
-                }
+            if !tables.iter().any(|table| table.table == name && node["query_location"] == table.offset) {
+                return Ok(None);
+            }
+            let is_own = prefix.is_empty() || own.contains(&prefix.to_ascii_lowercase());
+            match self.relation(name).filter(|_| is_own) {
                 Some(Relation { from: None, .. }) => {
                     Err(PlanError::invalid(format!("it reads {name}, which has stopped"), node))
                 }
@@ -190,21 +217,24 @@ impl Planner<'_> {
                     reads.push(relation.name);
                     Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
                 }
-                None if is_local => Ok(None),
                 None => {
                     let (full_name, mirror) = (format!("{prefix}.{name}"), self.target.display_name());
                     let full_name = full_name.trim_matches('.');
                     let reason =
                         format!("it reads {full_name}, which is neither a table of {mirror} nor an earlier view");
-                    Err(PlanError::invalid(reason, node))
+                    if is_own && self.later_views.iter().any(|view| view.eq_ignore_ascii_case(name)) {
+                        return Err(PlanError::invalid(reason, node));
+                    }
+                    foreign.get_or_insert_with(|| PlanError::not_incremental(reason, node));
+                    Ok(None)
                 }
             }
         })?;
-        Ok((parser.query(&named)?, reads))
+        Ok((self.parser.query(&named)?, reads, foreign))
     }
 
     /// Returns the result columns of a query.
-    fn describe(&self, query: &Sql) -> PlanResult<Vec<Column>> {
+    pub fn describe(&self, query: &Sql) -> PlanResult<Vec<Column>> {
         let rows = self.executor.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE {query})"))?;
         let columns = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
             Ok([Some(name), Some(data_type)]) => Some(Column { name, data_type: Sql::unchecked(data_type) }),
@@ -262,34 +292,17 @@ fn parts_of<'n>(node: &'n Json, parts: &mut Vec<&'n Json>) -> PlanResult<bool> {
         parts.push(node);
         return Ok(false);
     }
-    if text(node, "setop_type") != "UNION" || !items(node, "modifiers").is_empty() {
-        return Err(PlanError::not_incremental(
-            "the only incremental set operation is a union without ORDER BY or LIMIT",
-            node,
-        ));
+    if text(node, "setop_type") != "UNION"
+        || !items(node, "modifiers").is_empty()
+        || !items(&node["cte_map"], "map").is_empty()
+    {
+        return Err(PlanError::needs_steps());
     }
     let distinct = node["setop_all"] != Json::Bool(true);
-    let sides = [&node["left"], &node["right"]].into_iter().filter(|side| !side.is_null());
-    for side in sides.chain(items(node, "children")) {
+    for side in operands(node) {
         if parts_of(side, parts)? && !distinct {
-            return Err(PlanError::not_incremental(
-                "a UNION within a UNION ALL is not incremental: make a view of it",
-                side,
-            ));
+            return Err(PlanError::needs_steps());
         }
     }
     Ok(distinct)
-}
-
-/// Collects the names of common table expressions, in lower case.
-fn collect_cte_names(tree: &Json, found: &mut Vec<String>) {
-    match tree {
-        Json::Array(items) => items.iter().for_each(|item| collect_cte_names(item, found)),
-        Json::Object(fields) => {
-            let locals = fields.get("cte_map").map_or(&[][..], |map| items(map, "map"));
-            found.extend(locals.iter().map(|local| text(local, "key").to_ascii_lowercase()));
-            fields.values().for_each(|field| collect_cte_names(field, found));
-        }
-        _ => {}
-    }
 }

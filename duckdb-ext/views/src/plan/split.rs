@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 
 use super::aggregation::{AggregateKind, Aggregation};
 use super::column::Column;
-use super::view_plan::JoinedRows;
+use super::step_plan::JoinedRows;
 use crate::parse::error::PlanResult;
 use crate::parse::parser::Parser;
 use crate::parse::select::Select;

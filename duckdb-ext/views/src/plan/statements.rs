@@ -3,7 +3,8 @@
 use super::affected_keys::{AffectedKeys, same};
 use super::column::{Column, stored_type};
 use super::delta::TableDelta;
-use super::view_plan::{Class, Plan, Shape};
+use super::step_plan::{Class, JoinedRows, Shape, StepPlan, substitute_tables};
+use super::top::Top;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
@@ -20,7 +21,7 @@ pub const LOST_EXTREMES: &Sql = &Sql::new("temp.main._maniac_lost");
 pub struct Statements<'v> {
     pub target: &'v Target,
     pub name: &'v str,
-    pub plan: &'v Plan,
+    pub plan: &'v StepPlan,
 }
 
 impl Statements<'_> {
@@ -35,7 +36,7 @@ impl Statements<'_> {
             Shape::Aggregation(aggregation) => {
                 (aggregation.totals(target, &sql!("({})", plan.rows(target))), aggregation.key_names())
             }
-            Shape::Rows | Shape::Groups { .. } | Shape::Whole => {
+            Shape::Rows | Shape::Groups { .. } | Shape::Top { .. } | Shape::Whole => {
                 let columns = plan.columns.iter().map(|Column { name, data_type }| {
                     match (ident(name), stored_type(target, data_type)) {
                         (name, stored) if stored == data_type => name,
@@ -78,6 +79,13 @@ impl Statements<'_> {
         statements
     }
 
+    /// Returns the builder of the statements for LIMIT, if the step has that shape.
+    pub fn top(&self) -> Option<Top<'_>> {
+        let Shape::Top { order, count } = &self.plan.shape else { return None };
+        let order = substitute_tables(order, &|index| sql!("r{index}"));
+        Some(Top { statements: self, columns: self.joined_columns("").iter().joined(", "), order, count: *count })
+    }
+
     /// Returns a FROM item with a WHERE clause for the affected rows of the view.
     pub fn affected_rows(&self, affected: &AffectedKeys) -> Sql {
         let keys = self.plan.keys().into_iter().map(|position| sql!("v.{}", ident(&self.plan.columns[position].name)));
@@ -91,6 +99,9 @@ impl Statements<'_> {
             Shape::Whole => Vec::new(),
             Shape::Rows => vec![self.net(changes), self.delete_rows(&affected(NET)), self.insert_rows(NET)],
             Shape::Groups { .. } => self.recompute_groups(&affected(changes)),
+            Shape::Top { .. } => {
+                self.top().map_or(Vec::new(), |top| [vec![top.effect(changes)], top.add(changes)].concat())
+            }
             Shape::Aggregation(aggregation) => {
                 let merge = aggregation.merge(self.target, &self.backing_table(), changes, &affected(changes));
                 std::iter::once(merge).chain(self.delete_empty_groups(&affected(changes))).collect()
@@ -102,7 +113,7 @@ impl Statements<'_> {
     pub fn key_types(&self) -> Vec<Sql> {
         let columns = &self.plan.columns;
         let types: Vec<&Sql> = match &self.plan.shape {
-            Shape::Rows | Shape::Whole => columns.iter().map(|column| &column.data_type).collect(),
+            Shape::Rows | Shape::Top { .. } | Shape::Whole => columns.iter().map(|column| &column.data_type).collect(),
             Shape::Groups { keys, .. } => keys.iter().map(|index| &columns[*index].data_type).collect(),
             Shape::Aggregation(aggregation) => aggregation.keys.iter().collect(),
         };
@@ -113,7 +124,9 @@ impl Statements<'_> {
     fn own_keys(&self) -> Vec<Sql> {
         let columns = &self.plan.columns;
         match &self.plan.shape {
-            Shape::Rows | Shape::Whole => columns.iter().map(|column| ident(&column.name)).collect(),
+            Shape::Rows | Shape::Top { .. } | Shape::Whole => {
+                columns.iter().map(|column| ident(&column.name)).collect()
+            }
             Shape::Groups { keys, .. } => keys.iter().map(|index| ident(&columns[*index].name)).collect(),
             Shape::Aggregation(aggregation) => aggregation.key_names(),
         }
@@ -121,23 +134,17 @@ impl Statements<'_> {
 
     /// Returns the statements that recompute the affected groups.
     pub fn recompute_groups(&self, affected: &AffectedKeys) -> Vec<Sql> {
-        // A union has no aggregates to recompute.
-        let [joined] = self.plan.joined.as_slice() else { return Vec::new() };
-        let condition = affected.condition(&joined.row[..self.own_keys().len()]);
-        let rows = match &self.plan.shape {
-            Shape::Groups { columns, having, .. } => {
+        let condition = |joined: &JoinedRows| affected.condition(&joined.row[..self.own_keys().len()]);
+        let rows = match (&self.plan.shape, self.plan.joined.as_slice()) {
+            (Shape::Groups { columns, clauses, .. }, [joined]) => {
                 let current = |index: usize| self.target.table(&joined.sources[index].table);
-                // GROUP BY would read a bare number as a column position.
-                let cast = |text: &Sql| text.parse::<i128>().map_or(text.clone(), |_| sql!("CAST({text} AS VARCHAR)"));
-                let keys = joined.row.iter().map(cast).joined(", ");
-                let having = having.as_ref().map_or(Sql::default(), |having| sql!(" HAVING {having}"));
-                let groups = joined.select(&columns.iter().joined(", "), &current, Some(&condition));
-                sql!("{groups} GROUP BY {keys}{having}")
+                sql!("{}{clauses}", joined.select(&columns.iter().joined(", "), &current, Some(&condition(joined))))
             }
-            Shape::Aggregation(aggregation) => {
-                aggregation.totals(self.target, &sql!("({})", joined.rows(self.target, Some(&condition))))
+            (Shape::Aggregation(aggregation), parts) => {
+                let rows = parts.iter().map(|joined| joined.rows(self.target, Some(&condition(joined))));
+                aggregation.totals(self.target, &sql!("({})", rows.joined(" UNION ALL ")))
             }
-            Shape::Rows | Shape::Whole => return Vec::new(),
+            _ => return Vec::new(),
         };
         let backing_table = self.backing_table();
         // The names are qualified because the delta may have columns of the same names.
@@ -164,7 +171,7 @@ impl Statements<'_> {
     }
 
     fn joined_columns(&self, row: &'static str) -> Vec<Sql> {
-        let columns = self.plan.joined.first().map_or(0, |joined| joined.row.len());
+        let columns = self.plan.joined.first().map_or(self.plan.columns.len(), |joined| joined.row.len());
         (0..columns).map(|index| sql!("{row}r{index}")).collect()
     }
 
@@ -207,12 +214,13 @@ const EXACT: [&str; 5] = ["count(", "count_star(", "sum(", "min(", "max("];
 
 /// Returns a query that compares a view with its defining query, by the row count and a checksum of
 /// the deterministic columns.
-pub fn verification_query(target: &Target, name: &str, plan: &Plan) -> Sql {
-    if matches!(plan.class, Class::Whole | Class::Query) {
+pub fn verification_query(target: &Target, name: &str, plan: &StepPlan) -> Sql {
+    if plan.shape == Shape::Whole {
         return "SELECT 'true'".into();
     }
     let is_exact = |index: usize, data_type: &str| match &plan.shape {
-        Shape::Rows => true,
+        Shape::Rows | Shape::Top { .. } => true,
+        Shape::Aggregation(aggregation) if aggregation.has_float_sums() => aggregation.positions.contains(&index),
         _ if data_type.contains("DOUBLE") || data_type.contains("FLOAT") => false,
         Shape::Groups { columns, keys, .. } => {
             keys.contains(&index) || EXACT.iter().any(|call| columns[index].starts_with(call))

@@ -11,11 +11,13 @@ use std::{env, fs};
 use super::delta::{DELTA, TableDelta};
 use super::planner::Planner;
 use super::statements::Statements;
-use super::view_plan::{Class, Plan, Shape};
+use super::step_plan::{Class, Shape, StepPlan};
+use super::view_plan::{Mode, ViewPlan};
 use crate::parse::error::PlanResult;
 use crate::parse::executor::Executor;
 use crate::parse::functions::Functions;
-use crate::parse::source::Relation;
+use crate::parse::parser::Parser;
+use crate::parse::source::{Relation, Size};
 use maniac_host::TextRow;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident};
@@ -42,18 +44,21 @@ impl Fixture {
         Fixture { path, duckdb, results }
     }
 
-    fn try_plan(&self, query: &str, may_refresh: bool) -> PlanResult<Plan> {
+    fn try_plan(&self, query: &str, mode: Mode) -> PlanResult<ViewPlan> {
         let relations = [("orders", "id region weight"), ("items", "id amount")].map(|(name, columns)| Relation {
             name: name.into(),
             columns: columns.split(' ').map(String::from).collect(),
             from: Some(ident(name)),
+            size: Size::Table,
         });
         let functions = &Functions::query(self)?;
-        Planner { executor: self, target: &target(false), functions, relations: &relations }.plan(query, may_refresh)
+        let (parser, target) = (&Parser::new(self)?, &target(false));
+        let planner = Planner { executor: self, parser, target, functions, relations: &relations, later_views: &[] };
+        ViewPlan::new(&planner, query, mode, "step_")
     }
 
-    fn plan(&self, query: &str) -> Plan {
-        self.try_plan(query, false).unwrap()
+    fn plan(&self, query: &str) -> StepPlan {
+        (*self.try_plan(query, Mode::Incremental).unwrap().definition).clone()
     }
 }
 
@@ -68,7 +73,9 @@ impl Executor for Fixture {
             assert!(output.status.success(), "{output:?}");
             let mut rows: Vec<TextRow> = serde_json::from_slice(&output.stdout).unwrap();
             if query.contains("duckdb_functions()") {
-                rows.retain(|row| matches!(row[0].as_deref(), Some("count_star" | "sum" | "max" | "random")));
+                rows.retain(|row| {
+                    matches!(row[0].as_deref(), Some("count_star" | "sum" | "max" | "median" | "random"))
+                });
                 rows.sort();
             }
             results.insert(key.clone(), rows);
@@ -99,9 +106,9 @@ fn exact_sums_are_additive() {
 }
 
 #[test]
-fn floating_point_sums_recompute_their_groups() {
-    let fixture = Fixture::open("floating_point_sums");
-    let plan = fixture.plan("SELECT sum(weight) AS total, region FROM orders GROUP BY ALL");
+fn other_aggregates_recompute_their_groups() {
+    let fixture = Fixture::open("groups");
+    let plan = fixture.plan("SELECT median(weight) AS middle, region FROM orders GROUP BY ALL");
     assert_eq!((plan.class, plan.keys()), (Class::Groups, vec![1]));
     let update = Statements { target: &target(false), name: "v", plan: &plan }.explain_update(&Sql::new("changes"));
     assert_eq!(
@@ -109,7 +116,7 @@ fn floating_point_sums_recompute_their_groups() {
         "DELETE FROM \"db\".\"shop\".\"v\" AS v WHERE EXISTS (SELECT 1 FROM (SELECT 1 AS _maniac_one, \
          r0 AS _maniac_r0 FROM changes) WHERE _maniac_r0 IS NOT DISTINCT FROM v.\"region\")"
     );
-    assert!(!fixture.try_plan("SELECT sum(weight) FROM orders", false).unwrap_err().is_final);
+    assert!(!fixture.try_plan("SELECT median(weight) FROM orders", Mode::Incremental).unwrap_err().is_final);
 }
 
 #[test]
@@ -142,17 +149,17 @@ fn union_counts_duplicates_and_union_all_keeps_them() {
 #[test]
 fn non_incremental_queries_need_a_refresh_interval() {
     let fixture = Fixture::open("non_incremental");
-    for query in ["FROM orders LIMIT 1", "SELECT row_number() OVER () FROM orders"] {
-        assert!(!fixture.try_plan(query, false).unwrap_err().is_final, "{query}");
-        assert_eq!(fixture.try_plan(query, true).unwrap().class, Class::Whole, "{query}");
+    for query in ["SELECT random() FROM orders", "SELECT row_number() OVER () FROM orders"] {
+        assert!(!fixture.try_plan(query, Mode::Incremental).unwrap_err().is_final, "{query}");
+        assert_eq!(fixture.try_plan(query, Mode::MayRefresh).unwrap().definition.class, Class::Whole, "{query}");
     }
 }
 
 #[test]
 fn invalid_queries_are_rejected_with_an_offset() {
     let fixture = Fixture::open("invalid");
-    for (query, offset) in [("SELECT random() FROM orders", 7), ("FROM other.orders", 5), ("SELECT 1 1", 9)] {
-        let error = fixture.try_plan(query, true).unwrap_err();
+    for (query, offset) in [("SELECT 1 1", 9), ("FROM _maniac_source_1", 5)] {
+        let error = fixture.try_plan(query, Mode::MayRefresh).unwrap_err();
         assert_eq!((error.is_final, error.offset), (true, Some(offset)), "{query}");
     }
 }

@@ -1,242 +1,215 @@
-//! The maintenance plan of a view.
-//!
-//! A query is decomposed into *joined rows* and an operator over them:
-//!
-//! ```text
-//!   SELECT c.region, count(*), sum(o.amount) FROM orders o JOIN customers c ON .. GROUP BY c.region
-//!
-//!   joined rows   r0 = c.region, r1 = o.amount      deltas consist of these rows
-//!   aggregation   k0 = r0, n, c1, s1                the backing table
-//!   output        k0, n, CASE WHEN c1 > 0 THEN s1   the DuckDB view that users read
-//! ```
+//! The plan of a whole view: one step, a graph of hidden steps, or a periodic refresh.
 
-use super::aggregation::{AggregateKind, Aggregation};
-use super::column::{Column, stored_type};
+use std::sync::Arc;
+
+use super::affected_keys::AffectedKeys;
+use super::column::Column;
+use super::delta::{DELTA, WEIGHT};
+use super::planner::Planner;
+use super::step_plan::{Class, Cost, StepPlan};
+use crate::decompose::decompose;
+use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::functions::check_functions;
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::source::Source;
-use maniac_model::schema::{MirrorColumn, MirrorTable};
-use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
+use crate::parse::source::{Relation, Size};
+use crate::parse::tree::{aliases, items, rewrite_method_calls, text};
+use maniac_model::schema::MirrorTable;
+use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
-/// The maintenance strategy of a view, as shown to users.
+/// The delta of a composed view's last step, projected to the view's columns `r0`, `r1`, ...
+pub const PROJECTED: &Sql = &Sql::new("temp.main._maniac_projected");
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct ViewPlan {
+    /// The query as the user wrote it. Without a `graph`, it is also the view's only step.
+    pub definition: Arc<StepPlan>,
+    pub graph: Option<Graph>,
+    /// True if the result may change although no table of the mirror does.
+    pub is_volatile: bool,
+    /// True if the query ends with ORDER BY.
+    pub is_ordered: bool,
+}
+
+/// The steps of a composed view. Each reads only tables, views and earlier steps.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Graph {
+    pub steps: Vec<HiddenStep>,
+    pub projection: Projection,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct HiddenStep {
+    pub name: String,
+    pub query: Sql,
+    pub plan: Arc<StepPlan>,
+}
+
+/// The columns and the order of a composed view, as expressions over its last step `_t0`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Projection {
+    pub columns: Vec<Sql>,
+    pub order: Vec<Sql>,
+    /// The positions of the last step's keys among the columns, if all of them are there.
+    pub key: Option<Vec<usize>>,
+}
+
+/// The maintenance that the user has asked for.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Class {
-    /// Deltas are added to the view.
-    Additive,
-    /// The affected groups are recomputed.
-    Groups,
-    /// The whole view is recomputed periodically.
-    Whole,
-    /// No rows are stored. Every read runs the query.
+pub enum Mode {
+    Incremental,
+    /// Incremental if possible, and otherwise a periodic refresh.
+    MayRefresh,
+    /// A refresh in the background, whatever the query is.
+    Deferred,
+    /// A plain view.
     Query,
 }
 
-impl Class {
-    pub fn name(self) -> &'static str {
-        match self {
-            Class::Additive => "additive",
-            Class::Groups => "groups",
-            Class::Whole => "whole",
-            Class::Query => "query",
+impl ViewPlan {
+    /// Plans the user's query. The names of its steps, if it needs any, begin with `prefix`.
+    pub fn new(planner: &Planner<'_>, sql: &str, mode: Mode, prefix: &str) -> PlanResult<ViewPlan> {
+        if let Some(index) = sql.find(PLACEHOLDER) {
+            let reason = format!("names that contain {PLACEHOLDER} are reserved");
+            return Err(PlanError { reason, offset: Some(index), is_final: true });
         }
-    }
-}
-
-/// A filtered join, and the expressions that are read from each of its rows.
-#[derive(Clone, Debug, PartialEq)]
-pub struct JoinedRows {
-    pub sources: Vec<Source>,
-    pub from: Sql,
-    pub filter: Option<Sql>,
-    pub row: Vec<Sql>,
-}
-
-/// The operator that turns joined rows into the rows of the view.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Shape {
-    /// Each joined row is a row of the view.
-    Rows,
-    /// Each joined row is the key of a group, whose `columns` are recomputed.
-    Groups { columns: Vec<Sql>, having: Option<Sql>, keys: Vec<usize> },
-    /// Joined rows consist of group keys and the arguments of additive aggregates.
-    Aggregation(Aggregation),
-    /// The query is not decomposed, and always runs in full.
-    Whole,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Plan {
-    pub class: Class,
-    pub reason: String,
-    /// The query, with a numbered `PLACEHOLDER` for each table in `reads`.
-    pub query: Sql,
-    pub reads: Vec<String>,
-    pub columns: Vec<Column>,
-    /// One for each part of a union.
-    pub joined: Vec<JoinedRows>,
-    pub shape: Shape,
-}
-
-/// Replaces each numbered `PLACEHOLDER` with the result of `table`.
-pub fn substitute_tables(text: &Sql, table: &dyn Fn(usize) -> Sql) -> Sql {
-    let mut parts = text.split(PLACEHOLDER);
-    let mut filled = parts.next().unwrap_or_default().to_string();
-    for part in parts {
-        let digits = part.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, rest) = part.split_at(digits);
-        filled.push_str(&number.parse().map_or(Sql::default(), table));
-        filled.push_str(rest);
-    }
-    Sql::unchecked(filled)
-}
-
-impl JoinedRows {
-    /// Returns a query for the current joined rows that meet `condition`.
-    pub fn rows(&self, target: &Target, condition: Option<&Sql>) -> Sql {
-        self.select(&self.columns("1"), &|index| target.table(&self.sources[index].table), condition)
-    }
-
-    /// Returns the select list: the columns `r0`, `r1`, ... and the weight `w`.
-    pub fn columns(&self, weight: impl AsSql) -> Sql {
-        let columns = self.row.iter().enumerate().map(|(index, text)| sql!("{text} AS r{index}, "));
-        sql!("{}{weight} AS w", columns.collect::<Sql>())
-    }
-
-    /// Returns a SELECT from the join, with an optional additional condition.
-    pub fn select(&self, list: &Sql, table: &dyn Fn(usize) -> Sql, condition: Option<&Sql>) -> Sql {
-        let filter = self.filter.iter().chain(condition).joined(" AND ");
-        let filter = if filter.is_empty() { filter } else { sql!(" WHERE {filter}") };
-        sql!("SELECT {list} {}{filter}", substitute_tables(&self.from, table))
-    }
-
-    /// Returns true if the text of a join condition mentions the column.
-    pub fn joins_on(&self, table: &str, column: &str) -> bool {
-        let mut sources = self.sources.iter().filter(|source| source.table == table);
-        sources.any(|source| {
-            let from = self.from.replace('"', "");
-            from.contains(&format!("{}.{column}", source.alias)) || from.contains(&format!("USING ({column})"))
-        })
-    }
-
-    /// Returns true if the table is the right side of a LEFT JOIN.
-    fn is_optional(&self, table: &str) -> bool {
-        self.sources.iter().any(|source| source.table == table && source.outer_join.is_some())
-    }
-}
-
-impl Plan {
-    /// Returns the view's query with qualified table names.
-    pub fn query(&self, target: &Target) -> Sql {
-        substitute_tables(&self.query, &|index| target.table(&self.reads[index]))
-    }
-
-    pub fn reads(&self, table: &str) -> bool {
-        self.reads.iter().any(|read| read == table)
-    }
-
-    /// Returns true if inserting into the table can remove NULL-extended joined rows.
-    pub fn is_optional(&self, table: &str) -> bool {
-        self.joined.iter().any(|joined| joined.is_optional(table))
-    }
-
-    /// Returns a query for all current joined rows.
-    pub fn rows(&self, target: &Target) -> Sql {
-        self.joined.iter().map(|joined| joined.rows(target, None)).joined(" UNION ALL ")
-    }
-
-    /// Describes the view as an input table of other views.
-    pub fn as_table(&self, name: &str) -> MirrorTable {
-        let column = |column: &Column| MirrorColumn { name: column.name.clone(), ..MirrorColumn::default() };
-        MirrorTable {
-            source: String::new(),
-            name: name.to_string(),
-            columns: self.columns.iter().map(column).collect(),
-            key: self.keys(),
-            key_is_rowid: false,
-            projection: None,
-        }
-    }
-
-    /// Returns the indexes of the group columns, or of all columns if the view is not grouped.
-    pub fn keys(&self) -> Vec<usize> {
-        match &self.shape {
-            Shape::Rows | Shape::Whole => (0..self.columns.len()).collect(),
-            Shape::Groups { keys, .. } => keys.clone(),
-            Shape::Aggregation(aggregation) => aggregation.positions.clone(),
-        }
-    }
-
-    /// Returns the reason why the target cannot store one of the column types, if any.
-    pub fn unsupported_type(&self, target: &Target) -> Option<&'static str> {
-        let types: Vec<&Sql> = match &self.shape {
-            Shape::Aggregation(aggregation) => aggregation.stored_input_types().collect(),
-            _ => self.columns.iter().map(|column| &column.data_type).collect(),
+        let mut statement = planner.parser.read(sql)?;
+        let (whole, foreign) = planner.unplanned(&statement)?;
+        rewrite_method_calls(&mut statement);
+        check_names(&whole.columns)?;
+        let aliases = aliases(&statement);
+        let is_column = |name: &str| {
+            planner.relations.iter().any(|relation| relation.has(name))
+                || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
-        types
-            .into_iter()
-            .filter(|_| target.lake)
-            .find_map(|data_type| Target::unsupported_in_lake(stored_type(target, data_type)))
+        let is_volatile = foreign.is_some() || check_functions(planner.functions, &|_| false, &statement).is_err();
+        let is_ordered =
+            items(&statement["node"], "modifiers").iter().any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
+        let single = |plan| ViewPlan { definition: Arc::new(plan), graph: None, is_volatile, is_ordered };
+        let refreshed = |class, reason: &str| single(StepPlan { class, reason: reason.to_string(), ..whole.clone() });
+        match mode {
+            Mode::Query => {
+                return Ok(refreshed(Class::Query, "it stores no rows: its query runs each time it is read"));
+            }
+            Mode::Deferred => return Ok(refreshed(Class::Whole, "it is deferred, and recomputed in the background")),
+            Mode::Incremental | Mode::MayRefresh => {}
+        }
+        let incremental =
+            foreign.map_or_else(|| check_functions(planner.functions, &is_column, &statement), Err).and_then(|()| {
+                match planner.incremental(&statement, whole.clone()) {
+                    Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
+                    Err(error) if error.is_final => return Err(error),
+                    _ => {}
+                }
+                let graph = decompose(planner, &statement, &whole.columns, prefix)?;
+                let (cost, reason) = graph.summary();
+                let definition = Arc::new(StepPlan { class: Class::Composed, reason, cost, ..whole.clone() });
+                Ok(ViewPlan { definition, graph: Some(graph), is_volatile, is_ordered })
+            });
+        match incremental {
+            Err(error) if mode == Mode::MayRefresh && !error.is_final => {
+                Ok(refreshed(Class::Whole, &error.message(sql)))
+            }
+            plan => plan,
+        }
     }
 
-    /// Returns true if the view has a floating-point column or stores an average.
-    pub fn has_floats(&self) -> bool {
-        matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.parts.iter().any(|part| part.kind == AggregateKind::Average))
-            || self.columns.iter().any(|column| matches!(column.data_type.as_str(), "DOUBLE" | "FLOAT"))
+    /// Returns true if the view is recomputed instead of maintained, or stores no rows.
+    pub fn is_whole(&self) -> bool {
+        matches!(self.definition.class, Class::Whole | Class::Query)
     }
 
-    /// Returns the name of the table that stores the view `name`.
+    /// Returns the steps of the view `name` with their names, in dependency order.
+    pub fn steps<'p>(&'p self, name: &'p str) -> Vec<(&'p str, &'p Arc<StepPlan>)> {
+        match &self.graph {
+            Some(graph) => graph.steps.iter().map(|step| (step.name.as_str(), &step.plan)).collect(),
+            None => vec![(name, &self.definition)],
+        }
+    }
+
+    /// Returns the name of the table that stores the result of the view `name`.
     pub fn backing_table(&self, name: &str, target: &Target) -> String {
-        match self.output(name, target) {
-            Some(_) => self.hidden_table_name(name),
-            None => name.to_string(),
-        }
+        self.steps(name).pop().map(|(name, plan)| plan.backing_table(name, target)).unwrap_or_default()
     }
 
-    /// Returns the query of the DuckDB view that users read, or `None` if they read the backing
-    /// table directly.
+    /// Returns the query of the DuckDB view that users read, or `None` if they read a table.
     pub fn output(&self, name: &str, target: &Target) -> Option<Sql> {
-        if self.class == Class::Query {
-            return Some(substitute_tables(&self.query, &|index| target.table_in_view(&self.reads[index])));
-        }
-        let columns = |texts: &mut dyn Iterator<Item = Sql>| {
-            let output = texts
-                .zip(&self.columns)
-                .map(|(text, Column { name, data_type })| sql!("CAST({text} AS {data_type}) AS {}", ident(name)));
-            output.joined(", ")
-        };
-        // DuckDB resolves this name in the view's own schema, whatever the database's alias is.
-        let backing = ident(&self.hidden_table_name(name));
-        match &self.shape {
-            Shape::Aggregation(aggregation) => {
-                let listed = columns(&mut aggregation.output.iter().cloned());
-                let having = aggregation.having.as_ref().map_or(Sql::default(), |having| sql!(" WHERE {having}"));
-                Some(sql!("SELECT {listed} FROM (SELECT {} FROM {backing}){having}", aggregation.values()))
-            }
-            Shape::Rows | Shape::Groups { .. } | Shape::Whole => {
-                let changed =
-                    self.columns.iter().any(|column| stored_type(target, &column.data_type) != &column.data_type);
-                let listed = || columns(&mut self.columns.iter().map(|column| ident(&column.name)));
-                changed.then(|| sql!("SELECT {} FROM {backing}", listed()))
-            }
-        }
+        let Some(Graph { steps, projection }) = &self.graph else { return self.definition.output(name, target) };
+        let order = projection.order.iter().joined(", ");
+        let order = if order.is_empty() { order } else { sql!(" ORDER BY {order}") };
+        Some(sql!(
+            "SELECT {} FROM {} AS _t0{order}",
+            self.projected(projection, &|_, name| ident(name)),
+            ident(&steps.last()?.name)
+        ))
     }
 
-    /// The counts of a split plan have a different meaning, so its table has a different name.
-    fn hidden_table_name(&self, name: &str) -> String {
-        let is_split = matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.is_split);
-        format!("_maniac_{}_{name}", if is_split { "sums" } else { "view" })
+    fn projected(&self, projection: &Projection, name_of: &dyn Fn(usize, &str) -> Sql) -> Sql {
+        let columns = projection.columns.iter().zip(&self.definition.columns).enumerate();
+        columns
+            .map(|(index, (text, Column { name, data_type }))| {
+                sql!("CAST({text} AS {data_type}) AS {}", name_of(index, name))
+            })
+            .joined(", ")
+    }
+
+    /// Describes the view as an input of other views.
+    pub fn as_table(&self, name: &str) -> MirrorTable {
+        let table = self.definition.as_table(name);
+        let key = self.graph.as_ref().and_then(|graph| graph.projection.key.clone());
+        MirrorTable { key: key.unwrap_or_else(|| table.key.clone()), ..table }
+    }
+
+    /// Describes the view to the planner of other views.
+    pub fn as_relation(&self, name: &str) -> Relation {
+        let steps = self.steps(name);
+        let is_aggregated = steps.last().is_some_and(|(_, plan)| plan.is_aggregated());
+        self.definition.as_relation(name, if is_aggregated { Size::Groups } else { Size::Table })
+    }
+
+    /// Returns the statement that turns the last step's `DELTA` into `PROJECTED`.
+    pub fn project_delta(&self, projection: &Projection) -> Sql {
+        let columns = self.projected(projection, &|index, _| sql!("r{index}"));
+        sql!("CREATE OR REPLACE TEMP TABLE {PROJECTED} AS SELECT {columns}, {WEIGHT} AS w FROM {DELTA} AS _t0")
+    }
+
+    /// Returns the statement that turns `PROJECTED` into the view's `DELTA`, which must have all
+    /// old and all new rows of each changed key. `affected` is needed if the step's keys are
+    /// hidden: the view may then have unchanged copies of a changed row.
+    pub fn complete_delta(&self, view: &Sql, affected: Option<&AffectedKeys>) -> Sql {
+        let names: Vec<Sql> = self.definition.columns.iter().map(|column| ident(&column.name)).collect();
+        let numbered = (0..names.len()).map(|index| sql!("r{index}")).joined(", ");
+        let rows = affected.map_or(PROJECTED.clone(), |affected| {
+            let condition = affected.condition(&names.iter().map(|name| sql!("v.{name}")).collect::<Vec<_>>());
+            sql!(
+                "(WITH _maniac_new({numbered}) AS (SELECT * FROM {view} AS v WHERE {condition}) SELECT *, 1 AS w FROM _maniac_new \
+                 UNION ALL SELECT {numbered}, -1 FROM (SELECT {numbered}, unnest(range(CAST(sum(w) AS BIGINT))) \
+                 FROM (SELECT *, 1 AS w FROM _maniac_new UNION ALL SELECT {numbered}, -w FROM {PROJECTED}) GROUP BY {numbered}))"
+            )
+        });
+        let columns = names.iter().enumerate().map(|(index, name)| sql!("r{index} AS {name}")).joined(", ");
+        sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS SELECT {columns}, w AS {WEIGHT} FROM {rows}")
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn placeholders_are_substituted() {
-        let filled = substitute_tables(&Sql::new("FROM _maniac_source_1 AS o JOIN _maniac_source_10 AS i"), &|index| {
-            sql!("<{index}>")
-        });
-        assert_eq!(filled, "FROM <1> AS o JOIN <10> AS i");
+impl Graph {
+    /// Returns the highest cost of a step, and a description that names such a step.
+    fn summary(&self) -> (Cost, String) {
+        let count = if self.steps.len() == 1 { "1 step".to_string() } else { format!("{} steps", self.steps.len()) };
+        match self.steps.iter().position(|step| step.plan.cost == Cost::Data) {
+            Some(index) => (Cost::Data, format!("it has {count}, and the cost of step {} follows the data", index + 1)),
+            None => (Cost::Change, format!("it has {count}, whose cost follows the change")),
+        }
     }
+}
+
+fn check_names(columns: &[Column]) -> PlanResult<()> {
+    for (index, column) in columns.iter().enumerate() {
+        let other = columns[..index].iter().any(|other| other.name.eq_ignore_ascii_case(&column.name));
+        if other || column.name.eq_ignore_ascii_case("rowid") {
+            let reason = format!("a column called {} needs another name: give it one with AS", column.name);
+            return Err(PlanError { reason, offset: None, is_final: true });
+        }
+    }
+    Ok(())
 }

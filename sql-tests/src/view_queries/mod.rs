@@ -1,7 +1,10 @@
 //! Random queries over a few related tables, and random changes of these: keys and values are few,
 //! so that rows meet, groups empty and come back, and NULLs are everywhere.
 
+mod composed;
+
 use crate::dice::Dice;
+pub use composed::composed;
 
 /// What a column is filled with.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -106,7 +109,7 @@ pub fn tables() -> Vec<Relation> {
     ]
 }
 
-/// A random query within what materialized views follow, and its columns. `joins` is how many it
+/// A random query that a materialized view maintains in one or two steps, and its columns. `joins` is how many it
 /// has at most.
 pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Vec<(String, Fill)>) {
     if dice.chance(12) {
@@ -197,6 +200,11 @@ struct Query<'d> {
 impl Query<'_> {
     /// The FROM clause, and perhaps a WHERE.
     fn from(&mut self, joins: u64) -> String {
+        let from = self.joins(joins);
+        if self.dice.chance(40) { format!("{from} WHERE {}", self.condition()) } else { from }
+    }
+
+    fn joins(&mut self, joins: u64) -> String {
         let first = self.dice.pick(self.relations);
         self.tables.push(("t0".to_string(), first));
         let mut from = format!("FROM {} AS t0", first.name);
@@ -215,7 +223,7 @@ impl Query<'_> {
             let more = if self.dice.chance(15) { format!(" AND {}", self.condition()) } else { String::new() };
             from = format!("{from} {join} {} AS {alias} ON {known} = {alias}.{own}{more}", relation.name);
         }
-        if self.dice.chance(40) { format!("{from} WHERE {}", self.condition()) } else { from }
+        from
     }
 
     /// A column, if there seems to be such a one.
@@ -279,7 +287,7 @@ impl Query<'_> {
         let (exact, of_exact) = self.column(&Fill::is_exact);
         let (number, of_number) = self.column(&Fill::is_number);
         // Without groups, only what adds up is followed.
-        match self.dice.below(if grouped { 13 } else { 8 }) {
+        match self.dice.below(if grouped { 13 } else { 10 }) {
             0 => ("count(*)".to_string(), Fill::Number),
             1 => (format!("count({any})"), Fill::Number),
             2 => (format!("sum({exact})"), of_exact),

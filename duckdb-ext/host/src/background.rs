@@ -1,0 +1,71 @@
+//! Runs a statement on a connection and a thread of its own.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle};
+
+use crate::exit::busy;
+use crate::sessions::Lease;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::Sql;
+use parking_lot::Mutex;
+
+/// A statement that runs in the background. Dropping it interrupts the statement, runs the cleanup,
+/// and waits for the thread.
+pub struct BackgroundStatement {
+    outcome: Arc<OnceLock<Mutex<Option<Error>>>>,
+    is_cancelled: Arc<AtomicBool>,
+    /// The thread runs the cleanup when this is dropped.
+    in_use: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl BackgroundStatement {
+    /// Runs `statement` in the open transaction of `session`, and commits. The caller can thus fix
+    /// the snapshot that the statement reads.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be started.
+    pub fn start(session: Lease, statement: Sql, cleanup: Sql) -> Result<BackgroundStatement> {
+        let (in_use, released): (Sender<()>, Receiver<()>) = mpsc::channel();
+        let (outcome, is_cancelled) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
+        let (result, flag) = (outcome.clone(), is_cancelled.clone());
+        let work = move || {
+            if let Some(_busy) = busy() {
+                let must_stop = || flag.load(Ordering::Acquire) || busy().is_none();
+                let ran = session.run_cancellable(&statement, &must_stop).and_then(|_| session.run("COMMIT"));
+                let error = ran.inspect_err(|_| drop(session.run("ROLLBACK"))).err();
+                result.get_or_init(|| Mutex::new(error));
+            }
+            released.iter().for_each(drop);
+            match busy() {
+                Some(_busy) => {
+                    drop(session.run(&cleanup));
+                    drop(session);
+                }
+                None => std::mem::forget(session),
+            }
+        };
+        let thread = thread::Builder::new().name("maniac refresh".to_string()).spawn(work).map_err(Error::source)?;
+        Ok(BackgroundStatement { outcome, is_cancelled, in_use: Some(in_use), thread: Some(thread) })
+    }
+
+    /// Returns true once the statement has committed or failed.
+    pub fn is_finished(&self) -> bool {
+        self.outcome.get().is_some()
+    }
+
+    /// Takes the error of a statement that has failed.
+    pub fn take_error(&self) -> Option<Error> {
+        self.outcome.get()?.lock().take()
+    }
+}
+
+impl Drop for BackgroundStatement {
+    fn drop(&mut self) {
+        self.is_cancelled.store(true, Ordering::Release);
+        self.in_use = None;
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}

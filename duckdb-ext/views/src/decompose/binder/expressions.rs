@@ -1,0 +1,197 @@
+//! Binds expressions. A call keeps its own SQL text as a template, so that only names, subqueries
+//! and a few operators have to be understood.
+
+use serde_json::Value as Json;
+
+use super::Binder;
+use crate::decompose::expression::{Expr, Operator, Subquery, SubqueryKind};
+use crate::decompose::namespace::lookup;
+use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::select::PLACEHOLDER;
+use crate::parse::tree::{arguments, column, columns, has_unnamed_field, items, normalized, text};
+use maniac_model::sql::Sql;
+
+const COMPARISONS: [(&str, &str); 6] = [
+    ("COMPARE_EQUAL", "="),
+    ("COMPARE_NOTEQUAL", "<>"),
+    ("COMPARE_LESSTHAN", "<"),
+    ("COMPARE_LESSTHANOREQUALTO", "<="),
+    ("COMPARE_GREATERTHAN", ">"),
+    ("COMPARE_GREATERTHANOREQUALTO", ">="),
+];
+const ARITHMETIC: [&str; 6] = ["+", "-", "*", "/", "//", "%"];
+
+/// The context in which a name is resolved.
+#[derive(Clone, Default)]
+pub struct Context<'c> {
+    /// The parameters of the enclosing lambdas.
+    pub parameters: Vec<String>,
+    /// In HAVING, outside its aggregates: the group keys, and true after GROUP BY ALL.
+    pub group_keys: Option<(&'c [Expr], bool)>,
+}
+
+impl<'p> Binder<'p> {
+    pub(super) fn expression(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
+        match text(tree, "class") {
+            "COLUMN_REF" => self.name(tree, context),
+            "SUBQUERY" => self.expression_subquery(tree, context),
+            "STAR" => Err(PlanError::not_incremental(
+                "name the columns: a star inside an expression is not incremental",
+                tree,
+            )),
+            "POSITIONAL_REFERENCE" => {
+                Err(PlanError::not_incremental("name the column: a positional reference is not incremental", tree))
+            }
+            "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
+            _ if has_unnamed_field(tree) => {
+                Err(PlanError::not_incremental("name each field of the struct, as in {a: a}", tree))
+            }
+            _ => self.call(tree, context.clone()),
+        }
+    }
+
+    /// Resolves a name as a lambda parameter, or else as a column or an alias of the innermost
+    /// query that has one. In HAVING, an alias precedes a column that is not a group key.
+    fn name(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
+        let names: Vec<&str> = items(tree, "column_names").iter().filter_map(Json::as_str).collect();
+        if context.parameters.iter().any(|name| names.first().is_some_and(|first| first.eq_ignore_ascii_case(name))) {
+            return Ok(Expr::Call {
+                operator: Operator::Other,
+                template: self.template(tree, &[])?,
+                arguments: Vec::new(),
+            });
+        }
+        for (depth, scope) in self.scopes.iter().rev().enumerate() {
+            let alias = lookup(&scope.aliases, names[0]).filter(|_| names.len() == 1);
+            match (scope.column(&names), context.group_keys.filter(|_| depth == 0)) {
+                (Some(column), Some((keys, by_all))) if by_all || !keys.contains(&column) => {
+                    // DuckDB 1.5 adds such a column to the group keys, and 2.0 does not.
+                    if by_all && alias.is_none() && !keys.contains(&column) {
+                        let reason = "after GROUP BY ALL, a column in HAVING has to be among the view's: select it too";
+                        return Err(PlanError::not_incremental(reason, tree));
+                    }
+                    return Ok(alias.cloned().unwrap_or(column));
+                }
+                (Some(column), _) => return Ok(column),
+                (None, _) => {}
+            }
+            let is_computed = |value: &Expr| value.is(Operator::Aggregate) || value.is_window();
+            match alias {
+                Some(value) if depth > 0 && value.contains(&is_computed) => break,
+                Some(value) => return Ok(value.clone()),
+                None => {}
+            }
+        }
+        Err(PlanError::not_incremental(format!("there is no column {}", names.join(".")), tree))
+    }
+
+    fn expression_subquery(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
+        let (select, _) = self.query(&tree["subquery"]["node"])?;
+        let comparison = COMPARISONS.iter().find(|(name, _)| *name == text(tree, "comparison_type"));
+        let (kind, operands) = match (text(tree, "subquery_type"), comparison) {
+            ("SCALAR", _) => (SubqueryKind::Scalar, Vec::new()),
+            ("EXISTS", _) => (SubqueryKind::Exists, Vec::new()),
+            ("ANY", Some((_, operator))) => {
+                let is_row = select.columns.len() > 1 && text(&tree["child"], "function_name") == "row";
+                (SubqueryKind::Any(operator), if is_row { arguments(&tree["child"]) } else { vec![&tree["child"]] })
+            }
+            _ => return Err(PlanError::not_incremental("this kind of subquery is not incremental", tree)),
+        };
+        let operands = operands.into_iter().map(|operand| self.expression(operand, context));
+        Ok(Expr::Subquery(Box::new(Subquery { kind, operands: operands.collect::<PlanResult<_>>()?, select })))
+    }
+
+    fn call(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
+        let operator = self.operator(tree);
+        context.group_keys = context.group_keys.filter(|_| operator != Operator::Aggregate);
+        // JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes them.
+        let lambda_index = self.planner.functions.lambda_index(text(tree, "function_name"));
+        let lambda = lambda_index.and_then(|index| arguments(tree).get(index).copied());
+        let mut children: Vec<&Json> = items(tree, "partitions").iter().collect();
+        let fields = tree.as_object().into_iter().flatten().filter(|(name, _)| *name != "partitions");
+        fields.for_each(|(_, field)| collect_expressions(field, &mut children));
+        // The omitted bounds of a slice are constants that have no text of their own.
+        children.retain(|child| text(tree, "type") != "ARRAY_SLICE" || text(child, "class") != "CONSTANT");
+        let mut bound = Vec::new();
+        for child in &children {
+            let is_lambda =
+                lambda.is_some_and(|lambda| std::ptr::eq(lambda, *child)) && text(child, "class") == "LAMBDA";
+            bound.push(if is_lambda {
+                self.lambda(child, context.clone())?
+            } else {
+                self.expression(child, &context)?
+            });
+        }
+        let call = Expr::Call { operator, template: self.template(tree, &children)?, arguments: bound };
+        if operator == Operator::Aggregate
+            && call.columns().iter().map(|column| column.relation).max().is_some_and(|last| last < self.first_relation)
+        {
+            return Err(PlanError::not_incremental("an aggregate of outer columns alone is not incremental", tree));
+        }
+        Ok(call)
+    }
+
+    fn lambda(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
+        let names = |parameter: &'p Json| items(parameter, "column_names").iter().filter_map(Json::as_str);
+        columns(&tree["lhs"], &mut |parameter| context.parameters.extend(names(parameter).map(str::to_string)));
+        let arguments = vec![self.expression(&tree["expr"], &context)?];
+        Ok(Expr::Call { operator: Operator::Other, template: self.template(tree, &[&tree["expr"]])?, arguments })
+    }
+
+    fn operator(&self, tree: &Json) -> Operator {
+        let name = text(tree, "function_name");
+        match (text(tree, "class"), text(tree, "type")) {
+            ("CONSTANT", _) => Operator::Literal,
+            ("COLLATE", _) => Operator::Collate,
+            ("WINDOW", _) => Operator::Window { partitions: items(tree, "partitions").len() },
+            ("FUNCTION", _) if self.planner.functions.is_aggregate(name) => Operator::Aggregate,
+            ("FUNCTION", _) if ["unnest", "unlist"].contains(&name) => Operator::Unnest,
+            ("FUNCTION", _) if ARITHMETIC.contains(&name) => Operator::Strict,
+            (_, "CONJUNCTION_AND") => Operator::And,
+            (_, "COMPARE_EQUAL") => Operator::Equal,
+            (_, "OPERATOR_IS_NOT_NULL") => Operator::IsNotNull,
+            (_, "GROUPING_FUNCTION") => Operator::Grouping,
+            (_, "OPERATOR_CAST" | "OPERATOR_NOT") => Operator::Strict,
+            (_, kind) if COMPARISONS.iter().any(|(name, _)| *name == kind) => Operator::Strict,
+            _ => Operator::Other,
+        }
+    }
+
+    /// Prints `tree` with a numbered placeholder for each of `children`.
+    pub(super) fn template(&mut self, tree: &Json, children: &[&Json]) -> PlanResult<Sql> {
+        let shape = with_placeholders(tree, children);
+        let key = normalized(&shape).to_string();
+        if let Some(template) = self.templates.get(&key) {
+            return Ok(template.clone());
+        }
+        let template = self.planner.parser.expression(&shape)?;
+        self.templates.insert(key, template.clone());
+        Ok(template)
+    }
+}
+
+/// Collects the outermost expressions in a part of a tree. DuckDB 2.0 also gives types a class.
+fn collect_expressions<'t>(tree: &'t Json, found: &mut Vec<&'t Json>) {
+    match (tree, text(tree, "class")) {
+        (Json::Array(items), _) => items.iter().for_each(|item| collect_expressions(item, found)),
+        (Json::Object(fields), "") => fields.values().for_each(|field| collect_expressions(field, found)),
+        (_, "" | "TYPE") => {}
+        _ => found.push(tree),
+    }
+}
+
+/// Copies a tree, and replaces `children`. Their aliases are kept, because they name arguments.
+fn with_placeholders(tree: &Json, children: &[&Json]) -> Json {
+    if let Some(index) = children.iter().position(|child| std::ptr::eq(*child, tree)) {
+        let mut placeholder = column(&[&format!("{PLACEHOLDER}{index}")]);
+        placeholder["alias"] = Json::from(text(tree, "alias"));
+        return placeholder;
+    }
+    match tree {
+        Json::Array(items) => items.iter().map(|item| with_placeholders(item, children)).collect(),
+        Json::Object(fields) => Json::Object(
+            fields.iter().map(|(name, field)| (name.clone(), with_placeholders(field, children))).collect(),
+        ),
+        other => other.clone(),
+    }
+}

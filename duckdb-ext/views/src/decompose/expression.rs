@@ -1,0 +1,200 @@
+//! Bound expressions, in which every name is resolved to a column of a numbered relation.
+
+use super::query::Select;
+use crate::parse::select::PLACEHOLDER;
+use maniac_model::sql::{Sql, sql};
+
+/// A column of one occurrence of a table, a subquery or a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ColumnId {
+    pub relation: usize,
+    pub index: usize,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Expr {
+    Column(ColumnId),
+    /// Any other expression. `template` has a numbered `PLACEHOLDER` for each argument.
+    Call {
+        operator: Operator,
+        template: Sql,
+        arguments: Vec<Expr>,
+    },
+    Subquery(Box<Subquery>),
+}
+
+/// The properties of a call that the decomposition depends on.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Operator {
+    Literal,
+    And,
+    Equal,
+    /// Returns NULL if an argument is NULL.
+    Strict,
+    IsNotNull,
+    Aggregate,
+    /// The first arguments are the PARTITION BY keys.
+    Window {
+        partitions: usize,
+    },
+    Grouping,
+    Collate,
+    Unnest,
+    Other,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Subquery {
+    pub kind: SubqueryKind,
+    /// The left side of `IN` or `ANY`: one expression for each column of the subquery.
+    pub operands: Vec<Expr>,
+    pub select: Select,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum SubqueryKind {
+    Scalar,
+    Exists,
+    /// `ANY` with this comparison operator. `IN` is `= ANY`, and `ALL` is a negated `ANY`.
+    Any(&'static str),
+}
+
+impl Expr {
+    pub fn column(relation: usize, index: usize) -> Expr {
+        Expr::Column(ColumnId { relation, index })
+    }
+
+    /// Builds a call from a template in which `$0`, `$1`, ... stand for the arguments.
+    pub fn call(operator: Operator, template: &str, arguments: &[&Expr]) -> Expr {
+        let template = Sql::unchecked(template.replace('$', PLACEHOLDER));
+        Expr::Call { operator, template, arguments: arguments.iter().copied().cloned().collect() }
+    }
+
+    pub fn literal(text: impl Into<Sql>) -> Expr {
+        Expr::Call { operator: Operator::Literal, template: text.into(), arguments: Vec::new() }
+    }
+
+    pub fn cast(self, data_type: &Sql) -> Expr {
+        let template = sql!("CAST({PLACEHOLDER}0 AS {data_type})");
+        Expr::Call { operator: Operator::Strict, template, arguments: vec![self] }
+    }
+
+    pub fn equals(&self, other: &Expr) -> Expr {
+        Expr::call(Operator::Equal, "$0 = $1", &[self, other])
+    }
+
+    pub fn is_not_null(&self) -> Expr {
+        Expr::call(Operator::IsNotNull, "$0 IS NOT NULL", &[self])
+    }
+
+    /// Returns this expression where `condition` is true, and `otherwise` elsewhere.
+    pub fn when(&self, condition: &Expr, otherwise: &Expr) -> Expr {
+        Expr::call(Operator::Other, "CASE WHEN $0 THEN $1 ELSE $2 END", &[condition, self, otherwise])
+    }
+
+    /// Returns the conjunction of `conditions`, which is true if there are none.
+    pub fn all(conditions: Vec<Expr>) -> Expr {
+        let and = |left: Expr, right: Expr| Expr::call(Operator::And, "$0 AND $1", &[&left, &right]);
+        conditions.into_iter().reduce(and).unwrap_or(Expr::literal("true"))
+    }
+
+    pub fn conjuncts(self) -> Vec<Expr> {
+        match self {
+            Expr::Call { operator: Operator::And, arguments, .. } => {
+                arguments.into_iter().flat_map(Expr::conjuncts).collect()
+            }
+            other => vec![other],
+        }
+    }
+
+    pub fn is(&self, wanted: Operator) -> bool {
+        matches!(self, Expr::Call { operator, .. } if *operator == wanted)
+    }
+
+    pub fn is_window(&self) -> bool {
+        matches!(self, Expr::Call { operator: Operator::Window { .. }, .. })
+    }
+
+    pub fn is_subquery(&self) -> bool {
+        matches!(self, Expr::Subquery(_))
+    }
+
+    /// Returns the direct subexpressions that belong to the same SELECT.
+    pub fn arguments(&self) -> &[Expr] {
+        match self {
+            Expr::Column(_) => &[],
+            Expr::Call { arguments, .. } => arguments,
+            Expr::Subquery(subquery) => &subquery.operands,
+        }
+    }
+
+    pub fn arguments_mut(&mut self) -> &mut [Expr] {
+        match self {
+            Expr::Column(_) => &mut [],
+            Expr::Call { arguments, .. } => arguments,
+            Expr::Subquery(subquery) => &mut subquery.operands,
+        }
+    }
+
+    /// Appends the outermost matching subexpressions to `found`, without duplicates. It does not
+    /// look into subqueries.
+    pub fn find(&self, matches: &dyn Fn(&Expr) -> bool, found: &mut Vec<Expr>) {
+        if !matches(self) {
+            self.arguments().iter().for_each(|argument| argument.find(matches, found));
+        } else if !found.contains(self) {
+            found.push(self.clone());
+        }
+    }
+
+    pub fn contains(&self, matches: &dyn Fn(&Expr) -> bool) -> bool {
+        matches(self) || self.arguments().iter().any(|argument| argument.contains(matches))
+    }
+
+    /// Replaces each occurrence of `from[i]` with `to[i]`. It does not look into subqueries.
+    pub fn replace(&mut self, from: &[Expr], to: &[Expr]) {
+        match from.iter().position(|other| other == self) {
+            Some(index) => *self = to[index].clone(),
+            None => self.arguments_mut().iter_mut().for_each(|argument| argument.replace(from, to)),
+        }
+    }
+
+    /// Replaces the outermost subexpressions for which `replacement` returns a value, also within
+    /// subqueries.
+    pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
+        if let Some(new) = replacement(self) {
+            *self = new;
+            return;
+        }
+        self.arguments_mut().iter_mut().for_each(|argument| argument.rewrite(replacement));
+        if let Expr::Subquery(subquery) = self {
+            subquery.select.rewrite(replacement);
+        }
+    }
+
+    /// Returns the columns that the expression reads, except those of its own subqueries.
+    pub fn columns(&self) -> Vec<ColumnId> {
+        let mut found: Vec<ColumnId> = self.arguments().iter().flat_map(Expr::columns).collect();
+        match self {
+            Expr::Column(column) => found.push(*column),
+            Expr::Subquery(subquery) => found.extend(subquery.select.outer_columns()),
+            Expr::Call { .. } => {}
+        }
+        found
+    }
+
+    /// Returns true if the value must be NULL when the columns that `is_null` accepts are NULL.
+    pub fn is_null_with(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
+        match self {
+            Expr::Column(column) => is_null(*column),
+            Expr::Call { operator: Operator::Equal | Operator::Strict, arguments, .. } => {
+                arguments.iter().any(|argument| argument.is_null_with(is_null))
+            }
+            _ => self.is(Operator::Literal) && *self == Expr::literal("NULL"),
+        }
+    }
+
+    /// Returns true if the condition cannot be true when those columns are NULL.
+    pub fn rejects_null(&self, is_null: &dyn Fn(ColumnId) -> bool) -> bool {
+        self.is_null_with(is_null) || self.is(Operator::IsNotNull) && self.arguments()[0].is_null_with(is_null)
+    }
+}

@@ -1,0 +1,165 @@
+//! Filtered joins of stored relations, which are what a single step can read.
+
+use super::expression::{ColumnId, Expr, Operator};
+use super::query::SortKey;
+use super::refuse;
+use crate::parse::error::PlanResult;
+use crate::parse::source::{Relation, Size};
+use crate::plan::step_plan::substitute_tables;
+use maniac_model::sql::{Joined, Sql, ident, sql};
+
+/// One occurrence of a table, a view or a step in a join.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub id: usize,
+    pub relation: Relation,
+    /// The number of leading columns that are unique together, if known.
+    pub unique_columns: Option<usize>,
+    /// The conditions of a LEFT JOIN. `None` for an inner join.
+    pub on: Option<Vec<Expr>>,
+    /// True if the source computes a subquery of an expression. It then never duplicates a row.
+    pub is_subquery: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Join {
+    pub sources: Vec<Source>,
+    pub filter: Vec<Expr>,
+    /// The order that an ORDER BY has given to the rows.
+    pub order: Vec<SortKey>,
+}
+
+/// The result of a query: expressions over a join.
+#[derive(Clone, Debug)]
+pub struct Rows {
+    pub join: Join,
+    pub columns: Vec<Expr>,
+}
+
+impl Source {
+    pub fn new(id: usize, relation: Relation) -> Source {
+        Source { id, relation, unique_columns: None, on: None, is_subquery: false }
+    }
+
+    /// Returns all columns of this source alone.
+    pub fn rows(self) -> Rows {
+        let columns = (0..self.relation.columns.len()).map(|index| Expr::column(self.id, index)).collect();
+        Rows { join: Join { sources: vec![self], ..Join::default() }, columns }
+    }
+}
+
+impl Join {
+    /// Forms the cross product with `other`.
+    pub fn append(&mut self, other: Join) {
+        self.sources.extend(other.sources);
+        self.filter.extend(other.filter);
+        if self.order.is_empty() {
+            self.order = other.order;
+        }
+    }
+
+    /// Adds a condition without subqueries. A LEFT JOIN whose unmatched rows it rejects becomes an
+    /// inner join, which is cheaper to maintain.
+    pub fn add_filter(&mut self, condition: Expr) {
+        let mut conditions = condition.conjuncts();
+        while let Some(condition) = conditions.pop() {
+            for source in &mut self.sources {
+                let id = source.id;
+                conditions.extend(
+                    source
+                        .on
+                        .take_if(|_| condition.rejects_null(&|column| column.relation == id))
+                        .into_iter()
+                        .flatten(),
+                );
+            }
+            if condition != Expr::literal("true") {
+                self.filter.push(condition);
+            }
+        }
+    }
+
+    /// Returns the size of the largest source.
+    pub fn size(&self) -> Size {
+        self.sources.iter().map(|source| source.relation.size).max().unwrap_or(Size::OneRow)
+    }
+
+    /// Returns a join that has at least the values of `columns` that this one has, without the
+    /// subqueries that they do not need.
+    pub fn without_subqueries(&self, columns: &[ColumnId]) -> Join {
+        let is_kept =
+            |column: &ColumnId| self.sources.iter().any(|source| source.id == column.relation && !source.is_subquery);
+        let mut join = self.clone();
+        let conditions =
+            self.sources.iter().filter(|source| !source.is_subquery).flat_map(|source| source.on.iter().flatten());
+        if columns.iter().copied().chain(conditions.flat_map(Expr::columns)).all(|column| is_kept(&column)) {
+            join.sources.retain(|source| !source.is_subquery);
+            join.filter.retain(|condition| condition.columns().iter().all(is_kept));
+        }
+        join
+    }
+
+    /// Prints an expression. Source `i` has the alias `_ti`, so that equal steps have equal texts.
+    pub fn print(&self, value: &Expr) -> PlanResult<Sql> {
+        match value {
+            Expr::Column(ColumnId { relation, index }) => {
+                let Some(position) = self.sources.iter().position(|source| source.id == *relation) else {
+                    return refuse(
+                        "a column is read where it is not incremental: outside its grouping, or as an outer reference \
+                         within a set operation or an outer join",
+                    );
+                };
+                Ok(sql!("_t{position}.{}", ident(&self.sources[position].relation.columns[*index])))
+            }
+            Expr::Call { operator, template, arguments } => {
+                let arguments = self.print_all(arguments)?;
+                let text = if arguments.is_empty() {
+                    template.clone()
+                } else {
+                    substitute_tables(template, &|index| arguments[index].clone())
+                };
+                let is_delimited =
+                    *operator == Operator::Literal || template.starts_with('(') && template.ends_with(')');
+                Ok(if is_delimited { text } else { sql!("({text})") })
+            }
+            Expr::Subquery(_) => refuse("a subquery in the condition of an outer join is not incremental"),
+        }
+    }
+
+    pub fn print_all(&self, values: &[Expr]) -> PlanResult<Vec<Sql>> {
+        values.iter().map(|value| self.print(value)).collect()
+    }
+
+    /// Prints `keyword` and a conjunction, or nothing if there are no conditions.
+    pub fn print_conditions(&self, keyword: &'static str, conditions: &[Expr]) -> PlanResult<Sql> {
+        let conditions = self.print_all(conditions)?.iter().joined(" AND ");
+        Ok(if conditions.is_empty() { conditions } else { sql!(" {keyword} {conditions}") })
+    }
+
+    pub fn print_order(&self, order: &[SortKey]) -> PlanResult<Vec<Sql>> {
+        order.iter().map(|key| Ok(sql!("{}{}", self.print(&key.value)?, key.options))).collect()
+    }
+
+    /// Prints a query whose columns are named `c0`, `c1`, ...
+    pub fn select(&self, columns: &[Expr]) -> PlanResult<Sql> {
+        let listed = self.print_all(columns)?.into_iter().enumerate().map(|(index, text)| sql!("{text} AS c{index}"));
+        let mut query = sql!("SELECT {} FROM ", listed.joined(", "));
+        for (position, source) in self.sources.iter().enumerate() {
+            let table = sql!("{} AS _t{position}", ident(&source.relation.name));
+            query.push(match &source.on {
+                _ if position == 0 => table,
+                None => sql!(" CROSS JOIN {table}"),
+                Some(on) => sql!(" LEFT JOIN {table} ON {}", self.print(&Expr::all(on.clone()))?),
+            });
+        }
+        Ok(sql!("{query}{}", self.print_conditions("WHERE", &self.filter)?))
+    }
+
+    /// Prints a FROM clause that has the columns of the join and no rows, for finding types.
+    pub fn empty_input(&self) -> Sql {
+        let sources = self.sources.iter().enumerate();
+        let tables = sources
+            .map(|(position, source)| sql!(", {} AS _t{position}", source.relation.from.clone().unwrap_or_default()));
+        sql!("FROM (SELECT 1){} WHERE false", tables.collect::<Sql>())
+    }
+}

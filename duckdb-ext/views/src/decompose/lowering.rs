@@ -1,0 +1,427 @@
+//! Lowers a bound query to a join. Projections, filters and joins are merged into the join that
+//! reads them. Every other operator ends a step, which the later clauses read like a table.
+
+use std::mem::take;
+
+use super::expression::{ColumnId, Expr, Operator};
+use super::join::{Join, Rows};
+use super::query::{Definitions, Grouping, Input, JoinKind, Limit, Select, SetOperator, define, expanding};
+use super::refuse;
+use super::steps::Steps;
+use super::subquery::{Correlated, Link};
+use crate::parse::error::PlanResult;
+use crate::parse::select::PLACEHOLDER;
+use crate::parse::source::Size;
+use maniac_model::sql::{Joined, Sql, sql};
+
+/// The aggregates that are accepted over sorted rows without an ORDER BY of their own.
+const ORDER_INDEPENDENT: [&str; 8] = ["count", "sum(", "min(", "max(", "avg(", "median(", "stddev", "bool_"];
+
+pub struct Lowering<'p> {
+    pub steps: Steps<'p>,
+}
+
+impl Lowering<'_> {
+    /// Lowers a query without outer references.
+    pub fn query(&mut self, select: Select) -> PlanResult<Rows> {
+        self.correlated(select, &Join::default()).map(|correlated| correlated.rows)
+    }
+
+    /// Lowers a query that may read the columns of `outer`.
+    pub fn correlated(&mut self, mut select: Select, outer: &Join) -> PlanResult<Correlated> {
+        let (mut join, links) = self.filtered_input(&mut select, outer)?;
+        select.partition = links.iter().map(|link| link.inner.clone()).collect();
+        check_order(&join, &mut select)?;
+        if let Some(grouping) = select.grouping.take() {
+            join = self.group(join, grouping, &mut select)?;
+            self.filter(&mut join, take(&mut select.having))?;
+        }
+        for result in select.results_mut() {
+            self.join_subqueries(&mut join, result)?;
+        }
+        join = self.windows(join, &mut select)?;
+        if select.is_distinct || !select.find(&|value| value.is(Operator::Unnest)).is_empty() {
+            join = self.project(join, &mut select)?;
+        }
+        if select.order.is_empty() {
+            select.order = take(&mut join.order);
+        }
+        join = self.limit(join, &mut select)?;
+        join.order = select.order;
+        let links = links.into_iter().zip(select.partition).map(|(link, inner)| Link { inner, ..link }).collect();
+        Ok(Correlated { rows: Rows { join, columns: select.columns }, links })
+    }
+
+    /// Lowers FROM and WHERE, and rewrites the other clauses to read the resulting join.
+    pub fn filtered_input(&mut self, select: &mut Select, outer: &Join) -> PlanResult<(Join, Vec<Link>)> {
+        let (outer_columns, mut join, mut links) = (select.outer_columns(), Join::default(), Vec::new());
+        let from = Select { input: select.input.clone(), relations: select.relations.clone(), ..Select::default() };
+        if !from.outer_columns().is_empty() {
+            links = self.join_domain(&mut join, select, outer, &outer_columns)?;
+        }
+        let (used, mut definitions) = (select.read_columns(), Definitions::new());
+        self.join_input(&mut join, take(&mut select.input), &used, &mut definitions)?;
+        select.rewrite(&mut expanding(&definitions));
+        if links.is_empty() {
+            links = self.decorrelate(&mut join, select, outer, &outer_columns)?;
+        }
+        self.filter(&mut join, take(&mut select.filter))?;
+        Ok((join, links))
+    }
+
+    /// Adds a FROM item to `join`. `definitions` gets the expressions that its columns stand for.
+    fn join_input(
+        &mut self,
+        join: &mut Join,
+        input: Input,
+        used: &[ColumnId],
+        definitions: &mut Definitions,
+    ) -> PlanResult<()> {
+        let (id, rows) = match input {
+            Input::Nothing => return Ok(()),
+            Input::Table { id, name } => (id, self.steps.table(id, &name)?.rows()),
+            Input::Constant { id, query } => (id, self.steps.constant(query, Size::Groups)?.rows()),
+            Input::SetOperation { id, operator, is_all, inputs } => (id, self.set_operation(operator, is_all, inputs)?),
+            Input::Subquery { id, mut select } => {
+                select.rewrite(&mut expanding(definitions));
+                let mut columns = self.join_lateral(join, *select)?;
+                self.type_literals(&mut columns)?;
+                definitions.extend(define(id, columns));
+                return Ok(());
+            }
+            Input::Join { kind: JoinKind::Inner, left, right, mut on } => {
+                [left, right].into_iter().try_for_each(|side| self.join_input(join, *side, used, definitions))?;
+                on.iter_mut().for_each(|condition| condition.rewrite(&mut expanding(definitions)));
+                return self.filter(join, on);
+            }
+            Input::Join { kind: JoinKind::Left, left, right, on } => {
+                self.join_input(join, *left, used, definitions)?;
+                return self.left_join(join, (*right, on), used, definitions);
+            }
+            Input::Join { kind: JoinKind::Full, left, right, on } => {
+                let (columns, rows) = self.full_join([*left, *right], on, used)?;
+                definitions.extend(columns.into_iter().zip(rows.columns));
+                join.append(rows.join);
+                return Ok(());
+            }
+        };
+        definitions.extend(define(id, rows.columns));
+        join.append(rows.join);
+        Ok(())
+    }
+
+    /// Casts the literals that a subquery returns, because a literal adapts its type to the
+    /// expression that reads it, and a column does not.
+    fn type_literals(&self, columns: &mut [Expr]) -> PlanResult<()> {
+        for value in columns.iter_mut().filter(|value| value.is(Operator::Literal) && !value.is_null_with(&|_| false)) {
+            let types = self.steps.types(&Join::default(), std::slice::from_ref(value))?;
+            *value = value.clone().cast(&types[0]);
+        }
+        Ok(())
+    }
+
+    /// Lowers one side of an outer join. Returns the columns that the query uses, and their values.
+    fn join_side(&mut self, input: Input, used: &[ColumnId], outer: &Join) -> PlanResult<(Vec<ColumnId>, Correlated)> {
+        let (mut join, mut links, mut definitions) = (Join::default(), Vec::new(), Definitions::new());
+        match input {
+            Input::Subquery { id, select } if !select.outer_columns().is_empty() => {
+                let mut correlated = self.rows_of(*select, outer)?;
+                self.type_literals(&mut correlated.rows.columns)?;
+                definitions.extend(define(id, correlated.rows.columns));
+                (join, links) = (correlated.rows.join, correlated.links);
+            }
+            input => self.join_input(&mut join, input, used, &mut definitions)?,
+        }
+        let (ids, columns) = definitions.into_iter().filter(|(column, _)| used.contains(column)).unzip();
+        Ok((ids, Correlated { rows: Rows { join, columns }, links }))
+    }
+
+    fn left_join(
+        &mut self,
+        join: &mut Join,
+        (mut right, mut on): (Input, Vec<Expr>),
+        used: &[ColumnId],
+        definitions: &mut Definitions,
+    ) -> PlanResult<()> {
+        *join = self.steps.with_source(join)?;
+        right.rewrite(&mut expanding(definitions));
+        let (ids, Correlated { mut rows, mut links }) = self.join_side(right, used, join)?;
+        // The delta rules need a single relation, whose columns are NULL where it has no match.
+        if rows.join.sources.len() != 1 || !rows.columns.iter().all(|value| value.is_null_with(&|_| true)) {
+            rows.columns.extend(links.iter().map(|link| link.inner.clone()));
+            rows = self.steps.store(rows.join, &rows.columns)?;
+            links.iter_mut().zip(&rows.columns[ids.len()..]).for_each(|(link, inner)| link.inner = inner.clone());
+        }
+        definitions.extend(ids.into_iter().zip(rows.columns));
+        on.iter_mut().for_each(|condition| condition.rewrite(&mut expanding(definitions)));
+        on.extend(links.iter().map(Link::condition).chain(rows.join.filter));
+        let mut source = rows.join.sources.remove(0);
+        (source.on, source.is_subquery) = (Some(on), false);
+        join.sources.push(source);
+        Ok(())
+    }
+
+    /// Computes a FULL JOIN as a LEFT JOIN, and the rows on the right that it lacks.
+    fn full_join(
+        &mut self,
+        sides: [Input; 2],
+        mut on: Vec<Expr>,
+        used: &[ColumnId],
+    ) -> PlanResult<(Vec<ColumnId>, Rows)> {
+        let (mut ids, mut columns, mut stored, mut markers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for side in sides {
+            let (own, Correlated { mut rows, .. }) = self.join_side(side, used, &Join::default())?;
+            rows.columns.push(Expr::literal("true"));
+            let mut rows = self.steps.store(rows.join, &rows.columns)?;
+            markers.extend(rows.columns.pop());
+            ids.extend(own);
+            columns.extend(rows.columns);
+            stored.extend(rows.join.sources);
+        }
+        let definitions = ids.iter().copied().zip(columns.iter().cloned()).collect();
+        on.iter_mut().for_each(|condition| condition.rewrite(&mut expanding(&definitions)));
+        let part = |first: usize, filter: Vec<Expr>| {
+            let mut sources = vec![stored[first].clone(), stored[1 - first].clone()];
+            sources[1].on = Some(on.clone());
+            Rows { join: Join { sources, filter, order: Vec::new() }, columns: columns.clone() }
+        };
+        let is_unmatched = Expr::call(Operator::Other, "$0 IS NULL", &[&markers[0]]);
+        Ok((ids, self.steps.union(&[part(0, Vec::new()), part(1, vec![is_unmatched])], true)?))
+    }
+
+    /// Computes INTERSECT and EXCEPT from the number of copies of each row on each side.
+    fn set_operation(&mut self, operator: SetOperator, is_all: bool, inputs: Vec<Select>) -> PlanResult<Rows> {
+        let parts = inputs.into_iter().map(|select| self.query(select)).collect::<PlanResult<Vec<Rows>>>()?;
+        let copies = match (operator, is_all) {
+            (SetOperator::Union, _) => return self.steps.union(&parts, is_all),
+            (SetOperator::Intersect, _) => "least(count($0), count(*) - count($0))",
+            (SetOperator::Except, true) => "2 * count($0) - count(*)",
+            (SetOperator::Except, false) => "CAST(count($0) = count(*) AS BIGINT)",
+        };
+        let mut parts = parts.into_iter();
+        let Some(mut left) = parts.next() else { return refuse("a set operation has no operands") };
+        for mut right in parts {
+            left.columns.push(Expr::literal("true"));
+            right.columns.push(Expr::literal("NULL"));
+            let mut both = self.steps.union(&[left, right], true)?;
+            let is_left = both.columns.split_off(both.columns.len() - 1);
+            let copies = Expr::call(Operator::Other, copies, &[&is_left[0]]);
+            let having = Expr::call(Operator::Strict, "$0 > 0", &[&copies]);
+            left = self.steps.aggregate(
+                &both.join,
+                &both.columns,
+                &Vec::from_iter(is_all.then_some(copies)),
+                &[having],
+            )?;
+            if let Some(copies) = left.columns.last_mut().filter(|_| is_all) {
+                *copies = Expr::call(Operator::Unnest, "unnest(range($0))", &[copies]);
+                left = self.steps.store(left.join, &left.columns)?;
+                left.columns.pop();
+            }
+        }
+        Ok(left)
+    }
+
+    /// Computes the groups of each grouping set, and rewrites the later clauses to read them.
+    fn group(
+        &mut self,
+        mut join: Join,
+        Grouping { id, mut keys, sets }: Grouping,
+        select: &mut Select,
+    ) -> PlanResult<Join> {
+        let calls = select.find(&|value| value.is(Operator::Aggregate));
+        let groupings = select.find(&|value| value.is(Operator::Grouping));
+        let mut aggregates = calls.clone();
+        for value in keys.iter_mut().chain(&mut aggregates) {
+            self.join_subqueries(&mut join, value)?;
+        }
+        let (partition, mut having) = (select.partition.clone(), Vec::new());
+        if !partition.is_empty() && sets.iter().any(Vec::is_empty) {
+            return refuse("a correlated total with a window function, OFFSET or grouping sets is not incremental");
+        }
+        if matches!(&sets[..], [only] if !only.is_empty()) {
+            let is_later = |value: &Expr| value.is_subquery() || value.is(Operator::Grouping);
+            (select.having, having) = take(&mut select.having).into_iter().partition(|value| value.contains(&is_later));
+            having.iter_mut().for_each(|value| value.rewrite(&mut expanding(&define(id, keys.clone()).collect())));
+        }
+        let mut parts = Vec::new();
+        for set in &sets {
+            let own: Vec<Expr> = partition.iter().chain(set.iter().map(|index| &keys[*index])).cloned().collect();
+            let Rows { join, mut columns } = self.aggregate(&join, &own, &aggregates, &having)?;
+            let values = columns.split_off(own.len());
+            let own_keys = columns.split_off(partition.len());
+            let key = |index| set.iter().position(|member| *member == index).map(|position| own_keys[position].clone());
+            columns.extend((0..keys.len()).map(|index| key(index).unwrap_or(Expr::literal("NULL"))));
+            for call in &groupings {
+                columns.push(grouping_bits(call, id, set)?);
+            }
+            columns.extend(values);
+            parts.push(Rows { join, columns });
+        }
+        let Rows { join, mut columns } =
+            if parts.len() == 1 { parts.remove(0) } else { self.steps.union(&parts, true)? };
+        let values = columns.split_off(partition.len() + keys.len());
+        let mut definitions: Definitions = define(id, columns.split_off(partition.len())).collect();
+        select.partition.clear();
+        select.replace(&[groupings, calls].concat(), &values);
+        for (before, after) in partition.iter().zip(&columns) {
+            if let Expr::Column(column) = before {
+                definitions.insert(*column, after.clone());
+            }
+        }
+        select.rewrite(&mut expanding(&definitions));
+        select.partition = columns;
+        Ok(join)
+    }
+
+    /// Returns `keys` and then `aggregates` for each group. Without keys, a DISTINCT aggregate gets
+    /// a step for its distinct values, because recomputing its one group would read the table.
+    pub fn aggregate(&mut self, join: &Join, keys: &[Expr], aggregates: &[Expr], having: &[Expr]) -> PlanResult<Rows> {
+        let without_distinct = |aggregate: &Expr| match aggregate {
+            Expr::Call { template, arguments, .. } if arguments.len() == 1 && template.contains("(DISTINCT ") => {
+                Some(Sql::unchecked(template.replacen("(DISTINCT ", "(", 1)))
+            }
+            _ => None,
+        };
+        let (distinct, others): (Vec<Expr>, Vec<Expr>) =
+            aggregates.iter().cloned().partition(|call| without_distinct(call).is_some());
+        if !keys.is_empty() || distinct.is_empty() {
+            return self.steps.aggregate(join, keys, aggregates, having);
+        }
+        let mut result = Rows { join: Join::default(), columns: aggregates.to_vec() };
+        let mut add = |calls: &[Expr], rows: Rows| {
+            result.columns.iter_mut().for_each(|value| value.replace(calls, &rows.columns));
+            result.join.append(rows.join);
+        };
+        if !others.is_empty() {
+            add(&others, self.steps.aggregate(join, &[], &others, &[])?);
+        }
+        for call in distinct {
+            let values = self.steps.aggregate(join, call.arguments(), &[], &[])?;
+            let template = without_distinct(&call).unwrap_or_default();
+            let plain = Expr::Call { operator: Operator::Aggregate, template, arguments: values.columns };
+            add(&[call], self.steps.aggregate(&values.join, &[], &[plain], &[])?);
+        }
+        Ok(result)
+    }
+
+    /// Computes the window functions, with one step for those that share their partition keys.
+    fn windows(&mut self, mut join: Join, select: &mut Select) -> PlanResult<Join> {
+        while let Some(keys) = select.find(&Expr::is_window).iter().map(partition_keys).min_by_key(Vec::len) {
+            if !select.partition.is_empty() {
+                return refuse("a window function in a correlated subquery is not incremental");
+            }
+            let is_due = |value: &Expr| value.is_window() && keys.iter().all(|key| partition_keys(value).contains(key));
+            let is_last = select.find(&|value| value.is_window() && !is_due(value)).is_empty();
+            let qualify = if is_last { take(&mut select.qualify) } else { Vec::new() };
+            let mut values = match is_last && select.find(&|value| value.is(Operator::Unnest)).is_empty() {
+                true => select.stored_values(),
+                false => select.find(&|value| is_due(value) || matches!(value, Expr::Column(_))),
+            };
+            values.retain(|value| !keys.contains(value));
+            let stored = self.steps.partitions(&join, &keys, &values, &qualify)?;
+            select.replace(&[keys, values].concat(), &stored.columns);
+            join = stored.join;
+        }
+        take(&mut select.qualify).into_iter().for_each(|condition| join.add_filter(condition));
+        Ok(join)
+    }
+
+    /// Stores the select list, which expands `unnest`, and then applies DISTINCT.
+    fn project(&mut self, mut join: Join, select: &mut Select) -> PlanResult<Join> {
+        if !select.find(&|value| value.is(Operator::Unnest)).is_empty() {
+            let values = select.stored_values();
+            let stored = self.steps.store(join, &values)?;
+            select.replace(&values, &stored.columns);
+            join = stored.join;
+        }
+        if select.is_distinct {
+            // The sort keys may read only these values.
+            let order = take(&mut select.order);
+            let (mut keys, marker) = (select.stored_values(), Expr::literal("true"));
+            keys.extend(keys.is_empty().then_some(marker));
+            let stored = self.steps.aggregate(&join, &keys, &[], &[])?;
+            select.order = order;
+            select.replace(&keys, &stored.columns);
+            join = stored.join;
+        }
+        Ok(join)
+    }
+
+    /// Applies DISTINCT ON, LIMIT and OFFSET.
+    fn limit(&mut self, mut join: Join, select: &mut Select) -> PlanResult<Join> {
+        if !select.distinct_on.is_empty() {
+            let keys = [select.partition.clone(), take(&mut select.distinct_on)].concat();
+            join = self.first_rows(&join, select, &keys, Limit { count: Some(1), offset: 0 })?;
+        }
+        let limit @ Limit { count, offset } = select.limit;
+        if let Some(count) = count.filter(|_| select.partition.is_empty()) {
+            let values = select.stored_values();
+            let stored = self.steps.top(&join, &values, &select.order, count.saturating_add(offset))?;
+            select.replace(&values, &stored.columns);
+            join = stored.join;
+        }
+        if offset > 0 || count.is_some() && !select.partition.is_empty() {
+            join = self.first_rows(&join, select, &select.partition.clone(), limit)?;
+        }
+        Ok(join)
+    }
+
+    /// Applies `limit` to each partition. All stored values break ties.
+    fn first_rows(&mut self, join: &Join, select: &mut Select, keys: &[Expr], limit: Limit) -> PlanResult<Join> {
+        let keys: Vec<Expr> = keys.iter().filter(|key| !key.is(Operator::Literal)).cloned().collect();
+        let mut values = select.stored_values();
+        values.retain(|value| !keys.contains(value));
+        let sort_keys = select.order.iter().map(|key| (&key.value, key.options.clone()));
+        let (mut arguments, mut order) = (keys.clone(), Vec::new());
+        for (value, options) in sort_keys.chain(values.iter().map(|value| (value, Sql::default()))) {
+            order.push(sql!("{PLACEHOLDER}{}{options}", arguments.len()));
+            arguments.push(value.clone());
+        }
+        let clause = |keyword: &'static str, list: Sql| if list.is_empty() { list } else { sql!(" {keyword} {list}") };
+        let template = sql!(
+            "row_number() OVER ({}{}) BETWEEN {} AND {}",
+            clause("PARTITION BY", (0..keys.len()).map(|index| sql!("{PLACEHOLDER}{index}")).joined(", ")),
+            clause("ORDER BY", order.iter().joined(", ")),
+            limit.offset + 1,
+            limit.count.map_or(u64::MAX, |count| count.saturating_add(limit.offset))
+        );
+        let is_kept = Expr::Call { operator: Operator::Other, template, arguments };
+        let stored = self.steps.partitions(join, &keys, &values, &[is_kept])?;
+        select.replace(&[keys, values].concat(), &stored.columns);
+        Ok(stored.join)
+    }
+}
+
+/// Refuses a function that would depend on the ORDER BY of a subquery, since a step has no order.
+pub fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
+    let depends_on_order = |value: &Expr| match value {
+        Expr::Call { operator: Operator::Aggregate | Operator::Window { .. }, template, .. } => {
+            let is_independent = ORDER_INDEPENDENT.iter().any(|name| template.starts_with(name));
+            !template.contains("ORDER BY") && (!is_independent || template.contains("ROWS "))
+        }
+        _ => false,
+    };
+    match join.order.is_empty() || select.find(&depends_on_order).is_empty() {
+        true => Ok(()),
+        false => refuse("a function that relies on the ORDER BY of a subquery is not incremental: give it its own"),
+    }
+}
+
+/// Returns the PARTITION BY keys of a window function, without constants.
+fn partition_keys(window: &Expr) -> Vec<Expr> {
+    let Expr::Call { operator: Operator::Window { partitions }, arguments, .. } = window else { return Vec::new() };
+    arguments[..*partitions].iter().filter(|key| !key.columns().is_empty()).cloned().collect()
+}
+
+/// Evaluates `GROUPING(a, b, ...)` for a grouping set: one bit for each key that the set lacks.
+fn grouping_bits(call: &Expr, id: usize, set: &[usize]) -> PlanResult<Expr> {
+    let mut bits = 0_u64;
+    for argument in call.arguments() {
+        match argument {
+            Expr::Column(key) if key.relation == id => bits = bits << 1 | u64::from(!set.contains(&key.index)),
+            _ => return refuse("GROUPING of a constant is not incremental"),
+        }
+    }
+    Ok(Expr::literal(sql!("{bits}")).cast(&Sql::new("BIGINT")))
+}

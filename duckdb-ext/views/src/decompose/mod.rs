@@ -1,0 +1,45 @@
+//! Decomposes a query into steps that the delta rules can maintain.
+//!
+//! ```text
+//!   binder     syntax tree -> `Select`, with every name resolved
+//!   lowering   `Select` -> `Join`; each grouping, window, limit and set operation ends a step
+//!   subquery   a subquery -> a step grouped by its correlation keys, joined to the outer query
+//!   steps      `Join` -> SQL text -> `StepPlan`
+//! ```
+//!
+//! See docs/design/095-composed-views.md.
+
+mod binder;
+mod expression;
+mod join;
+mod lowering;
+mod namespace;
+mod query;
+mod steps;
+mod subquery;
+
+use serde_json::Value as Json;
+
+use crate::parse::error::{PlanError, PlanResult};
+use crate::plan::column::Column;
+use crate::plan::planner::Planner;
+use crate::plan::view_plan::Graph;
+use binder::Binder;
+use lowering::Lowering;
+use steps::Steps;
+
+/// Decomposes `statement`, whose result has `columns`. The names of the steps begin with `prefix`.
+pub fn decompose(planner: &Planner<'_>, statement: &Json, columns: &[Column], prefix: &str) -> PlanResult<Graph> {
+    let mut binder = Binder::new(planner);
+    let (select, _) = binder.query(&statement["node"])?;
+    if select.columns.len() != columns.len() {
+        return refuse("an expression that makes columns of its own is not incremental: name each");
+    }
+    let mut lowering = Lowering { steps: Steps::new(planner, prefix, binder.relation_count()) };
+    let rows = lowering.query(select)?;
+    lowering.steps.finish(rows)
+}
+
+fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
+    Err(PlanError { reason: reason.into(), offset: None, is_final: false })
+}

@@ -1,0 +1,63 @@
+//! The names that one FROM clause and its select list make visible.
+
+use super::expression::{Expr, Operator};
+use crate::parse::select::PLACEHOLDER;
+use maniac_model::sql::{ident, sql};
+
+/// Expressions with their names.
+pub type Named = Vec<(String, Expr)>;
+
+#[derive(Clone, Debug, Default)]
+pub struct Namespace {
+    /// The columns of each FROM item, by its alias.
+    pub tables: Vec<(String, Named)>,
+    /// The columns of `*`, in which USING has merged its pairs.
+    pub columns: Named,
+    /// The aliases of the select list, the last one first.
+    pub aliases: Named,
+}
+
+/// Returns the first entry with this name, ignoring case.
+pub fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
+    entries.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+impl Namespace {
+    /// Describes the relation `id`, whose columns have these names.
+    pub fn of_table(alias: &str, id: usize, names: Vec<String>) -> Namespace {
+        let columns: Named =
+            names.into_iter().enumerate().map(|(index, name)| (name, Expr::column(id, index))).collect();
+        Namespace { tables: vec![(alias.to_string(), columns.clone())], columns, aliases: Named::new() }
+    }
+
+    /// Joins two namespaces. `merged` has the column that replaces each pair of USING.
+    pub fn joined(mut self, mut right: Namespace, merged: &Named) -> Namespace {
+        right.columns.retain(|(name, _)| lookup(merged, name).is_none());
+        for (name, value) in &mut self.columns {
+            if let Some(merged) = lookup(merged, name) {
+                *value = merged.clone();
+            }
+        }
+        self.tables.extend(right.tables);
+        self.columns.extend(right.columns);
+        self
+    }
+
+    /// Resolves `[[database.]schema.][table.]column[.field ...]`.
+    pub fn column(&self, names: &[&str]) -> Option<Expr> {
+        let qualified = (0..3).rev().find_map(|skipped| {
+            let [table, column, fields @ ..] = names.get(skipped..)? else { return None };
+            let tables = self.tables.iter().filter(|(alias, _)| alias.eq_ignore_ascii_case(table));
+            // A leading column is a struct, and not a schema.
+            let is_struct = skipped > 0 && lookup(&self.columns, names[0]).is_some();
+            Some((tables.filter(|_| !is_struct).find_map(|(_, columns)| lookup(columns, column))?, fields))
+        });
+        let (column, fields) = qualified.or_else(|| Some((lookup(&self.columns, names.first()?)?, &names[1..])))?;
+        let field = |value: Expr, field: &&str| Expr::Call {
+            operator: Operator::Strict,
+            template: sql!("({PLACEHOLDER}0).{}", ident(field)),
+            arguments: vec![value],
+        };
+        Some(fields.iter().fold(column.clone(), field))
+    }
+}

@@ -1,0 +1,196 @@
+//! Bound queries. Every query is a `Select`; a set operation is one of its inputs.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::expression::{ColumnId, Expr, Operator};
+use maniac_model::sql::Sql;
+
+/// The expressions that replace some columns.
+pub type Definitions = BTreeMap<ColumnId, Expr>;
+
+/// The clauses of a SELECT, in the order of their evaluation.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Select {
+    /// The relations that this query defines. Columns of other relations are outer references.
+    pub relations: Range<usize>,
+    pub input: Input,
+    /// The conjuncts of WHERE.
+    pub filter: Vec<Expr>,
+    /// The correlation keys of a subquery. All later clauses apply to each key separately.
+    pub partition: Vec<Expr>,
+    pub grouping: Option<Grouping>,
+    pub having: Vec<Expr>,
+    pub qualify: Vec<Expr>,
+    pub columns: Vec<Expr>,
+    pub is_distinct: bool,
+    pub order: Vec<SortKey>,
+    pub distinct_on: Vec<Expr>,
+    pub limit: Limit,
+}
+
+/// A FROM clause. The columns of an item belong to the relation `id`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Input {
+    /// One row without columns.
+    #[default]
+    Nothing,
+    Table {
+        id: usize,
+        name: String,
+    },
+    /// A query that reads no table, such as VALUES.
+    Constant {
+        id: usize,
+        query: Sql,
+    },
+    Subquery {
+        id: usize,
+        select: Box<Select>,
+    },
+    SetOperation {
+        id: usize,
+        operator: SetOperator,
+        is_all: bool,
+        inputs: Vec<Select>,
+    },
+    Join {
+        kind: JoinKind,
+        left: Box<Input>,
+        right: Box<Input>,
+        on: Vec<Expr>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum JoinKind {
+    Inner,
+    Left,
+    Full,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum SetOperator {
+    Union,
+    Intersect,
+    Except,
+}
+
+/// A GROUP BY clause. Later clauses read key `i` as column `i` of the relation `id`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Grouping {
+    pub id: usize,
+    pub keys: Vec<Expr>,
+    /// The indexes of the keys in each grouping set.
+    pub sets: Vec<Vec<usize>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct SortKey {
+    pub value: Expr,
+    /// The collation, the direction and the position of NULL, each after a space.
+    pub options: Sql,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Limit {
+    pub count: Option<u64>,
+    pub offset: u64,
+}
+
+impl Select {
+    /// Returns the expressions of the clauses after GROUP BY.
+    pub fn results_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+        let lists =
+            [&mut self.partition, &mut self.having, &mut self.qualify, &mut self.columns, &mut self.distinct_on];
+        lists.into_iter().flatten().chain(self.order.iter_mut().map(|key| &mut key.value))
+    }
+
+    /// Applies [`Expr::find`] to the clauses after GROUP BY.
+    pub fn find(&mut self, matches: &dyn Fn(&Expr) -> bool) -> Vec<Expr> {
+        let mut found = Vec::new();
+        self.results_mut().for_each(|result| result.find(matches, &mut found));
+        found
+    }
+
+    /// Returns the distinct expressions after GROUP BY that a step has to store: all but literals.
+    pub fn stored_values(&mut self) -> Vec<Expr> {
+        self.find(&|value| !value.is(Operator::Literal))
+    }
+
+    /// Applies [`Expr::replace`] to the clauses after GROUP BY.
+    pub fn replace(&mut self, from: &[Expr], to: &[Expr]) {
+        self.results_mut().for_each(|result| result.replace(from, to));
+    }
+
+    /// Applies [`Expr::rewrite`] to all clauses.
+    pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
+        self.input.rewrite(replacement);
+        let keys = self.grouping.iter_mut().flat_map(|grouping| &mut grouping.keys);
+        self.filter.iter_mut().chain(keys).for_each(|value| value.rewrite(replacement));
+        self.results_mut().for_each(|result| result.rewrite(replacement));
+    }
+
+    /// Returns all columns that the query reads.
+    pub fn read_columns(&self) -> Vec<ColumnId> {
+        let mut found = Vec::new();
+        self.clone().rewrite(&mut |value| {
+            found.extend(value.columns());
+            Some(value.clone())
+        });
+        found.sort_unstable();
+        found.dedup();
+        found
+    }
+
+    /// Returns the columns of enclosing queries that the query reads.
+    pub fn outer_columns(&self) -> Vec<ColumnId> {
+        self.read_columns().into_iter().filter(|column| !self.relations.contains(&column.relation)).collect()
+    }
+
+    /// Returns true for an aggregation without GROUP BY that no later clause can empty.
+    pub fn is_single_group(&mut self) -> bool {
+        self.grouping.as_ref().is_some_and(|grouping| grouping.sets == [Vec::<usize>::new()])
+            && self.limit.count != Some(0)
+            && self.limit.offset == 0
+            && self.find(&|value| value.is_window() || value.is(Operator::Unnest)).is_empty()
+    }
+}
+
+impl Input {
+    pub fn rewrite(&mut self, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) {
+        match self {
+            Input::Nothing | Input::Table { .. } | Input::Constant { .. } => {}
+            Input::Subquery { select, .. } => select.rewrite(replacement),
+            Input::SetOperation { inputs, .. } => inputs.iter_mut().for_each(|select| select.rewrite(replacement)),
+            Input::Join { left, right, on, .. } => {
+                [left, right].into_iter().for_each(|side| side.rewrite(replacement));
+                on.iter_mut().for_each(|condition| condition.rewrite(replacement));
+            }
+        }
+    }
+
+    /// Removes and returns the join conditions that may as well be in WHERE.
+    pub fn take_conditions(&mut self) -> Vec<Expr> {
+        match self {
+            Input::Join { kind: JoinKind::Inner, left, right, on } => {
+                [left.take_conditions(), right.take_conditions(), std::mem::take(on)].concat()
+            }
+            Input::Join { kind: JoinKind::Left, left, .. } => left.take_conditions(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Returns the replacement for [`Expr::rewrite`] that expands `definitions`.
+pub fn expanding(definitions: &Definitions) -> impl FnMut(&Expr) -> Option<Expr> {
+    |value| match value {
+        Expr::Column(column) => definitions.get(column).cloned(),
+        _ => None,
+    }
+}
+
+/// Defines the columns of the relation `id`.
+pub fn define(id: usize, values: Vec<Expr>) -> impl Iterator<Item = (ColumnId, Expr)> {
+    values.into_iter().enumerate().map(move |(index, value)| (ColumnId { relation: id, index }, value))
+}

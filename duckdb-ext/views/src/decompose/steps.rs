@@ -1,0 +1,229 @@
+//! Plans the steps of one view. A step that occurs twice is planned and stored once.
+
+use std::sync::Arc;
+
+use super::expression::{Expr, Operator};
+use super::join::{Join, Rows, Source};
+use super::query::SortKey;
+use super::refuse;
+use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::select::PLACEHOLDER;
+use crate::parse::source::{Relation, Size};
+use crate::plan::planner::Planner;
+use crate::plan::step_plan::{Class, Cost, Shape, StepPlan, substitute_tables};
+use crate::plan::view_plan::{Graph, HiddenStep, Projection};
+use maniac_model::sql::{Joined, Sql, literal, sql};
+
+/// Each step costs a few statements in every batch that reaches it.
+const MAX_STEPS: usize = 200;
+
+pub struct Steps<'p> {
+    planner: &'p Planner<'p>,
+    prefix: &'p str,
+    /// The planner's relations, and then one for each step.
+    relations: Vec<Relation>,
+    list: Vec<HiddenStep>,
+    next_relation: usize,
+}
+
+impl<'p> Steps<'p> {
+    /// `next_relation` is the first relation number that the binder has not used.
+    pub fn new(planner: &'p Planner<'p>, prefix: &'p str, next_relation: usize) -> Steps<'p> {
+        Steps { planner, prefix, relations: planner.relations.to_vec(), list: Vec::new(), next_relation }
+    }
+
+    pub fn table(&self, id: usize, name: &str) -> PlanResult<Source> {
+        self.planner.relation(name).map_or_else(
+            || refuse(format!("{name} is no table of the mirror")),
+            |relation| Ok(Source::new(id, relation)),
+        )
+    }
+
+    /// Adds the step with this query unless it exists, and returns a new occurrence of it.
+    fn add(
+        &mut self,
+        query: Sql,
+        size: Size,
+        plan: impl FnOnce(&Planner<'_>, &Sql) -> PlanResult<StepPlan>,
+    ) -> PlanResult<Source> {
+        let index = self.list.iter().position(|step| step.query == query).unwrap_or(self.list.len());
+        if index == MAX_STEPS {
+            return refuse(format!("the query needs more than {MAX_STEPS} steps: make views of its parts"));
+        }
+        if index == self.list.len() {
+            let plan = plan(&Planner { relations: &self.relations, ..*self.planner }, &query);
+            // An offset would refer to the text of the step.
+            let plan = plan.map_err(|error| PlanError { offset: None, is_final: false, ..error })?;
+            let name = format!("{}{}", self.prefix, index + 1);
+            self.relations.push(plan.as_relation(&name, size));
+            self.list.push(HiddenStep { name, query, plan: Arc::new(plan) });
+        }
+        self.next_relation += 1;
+        Ok(Source::new(self.next_relation - 1, self.relations[self.planner.relations.len() + index].clone()))
+    }
+
+    /// Stores the result of a query that reads no table.
+    pub fn constant(&mut self, query: Sql, size: Size) -> PlanResult<Source> {
+        self.add(query, size, |planner, query| {
+            let reason = "it reads no table".to_string();
+            Ok(StepPlan { reason, cost: Cost::Change, ..planner.whole(query)? })
+        })
+    }
+
+    /// Gives a join without sources the one row that it stands for.
+    pub fn with_source(&mut self, join: &Join) -> PlanResult<Join> {
+        let mut join = join.clone();
+        if join.sources.is_empty() {
+            join.sources.push(self.constant(Sql::new("SELECT true AS c0"), Size::OneRow)?);
+        }
+        Ok(join)
+    }
+
+    /// Stores the union of `parts`, or the rows of a single one.
+    pub fn union(&mut self, parts: &[Rows], is_all: bool) -> PlanResult<Rows> {
+        let (mut queries, mut size) = (Vec::new(), Size::Groups);
+        for Rows { join, columns } in parts {
+            let marker = [Expr::literal("true")];
+            queries.push(self.with_source(join)?.select(if columns.is_empty() { &marker } else { columns })?);
+            size = size.max(join.size());
+        }
+        let query = queries.iter().joined(if is_all { " UNION ALL " } else { " UNION " });
+        Ok(self.add(query, if is_all { size } else { Size::Groups }, |planner, query| planner.step(query))?.rows())
+    }
+
+    pub fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
+        self.union(&[Rows { join, columns: columns.to_vec() }], true)
+    }
+
+    /// Stores a row for each group: the keys, and then `values`.
+    pub fn aggregate(&mut self, join: &Join, keys: &[Expr], values: &[Expr], having: &[Expr]) -> PlanResult<Rows> {
+        let join = self.with_source(join)?;
+        let mut columns = [keys, values].concat();
+        if columns.is_empty() {
+            columns.push(Expr::call(Operator::Aggregate, "count(*)", &[]));
+        }
+        let positions = if keys.is_empty() { Sql::new("()") } else { (1..=keys.len()).joined(", ") };
+        let query = sql!("{} GROUP BY {positions}{}", join.select(&columns)?, join.print_conditions("HAVING", having)?);
+        let source = self.add(query, if keys.is_empty() { Size::OneRow } else { Size::Groups }, |planner, query| {
+            let plan = planner.step(query)?;
+            if plan.class == Class::Whole {
+                check_recomputable(&join, &plan.reason)?;
+            }
+            Ok(plan)
+        })?;
+        Ok(Source { unique_columns: Some(keys.len()), ..source }.rows())
+    }
+
+    /// Stores `keys` and `values`, which have window functions over partitions within `keys`.
+    pub fn partitions(&mut self, join: &Join, keys: &[Expr], values: &[Expr], qualify: &[Expr]) -> PlanResult<Rows> {
+        let (join, mut columns) = (self.with_source(join)?, [keys, values].concat());
+        if columns.is_empty() {
+            columns.push(Expr::literal("true"));
+        }
+        let (class, reason) = match keys {
+            [] => (Class::Whole, "a window function or OFFSET without a partition depends on all rows"),
+            _ => (Class::Groups, "the partitions with changed rows are recomputed"),
+        };
+        if keys.is_empty() {
+            check_recomputable(&join, reason)?;
+        }
+        let clauses = join.print_conditions("QUALIFY", qualify)?;
+        let source = self.add(sql!("{}{clauses}", join.select(&columns)?), join.size(), |planner, query| {
+            let mut changed = planner.step(&join.select(&[keys, &[Expr::literal("true")]].concat())?)?;
+            changed.joined.iter_mut().for_each(|joined| joined.row.truncate(keys.len()));
+            let shape = Shape::Groups { columns: join.print_all(&columns)?, clauses, keys: (0..keys.len()).collect() };
+            let cost = if keys.is_empty() { Cost::Data } else { changed.cost };
+            Ok(StepPlan {
+                class,
+                reason: reason.to_string(),
+                cost,
+                joined: changed.joined,
+                shape,
+                ..planner.whole(query)?
+            })
+        })?;
+        Ok(source.rows())
+    }
+
+    /// Stores the first `count` rows. Each sort key must be among `columns`. The other columns
+    /// break ties, so that the result does not depend on the order of the changes.
+    pub fn top(&mut self, join: &Join, columns: &[Expr], order: &[SortKey], count: u64) -> PlanResult<Rows> {
+        let marker = [Expr::literal("true")];
+        let (join, columns) = (self.with_source(join)?, if columns.is_empty() { &marker } else { columns });
+        let position =
+            |key: &SortKey| Some((columns.iter().position(|value| *value == key.value)?, key.options.clone()));
+        let keys = order.iter().filter_map(position).chain((0..columns.len()).map(|index| (index, Sql::default())));
+        let order = keys.map(|(index, options)| sql!("{PLACEHOLDER}{index}{options}")).joined(", ");
+        let (rows, sorted) = (join.select(columns)?, substitute_tables(&order, &|index| sql!("c{index}")));
+        let source = self.add(
+            sql!("SELECT * FROM ({rows}) ORDER BY {sorted} LIMIT {count}"),
+            Size::Groups,
+            |planner, query| {
+                let StepPlan { joined, cost, .. } = planner.step(&rows)?;
+                let reason =
+                    format!("it keeps the first {count} rows, and is recomputed if one of them is changed or removed");
+                Ok(StepPlan {
+                    class: Class::Top,
+                    reason,
+                    cost,
+                    joined,
+                    shape: Shape::Top { order, count },
+                    ..planner.whole(query)?
+                })
+            },
+        )?;
+        Ok(source.rows())
+    }
+
+    /// Returns the DuckDB types of expressions.
+    pub fn types(&self, join: &Join, values: &[Expr]) -> PlanResult<Vec<Sql>> {
+        let query = sql!("SELECT {} {}", join.print_all(values)?.iter().joined(", "), join.empty_input());
+        let columns = self.planner.describe(&query).map_err(|error| PlanError { is_final: false, ..error })?;
+        Ok(columns.into_iter().map(|column| column.data_type).collect())
+    }
+
+    /// Returns the value of an aggregate over no rows, or `None` if that is NULL.
+    pub fn empty_value(&self, join: &Join, aggregate: &Expr) -> PlanResult<Option<Expr>> {
+        let value =
+            self.planner.executor.value(&sql!("SELECT {}::VARCHAR {}", join.print(aggregate)?, join.empty_input()))?;
+        let typed = |value: String| {
+            Ok(Expr::literal(literal(&value)).cast(&self.types(join, std::slice::from_ref(aggregate))?[0]))
+        };
+        value.map(typed).transpose()
+    }
+
+    /// Makes `rows` a projection of the last step, and returns all steps.
+    pub fn finish(mut self, Rows { mut join, mut columns }: Rows) -> PlanResult<Graph> {
+        let mut order = std::mem::take(&mut join.order);
+        order.retain(|key| !key.value.is(Operator::Literal));
+        let is_last_step = |source: &Source| self.list.last().is_some_and(|step| step.name == source.relation.name);
+        if !matches!(&join.sources[..], [only] if is_last_step(only)) || !join.filter.is_empty() {
+            let mut values = Vec::new();
+            let results = columns.iter().chain(order.iter().map(|key| &key.value));
+            results.for_each(|value| value.find(&|value| !value.is(Operator::Literal), &mut values));
+            let stored = self.store(join, &values)?;
+            let results = columns.iter_mut().chain(order.iter_mut().map(|key| &mut key.value));
+            results.for_each(|value| value.replace(&values, &stored.columns));
+            join = stored.join;
+        }
+        // Steps after the one that the result reads are not needed.
+        let Source { id, relation, .. } = &join.sources[0];
+        self.list.truncate(self.list.iter().take_while(|step| step.name != relation.name).count() + 1);
+        let keys = self.list.last().map_or(Vec::new(), |step| step.plan.keys());
+        let position = |index| columns.iter().position(|value| *value == Expr::column(*id, index));
+        let projection = Projection {
+            key: keys.into_iter().map(position).collect(),
+            columns: join.print_all(&columns)?,
+            order: join.print_order(&order)?,
+        };
+        Ok(Graph { steps: self.list, projection })
+    }
+}
+
+/// Allows a step to be recomputed on every change only if all its inputs are aggregated.
+fn check_recomputable(join: &Join, reason: &str) -> PlanResult<()> {
+    match join.size() {
+        Size::Table => refuse(format!("every change would recompute the view from whole tables, since {reason}")),
+        Size::Groups | Size::OneRow => Ok(()),
+    }
+}

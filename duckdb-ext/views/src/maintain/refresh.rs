@@ -1,0 +1,198 @@
+//! Recomputes refreshed and deferred views without delaying the mirror.
+//!
+//! The query runs on another connection, in a snapshot taken between two batches. It leaves its
+//! difference from the stored rows in an in-memory database, and the mirror's thread applies that
+//! in a short transaction of its own.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use super::materialized_views::{MaterializedViews, pending_delta};
+use super::view::{View, ViewState};
+use maniac_base::Version;
+use maniac_host::BackgroundStatement;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::VIEWS_TABLE;
+use maniac_model::sql::{Joined, Sql, sql};
+use maniac_sink::{Connection, RowWriter};
+
+/// The refresh interval of a deferred view that has none, and the delay after a transient error.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the mirror checks whether a query has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Each running query takes a connection from a fixed pool.
+const MAX_RUNNING: usize = 3;
+const DATABASE: &str = "_maniac_refreshes";
+
+/// How current the rows of a refreshed view are.
+#[derive(Clone, Copy, Debug)]
+pub struct Freshness {
+    /// The version at which the rows were computed. `None` for an incremental view, and for a
+    /// deferred view whose present query has not run yet.
+    pub version: Option<Version>,
+    /// True if an input may have changed since the last refresh began.
+    pub is_stale: bool,
+    /// The start of the running refresh.
+    running_since: Option<Instant>,
+    /// The earliest start of the next refresh.
+    next: Instant,
+}
+
+/// The running refreshes of one mirror.
+#[derive(Default)]
+pub struct Refreshes(Vec<Refresh>);
+
+/// One run of a view's query.
+pub struct Refresh {
+    view: String,
+    started: Instant,
+    version: Version,
+    /// The table that receives the result.
+    result: Sql,
+    /// True if the result has weighted changes, and false if it has all rows.
+    is_delta: bool,
+    statement: BackgroundStatement,
+}
+
+impl Freshness {
+    /// Describes rows of `version` that may be refreshed after `delay`.
+    pub fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
+        Freshness { version, is_stale, running_since: None, next: Instant::now() + delay }
+    }
+
+    /// Returns true if no input has changed since the rows were computed.
+    pub fn is_current(&self) -> bool {
+        !self.is_stale && self.running_since.is_none()
+    }
+}
+
+impl Refreshes {
+    /// Returns the time until [`Self::start_due`] or [`Self::take_finished`] has work to do.
+    pub fn next_due(&self, views: &MaterializedViews) -> Option<Duration> {
+        let is_over = |refresh: &Refresh| refresh.statement.is_finished() || refresh.position(views).is_none();
+        let running = self.0.iter().map(|refresh| if is_over(refresh) { Duration::ZERO } else { POLL_INTERVAL });
+        let waiting = views.list.iter().filter(|_| self.0.len() < MAX_RUNNING);
+        running.chain(waiting.filter_map(|view| time_to_refresh(views, view))).min()
+    }
+
+    /// Starts the refreshes that are due. Call this outside a transaction, when the mirror shows
+    /// `version`.
+    pub fn start_due(&mut self, views: &mut MaterializedViews, connection: &Connection, version: Version) {
+        for index in 0..views.list.len() {
+            if self.0.len() == MAX_RUNNING || time_to_refresh(views, &views.list[index]) != Some(Duration::ZERO) {
+                continue;
+            }
+            let version = views.input_version(&views.list[index]).unwrap_or(version);
+            let view = &mut views.list[index];
+            match Refresh::start(view, connection, version) {
+                Ok(refresh) => {
+                    (view.freshness.is_stale, view.freshness.running_since) = (false, Some(refresh.started));
+                    self.0.push(refresh);
+                }
+                Err(error) => {
+                    tracing::warn!(view = view.name, kind = ?error.kind(), "could not start the refresh of a view");
+                    view.freshness.next = Instant::now() + DEFAULT_INTERVAL;
+                }
+            }
+        }
+    }
+
+    /// Cancels the refreshes of views that were dropped or rebuilt, and returns a finished one.
+    pub fn take_finished(&mut self, views: &MaterializedViews) -> Option<Refresh> {
+        self.0.retain(|refresh| refresh.position(views).is_some());
+        let index = self.0.iter().position(|refresh| refresh.statement.is_finished())?;
+        Some(self.0.remove(index))
+    }
+}
+
+/// Returns the time until a view is refreshed, unless it is current or cannot be computed yet.
+fn time_to_refresh(views: &MaterializedViews, view: &View) -> Option<Duration> {
+    let Freshness { is_stale, running_since, next, .. } = view.freshness;
+    let is_wanted =
+        view.state == ViewState::Live && view.is_whole() && view.stores_rows() && is_stale && running_since.is_none();
+    let lacks_input = || views.list.iter().any(|input| input.is_awaiting_rows() && view.reads(&input.name));
+    (is_wanted && !lacks_input()).then(|| next.saturating_duration_since(Instant::now()))
+}
+
+impl Refresh {
+    fn start(view: &View, Connection { session, target, .. }: &Connection, version: Version) -> Result<Refresh> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let plan = view.plan.as_ref().ok_or_else(|| Error::input("the view has no plan"))?;
+        // A table has the order of its insertions, so an ordered result replaces all rows.
+        let is_delta = !plan.is_ordered && !view.is_awaiting_rows();
+        let mut query = plan.definition.query(target);
+        if is_delta {
+            let columns = (0..plan.definition.columns.len()).map(|index| sql!("r{index}")).joined(", ");
+            query = sql!(
+                "SELECT {columns}, CAST(sum(w) AS BIGINT) AS w FROM (SELECT *, 1 FROM ({query}) UNION ALL SELECT *, -1 FROM {}) \
+                 AS rows({columns}, w) GROUP BY {columns} HAVING sum(w) <> 0",
+                target.table(&view.name)
+            );
+        }
+        let session = session.another().ok_or_else(|| Error::input("all of maniac's connections are in use"))?;
+        // DuckDB 1.4 cannot hide a database.
+        let attach = sql!("ATTACH IF NOT EXISTS ':memory:' AS {DATABASE}");
+        session.run(&sql!("{attach} (HIDDEN true)")).or_else(|_| session.run(&attach))?;
+        session.run("BEGIN")?;
+        // The first read of a database fixes the snapshot.
+        let first_read = session.value(&sql!("SELECT max(view_name) FROM {}", target.table(VIEWS_TABLE)));
+        first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
+        let result = sql!("{DATABASE}.main.result_{}", COUNT.fetch_add(1, Ordering::Relaxed));
+        let (create, cleanup) = (sql!("CREATE TABLE {result} AS {query}"), sql!("DROP TABLE IF EXISTS {result}"));
+        let statement = BackgroundStatement::start(session, create, cleanup)?;
+        Ok(Refresh { view: view.name.clone(), started: Instant::now(), version, result, is_delta, statement })
+    }
+
+    /// Returns the name of the view.
+    pub fn view(&self) -> &str {
+        &self.view
+    }
+
+    /// Returns the index of the view, unless it has been dropped, stopped or rebuilt meanwhile.
+    fn position(&self, views: &MaterializedViews) -> Option<usize> {
+        let is_it = |view: &View| view.name == self.view && view.freshness.running_since == Some(self.started);
+        views.list.iter().position(|view| is_it(view) && view.state == ViewState::Live)
+    }
+
+    /// Returns the error of the query, once.
+    ///
+    /// # Errors
+    /// Fails if the query has failed.
+    pub fn outcome(&self) -> Result<()> {
+        self.statement.take_error().map_or(Ok(()), Err)
+    }
+
+    /// Stages the result in the current transaction. The caller must then call
+    /// [`MaterializedViews::finish`] and [`MaterializedViews::write`].
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub fn apply(&self, views: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
+        let Some(index) = self.position(views) else { return Ok(()) };
+        let view = &mut views.list[index];
+        // The pause keeps a slow view from using the processor more than half of the time.
+        let pause = view.refresh.unwrap_or(DEFAULT_INTERVAL).max(self.started.elapsed());
+        let is_stale = view.freshness.is_stale || view.is_volatile();
+        view.freshness = Freshness::new(Some(self.version), is_stale, pause);
+        if let Some(step) = view.steps.first_mut().filter(|_| self.is_delta) {
+            (step.has_changes, step.has_removed) = (true, true);
+            let stage = sql!("CREATE OR REPLACE TEMP TABLE {} AS FROM {}", pending_delta(index, 0), self.result);
+            return writer.connection().session.run(&stage).map(drop);
+        }
+        view.create(writer, Some(&sql!("FROM {}", self.result)))?;
+        views.table_reloaded(&self.view);
+        Ok(())
+    }
+
+    /// Records that the query or its transaction has failed. The view stops, unless a retry may
+    /// succeed.
+    pub fn fail(&self, views: &mut MaterializedViews, error: &Error) {
+        for view in views.list.iter_mut().filter(|view| view.name == self.view) {
+            view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
+            // A file that the query reads may be missing for good.
+            if !error.is_transient() || view.is_volatile() && !error.is_interrupt() {
+                view.state = ViewState::Failed(error.summary());
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+"""Queries at the edges of the decomposition. Follows view_oracle.py. The test defines LAKE."""
+
+import random
+
+QUERIES = """
+WITH t AS (SELECT id, k + 1 AS k FROM t), v(a, b) AS (SELECT * FROM t) SELECT a, b FROM v WHERE b > 1
+SELECT id FROM t WHERE x NOT IN (SELECT z FROM u)
+SELECT id, x IN (SELECT z FROM u WHERE u.k = t.k) AS a, x > ALL (SELECT z FROM u WHERE u.k = t.k) AS b FROM t
+SELECT id, x <> ANY (SELECT z FROM u WHERE u.k > t.k) AS a, 2 IN (SELECT z FROM u) AS b FROM t
+SELECT id FROM t WHERE (k, x) IN (SELECT k, z FROM u) AND f IN (SELECT z / 2 FROM u)
+SELECT id, (SELECT count(*) + t.x FROM u WHERE u.k = t.k HAVING count(*) < 3) AS n FROM t
+SELECT id, (SELECT sum(z * t.x) FROM u WHERE u.k IS NOT DISTINCT FROM t.k) AS n FROM t
+SELECT id, (SELECT count(*) FROM u WHERE u.code = t.k) AS n, (SELECT z FROM u WHERE u.id = t.x) AS z FROM t
+SELECT id, (SELECT z FROM u WHERE u.k = t.k ORDER BY u.id DESC LIMIT 1) AS latest FROM t
+SELECT id FROM t WHERE EXISTS (SELECT 1 FROM u WHERE u.k = t.k AND NOT EXISTS (FROM t s WHERE s.x = u.z AND s.id <> t.id))
+SELECT id FROM t WHERE x IN (SELECT count(*) FROM u WHERE u.k = t.k GROUP BY z) OR EXISTS (SELECT max(z) FROM u WHERE false HAVING t.x = 1)
+SELECT k, count(*) AS n FROM t GROUP BY k HAVING count(*) > (SELECT count(*) FROM u WHERE u.k = t.k)
+SELECT (SELECT count(*) FROM t) AS a, (SELECT sum(f) FROM t) AS b, EXISTS (FROM u WHERE z = 3) AS c
+SELECT t.id, l.z FROM t LEFT JOIN LATERAL (SELECT z FROM u WHERE u.k = t.k ORDER BY z, id LIMIT 2) l ON true
+SELECT t.id, n FROM t, (SELECT count(*) AS n FROM u WHERE u.z < t.x)
+SELECT t.id, n FROM t LEFT JOIN (SELECT count(*) AS n FROM u WHERE u.k = t.k) ON true
+SELECT t.id, one, y FROM t LEFT JOIN (SELECT 1 AS one, coalesce(z, 0) AS y, k FROM u WHERE id > 2) USING (k)
+SELECT t.id, u.id AS a, v.id AS b FROM t CROSS JOIN u RIGHT JOIN u v ON v.z = u.k AND u.id = 1
+SELECT k, x, z FROM t FULL JOIN u USING (k)
+SELECT * EXCLUDE (f, code) REPLACE (x + 1 AS x) FROM t RIGHT JOIN (SELECT k, z, code FROM u) USING (k)
+SELECT t.id FROM t SEMI JOIN u ON t.x = u.z ANTI JOIN u v ON v.k = t.k
+SELECT t.id, b.z FROM t LEFT JOIN (u a JOIN u b ON a.z = b.k) ON a.k = t.k
+SELECT k, x, grouping(k, x) AS g, count(*) AS n, avg(f) AS f FROM t WHERE id > 11 GROUP BY CUBE (k, x)
+SELECT c, k, sum(x) AS s FROM (SELECT 'a' AS c, * FROM t) GROUP BY ROLLUP (c, k) HAVING s > 1
+SELECT sum(x) AS s FROM t GROUP BY k
+SELECT DISTINCT count(*) AS n FROM t GROUP BY k
+SELECT count(DISTINCT k) AS a, sum(DISTINCT x) AS b, count(*) AS c FROM t
+SELECT median(n) AS m FROM (SELECT count(*) AS n FROM t GROUP BY k)
+SELECT id, sum(x) OVER (PARTITION BY k ORDER BY id) AS s, count(*) OVER (PARTITION BY x) AS n, lag(x, 1, 7) OVER (PARTITION BY k, s ORDER BY id) AS l FROM (SELECT * EXCLUDE (s), x % 2 AS s FROM t)
+SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY id DESC) = 1
+SELECT k, sum(x) / sum(sum(x)) OVER () AS share, rank() OVER (ORDER BY count(*)) AS r FROM t GROUP BY k
+SELECT DISTINCT ON (k) k, x FROM t ORDER BY k, x DESC
+SELECT k FROM t INTERSECT ALL SELECT z FROM u
+SELECT k, x FROM t EXCEPT ALL SELECT k, z FROM u
+(SELECT k FROM t EXCEPT SELECT z FROM u) UNION ALL SELECT count(*) FROM u UNION ALL SELECT NULL UNION ALL (SELECT k FROM u UNION SELECT 9)
+SELECT s, count(*) AS n FROM t GROUP BY s UNION ALL SELECT NULL, count(*) FROM t
+SELECT n, count(id) AS c FROM range(4) r(n) LEFT JOIN t ON k = n GROUP BY n
+WITH RECURSIVE d(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM d WHERE n < 3) SELECT id, w FROM d JOIN t ON k = n JOIN (VALUES (1, 'a')) v(x, w) USING (x)
+SELECT e, count(*) AS n FROM (SELECT unnest([k, x]) AS e FROM t) GROUP BY e
+SELECT p.a AS a, [e + p.b FOR e IN [1, 2]][2:] AS l, abs(p.b) AS version FROM (SELECT {a: k, b: -x} AS p FROM t)
+SELECT k, sum(f) AS total, avg(f) FILTER (x > 1) AS mean, sum(TRY_CAST(f AS FLOAT)) AS single FROM t GROUP BY k
+SELECT u.k, sum(f) AS total FROM u LEFT JOIN t ON t.k = u.k GROUP BY 1
+""".strip().splitlines()
+ORDERED = """
+SELECT x FROM t ORDER BY id DESC LIMIT 4
+SELECT x, k FROM t ORDER BY ALL LIMIT 3 OFFSET 2
+SELECT count(*) AS n FROM t GROUP BY k ORDER BY sum(id) DESC, k NULLS FIRST
+SELECT id FROM (SELECT * FROM t ORDER BY s COLLATE NOCASE DESC, id) LIMIT 5
+SELECT k FROM t UNION SELECT z FROM u ORDER BY k DESC LIMIT 2
+""".strip().splitlines()
+# Views over the ones above, including those whose keys are hidden.
+READERS = [
+    "SELECT u.id, o.x FROM u LEFT JOIN o0 o ON o.x = u.z",
+    "SELECT a.n, count(*) AS pairs FROM o2 a JOIN o2 b USING (n) GROUP BY 1",
+    "SELECT id FROM u WHERE k NOT IN (SELECT k FROM o4)",
+]
+REFUSED = {
+    "SELECT id, row_number() OVER (ORDER BY x) AS r FROM t": "without a partition",
+    "SELECT median(x) AS m FROM t": "median is not additive",
+    "SELECT k, list(x) AS l FROM (FROM t ORDER BY id) GROUP BY k": "ORDER BY of a subquery",
+    "SELECT (SELECT max(t.x) FROM u LIMIT 1) AS m FROM t": "outer columns alone",
+    "WITH RECURSIVE r AS (SELECT k FROM t UNION SELECT z FROM r JOIN u USING (k)) FROM r": "RECURSIVE",
+    "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM u WHERE k = t.k UNION SELECT 2 FROM u WHERE z = t.x)": "outer reference",
+    "SELECT id FROM t LIMIT 10%": "percentage",
+}
+
+dice = random.Random(os.environ.get("MANIAC_SEED", 1))
+number = lambda: dice.choice(["NULL", "0", "1", "1", "2", "3", "4"])
+FLOATS = ["NULL", "0.1", "0.5", "1.0", "2.7", "1e16", "3e-9", "1e-30", "1e300", "9e999"]
+
+
+def change():
+    key, text = dice.randrange(14), dice.choice(["'a'", "'B'", "'b'", "NULL"])
+    return dice.choice(
+        [f"INSERT OR REPLACE INTO t VALUES ({key}, {number()}, {number()}, {dice.choice(FLOATS)}, {text})"] * 2
+        + [f"INSERT OR REPLACE INTO u VALUES ({key % 8}, {number()}, {number()}, '{dice.choice(['', '0'])}{key % 3}')"] * 2
+        + [f"DELETE FROM t WHERE k = {number()}", f"DELETE FROM u WHERE z IS {number()}", f"UPDATE t SET x = {number()} WHERE id = {key}"]
+    )
+
+
+TABLES = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT, f REAL, s TEXT);
+    CREATE TABLE u(id INTEGER PRIMARY KEY, k INT, z INT, code TEXT);"""
+oracle = Oracle(lambda db: db.execute(TABLES + ";".join(change() for _ in range(40))), LAKE)
+for prefix, queries in ("q", QUERIES), ("o", ORDERED), ("r", READERS):
+    for index, query in enumerate(queries):
+        if reason := oracle.create(f"{prefix}{index}", query):
+            print(query, reason)
+for query, expected in REFUSED.items():
+    if expected not in (reason := oracle.create("refused", query) or "accepted") or "refresh :=" not in reason:
+        print(query, reason)
+for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
+    statements = "DELETE FROM u" if step % 10 == 1 else ";".join(change() for _ in range(dice.choice([1, 4, 12])))
+    oracle.change(statements)
+    if differences := oracle.differences([f"o{index}" for index in range(len(ORDERED))]):
+        sys.exit("\n".join([statements, *differences]))
+print("compared")

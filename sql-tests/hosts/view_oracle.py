@@ -1,0 +1,70 @@
+"""Compares materialized views with their queries. The test provides connect(), and appends a
+script that uses the class below."""
+
+import collections
+import decimal
+import math
+import os
+
+import apsw
+
+
+def canonical(value):
+    """Returns a value in which floating-point numbers have ten significant digits."""
+    if isinstance(value, float):
+        # The factor moves the rounding boundaries away from round decimal numbers.
+        return "nan" if math.isnan(value) else f"{(0.0 if abs(value) < 1e-40 else value) * math.pi:.9e}"
+    return repr(value.normalize() + 0 if isinstance(value, decimal.Decimal) else value)
+
+
+class Oracle:
+    """A store, and its mirror in a native database or a lake."""
+
+    def __init__(self, setup, lake=False):
+        loader = apsw.Connection(":memory:")
+        loader.enable_load_extension(True)
+        loader.load_extension(os.environ["DIST"] + "/maniac")
+        flags = apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
+        self.source = apsw.Connection("file:db.maniac?vfs=maniac", flags=flags)
+        self.source.execute("PRAGMA synchronous = OFF")
+        with self.source:
+            setup(self.source)
+        self.mirror, self.views = connect("olap.db"), {}
+        self.run("SET threads = 1")
+        if lake:
+            self.run(f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")
+        self.run("CALL maniac_attach('db.maniac', mode := 'streaming'" + (", lake := 'lake')" if lake else ")"))
+        self.run(f"USE {'lake' if lake else 'olap'}.db")
+
+    def run(self, sql, *parameters):
+        return self.mirror.execute(sql, parameters).fetchall()
+
+    def create(self, name, query):
+        """Creates a view. Returns the reason if it is refused."""
+        try:
+            self.run("CALL maniac_view('db', ?, ?)", name, query)
+        except duckdb.Error as error:
+            return str(error)
+        self.views[name] = query
+
+    def change(self, sql):
+        with self.source:
+            self.source.execute(sql)
+        self.run("CALL maniac_wait('db')")
+
+    def answer(self, query):
+        cursor = self.mirror.execute(query)
+        return [str(column[1]) for column in cursor.description], [tuple(map(canonical, row)) for row in cursor.fetchall()]
+
+    def differences(self, ordered=()):
+        """Describes the views that differ from their queries, in the order of rows too if `ordered` has them."""
+        found = []
+        for name, query in self.views.items():
+            (types, rows), (view_types, view_rows) = self.answer(query), self.answer(f"FROM {name}")
+            missing, extra = collections.Counter(rows), collections.Counter(view_rows)
+            if types != view_types or missing != extra or name in ordered and rows != view_rows:
+                found.append(f"{name}: {query}\n{types} {view_types}\nmissing {[*missing - extra][:3]}, extra {[*extra - missing][:3]}")
+        # A statement that fails has its view recomputed, which would hide the failure.
+        if (status := self.run("SELECT repaired_tables, stopped_views FROM maniac_status()"))[0][0]:
+            found.append(f"views were recomputed after errors: {status}")
+        return found
