@@ -48,6 +48,10 @@ fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()>
         // DuckDB 1.5 serializes lambdas in a syntax that it deprecates. Other versions may lack
         // this setting.
         let _ = session.run("SET SESSION lambda_syntax = 'ENABLE_SINGLE_ARROW'");
+        // A view that no longer binds must not abort the mirror's transaction. Before DuckDB 2.0,
+        // this is the default and there is no such setting.
+        let _ =
+            session.run("SET SESSION default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'");
     }
     let registrar = sessions.pop().ok_or_else(|| Error::input("no connection to register functions with"))?;
     crate::shutdown::on_load(&registrar)?;
