@@ -27,6 +27,7 @@ SELECT t.id FROM t SEMI JOIN u ON t.x = u.z ANTI JOIN u v ON v.k = t.k
 SELECT t.id, b.z FROM t LEFT JOIN (u a JOIN u b ON a.z = b.k) ON a.k = t.k
 SELECT k, x, grouping(k, x) AS g, count(*) AS n, avg(f) AS f FROM t WHERE id > 11 GROUP BY CUBE (k, x)
 SELECT c, k, sum(x) AS s FROM (SELECT 'a' AS c, * FROM t) GROUP BY ROLLUP (c, k) HAVING s > 1
+SELECT k, (SELECT count(*) FROM u WHERE u.k = t.k) AS n FROM t GROUP BY ROLLUP (k)
 SELECT sum(x) AS s FROM t GROUP BY k
 SELECT DISTINCT count(*) AS n FROM t GROUP BY k
 SELECT count(DISTINCT k) AS a, sum(DISTINCT x) AS b, count(*) AS c FROM t
@@ -66,6 +67,8 @@ REFUSED = {
     "SELECT (SELECT max(t.x) FROM u LIMIT 1) AS m FROM t": "outer columns alone",
     "WITH RECURSIVE r AS (SELECT k FROM t UNION SELECT z FROM r JOIN u USING (k)) FROM r": "RECURSIVE",
     "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM u WHERE k = t.k UNION SELECT 2 FROM u WHERE z = t.x)": "outer reference",
+    "SELECT s COLLATE NOCASE AS c, count(*) OVER (PARTITION BY k) AS n FROM t": "COLLATE",
+    "SELECT id FROM t JOIN (VALUES ('B' COLLATE NOCASE)) v(c) ON s = c": "only with constants",
     "SELECT id FROM t LIMIT 10%": "percentage",
 }
 

@@ -17,7 +17,7 @@ const CHANGES: [&str; 5] = [
     "BEGIN; UPDATE t SET x = x + 1, k = (k + 1) % 4; UPDATE u SET z = -z; INSERT INTO u VALUES (8, 1, 1), (9, 2, 2); COMMIT",
 ];
 
-const FOLLOWED: [&str; 23] = [
+const FOLLOWED: [&str; 27] = [
     // In a HAVING, a column that GROUP BY names comes before what the SELECT calls so, in whichever
     // case.
     "SELECT k AS g, sum(x) AS k FROM t GROUP BY k HAVING K > 1",
@@ -50,18 +50,19 @@ const FOLLOWED: [&str; 23] = [
     // Constants as keys.
     "SELECT 1 AS a, median(x) AS m FROM t GROUP BY 1",
     "SELECT 1 AS a, median(x) AS m FROM t WHERE x > 6 GROUP BY a",
+    // Queries that need a hidden step.
+    "SELECT 5 AS a, count(*) AS n FROM t GROUP BY 0.1",
+    "SELECT [e FOR e IN [1]] AS a, count(*) AS n FROM t GROUP BY ALL",
+    "SELECT id, [t + x FOR t IN [1]] AS r FROM t",
+    "SELECT k, grouping(k) AS g FROM t GROUP BY k",
 ];
 
-const REFUSED: [(&str, &str); 9] = [
+const REFUSED: [(&str, &str); 5] = [
     ("SELECT k % 2 AS g, count(*) AS n FROM t GROUP BY ALL HAVING k % 2 >= 0", "a column in HAVING has to be among"),
-    ("SELECT 5 AS a, count(*) AS n FROM t GROUP BY 0.1", "each GROUP BY expression has to be among"),
-    ("SELECT [e FOR e IN [1]] AS a, count(*) AS n FROM t GROUP BY ALL", "without groups"),
     ("SELECT id, [rowid FOR e IN [1]] AS r FROM t", "there is no column rowid"),
     ("SELECT id, rowid.abs() AS r FROM t", "there is no column rowid"),
-    ("SELECT id, [t + x FOR t IN [1]] AS r FROM t", "t is a table too"),
     ("SELECT unnest({'a': x}) FROM t", "makes columns of its own"),
     ("SELECT DISTINCT unnest({'a': x}) FROM t", "makes columns of its own"),
-    ("SELECT k, grouping(k) AS g FROM t GROUP BY k", "GROUPING is not incremental"),
 ];
 
 #[test]

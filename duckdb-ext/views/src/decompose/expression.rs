@@ -40,6 +40,7 @@ pub enum Operator {
     Grouping,
     Collate,
     Unnest,
+    Lambda,
     Other,
 }
 

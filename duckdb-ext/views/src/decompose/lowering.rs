@@ -255,7 +255,8 @@ impl Lowering<'_> {
             for call in &groupings {
                 columns.push(grouping_bits(call, id, set)?);
             }
-            columns.extend(values);
+            // A step without keys and aggregates has a column all the same.
+            columns.extend(values.into_iter().take(aggregates.len()));
             parts.push(Rows { join, columns });
         }
         let Rows { join, mut columns } =

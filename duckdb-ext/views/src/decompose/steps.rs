@@ -7,7 +7,7 @@ use super::join::{Join, Rows, Source};
 use super::query::SortKey;
 use super::refuse;
 use crate::parse::error::{PlanError, PlanResult};
-use crate::parse::select::PLACEHOLDER;
+use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
 use crate::parse::source::{Relation, Size};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Cost, Shape, StepPlan, substitute_tables};
@@ -120,6 +120,9 @@ impl<'p> Steps<'p> {
         if columns.is_empty() {
             columns.push(Expr::literal("true"));
         }
+        if columns.iter().any(|value| value.contains(&|value| value.is(Operator::Collate))) {
+            return refuse(STORED_COLLATION);
+        }
         let (class, reason) = match keys {
             [] => (Class::Whole, "a window function or OFFSET without a partition depends on all rows"),
             _ => (Class::Groups, "the partitions with changed rows are recomputed"),
@@ -160,6 +163,7 @@ impl<'p> Steps<'p> {
             Size::Groups,
             |planner, query| {
                 let StepPlan { joined, cost, .. } = planner.step(&rows)?;
+                let cost = if join.size() == Size::Table { Cost::Data } else { cost };
                 let reason =
                     format!("it keeps the first {count} rows, and is recomputed if one of them is changed or removed");
                 Ok(StepPlan {
@@ -197,7 +201,12 @@ impl<'p> Steps<'p> {
         let mut order = std::mem::take(&mut join.order);
         order.retain(|key| !key.value.is(Operator::Literal));
         let is_last_step = |source: &Source| self.list.last().is_some_and(|step| step.name == source.relation.name);
-        if !matches!(&join.sources[..], [only] if is_last_step(only)) || !join.filter.is_empty() {
+        // DuckDB prints some lambdas in a syntax that the reader's connection may not allow.
+        let has_lambda = columns
+            .iter()
+            .chain(order.iter().map(|key| &key.value))
+            .any(|value| value.contains(&|value| value.is(Operator::Lambda)));
+        if has_lambda || !matches!(&join.sources[..], [only] if is_last_step(only)) || !join.filter.is_empty() {
             let mut values = Vec::new();
             let results = columns.iter().chain(order.iter().map(|key| &key.value));
             results.for_each(|value| value.find(&|value| !value.is(Operator::Literal), &mut values));

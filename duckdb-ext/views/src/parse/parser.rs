@@ -53,7 +53,13 @@ impl<'s> Parser<'s> {
         })?;
         if tree.get("error").and_then(Json::as_bool) == Some(true) {
             let offset = text(&tree, "position").parse().ok();
-            return Err(PlanError { reason: text(&tree, "error_message").to_string(), offset, is_final: true });
+            let reason = match text(&tree, "error_message") {
+                message if message.starts_with("Only SELECT statements") => {
+                    "the query must be one SELECT statement, and a PIVOT must list its values with IN"
+                }
+                message => message,
+            };
+            return Err(PlanError { reason: reason.to_string(), offset, is_final: true });
         }
         match tree.get_mut("statements").and_then(Json::as_array_mut).map(std::mem::take).unwrap_or_default() {
             statements if statements.len() == 1 => Ok(statements.into_iter().next().unwrap_or_default()),

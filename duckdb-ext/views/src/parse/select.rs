@@ -11,11 +11,13 @@ use super::functions::Functions;
 use super::parser::Parser;
 use super::scope::{Groups, Scope};
 use super::source::{Equality, OuterJoin, Relation, Size, Source};
-use super::tree::{column, items, normalized, rename_tables, text};
+use super::tree::{column, has_collation, items, normalized, rename_tables, text};
 use maniac_model::sql::Sql;
 
 /// The prefix of the numbered names that stand for tables in the SQL of a plan.
 pub const PLACEHOLDER: &str = "_maniac_source_";
+/// The reason for refusing a stored value that has a collation.
+pub const STORED_COLLATION: &str = "COLLATE is incremental in WHERE and ON only: take lower() of the text";
 
 /// A column of the result.
 #[derive(Clone, Debug)]
@@ -77,10 +79,7 @@ pub fn read(
     }
     // Strings that are equal under a collation would be grouped in some statements only.
     if let Some(tree) = listed.iter().map(|item| &item.tree).chain(&having).find(|tree| has_collation(tree)) {
-        return Err(PlanError::not_incremental(
-            "COLLATE is incremental in WHERE and ON only: take lower() of the text",
-            tree,
-        ));
+        return Err(PlanError::not_incremental(STORED_COLLATION, tree));
     }
     let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter_tree).collect();
     let is_cross_join =
@@ -248,15 +247,6 @@ impl Reader<'_> {
             }
         }
         Ok(Grouping::By(keys))
-    }
-}
-
-/// Returns true if the expression contains COLLATE.
-fn has_collation(tree: &Json) -> bool {
-    match tree {
-        Json::Array(items) => items.iter().any(has_collation),
-        Json::Object(fields) => text(tree, "class") == "COLLATE" || fields.values().any(has_collation),
-        _ => false,
     }
 }
 

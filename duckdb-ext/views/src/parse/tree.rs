@@ -155,6 +155,24 @@ pub fn rename_tables(node: &mut Json, each: Renaming<'_>) -> PlanResult<()> {
     }
 }
 
+/// Returns true if a tree has a COLLATE anywhere.
+pub fn has_collation(tree: &Json) -> bool {
+    has_node(tree, "class", "COLLATE")
+}
+
+pub fn has_table_function(tree: &Json) -> bool {
+    has_node(tree, "type", "TABLE_FUNCTION")
+}
+
+fn has_node(tree: &Json, field: &str, value: &str) -> bool {
+    let has_it = |child| has_node(child, field, value);
+    match tree {
+        Json::Array(items) => items.iter().any(has_it),
+        Json::Object(fields) => text(tree, field) == value || fields.values().any(has_it),
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -135,7 +135,7 @@ impl<'p> Binder<'p> {
         let names = |parameter: &'p Json| items(parameter, "column_names").iter().filter_map(Json::as_str);
         columns(&tree["lhs"], &mut |parameter| context.parameters.extend(names(parameter).map(str::to_string)));
         let arguments = vec![self.expression(&tree["expr"], &context)?];
-        Ok(Expr::Call { operator: Operator::Other, template: self.template(tree, &[&tree["expr"]])?, arguments })
+        Ok(Expr::Call { operator: Operator::Lambda, template: self.template(tree, &[&tree["expr"]])?, arguments })
     }
 
     fn operator(&self, tree: &Json) -> Operator {

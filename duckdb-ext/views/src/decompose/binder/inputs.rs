@@ -9,7 +9,7 @@ use crate::decompose::namespace::{Named, Namespace, lookup};
 use crate::decompose::query::{Input, JoinKind, Select};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::references::tables_in;
-use crate::parse::tree::{items, text};
+use crate::parse::tree::{has_collation, items, text};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
 impl<'p> Binder<'p> {
@@ -46,9 +46,11 @@ impl<'p> Binder<'p> {
         self.query(node).map(|(select, names)| (Input::Subquery { id, select: Box::new(select) }, names))
     }
 
-    /// Returns `None` if `query`, the text of `node`, reads a table or an outer column.
+    /// Returns `None` if `query`, the text of `node`, reads a table or an outer column, or has a
+    /// collation, which a lake would not store.
     fn constant(&self, node: &Json, query: Sql, id: usize) -> Option<(Input, Vec<String>)> {
-        let columns = tables_in(node).is_empty().then(|| self.planner.describe(&query))?.ok()?;
+        let columns =
+            (tables_in(node).is_empty() && !has_collation(node)).then(|| self.planner.describe(&query))?.ok()?;
         Some((Input::Constant { id, query }, columns.into_iter().map(|column| column.name).collect()))
     }
 
