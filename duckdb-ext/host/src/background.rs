@@ -22,19 +22,20 @@ pub struct BackgroundStatement {
 }
 
 impl BackgroundStatement {
-    /// Runs `statement` in the open transaction of `session`, and commits. The caller can thus fix
-    /// the snapshot that the statement reads.
+    /// Runs `statements` in the open transaction of `session`, and commits. The caller can thus fix
+    /// the snapshot that they read.
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(session: Lease, statement: Sql, cleanup: Sql) -> Result<BackgroundStatement> {
+    pub fn start(session: Lease, statements: Vec<Sql>, cleanup: Sql) -> Result<BackgroundStatement> {
         let (in_use, released): (Sender<()>, Receiver<()>) = mpsc::channel();
         let (outcome, is_cancelled) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
         let (result, flag) = (outcome.clone(), is_cancelled.clone());
         let work = move || {
             if let Some(_busy) = busy() {
                 let must_stop = || flag.load(Ordering::Acquire) || busy().is_none();
-                let ran = session.run_cancellable(&statement, &must_stop).and_then(|_| session.run("COMMIT"));
+                let run = |statement: &Sql| session.run_cancellable(statement, &must_stop).map(drop);
+                let ran = statements.iter().try_for_each(run).and_then(|()| session.run("COMMIT"));
                 let error = ran.inspect_err(|_| drop(session.run("ROLLBACK"))).err();
                 result.get_or_init(|| Mutex::new(error));
             }

@@ -44,6 +44,17 @@ pub fn create(applier: &mut Applier, asked: &ViewRequest<'_>, functions: Arc<Fun
     created.ok_or_else(|| Error::input(format!("view {name} was not made")))
 }
 
+/// Makes the refresh of a view due now. Returns the view, and true if a refresh will follow.
+///
+/// # Errors
+/// Fails if the view does not exist.
+pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(MaterializedView, bool)> {
+    applier.reconcile()?;
+    let is_due = applier.context().state.views.request_refresh(name);
+    let view = applier.materialized_views().into_iter().find(|view| view.name.eq_ignore_ascii_case(name));
+    Ok((view.ok_or_else(|| not_found(applier, name))?, is_due))
+}
+
 /// Drops a view.
 ///
 /// # Errors
@@ -55,14 +66,14 @@ pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
         applier.change_views(&format!("view {name} dropped"), name, |cx| cx.state.views.remove(&mut *cx.sink, name))?;
     match found {
         true => applier.context().state.tables.names().release(name),
-        false => {
-            let known: Vec<String> = applier.materialized_views().into_iter().map(|view| view.name).collect();
-            let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
-            let schema = applier.connection().target.display_name();
-            return Err(Error::not_found(format!(
-                "{schema} has no view {name} made by maniac_view (there are: {known})"
-            )));
-        }
+        false => return Err(not_found(applier, name)),
     }
     Ok(())
+}
+
+fn not_found(applier: &Applier, name: &str) -> Error {
+    let known: Vec<String> = applier.materialized_views().into_iter().map(|view| view.name).collect();
+    let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
+    let schema = applier.connection().target.display_name();
+    Error::not_found(format!("{schema} has no view {name} made by maniac_view (there are: {known})"))
 }

@@ -78,6 +78,7 @@ static TABLES: &[&Function<Instance>] = &[
     &materialized_views::VIEW_PLAN,
     &materialized_views::VIEW_CHECK,
     &materialized_views::VIEW_DROP,
+    &materialized_views::VIEW_REFRESH,
     &history::BRANCHES,
     &history::TAGS,
     &history::FSCK,

@@ -1,7 +1,7 @@
 //! `maniac_view` and related functions, which manage materialized views.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::instance::Instance;
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
@@ -62,6 +62,15 @@ pub static VIEW_DROP: Function<Instance> = Function {
     start: drop_view,
 };
 
+pub static VIEW_REFRESH: Function<Instance> = Function {
+    name: "maniac_view_refresh",
+    description: "Brings a refreshed or deferred view up to date, and waits for it.",
+    parameters: &[Parameter::Positional("mirror", Kind::Text), Parameter::Positional("name", Kind::Text)],
+    columns: &[("view", Kind::Text)],
+    is_long: |_, _| true,
+    start: refresh,
+};
+
 const MIRROR: &str = "the mirror's name";
 const VIEW_NAME: &str = "the view's name";
 const QUERY: &str = "the view's query";
@@ -75,7 +84,8 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (name, sql) = (args.text_at(1, VIEW_NAME)?, args.text_at(2, QUERY)?);
     let is_new = !mirror.report().maintained_views.iter().any(|view| view.name.eq_ignore_ascii_case(&name));
     let config = ViewConfig { query: sql, refresh: args.text("refresh"), deferred: args.flag("deferred") };
-    let made = await_rows(&mirror, make_view(instance, &mirror, &name, &config)?);
+    let made = make_view(instance, &mirror, &name, &config)?;
+    let made = wait_while(&mirror, made, |view| view.is_awaiting_rows)?;
     if !made.is_live {
         if is_new {
             mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))?;
@@ -96,17 +106,42 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(Box::new(std::iter::once(Ok(row))))
 }
 
-/// Waits until a deferred view has rows or has stopped, unless the mirror is not running.
-fn await_rows(mirror: &Mirror, mut view: MaterializedView) -> MaterializedView {
-    const POLL_INTERVAL: Duration = Duration::from_millis(10);
-    while view.is_awaiting_rows && matches!(mirror.report().state, State::Streaming | State::CatchingUp) {
-        std::thread::sleep(POLL_INTERVAL);
-        match mirror.report().maintained_views.into_iter().find(|known| known.name == view.name) {
-            Some(current) => view = current,
-            None => break,
-        }
+fn refresh(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
+    let (name, requested_at) = (args.text_at(1, VIEW_NAME)?, Instant::now());
+    let (view, is_due) =
+        mirror.with_applier(move |applier| maniac_mirror::materialized::request_refresh(applier, &name))?;
+    let is_pending = |view: &MaterializedView| is_due && view.is_live && view.computed_at < Some(requested_at);
+    let view = wait_while(&mirror, view, is_pending)?;
+    if !view.is_live {
+        return Err(Error::input(format!("view {} has stopped: {}", view.name, view.reason)));
     }
-    view
+    if is_pending(&view) {
+        return Err(Error::input(format!(
+            "view {} cannot be refreshed, because mirror {} is not running: see maniac_status()",
+            view.name, mirror.name
+        )));
+    }
+    Ok(Box::new(std::iter::once(Ok(vec![Field::text(view.name)]))))
+}
+
+/// Returns the status of a view once it is no longer pending, or once the mirror is not running.
+fn wait_while(
+    mirror: &Mirror,
+    mut view: MaterializedView,
+    is_pending: impl Fn(&MaterializedView) -> bool,
+) -> Result<MaterializedView> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    if is_pending(&view) {
+        // The report shows the effect of a command by the time that the next one runs.
+        mirror.with_applier(|_| Ok(()))?;
+    }
+    while is_pending(&view) && matches!(mirror.report().state, State::Streaming | State::CatchingUp) {
+        std::thread::sleep(POLL_INTERVAL);
+        let current = mirror.report().maintained_views.into_iter().find(|known| known.name == view.name);
+        view = current.ok_or_else(|| Error::not_found(format!("view {} was dropped", view.name)))?;
+    }
+    Ok(view)
 }
 
 /// Creates or replaces a view. Does nothing if its definition is unchanged.

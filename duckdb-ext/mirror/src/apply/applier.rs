@@ -428,7 +428,9 @@ impl Applier {
                     cx.state.views.write(&mut *cx.sink)
                 })
             });
-            applied.unwrap_or_else(|error| refresh.fail(&mut self.state.views, &error));
+            applied.unwrap_or_else(|error| {
+                refresh.fail(&mut self.state.views, self.sink.connection(), &self.state.tables, &error)
+            });
             self.reconcile()?;
         }
         self.state.views.restart_due();

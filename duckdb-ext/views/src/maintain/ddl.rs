@@ -1,7 +1,7 @@
 //! Creates, drops, describes and replaces materialized views.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::backfill::Backfill;
 use super::catalog;
@@ -42,6 +42,8 @@ pub struct MaterializedView {
     pub is_awaiting_rows: bool,
     /// The version of the rows, if that may be older than the mirror's.
     pub version: Option<Version>,
+    /// The start of the last completed computation in this process.
+    pub computed_at: Option<Instant>,
     /// The floating-point columns that may hold sums, whose last digits can differ from DuckDB's.
     pub approximate_columns: Vec<String>,
 }
@@ -78,6 +80,7 @@ impl MaterializedViews {
                 is_deferred: view.is_deferred,
                 is_awaiting_rows: view.is_awaiting_rows(),
                 version: self.version_of(view),
+                computed_at: view.computed_at,
                 approximate_columns: floats.filter(|_| has_float_sums).map(|column| column.name.clone()).collect(),
             }
         });
@@ -111,17 +114,25 @@ impl MaterializedViews {
         }
         let known = self.list.iter().position(|view| view.is_named(request.name));
         let mut view = known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));
-        // The view keeps its position unless it reads a later view, so that stopped views that read
-        // it can restart.
-        let after_inputs =
-            self.list.iter().rposition(|other| plan.definition.reads(&other.name)).map_or(0, |index| index + 1);
-        let position = known.unwrap_or(self.list.len()).max(after_inputs);
         (view.sql, view.refresh, view.is_deferred) = (request.sql.to_string(), request.refresh, request.is_deferred);
         // Only then can other views be affected.
         self.needs_replan |= known.is_some() || self.has_stopped();
         (view.plan, view.state) = (Some(Arc::new(plan)), ViewState::NeedsRebuild);
-        self.list.insert(position, view);
+        self.insert(known.unwrap_or(self.list.len()), view);
         Ok(())
+    }
+
+    /// Inserts a view at `index`, and moves the later views that it depends on before it. All other
+    /// views stay after it, because a stopped one has no plan that says what it reads.
+    fn insert(&mut self, index: usize, view: View) {
+        let (mut needed, mut others) = (vec![view], Vec::new());
+        for later in self.list.split_off(index).into_iter().rev() {
+            match needed.iter().any(|reader| reader.reads(&later.name)) {
+                true => needed.push(later),
+                false => others.push(later),
+            }
+        }
+        self.list.extend(others.into_iter().chain(needed).rev());
     }
 
     /// Returns true if a view has this name, ignoring case.
@@ -238,8 +249,7 @@ impl MaterializedViews {
             None => old.drop(writer)?,
         }
         new.rename(writer, &name)?;
-        let after_inputs = self.list.iter().rposition(|other| new.reads(&other.name)).map_or(0, |index| index + 1);
-        self.list.insert(index.max(after_inputs), new);
+        self.insert(index, new);
         self.table_reloaded(&name);
         self.write(writer)
     }

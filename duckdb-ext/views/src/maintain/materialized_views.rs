@@ -50,17 +50,20 @@ impl MaterializedViews {
         self.resolver.functions = functions;
     }
 
-    /// Reads and plans the stored views. Views that needed a rebuild still do.
+    /// Reads and plans the stored views. Their rebuilds and refreshes remain due.
     ///
     /// # Errors
     /// Fails if the mirror's metadata tables cannot be read.
     pub fn reload(&self, connection: &Connection, tables: &mut Tables) -> Result<MaterializedViews> {
         let mut list: Vec<View> =
             catalog::read(&connection.session, &connection.target)?.into_iter().map(View::from_stored).collect();
-        for due in self.list.iter().filter(|view| view.state == ViewState::NeedsRebuild) {
-            list.iter_mut()
-                .filter(|view| view.is_named(&due.name))
-                .for_each(|view| view.state = ViewState::NeedsRebuild);
+        for view in &mut list {
+            let Some(known) = self.list.iter().find(|known| known.is_named(&view.name)) else { continue };
+            (view.freshness.next, view.computed_at) =
+                (view.freshness.next.min(known.freshness.next), known.computed_at);
+            if known.state == ViewState::NeedsRebuild {
+                view.state = ViewState::NeedsRebuild;
+            }
         }
         let renames = Arc::new(Renames::read(&connection.session, &connection.target)?);
         let mut views = MaterializedViews {
@@ -472,13 +475,12 @@ impl MaterializedViews {
     pub fn undo(&mut self, before: &MaterializedViews, error: &Error) -> bool {
         let running = self.running.take();
         let failed = self.list.iter().find(|view| Some(&view.name) == running.as_ref());
-        let failed = failed.map(|view| (view.name.clone(), view.state.clone()));
+        let failed = failed.filter(|view| !view.may_retry(error)).map(|view| (view.name.clone(), view.state.clone()));
         *self = before.clone();
         let Some((name, state)) = failed else { return false };
         let reason = error.summary();
         // If even dropping the view fails, the mirror can only report the error and retry.
-        let is_stuck = matches!(state, ViewState::Failed(_));
-        if is_stuck || error.is_transient() {
+        if matches!(state, ViewState::Failed(_)) {
             return false;
         }
         tracing::warn!(view = name, kind = ?error.kind(), "maintenance of a materialized view failed");

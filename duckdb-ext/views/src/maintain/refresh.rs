@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::materialized_views::{MaterializedViews, pending_delta};
 use super::view::{View, ViewState};
+use crate::plan::column::Column;
 use maniac_base::Version;
 use maniac_host::BackgroundStatement;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::VIEWS_TABLE;
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::schema::{Tables, VIEWS_TABLE};
+use maniac_model::sql::{Joined, Sql, literal, sql};
 use maniac_sink::{Connection, RowWriter};
 
 /// The refresh interval of a deferred view that has none, and the delay after a transient error.
@@ -35,7 +36,7 @@ pub struct Freshness {
     /// The start of the running refresh.
     running_since: Option<Instant>,
     /// The earliest start of the next refresh.
-    next: Instant,
+    pub next: Instant,
 }
 
 /// The running refreshes of one mirror.
@@ -105,6 +106,27 @@ impl Refreshes {
     }
 }
 
+impl MaterializedViews {
+    /// Makes the refresh of a view due now, unless its rows are current. Returns true if it does.
+    pub fn request_refresh(&mut self, name: &str) -> bool {
+        let is_stale = |view: &&mut View| view.is_whole() && view.stores_rows() && !view.freshness.is_current();
+        let Some(view) = self.list.iter_mut().find(|view| view.is_named(name)).filter(is_stale) else { return false };
+        view.freshness = Freshness::new(view.freshness.version, true, Duration::ZERO);
+        true
+    }
+}
+
+/// Returns a statement that fails unless `query` still has the planned columns. Nothing else
+/// reports the schema change of a table outside the mirror.
+fn check_columns(query: &Sql, columns: &[Column]) -> Sql {
+    let planned = columns.iter().map(|column| sql!("[{}, {}]", literal(&column.name), literal(&column.data_type)));
+    sql!(
+        "SELECT CASE WHEN list([column_name, column_type]) <> [{}] THEN error('its columns have changed') END \
+         FROM (DESCRIBE {query})",
+        planned.joined(", ")
+    )
+}
+
 /// Returns the time until a view is refreshed, unless it is current or cannot be computed yet.
 fn time_to_refresh(views: &MaterializedViews, view: &View) -> Option<Duration> {
     let Freshness { is_stale, running_since, next, .. } = view.freshness;
@@ -118,9 +140,9 @@ impl Refresh {
     fn start(view: &View, Connection { session, target, .. }: &Connection, version: Version) -> Result<Refresh> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let plan = view.plan.as_ref().ok_or_else(|| Error::input("the view has no plan"))?;
-        // A table has the order of its insertions, so an ordered result replaces all rows.
-        let is_delta = !plan.is_ordered && !view.is_awaiting_rows();
+        let is_delta = !plan.replaces_all && !view.is_awaiting_rows();
         let mut query = plan.definition.query(target);
+        let check = plan.is_volatile.then(|| check_columns(&query, &plan.definition.columns));
         if is_delta {
             let columns = (0..plan.definition.columns.len()).map(|index| sql!("r{index}")).joined(", ");
             query = sql!(
@@ -139,7 +161,7 @@ impl Refresh {
         first_read.inspect_err(|_| drop(session.run("ROLLBACK")))?;
         let result = sql!("{DATABASE}.main.result_{}", COUNT.fetch_add(1, Ordering::Relaxed));
         let (create, cleanup) = (sql!("CREATE TABLE {result} AS {query}"), sql!("DROP TABLE IF EXISTS {result}"));
-        let statement = BackgroundStatement::start(session, create, cleanup)?;
+        let statement = BackgroundStatement::start(session, check.into_iter().chain([create]).collect(), cleanup)?;
         Ok(Refresh { view: view.name.clone(), started: Instant::now(), version, result, is_delta, statement })
     }
 
@@ -174,6 +196,7 @@ impl Refresh {
         let pause = view.refresh.unwrap_or(DEFAULT_INTERVAL).max(self.started.elapsed());
         let is_stale = view.freshness.is_stale || view.is_volatile();
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
+        view.computed_at = Some(self.started);
         if let Some(step) = view.steps.first_mut().filter(|_| self.is_delta) {
             (step.has_changes, step.has_removed) = (true, true);
             let stage = sql!("CREATE OR REPLACE TEMP TABLE {} AS FROM {}", pending_delta(index, 0), self.result);
@@ -184,15 +207,18 @@ impl Refresh {
         Ok(())
     }
 
-    /// Records that the query or its transaction has failed. The view stops, unless a retry may
-    /// succeed.
-    pub fn fail(&self, views: &mut MaterializedViews, error: &Error) {
-        for view in views.list.iter_mut().filter(|view| view.name == self.view) {
-            view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
-            // A file that the query reads may be missing for good.
-            if !error.is_transient() || view.is_volatile() && !error.is_interrupt() {
-                view.state = ViewState::Failed(error.summary());
-            }
+    /// Records that the query or its transaction has failed. The view stops, unless a retry or a
+    /// new plan may succeed.
+    pub fn fail(&self, views: &mut MaterializedViews, connection: &Connection, tables: &Tables, error: &Error) {
+        let Some(index) = views.list.iter().position(|view| view.name == self.view) else { return };
+        let failed_plan = views.list[index].plan.clone();
+        if views.list[index].is_volatile() {
+            views.resolver.replan(&mut views.list, connection, tables);
+        }
+        let view = &mut views.list[index];
+        view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
+        if !view.may_retry(error) && view.plan == failed_plan {
+            view.state = ViewState::Failed(error.summary());
         }
     }
 }

@@ -50,7 +50,7 @@ impl Resolver {
         let relations: Vec<Relation> =
             with_histories(connection, tables).iter().map(of_table).chain(readable.iter().map(of_view)).collect();
         let later_views: Vec<&str> = all.iter().map(|view| view.name.as_str()).collect();
-        let (executor, functions) = (&**session, &self.functions);
+        let (executor, functions) = (session, &self.functions);
         let planner = Planner {
             executor,
             parser: &Parser::new(executor)?,
@@ -98,6 +98,10 @@ impl Resolver {
                 Err(error) => {
                     let reason = error.message(&view.sql);
                     view.plan = None;
+                    // Nothing reports that a missing table outside the mirror has appeared.
+                    if matches!(view.request().mode(), Mode::MayRefresh | Mode::Deferred) {
+                        view.restart.schedule();
+                    }
                     if view.state != ViewState::Stopped(reason.clone()) {
                         view.state = ViewState::Failed(reason);
                     }
@@ -114,16 +118,21 @@ impl Resolver {
         tables: &Tables,
         request: &ViewRequest<'_>,
     ) -> PlanResult<ViewPlan> {
-        // If other views read this one, it may read only earlier views. That rules out cycles.
-        let known = views.iter().position(|view| view.is_named(request.name));
-        let end = known.filter(|index| views.iter().any(|view| view.reads(&views[*index].name))).unwrap_or(views.len());
-        let others = views.iter().take(end).filter(|view| !view.is_named(request.name) && !view.is_shadow_or_old());
-        self.plan_of(connection, tables, (&others.collect::<Vec<_>>(), views), request, &unused_prefix(views))
+        // A view must not read the views that depend on it. That rules out cycles.
+        let (mut dependents, mut others): (Vec<&View>, Vec<&View>) = Default::default();
+        for view in views.iter().filter(|view| !view.is_shadow_or_old()) {
+            match view.is_named(request.name) || dependents.iter().any(|input| view.reads(&input.name)) {
+                true => dependents.push(view),
+                false => others.push(view),
+            }
+        }
+        self.plan_of(connection, tables, (&others, views), request, &unused_prefix(views))
     }
 }
 
 /// Returns a prefix for the names of steps that none of `views` has.
 fn unused_prefix(views: &[View]) -> String {
-    let is_unused = |prefix: &String| !views.iter().flat_map(View::step_names).any(|name| name.starts_with(prefix));
+    let names = || views.iter().flat_map(|view| view.step_names().chain([view.name.as_str()]));
+    let is_unused = |prefix: &String| !names().any(|name| name.starts_with(prefix));
     (1..).map(|number| format!("_maniac_step_{number}_")).find(is_unused).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! The state of one materialized view: its query, its plan and its steps.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::backfill::Backfill;
 use super::catalog::{StoredStep, StoredView};
@@ -12,7 +12,7 @@ use crate::plan::view_plan::{Mode, ViewPlan};
 use maniac_base::Version;
 use maniac_host::columns;
 use maniac_model::backoff::Backoff;
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
 use maniac_sink::{Connection, RowWriter, Target};
 
@@ -75,6 +75,8 @@ pub struct View {
     pub refresh: Option<Duration>,
     pub is_deferred: bool,
     pub freshness: Freshness,
+    /// The start of the last completed computation in this process.
+    pub computed_at: Option<Instant>,
     /// Schedules the next attempt to compute a view that has stopped.
     pub restart: Backoff,
 }
@@ -92,6 +94,7 @@ impl View {
             refresh: None,
             is_deferred: false,
             freshness: Freshness::new(None, false, Duration::ZERO),
+            computed_at: None,
             restart: Backoff::default(),
         }
     }
@@ -173,6 +176,11 @@ impl View {
         self.plan.as_ref().is_some_and(|plan| plan.is_whole() && plan.is_volatile)
     }
 
+    /// Returns true if a retry may succeed. A file that the query reads may be missing for good.
+    pub fn may_retry(&self, error: &Error) -> bool {
+        if self.is_volatile() { error.is_interrupt() } else { error.is_transient() }
+    }
+
     /// Returns true for a deferred view whose present query has not run yet.
     pub fn is_awaiting_rows(&self) -> bool {
         self.is_deferred && self.state == ViewState::Live && self.freshness.version.is_none()
@@ -250,6 +258,7 @@ impl View {
             (self.state, self.freshness) = (ViewState::Live, Freshness::new(None, true, Duration::ZERO));
             return Ok(());
         }
+        self.computed_at = Some(Instant::now());
         self.create(writer, None)?;
         let version = Some(version).filter(|_| self.is_whole() && self.stores_rows());
         self.freshness = Freshness::new(version, self.is_volatile(), self.refresh.unwrap_or_default());

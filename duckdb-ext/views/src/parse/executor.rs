@@ -1,5 +1,6 @@
 //! The planner's only access to DuckDB, so that tests can replay recorded results.
 
+use maniac_host::sessions::Lease;
 use maniac_host::{Session, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
@@ -8,6 +9,11 @@ use maniac_model::sql::Sql;
 pub trait Executor {
     /// Returns the rows of a query.
     fn query(&self, query: &Sql) -> Result<Vec<TextRow>>;
+
+    /// Like `query`, but if possible outside the current transaction, which an I/O error aborts.
+    fn query_separately(&self, query: &Sql) -> Result<Vec<TextRow>> {
+        self.query(query)
+    }
 
     /// Returns the first value of a query, or `None` if it has no row or the value is NULL.
     fn value(&self, query: &Sql) -> Result<Option<String>> {
@@ -18,5 +24,15 @@ pub trait Executor {
 impl Executor for Session {
     fn query(&self, query: &Sql) -> Result<Vec<TextRow>> {
         Session::query(self, query)
+    }
+}
+
+impl Executor for Lease {
+    fn query(&self, query: &Sql) -> Result<Vec<TextRow>> {
+        Session::query(self, query)
+    }
+
+    fn query_separately(&self, query: &Sql) -> Result<Vec<TextRow>> {
+        self.another().as_ref().unwrap_or(self).query(query)
     }
 }

@@ -1,6 +1,6 @@
 //! The columns of a query result.
 
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// A column name and its DuckDB type.
@@ -17,4 +17,10 @@ pub fn stored_type<'k>(target: &Target, data_type: &'k Sql) -> &'k Sql {
         "HUGEINT" if !target.has_hugeint() => DECIMAL,
         _ => data_type,
     }
+}
+
+/// Returns a FROM item that has these columns, for finding the types of a query.
+pub fn null_row(columns: &[Column]) -> Sql {
+    let typed = columns.iter().map(|Column { name, data_type }| sql!("CAST(NULL AS {data_type}) AS {}", ident(name)));
+    sql!("(SELECT {})", typed.joined(", "))
 }

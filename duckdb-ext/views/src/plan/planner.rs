@@ -2,9 +2,9 @@
 
 use serde_json::Value as Json;
 
-use super::aggregation::Aggregation;
+use super::aggregation::{Aggregate, Aggregation};
 use super::calls::Calls;
-use super::column::Column;
+use super::column::{Column, null_row};
 use super::split::split;
 use super::step_plan::{Class, Cost, JoinedRows, Shape, StepPlan, substitute_tables};
 use crate::parse::error::{PlanError, PlanResult};
@@ -14,7 +14,8 @@ use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
 use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
 use crate::parse::source::Relation;
-use crate::parse::tree::{items, normalized, operands, rename_tables, text};
+use crate::parse::tree::{columns, has_table_function, items, normalized, operands, rename_tables, text};
+use maniac_host::TextRow;
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::Target;
 
@@ -40,6 +41,8 @@ struct Strategy {
     joined: Vec<JoinedRows>,
     shape: Shape,
     is_cross_join: bool,
+    /// True if the query is grouped by constants, or aggregates without GROUP BY.
+    is_single_group: bool,
 }
 
 impl Planner<'_> {
@@ -58,7 +61,11 @@ impl Planner<'_> {
     /// returns an error for the first table that is not the mirror's, if there is one.
     pub fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
         let (query, reads, foreign) = self.query(statement)?;
-        let columns = match (self.describe(&substitute_tables(&query, &|index| self.from(&reads[index]))), &foreign) {
+        let described = match foreign.is_some() || has_table_function(statement) {
+            true => self.describe_separately(&query, &reads),
+            false => self.describe(&substitute_tables(&query, &|index| self.from(&reads[index]))),
+        };
+        let columns = match (described, &foreign) {
             (Err(error), Some(foreign)) if error.reason.contains("does not exist") => {
                 return Err(PlanError { is_final: true, ..foreign.clone() });
             }
@@ -71,12 +78,18 @@ impl Planner<'_> {
     /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
     /// group, which every change would recompute.
     pub fn incremental(&self, statement: &Json, whole: StepPlan) -> PlanResult<StepPlan> {
-        let Strategy { class, mut reason, joined, shape, is_cross_join } =
+        let Strategy { class, mut reason, joined, shape, is_cross_join, is_single_group } =
             self.strategy(&statement["node"], &whole.columns)?;
-        if is_cross_join {
-            reason.push_str("; a join has no equality, so its cost follows the data");
-        }
-        let cost = if is_cross_join || class == Class::Whole { Cost::Data } else { Cost::Change };
+        let scan = match &shape {
+            _ if is_cross_join => Some("; a join has no equality, so its cost follows the data"),
+            _ if is_single_group && class == Class::Groups => Some("; every change recomputes its only group"),
+            Shape::Aggregation(total) if is_single_group && total.parts.iter().any(Aggregate::is_extreme) => {
+                Some("; it is recomputed if it loses its minimum or maximum")
+            }
+            _ => None,
+        };
+        reason.extend(scan);
+        let cost = if scan.is_some() || class == Class::Whole { Cost::Data } else { Cost::Change };
         Ok(StepPlan { class, cost, reason, joined, shape, ..whole })
     }
 
@@ -86,8 +99,16 @@ impl Planner<'_> {
             return self.union(node, columns);
         }
         let select = self.select(node, columns)?;
+        let is_single_group = matches!(&select.grouping, Grouping::By(keys) if keys.iter().all(|key| is_constant(&select.items[*key].tree)));
         let strategy = |class, reason: &str, joined, shape| {
-            Ok(Strategy { class, reason: reason.to_string(), joined, shape, is_cross_join: select.is_cross_join })
+            Ok(Strategy {
+                class,
+                reason: reason.to_string(),
+                joined,
+                shape,
+                is_cross_join: select.is_cross_join,
+                is_single_group,
+            })
         };
         let mut listed = select.items.iter().map(|item| &item.tree);
         let Grouping::By(keys) = &select.grouping else {
@@ -143,7 +164,14 @@ impl Planner<'_> {
             true => ("duplicate rows are counted", Shape::Aggregation(Aggregation::of_rows(columns))),
             false => (ROWS, Shape::Rows),
         };
-        Ok(Strategy { class: Class::Additive, reason: reason.to_string(), joined, shape, is_cross_join })
+        Ok(Strategy {
+            class: Class::Additive,
+            reason: reason.to_string(),
+            joined,
+            shape,
+            is_cross_join,
+            is_single_group: false,
+        })
     }
 
     /// Analyzes a SELECT. LEFT JOIN keys are cast to the type in which the join compares them,
@@ -235,12 +263,17 @@ impl Planner<'_> {
 
     /// Returns the result columns of a query.
     pub fn describe(&self, query: &Sql) -> PlanResult<Vec<Column>> {
-        let rows = self.executor.query(&sql!("SELECT column_name, column_type FROM (DESCRIBE {query})"))?;
-        let columns = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
-            Ok([Some(name), Some(data_type)]) => Some(Column { name, data_type: Sql::unchecked(data_type) }),
-            _ => None,
-        });
-        Ok(columns.collect())
+        columns_of(query, |sql| self.executor.query(sql))
+    }
+
+    /// Describes a query that may read files. Rows of NULLs stand for the relations in `reads`,
+    /// because another connection does not see their uncommitted schema changes.
+    fn describe_separately(&self, query: &Sql, reads: &[String]) -> PlanResult<Vec<Column>> {
+        let inputs = reads.iter().map(|name| self.describe(&sql!("FROM {}", self.from(name))));
+        let inputs = inputs.collect::<PlanResult<Vec<_>>>()?;
+        columns_of(&substitute_tables(query, &|index| null_row(&inputs[index])), |sql| {
+            self.executor.query_separately(sql)
+        })
     }
 
     fn describe_joined(&self, joined: &JoinedRows) -> PlanResult<Vec<Column>> {
@@ -280,6 +313,24 @@ impl Planner<'_> {
 
 fn expressions(parser: &Parser<'_>, trees: &mut dyn Iterator<Item = &Json>) -> PlanResult<Vec<Sql>> {
     trees.map(|tree| Ok(parser.expression(tree)?)).collect()
+}
+
+fn columns_of(
+    query: &Sql,
+    run: impl FnOnce(&Sql) -> maniac_model::error::Result<Vec<TextRow>>,
+) -> PlanResult<Vec<Column>> {
+    let rows = run(&sql!("SELECT column_name, column_type FROM (DESCRIBE {query})"))?;
+    let columns = rows.into_iter().filter_map(|row| match <[Option<String>; 2]>::try_from(row) {
+        Ok([Some(name), Some(data_type)]) => Some(Column { name, data_type: Sql::unchecked(data_type) }),
+        _ => None,
+    });
+    Ok(columns.collect())
+}
+
+fn is_constant(expression: &Json) -> bool {
+    let mut has_column = false;
+    columns(expression, &mut |_| has_column = true);
+    !has_column
 }
 
 fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {

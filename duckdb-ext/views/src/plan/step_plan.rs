@@ -11,7 +11,7 @@
 //! ```
 
 use super::aggregation::{AggregateKind, Aggregation};
-use super::column::{Column, stored_type};
+use super::column::{Column, null_row, stored_type};
 use super::float_sum::is_float;
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::source::{Relation, Size, Source};
@@ -188,10 +188,8 @@ impl StepPlan {
 
     /// Describes the result to the planner of the steps and views that read it.
     pub fn as_relation(&self, name: &str, size: Size) -> Relation {
-        let typed =
-            self.columns.iter().map(|Column { name, data_type }| sql!("CAST(NULL AS {data_type}) AS {}", ident(name)));
         let columns = self.columns.iter().map(|column| column.name.clone()).collect();
-        Relation { name: name.to_string(), columns, from: Some(sql!("(SELECT {})", typed.joined(", "))), size }
+        Relation { name: name.to_string(), columns, from: Some(null_row(&self.columns)), size }
     }
 
     /// Returns true if the result has a row for each group, or a limited number of rows.

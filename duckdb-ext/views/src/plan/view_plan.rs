@@ -9,10 +9,10 @@ use super::planner::Planner;
 use super::step_plan::{Class, Cost, StepPlan};
 use crate::decompose::decompose;
 use crate::parse::error::{PlanError, PlanResult};
-use crate::parse::functions::check_functions;
+use crate::parse::functions::{FunctionKind, calls, check_functions};
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::source::{Relation, Size};
-use crate::parse::tree::{aliases, items, rewrite_method_calls, text};
+use crate::parse::tree::{aliases, has_collation, has_table_function, items, rewrite_method_calls, text};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
@@ -27,8 +27,9 @@ pub struct ViewPlan {
     pub graph: Option<Graph>,
     /// True if the result may change although no table of the mirror does.
     pub is_volatile: bool,
-    /// True if the query ends with ORDER BY.
-    pub is_ordered: bool,
+    /// True if a refresh must replace all rows, because a difference would lose their order, or
+    /// miss a change between texts that are equal under a collation.
+    pub replaces_all: bool,
 }
 
 /// The steps of a composed view. Each reads only tables, views and earlier steps.
@@ -85,7 +86,14 @@ impl ViewPlan {
         let is_volatile = foreign.is_some() || check_functions(planner.functions, &|_| false, &statement).is_err();
         let is_ordered =
             items(&statement["node"], "modifiers").iter().any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
-        let single = |plan| ViewPlan { definition: Arc::new(plan), graph: None, is_volatile, is_ordered };
+        let is_macro = |call| planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro);
+        let may_collate = foreign.is_some()
+            || has_table_function(&statement)
+            || has_collation(&statement)
+            || calls(&statement).any(is_macro);
+        let replaces_all =
+            is_ordered || may_collate && whole.columns.iter().any(|column| column.data_type.contains("VARCHAR"));
+        let single = |plan| ViewPlan { definition: Arc::new(plan), graph: None, is_volatile, replaces_all };
         let refreshed = |class, reason: &str| single(StepPlan { class, reason: reason.to_string(), ..whole.clone() });
         match mode {
             Mode::Query => {
@@ -96,15 +104,17 @@ impl ViewPlan {
         }
         let incremental =
             foreign.map_or_else(|| check_functions(planner.functions, &is_column, &statement), Err).and_then(|()| {
-                match planner.incremental(&statement, whole.clone()) {
+                let refusal = match planner.incremental(&statement, whole.clone()) {
                     Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
                     Err(error) if error.is_final => return Err(error),
-                    _ => {}
-                }
-                let graph = decompose(planner, &statement, &whole.columns, prefix)?;
+                    other => other.err(),
+                };
+                // The error of a step has no position in the user's text.
+                let located = |error: PlanError| refusal.filter(|first| first.reason == error.reason).unwrap_or(error);
+                let graph = decompose(planner, &statement, &whole.columns, prefix).map_err(located)?;
                 let (cost, reason) = graph.summary();
                 let definition = Arc::new(StepPlan { class: Class::Composed, reason, cost, ..whole.clone() });
-                Ok(ViewPlan { definition, graph: Some(graph), is_volatile, is_ordered })
+                Ok(ViewPlan { definition, graph: Some(graph), is_volatile, replaces_all })
             });
         match incremental {
             Err(error) if mode == Mode::MayRefresh && !error.is_final => {
