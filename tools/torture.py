@@ -54,12 +54,15 @@ def sql(pattern, *arguments, **keywords):
     return tests("sql-tests", pattern, *arguments, **keywords)
 
 
+def with_ignored(suite):
+    return dataclasses.replace(suite, command=suite.command + " --run-ignored all")
+
+
 def kafka(transaction_version):
     """Returns the tests of Kafka with a simulated cluster that aborts transactions and fences."""
     example = "cargo build --locked --manifest-path clients/Cargo.toml --features kafka-cluster --example kafka_cluster"
     cluster = f"MANIAC_KAFKA_CLUSTER='{TARGET}/debug/examples/kafka_cluster {transaction_version}'"
-    suite = sql("events::kafka_", cluster, [example], max_scale=8, STEPS=300)
-    return dataclasses.replace(suite, command=suite.command + " --run-ignored all")
+    return with_ignored(sql("events::kafka_", cluster, [example], max_scale=8, STEPS=300))
 
 
 LONG = "MANIAC_STEPS=60"
@@ -128,7 +131,9 @@ SUITES = {
     "history_batches": sql("history_batches::", CASES=2),
     "located_keys": sql("located_keys::", max_scale=4, STEPS=15),
     "branches_over": sql("branches_over::", LONG, CASES=1),
-    "materialized_views": sql("materialized_views::", LONG, CASES=1),
+    "materialized_views": sql("materialized_views::(views|random)_", LONG, CASES=1),
+    "composed_views": with_ignored(sql("materialized_views::composed_", max_scale=4, STEPS=5)),
+    "tpc_views": with_ignored(sql("materialized_views::tpc")),
     "tier_times": sql("tier_times::", LONG, CASES=1),
     "tier_readers": sql("tier_readers::", ROUNDS=40),
     "lake_flushes": sql("lake_flushes::.*many_shapes", ROUNDS=5),

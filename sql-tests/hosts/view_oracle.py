@@ -29,7 +29,11 @@ class Oracle:
         self.source.execute("PRAGMA synchronous = OFF")
         with self.source:
             setup(self.source)
-        self.mirror, self.views = connect("olap.db"), {}
+        self.views = {}
+        self.attach(lake)
+
+    def attach(self, lake):
+        self.mirror = connect("olap.db")
         self.run("SET threads = 1")
         if lake:
             self.run(f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")

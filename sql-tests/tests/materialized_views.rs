@@ -209,6 +209,13 @@ fn composed_views_match_in_a_lake() {
     compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../hosts/composed_views.py"));
 }
 
+#[test]
+fn steps_survive_the_life_of_a_mirror() {
+    for (version, lake) in [(VERSIONS[2], "False"), (WITH_DUCKLAKE, "True")] {
+        compare_in(version, &format!("LAKE = {lake}"), include_str!("../hosts/view_lifecycle.py"));
+    }
+}
+
 /// Requires `accepted` views of the benchmark's queries, and compares them after each round.
 fn compare_benchmark(version: &str, (benchmark, scale, accepted): (&str, f64, u32), is_lake: bool, rounds: u64) {
     let lake = if is_lake { "True" } else { "False" };
@@ -225,9 +232,8 @@ fn tpch_queries_are_views() {
 #[test]
 #[ignore = "it takes several minutes; `make torture` runs it"]
 fn tpc_queries_are_views_everywhere() {
-    compare_benchmark(WITH_DUCKLAKE, ("tpch", 0.01, 22), true, 2);
-    compare_benchmark(VERSIONS[2], ("tpch", 0.01, 22), false, 2);
-    for version in [WITH_DUCKLAKE, VERSIONS[2]] {
-        compare_benchmark(version, ("tpcds", 0.01, 90), false, 1);
+    for (version, is_lake) in [(WITH_DUCKLAKE, false), (VERSIONS[2], false), (WITH_DUCKLAKE, true)] {
+        compare_benchmark(version, ("tpch", 0.01, 22), is_lake, 2);
+        compare_benchmark(version, ("tpcds", 0.01, 99), is_lake, 1);
     }
 }

@@ -1,0 +1,78 @@
+"""Takes composed, refreshed and deferred views through schema changes, restarts, evolutions and
+repairs. Follows view_oracle.py. The test defines LAKE."""
+
+TABLES = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT); CREATE TABLE u(id INTEGER PRIMARY KEY, k INT);
+    INSERT INTO t VALUES (1, 1, 5), (2, 1, 7), (3, 2, 1); INSERT INTO u VALUES (1, 1), (2, 2), (3, 0)"""
+TOP = "SELECT k, sum(x) AS s FROM t WHERE k IN (SELECT k FROM u) GROUP BY k ORDER BY s DESC, k LIMIT {}"
+LATE = {"periodic": "refresh := '1 hour'", "later": "deferred := true, refresh := '1 hour'"}
+HIDDEN = "SELECT table_name FROM information_schema.tables WHERE table_schema = 'db' AND table_name LIKE '_maniac_step%'"
+
+oracle = Oracle(lambda db: db.execute(TABLES), LAKE)
+run = oracle.run
+
+
+def check(event):
+    oracle.change("INSERT INTO t(k, x) SELECT max(id) % 3, max(id) FROM t; UPDATE t SET x = x + 1 WHERE id = 1")
+    for name in LATE.keys() & oracle.views.keys():
+        run("CALL maniac_view_refresh('db', ?)", name)
+    assert not (differences := oracle.differences()), (event, differences)
+
+
+def restart(while_detached="SELECT 1"):
+    run(f"CALL maniac_detach('db'); {while_detached}")
+    oracle.mirror.close()
+    oracle.attach(LAKE)
+
+
+def create(name, query, options="deferred := false"):
+    run(f"CALL maniac_view('db', ?, ?, {options})", name, query)
+    oracle.views[name] = query
+
+
+create("totals", "SELECT k, count(*) AS n FROM t GROUP BY k")
+restart(";".join(f"ALTER TABLE _maniac_views DROP {column}" for column in ["is_deferred", "version", "steps"]))
+check("definitions in their first format")
+
+create("top", TOP.format(2))
+create("latest", "SELECT * FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY id DESC) = 1")
+create("reader", "SELECT id FROM latest WHERE k NOT IN (SELECT k FROM top)")
+for name, options in LATE.items():
+    create(name, "SELECT t.*, s, rank() OVER (ORDER BY id) AS r FROM t JOIN top USING (k)", options)
+check("creation")
+(version,), = run("SELECT applied_version FROM maniac_status()")
+earlier = {name: oracle.answer(f"FROM {name} ORDER BY ALL") for name in oracle.views}
+oracle.change("ALTER TABLE t ADD note TEXT DEFAULT 'a'")
+check("a new column")
+for name, answer in earlier.items():
+    assert oracle.answer(f"FROM maniac_query_at('db', 'FROM {name} ORDER BY ALL', at := {version})") == answer, name
+oracle.change("UPDATE t SET x = 0.5 WHERE id = 2")
+check("a widened column")
+
+oracle.change("ALTER TABLE t RENAME x TO y")
+assert run("SELECT view FROM maniac_views() WHERE available ORDER BY 1") == [("latest",), ("totals",)]
+restart()
+oracle.change("ALTER TABLE t RENAME y TO x")
+check("a column that has returned")
+
+run("CALL maniac_evolve('db', 'top', query := ?)", TOP.format(1))
+run("CALL maniac_evolve_status('db', wait := true)")
+oracle.views["top"] = TOP.format(1)
+check("an evolution")
+restart()
+run("CALL maniac_evolve_rollback('db', 'top'); CALL maniac_evolve_status('db', wait := true)")
+oracle.views["top"] = TOP.format(2)
+check("its rollback")
+
+create("reader", oracle.views["reader"], "deferred := true")
+create("reader", oracle.views["reader"])
+oracle.change("ALTER TABLE u RENAME TO v")
+oracle.views["top"] = TOP.format(2).replace("FROM u", "FROM v")
+check("a renamed table")
+run("CALL maniac_resync('db')")
+restart()
+check("a reload")
+
+for name in reversed(oracle.views):
+    run("CALL maniac_view_drop('db', ?)", name)
+assert not run(HIDDEN), run(HIDDEN)
+print("compared")
