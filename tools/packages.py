@@ -1,4 +1,4 @@
-"""Builds the wheel, the npm package, the tarball, the DuckDB repository and the crate.
+"""Builds the wheel, the npm and dbt packages, the tarball, the DuckDB repository and the crate.
 
 Usage: packages.py BINARIES OUTPUT
 
@@ -131,11 +131,17 @@ def crate(_binaries, staging, output):
     shutil.copy(staging / f"package/sqlite-maniac-{VERSION}.crate", output)
 
 
+def dbt(_binaries, staging, output):
+    package = shutil.copytree(CLIENTS / "dbt", staging / f"maniac-{VERSION}-dbt")
+    add_licences(package)
+    archive(package, output / f"{package.name}.tar.gz")
+
+
 def build(binaries, output):
     """Replaces the directory `output`."""
     shutil.rmtree(output, ignore_errors=True)
     output.mkdir(parents=True)
-    for package in wheel, npm, tarball, duckdb_repository, crate:
+    for package in wheel, npm, tarball, duckdb_repository, crate, dbt:
         with tempfile.TemporaryDirectory() as staging:
             package(binaries, pathlib.Path(staging), output)
     sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(output.iterdir())]

@@ -6,7 +6,7 @@
 #   demo       sqlite3, Python, DuckDB, DuckLake and the demo's data
 #   test-fast  cargo-nextest and openssl
 #   test       the other hosts and servers
-#   test-dist  Zig, mdBook and dbt
+#   test-dist  Zig and mdBook
 #
 # `dist`, `manual` and `trino` are the level `demo`, with Zig, mdBook or Trino.
 #
@@ -161,6 +161,7 @@ if [ $level -ge 4 ]; then
     component pocketbase "PocketBase, an application with SQLite built in"
     component s3 "moto, an S3 server"
     component pytest "pytest and pytest-xdist"
+    component dbt "dbt and dbt-duckdb"
     component node "Node, better-sqlite3 and DuckDB for Node"
 fi
 if [ "$1" = trino ]; then
@@ -170,7 +171,6 @@ fi
 case $1 in dist) package openssl command -v openssl ;; esac
 case $1 in dist | test-dist) component dist "Zig and cargo-zigbuild" ;; esac
 case $1 in manual | test-dist) component mdbook "mdBook $MDBOOK_VERSION (compiled from source)" ;; esac
-case $1 in test-dist) component dbt "dbt and dbt-duckdb" ;; esac
 
 if [ -z "$packages$components" ]; then
     [ -z "${DRY_RUN:-}" ] || echo "setup: nothing needs to be installed."

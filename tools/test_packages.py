@@ -156,7 +156,6 @@ class Users{0}({1}):
             self.assertIn("Ran 4 tests", self.sh(f"python manage.py test {options}"))
         self.assertEqual([store.name for store in self.home.glob("*.maniac")], ["db.maniac"])
 
-    @release_only
     def test_dbt(self):
         self.write_files("recipes.md")
         found = blocks("recipes.md")
@@ -167,6 +166,33 @@ class Users{0}({1}):
         for change, expected in ("sqlite3 < app.sql", 55.5), ("sqlite3 app.db 'DELETE FROM orders WHERE id = 1'", 35.5):
             self.sh(f"{change}\n{dict(found)['sh dbt']}")
             self.assertEqual(self.python(total, "dbt"), f"[({expected},)]\n")
+
+    def test_dbt_models_are_materialized_views(self):
+        self.write_files("recipes.md")
+        self.unpack("*-dbt.tar.gz")
+        shutil.copytree(ROOT / "sql-tests/dbt", self.home / "live", dirs_exist_ok=True)
+        self.write("app.sql", blocks("recipes.md")[0][1])
+        self.sh("cat app.sql live/tables.sql | sqlite3 -bail")
+        self.add_to_path(HOSTS / "dbt/bin")
+        self.variables.update(PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1", DBT_PROFILES_DIR=str(self.home))
+        build = f"cd live\n{dict(blocks('recipes.md'))['sh dbt']}"
+        self.sh(build.replace("dbt build", "dbt deps\ndbt build --threads 4"))
+        # The models follow a change without dbt.
+        self.sh("sqlite3 app.db \"INSERT INTO orders VALUES (3, 'ada', 4); INSERT INTO payments VALUES (4, 3, 'cash', 400)\"")
+        read = """import duckdb, sqlite_maniac
+db = duckdb.connect('live/analytics.duckdb', config={'allow_unsigned_extensions': 'true'})
+db.execute(f"LOAD '{sqlite_maniac.duckdb_path()}'; CALL maniac_attach('app.db'); CALL maniac_wait('app')")
+print(db.sql('SELECT name, order_count, paid FROM customers ORDER BY name').fetchall())
+print(db.sql("SELECT list(view ORDER BY view) FROM maniac_views() WHERE class = 'whole' OR NOT available").fetchone()[0])"""
+        expected = "[('ada', 2, {}), ('edsger', 0, None), ('grace', 1, 35.5)]\n['main__fees', 'main__typical_order']\n"
+        self.assertEqual(self.python(read, "dbt"), expected.format(24.0))
+        # A model that others read gets a new input. The project's tests require fresh rows.
+        self.write("live/models/card_payments.sql", "SELECT * FROM app.payments WHERE method = 'card'")
+        model = self.home / "live/models/staging/stg_payments.sql"
+        model.write_text(model.read_text().replace("source('app', 'payments')", "ref('card_payments')"))
+        self.sh("sqlite3 app.db 'UPDATE payments SET cents = 1600 WHERE id = 1'")
+        self.sh(build)
+        self.assertEqual(self.python(read, "dbt"), expected.format(16.0))
 
 
 class Npm(Environment):
@@ -191,7 +217,7 @@ class Npm(Environment):
 
 class Archives(Environment):
     def test_checksums(self):
-        self.assertEqual(self.sh(f"cd '{PACKAGES}'; sha256sum -c SHA256SUMS").count(": OK"), 5)
+        self.assertEqual(self.sh(f"cd '{PACKAGES}'; sha256sum -c SHA256SUMS").count(": OK"), 6)
 
     def test_the_tarball(self):
         directory = self.unpack("maniac-*-linux-*.tar.gz")

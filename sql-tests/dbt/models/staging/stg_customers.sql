@@ -1,0 +1,2 @@
+{{ config(materialized='ephemeral') }}
+SELECT name, upper(city) AS city FROM {{ source('app', 'customers') }}

@@ -1,0 +1,2 @@
+{{ config(deferred=true, refresh='1 hour') }}
+SELECT median(amount) AS amount FROM {{ ref('stg_orders') }}
