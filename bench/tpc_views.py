@@ -55,7 +55,7 @@ def change(dice, scale_factor):
 
 
 def measure(numbers):
-    """Returns the queries, and for each its steps and the seconds to maintain and to recompute it."""
+    """Returns the queries, and for each its steps and its median, slowest and recomputing times."""
     db, dice, results = open_store("tpch"), random.Random(1), {}
     with db:
         queries = generate(db, "tpch", SCALE_FACTOR)
@@ -72,7 +72,8 @@ def measure(numbers):
         recomputed = statistics.median(seconds(lambda: run(f"CREATE OR REPLACE TEMP TABLE recomputed AS {query}")) for _ in range(3))
         (steps,), = run("SELECT max(step) FROM maniac_view_plan('tpch', ?)", query)
         run("CALL maniac_view('tpch', 'v', ?)", query)
-        results[number] = steps, max(median_delay() - alone, 0), recomputed
+        added = [max(delay() - alone, 0) for _ in range(TRANSACTIONS)]
+        results[number] = steps, statistics.median(added), max(added), recomputed
         print(number, results[number], file=sys.stderr)
         assert run("SELECT missing + extra FROM maniac_view_check('tpch')") == [(0,)], f"query {number} differs from its view"
         run("CALL maniac_view_drop('tpch', 'v')")
@@ -126,19 +127,20 @@ loader.enable_load_extension(True)
 loader.load_extension(str(EXTENSION))
 queries, results = measure([int(number) for number in sys.argv[3:]])
 peer = measure_peer({number: queries[number] for number in results})
-ratios = {number: maintained / recomputed for number, (_, maintained, recomputed) in results.items()}
+ratios = {number: maintained / recomputed for number, (_, maintained, _, recomputed) in results.items()}
 print(f"""## Views of TPC-H and TPC-DS
 
 TPC-H at scale factor {SCALE_FACTOR:g} in a native streaming mirror, with one view at a time, as written. A
 transaction changes one random order and its items. "Maintained" is what the view adds to the median time of
 {TRANSACTIONS} such transactions from commit until `maniac_wait` returns. The ratio is that time over the time
-to recompute the view, so lower is better.
+to recompute the view, so lower is better. "Slowest" is the maximum of those transactions, of which the
+first may build an index. Queries 2, 11 and 16 read neither of the changed tables.
 
-| query | steps | maintained | recomputed | ratio | pg_ivm's ratio |
-|---|--:|--:|--:|--:|--:|""")
-for number, (steps, maintained, recomputed) in results.items():
+| query | steps | maintained | slowest | recomputed | ratio | pg_ivm's ratio |
+|---|--:|--:|--:|--:|--:|--:|""")
+for number, (steps, maintained, slowest, recomputed) in results.items():
     theirs = f"{peer[number]:.3f}x" if number in peer else "refused"
-    print(f"| {number} | {steps} | {maintained * 1e3:.1f} ms | {recomputed * 1e3:.0f} ms | {ratios[number]:.3f}x | {theirs} |")
+    print(f"| {number} | {steps} | {maintained * 1e3:.1f} ms | {slowest * 1e3:.0f} ms | {recomputed * 1e3:.0f} ms | {ratios[number]:.3f}x | {theirs} |")
 accepted, following = count_tpcds()
 print(f"""
 The median ratio is {statistics.median(ratios.values()):.3f}x, and the worst {max(ratios.values()):.3f}x.
