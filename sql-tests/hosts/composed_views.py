@@ -21,6 +21,7 @@ SELECT t.id, n FROM t, (SELECT count(*) AS n FROM u WHERE u.z < t.x)
 SELECT t.id, n FROM t LEFT JOIN (SELECT count(*) AS n FROM u WHERE u.k = t.k) ON true
 SELECT t.id, one, y FROM t LEFT JOIN (SELECT 1 AS one, coalesce(z, 0) AS y, k FROM u WHERE id > 2) USING (k)
 SELECT t.id, u.id AS a, v.id AS b FROM t CROSS JOIN u RIGHT JOIN u v ON v.z = u.k AND u.id = 1
+SELECT t.id, v.z FROM t JOIN u ON u.k = t.k AND u.z <> t.x LEFT JOIN u v ON v.k = u.z WHERE v.id >= t.x
 SELECT k, x, z FROM t FULL JOIN u USING (k)
 SELECT * EXCLUDE (f, code) REPLACE (x + 1 AS x) FROM t RIGHT JOIN (SELECT k, z, code FROM u) USING (k)
 SELECT t.id FROM t SEMI JOIN u ON t.x = u.z ANTI JOIN u v ON v.k = t.k

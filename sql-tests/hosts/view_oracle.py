@@ -54,7 +54,7 @@ class Oracle:
     def change(self, sql):
         with self.source:
             self.source.execute(sql)
-        self.run("CALL maniac_wait('db')")
+        self.run("CALL maniac_wait('db', timeout := '4 minutes')")
 
     def answer(self, query):
         cursor = self.mirror.execute(query)

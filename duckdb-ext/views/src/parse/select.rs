@@ -71,7 +71,6 @@ pub fn read(
     let clause = |name: &str| node.get(name).filter(|tree| !tree.is_null()).cloned();
     let (mut filter, mut having) = (clause("where_clause"), clause("having"));
     filter.iter_mut().try_for_each(|tree| reader.scope.check(tree))?;
-    let (filter, filter_tree) = (filter.as_ref().map(|tree| parser.expression(tree)).transpose()?, filter);
     let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
         let keys = keys.iter().map(|index| normalized(&listed[*index].tree)).collect();
@@ -81,9 +80,13 @@ pub fn read(
     if let Some(tree) = listed.iter().map(|item| &item.tree).chain(&having).find(|tree| has_collation(tree)) {
         return Err(PlanError::not_incremental(STORED_COLLATION, tree));
     }
-    let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter_tree).collect();
+    let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter).collect();
     let is_cross_join =
         !reader.scope.is_connected(&conditions) && reader.scope.tables.iter().any(|table| table.size != Size::OneRow);
+    if !is_cross_join && reader.scope.sources.len() > 2 {
+        filter.iter_mut().chain([&mut from]).try_for_each(|tree| reader.hide_inequalities(parser, tree))?;
+    }
+    let (filter, filter_tree) = (filter.as_ref().map(|tree| parser.expression(tree)).transpose()?, filter);
     let (from, from_tree, sources) = (parser.tables(&from)?, from, reader.scope.sources);
     Ok(Select { sources, from, filter, from_tree, filter_tree, items: listed, grouping, having, is_cross_join })
 }
@@ -176,6 +179,35 @@ impl Reader<'_> {
         rename_tables(node, &mut |_, _, _| Ok(Some(placeholder.clone())))?;
         self.scope.sources.push(Source { table: relation.name.clone(), alias, outer_join: None });
         self.scope.tables.push(relation);
+        Ok(())
+    }
+
+    /// Wraps the inequalities between two tables in `coalesce`, so that DuckDB joins by equalities
+    /// and filters afterwards. Its estimates in a writing transaction are so poor that it may join
+    /// two large tables by an inequality alone (findings/duckdb-uncommitted-cardinality.sh).
+    fn hide_inequalities(&self, parser: &Parser<'_>, tree: &mut Json) -> PlanResult<()> {
+        let table = |side: &str| self.scope.only_source(&tree[side]);
+        match text(tree, "type") {
+            "JOIN" => {
+                let parts: &[&str] =
+                    if text(tree, "join_type") == "INNER" { &["left", "right", "condition"] } else { &["left"] };
+                parts.iter().try_for_each(|part| self.hide_inequalities(parser, &mut tree[*part]))?;
+            }
+            "CONJUNCTION_AND" => {
+                for part in tree["children"].as_array_mut().into_iter().flatten() {
+                    self.hide_inequalities(parser, part)?;
+                }
+            }
+            "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {}
+            _ if text(tree, "class") == "COMPARISON"
+                && table("left").zip(table("right")).is_some_and(|(left, right)| left != right) =>
+            {
+                let mut hidden = parser.read("SELECT coalesce(NULL, false)")?["node"]["select_list"][0].take();
+                hidden["children"][0] = tree.take();
+                *tree = hidden;
+            }
+            _ => {}
+        }
         Ok(())
     }
 
