@@ -207,13 +207,12 @@ fn composed_views_match_natively() {
 #[ignore = "it takes a minute; `make torture` runs it"]
 fn composed_views_match_in_a_lake() {
     compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../hosts/composed_views.py"));
+    compare_in(WITH_DUCKLAKE, "LAKE = True", include_str!("../hosts/view_lifecycle.py"));
 }
 
 #[test]
 fn steps_survive_the_life_of_a_mirror() {
-    for (version, lake) in [(VERSIONS[2], "False"), (WITH_DUCKLAKE, "True")] {
-        compare_in(version, &format!("LAKE = {lake}"), include_str!("../hosts/view_lifecycle.py"));
-    }
+    compare_in(VERSIONS[2], "LAKE = False", include_str!("../hosts/view_lifecycle.py"));
 }
 
 /// Requires `accepted` views of the benchmark's queries, and compares them after each round.
