@@ -61,7 +61,7 @@ class Oracle:
         return [str(column[1]) for column in cursor.description], [tuple(map(canonical, row)) for row in cursor.fetchall()]
 
     def differences(self, ordered=()):
-        """Describes the views that differ from their queries, in the order of rows too if `ordered` has them."""
+        """Describes the views that differ from their queries, for `ordered` also in order."""
         found = []
         for name, query in self.views.items():
             (types, rows), (view_types, view_rows) = self.answer(query), self.answer(f"FROM {name}")

@@ -13,7 +13,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::python::{Host, VERSIONS, WITH_DUCKLAKE, prints};
-use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, composed, tables};
+use maniac_sql_tests::view_queries::composed::composed;
+use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, tables};
 use maniac_sql_tests::{Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";

@@ -1,10 +1,9 @@
 //! Random queries over a few related tables, and random changes of these: keys and values are few,
 //! so that rows meet, groups empty and come back, and NULLs are everywhere.
 
-mod composed;
+pub mod composed;
 
 use crate::dice::Dice;
-pub use composed::composed;
 
 /// What a column is filled with.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -109,8 +108,8 @@ pub fn tables() -> Vec<Relation> {
     ]
 }
 
-/// A random query that a materialized view maintains in one or two steps, and its columns. `joins` is how many it
-/// has at most.
+/// A random query that a materialized view maintains in one or two steps, and its columns.
+/// `joins` is how many it has at most.
 pub fn query(dice: &mut Dice, relations: &[Relation], joins: u64) -> (String, Vec<(String, Fill)>) {
     if dice.chance(12) {
         return union(dice, relations, joins);

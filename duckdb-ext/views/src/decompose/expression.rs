@@ -1,64 +1,8 @@
-//! Bound expressions, in which every name is resolved to a column of a numbered relation.
+//! Builds, searches and rewrites bound expressions.
 
-use super::query::Select;
+use super::query::{ColumnId, Expr, Operator};
 use crate::parse::select::PLACEHOLDER;
 use maniac_model::sql::{Sql, sql};
-
-/// A column of one occurrence of a table, a subquery or a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ColumnId {
-    pub relation: usize,
-    pub index: usize,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Expr {
-    Column(ColumnId),
-    /// Any other expression. `template` has a numbered `PLACEHOLDER` for each argument.
-    Call {
-        operator: Operator,
-        template: Sql,
-        arguments: Vec<Expr>,
-    },
-    Subquery(Box<Subquery>),
-}
-
-/// The properties of a call that the decomposition depends on.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Operator {
-    Literal,
-    And,
-    Equal,
-    /// Returns NULL if an argument is NULL.
-    Strict,
-    IsNotNull,
-    Aggregate,
-    /// The first arguments are the PARTITION BY keys.
-    Window {
-        partitions: usize,
-    },
-    Grouping,
-    Collate,
-    Unnest,
-    Lambda,
-    Other,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Subquery {
-    pub kind: SubqueryKind,
-    /// The left side of `IN` or `ANY`: one expression for each column of the subquery.
-    pub operands: Vec<Expr>,
-    pub select: Select,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum SubqueryKind {
-    Scalar,
-    Exists,
-    /// `ANY` with this comparison operator. `IN` is `= ANY`, and `ALL` is a negated `ANY`.
-    Any(&'static str),
-}
 
 impl Expr {
     pub fn column(relation: usize, index: usize) -> Expr {

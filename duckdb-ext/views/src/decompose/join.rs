@@ -1,9 +1,7 @@
 //! Filtered joins of stored relations, which are what a single step can read.
 
-use super::expression::{ColumnId, Expr, Operator};
-use super::query::SortKey;
-use super::refuse;
-use crate::parse::error::PlanResult;
+use super::query::{ColumnId, Expr, Operator, SortKey};
+use crate::parse::error::{PlanResult, refuse};
 use crate::parse::source::{Relation, Size};
 use crate::plan::step_plan::substitute_tables;
 use maniac_model::sql::{Joined, Sql, ident, sql};

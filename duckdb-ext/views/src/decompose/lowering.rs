@@ -3,13 +3,13 @@
 
 use std::mem::take;
 
-use super::expression::{ColumnId, Expr, Operator};
+use super::correlated::{Correlated, Link};
 use super::join::{Join, Rows};
-use super::query::{Definitions, Grouping, Input, JoinKind, Limit, Select, SetOperator, define, expanding};
-use super::refuse;
+use super::query::{
+    ColumnId, Definitions, Expr, Grouping, Input, JoinKind, Limit, Operator, Select, SetOperator, define, expanding,
+};
 use super::steps::Steps;
-use super::subquery::{Correlated, Link};
-use crate::parse::error::PlanResult;
+use crate::parse::error::{PlanResult, refuse};
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::source::Size;
 use maniac_model::sql::{Joined, Sql, sql};

@@ -10,6 +10,7 @@
 //! See docs/design/095-composed-views.md.
 
 mod binder;
+mod correlated;
 mod expression;
 mod join;
 mod lowering;
@@ -20,10 +21,10 @@ mod subquery;
 
 use serde_json::Value as Json;
 
-use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::error::{PlanResult, refuse};
 use crate::plan::column::Column;
+use crate::plan::graph::Graph;
 use crate::plan::planner::Planner;
-use crate::plan::view_plan::Graph;
 use binder::Binder;
 use lowering::Lowering;
 use steps::Steps;
@@ -38,8 +39,4 @@ pub fn decompose(planner: &Planner<'_>, statement: &Json, columns: &[Column], pr
     let mut lowering = Lowering { steps: Steps::new(planner, prefix, binder.relation_count()) };
     let rows = lowering.query(select)?;
     lowering.steps.finish(rows)
-}
-
-fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
-    Err(PlanError { reason: reason.into(), offset: None, is_final: false })
 }

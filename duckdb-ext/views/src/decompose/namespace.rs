@@ -1,6 +1,6 @@
 //! The names that one FROM clause and its select list make visible.
 
-use super::expression::{Expr, Operator};
+use super::query::{Expr, Operator};
 use crate::parse::select::PLACEHOLDER;
 use maniac_model::sql::{ident, sql};
 

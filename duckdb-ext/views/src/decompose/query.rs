@@ -1,9 +1,9 @@
-//! Bound queries. Every query is a `Select`; a set operation is one of its inputs.
+//! Bound queries and expressions, in which every name is a column of a numbered relation.
+//! Every query is a `Select`; a set operation is one of its inputs.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::expression::{ColumnId, Expr, Operator};
 use maniac_model::sql::Sql;
 
 /// The expressions that replace some columns.
@@ -96,6 +96,62 @@ pub struct SortKey {
 pub struct Limit {
     pub count: Option<u64>,
     pub offset: u64,
+}
+
+/// A column of one occurrence of a table, a subquery or a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ColumnId {
+    pub relation: usize,
+    pub index: usize,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Expr {
+    Column(ColumnId),
+    /// Any other expression. `template` has a numbered `PLACEHOLDER` for each argument.
+    Call {
+        operator: Operator,
+        template: Sql,
+        arguments: Vec<Expr>,
+    },
+    Subquery(Box<Subquery>),
+}
+
+/// The properties of a call that the decomposition depends on.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Operator {
+    Literal,
+    And,
+    Equal,
+    /// Returns NULL if an argument is NULL.
+    Strict,
+    IsNotNull,
+    Aggregate,
+    /// The first arguments are the PARTITION BY keys.
+    Window {
+        partitions: usize,
+    },
+    Grouping,
+    Collate,
+    Unnest,
+    Lambda,
+    Other,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Subquery {
+    pub kind: SubqueryKind,
+    /// The left side of `IN` or `ANY`: one expression for each column of the subquery.
+    pub operands: Vec<Expr>,
+    pub select: Select,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum SubqueryKind {
+    Scalar,
+    Exists,
+    /// `ANY` with this comparison operator. `IN` is `= ANY`, and `ALL` is a negated `ANY`.
+    Any(&'static str),
 }
 
 impl Select {

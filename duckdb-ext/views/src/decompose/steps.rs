@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
-use super::expression::{Expr, Operator};
 use super::join::{Join, Rows, Source};
-use super::query::SortKey;
-use super::refuse;
-use crate::parse::error::{PlanError, PlanResult};
+use super::query::{Expr, Operator, SortKey};
+use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
 use crate::parse::source::{Relation, Size};
+use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Cost, Shape, StepPlan, substitute_tables};
-use crate::plan::view_plan::{Graph, HiddenStep, Projection};
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// Each step costs a few statements in every batch that reaches it.

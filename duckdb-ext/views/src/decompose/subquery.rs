@@ -8,51 +8,18 @@
 
 use std::mem::take;
 
-use super::expression::{ColumnId, Expr, Operator, Subquery, SubqueryKind};
+use super::correlated::{Correlated, Link};
 use super::join::{Join, Rows};
 use super::lowering::{Lowering, check_order};
-use super::query::{Definitions, Select, expanding};
-use super::refuse;
-use crate::parse::error::PlanResult;
+use super::query::{ColumnId, Definitions, Expr, Operator, Select, Subquery, SubqueryKind, expanding};
+use crate::parse::error::{PlanResult, refuse};
 use crate::plan::aggregation::sum_type;
-
-/// The rows of a subquery for all outer rows.
-#[derive(Clone)]
-pub struct Correlated {
-    pub rows: Rows,
-    /// The conditions under which a row belongs to an outer row.
-    pub links: Vec<Link>,
-}
-
-/// An equality between a key of a subquery and an expression of the outer query.
-#[derive(Clone)]
-pub struct Link {
-    pub inner: Expr,
-    pub outer: Expr,
-    /// True if NULL matches NULL.
-    pub is_null_safe: bool,
-}
 
 /// A subquery that has at most one row, as expressions over the outer join.
 struct SingleRow {
     /// The conditions under which the row exists.
     conditions: Vec<Expr>,
     columns: Vec<Expr>,
-}
-
-impl Link {
-    pub fn condition(&self) -> Expr {
-        match self.is_null_safe {
-            true => Expr::call(Operator::Other, "$0 IS NOT DISTINCT FROM $1", &[&self.outer, &self.inner]),
-            false => self.outer.equals(&self.inner),
-        }
-    }
-}
-
-impl Correlated {
-    fn keys(&self) -> Vec<Expr> {
-        self.links.iter().map(|link| link.inner.clone()).collect()
-    }
 }
 
 impl Lowering<'_> {

@@ -17,9 +17,10 @@ use super::view::{ALWAYS, View, ViewState};
 use crate::parse::functions::Functions;
 use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_query};
+use crate::plan::graph::Graph;
 use crate::plan::statements::Statements;
 use crate::plan::step_plan::substitute_tables;
-use crate::plan::view_plan::{Graph, PROJECTED, ViewPlan};
+use crate::plan::view_plan::{PROJECTED, ViewPlan};
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
@@ -429,7 +430,7 @@ impl MaterializedViews {
         own.into_iter().chain(self.input_version(view)).min()
     }
 
-    /// Returns the oldest version among the refreshed views that a view depends on, if one is stale.
+    /// Returns the oldest version among the stale views that a view depends on.
     pub(super) fn input_version(&self, view: &View) -> Option<Version> {
         if !self.has_refreshed_views() {
             return None;

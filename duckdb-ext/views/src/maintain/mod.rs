@@ -5,6 +5,7 @@ pub mod catalog;
 pub mod ddl;
 pub mod definitions;
 pub mod explain;
+mod freshness;
 pub mod histories;
 pub mod index;
 pub mod materialized_views;

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::freshness::Freshness;
 use super::materialized_views::{MaterializedViews, pending_delta};
 use super::view::{View, ViewState};
 use crate::plan::column::Column;
@@ -25,20 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_RUNNING: usize = 3;
 const DATABASE: &str = "_maniac_refreshes";
 
-/// How current the rows of a refreshed view are.
-#[derive(Clone, Copy, Debug)]
-pub struct Freshness {
-    /// The version at which the rows were computed. `None` for an incremental view, and for a
-    /// deferred view whose present query has not run yet.
-    pub version: Option<Version>,
-    /// True if an input may have changed since the last refresh began.
-    pub is_stale: bool,
-    /// The start of the running refresh.
-    running_since: Option<Instant>,
-    /// The earliest start of the next refresh.
-    pub next: Instant,
-}
-
 /// The running refreshes of one mirror.
 #[derive(Default)]
 pub struct Refreshes(Vec<Refresh>);
@@ -53,18 +40,6 @@ pub struct Refresh {
     /// True if the result has weighted changes, and false if it has all rows.
     is_delta: bool,
     statement: BackgroundStatement,
-}
-
-impl Freshness {
-    /// Describes rows of `version` that may be refreshed after `delay`.
-    pub fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
-        Freshness { version, is_stale, running_since: None, next: Instant::now() + delay }
-    }
-
-    /// Returns true if no input has changed since the rows were computed.
-    pub fn is_current(&self) -> bool {
-        !self.is_stale && self.running_since.is_none()
-    }
 }
 
 impl Refreshes {

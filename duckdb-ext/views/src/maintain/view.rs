@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::backfill::Backfill;
 use super::catalog::{StoredStep, StoredView};
-use super::refresh::Freshness;
+use super::freshness::Freshness;
 use super::step::Step;
 use crate::plan::step_plan::Class;
 use crate::plan::view_plan::{Mode, ViewPlan};

@@ -15,6 +15,11 @@ pub struct PlanError {
     pub is_final: bool,
 }
 
+/// Fails with a reason why the query is not incremental, which has no position in its text.
+pub fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
+    Err(PlanError { reason: reason.into(), offset: None, is_final: false })
+}
+
 impl PlanError {
     pub fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
         let offset = node.get("query_location").and_then(Json::as_u64).and_then(|offset| usize::try_from(offset).ok());

@@ -29,8 +29,8 @@ impl<'s> Parser<'s> {
         self.cast_numbers(&mut statement).map(|()| statement)
     }
 
-    /// Rewrites a CROSS JOIN within another kind of join as `JOIN ... ON true`. DuckDB 1.5 prints it
-    /// as a comma, which binds less tightly (findings/duckdb-deserialize-cross-join.sh).
+    /// Rewrites a CROSS JOIN within another kind of join as `JOIN ... ON true`. DuckDB 1.5 prints
+    /// it as a comma, which binds less tightly (findings/duckdb-deserialize-cross-join.sh).
     fn replace_cross_joins(&self, tree: &mut Json, is_in_join: bool) -> PlanResult<()> {
         if is_in_join && text(tree, "ref_type") == "CROSS" {
             tree["ref_type"] = Json::from("REGULAR");

@@ -10,6 +10,7 @@ pub mod calls;
 pub mod column;
 pub mod delta;
 pub mod float_sum;
+pub mod graph;
 pub mod planner;
 pub mod split;
 pub mod statements;

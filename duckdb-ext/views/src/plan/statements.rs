@@ -83,7 +83,14 @@ impl Statements<'_> {
     pub fn top(&self) -> Option<Top<'_>> {
         let Shape::Top { order, count } = &self.plan.shape else { return None };
         let order = substitute_tables(order, &|index| sql!("r{index}"));
-        Some(Top { statements: self, columns: self.joined_columns("").iter().joined(", "), order, count: *count })
+        Some(Top {
+            target: self.target,
+            name: self.name,
+            plan: self.plan,
+            columns: self.joined_columns("").iter().joined(", "),
+            order,
+            count: *count,
+        })
     }
 
     /// Returns a FROM item with a WHERE clause for the affected rows of the view.

@@ -3,7 +3,7 @@
 //! A query is decomposed into *joined rows* and an operator over them:
 //!
 //! ```text
-//!   SELECT c.region, count(*), sum(o.amount) FROM orders o JOIN customers c ON .. GROUP BY c.region
+//!   SELECT c.region, count(*), sum(o.amount) FROM orders o JOIN customers c ON .. GROUP BY 1
 //!
 //!   joined rows   r0 = c.region, r1 = o.amount      deltas consist of these rows
 //!   aggregation   k0 = r0, n, c1, s1                the backing table

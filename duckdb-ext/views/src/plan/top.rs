@@ -1,11 +1,14 @@
 //! Maintains `ORDER BY ... LIMIT n`. The order is total, so the stored rows decide whether a
 //! changed row belongs to the result.
 
-use super::statements::Statements;
+use super::step_plan::StepPlan;
 use maniac_model::sql::{Sql, sql};
+use maniac_sink::Target;
 
 pub struct Top<'s> {
-    pub statements: &'s Statements<'s>,
+    pub target: &'s Target,
+    pub name: &'s str,
+    pub plan: &'s StepPlan,
     /// The list `r0, r1, ...`.
     pub columns: Sql,
     pub order: Sql,
@@ -15,7 +18,7 @@ pub struct Top<'s> {
 impl Top<'_> {
     /// Returns the stored rows with weight 0, and the net changes.
     fn candidates(&self, changes: &Sql) -> Sql {
-        let (columns, stored) = (&self.columns, self.statements.target.table(self.statements.name));
+        let (columns, stored) = (&self.columns, self.target.table(self.name));
         sql!(
             "(SELECT {columns}, CAST(sum(w) AS BIGINT) AS w FROM {changes} GROUP BY {columns} HAVING sum(w) <> 0 \
              UNION ALL SELECT *, 0 FROM {stored})"
@@ -41,12 +44,13 @@ impl Top<'_> {
 
     /// Returns the statements that recompute the result from the step's inputs.
     pub fn recompute(&self) -> Vec<Sql> {
-        self.replace(&self.statements.plan.rows(self.statements.target))
+        self.replace(&self.plan.rows(self.target))
     }
 
     fn replace(&self, rows: &Sql) -> Vec<Sql> {
         const FIRST: &str = "temp.main._maniac_first";
-        let (Top { columns, order, count, .. }, table) = (self, self.statements.backing_table());
+        let (Top { columns, order, count, .. }, table) =
+            (self, self.target.table(&self.plan.backing_table(self.name, self.target)));
         vec![
             sql!(
                 "CREATE OR REPLACE TEMP TABLE {FIRST} AS SELECT {columns} FROM ({rows}) ORDER BY {order} LIMIT {count}"

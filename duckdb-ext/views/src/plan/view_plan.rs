@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::affected_keys::AffectedKeys;
 use super::column::Column;
 use super::delta::{DELTA, WEIGHT};
+use super::graph::{Graph, Projection};
 use super::planner::Planner;
-use super::step_plan::{Class, Cost, StepPlan};
+use super::step_plan::{Class, StepPlan};
 use crate::decompose::decompose;
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::functions::{FunctionKind, calls, check_functions};
@@ -30,29 +31,6 @@ pub struct ViewPlan {
     /// True if a refresh must replace all rows, because a difference would lose their order, or
     /// miss a change between texts that are equal under a collation.
     pub replaces_all: bool,
-}
-
-/// The steps of a composed view. Each reads only tables, views and earlier steps.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Graph {
-    pub steps: Vec<HiddenStep>,
-    pub projection: Projection,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct HiddenStep {
-    pub name: String,
-    pub query: Sql,
-    pub plan: Arc<StepPlan>,
-}
-
-/// The columns and the order of a composed view, as expressions over its last step `_t0`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Projection {
-    pub columns: Vec<Sql>,
-    pub order: Vec<Sql>,
-    /// The positions of the last step's keys among the columns, if all of them are there.
-    pub key: Option<Vec<usize>>,
 }
 
 /// The maintenance that the user has asked for.
@@ -199,17 +177,6 @@ impl ViewPlan {
         });
         let columns = names.iter().enumerate().map(|(index, name)| sql!("r{index} AS {name}")).joined(", ");
         sql!("CREATE OR REPLACE TEMP TABLE {DELTA} AS SELECT {columns}, w AS {WEIGHT} FROM {rows}")
-    }
-}
-
-impl Graph {
-    /// Returns the highest cost of a step, and a description that names such a step.
-    fn summary(&self) -> (Cost, String) {
-        let count = if self.steps.len() == 1 { "1 step".to_string() } else { format!("{} steps", self.steps.len()) };
-        match self.steps.iter().position(|step| step.plan.cost == Cost::Data) {
-            Some(index) => (Cost::Data, format!("it has {count}, and the cost of step {} follows the data", index + 1)),
-            None => (Cost::Change, format!("it has {count}, whose cost follows the change")),
-        }
     }
 }
 

@@ -3,9 +3,9 @@
 
 use serde_json::Value as Json;
 
-use super::Binder;
-use crate::decompose::expression::{Expr, Operator, Subquery, SubqueryKind};
+use super::{Binder, Context};
 use crate::decompose::namespace::lookup;
+use crate::decompose::query::{Expr, Operator, Subquery, SubqueryKind};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::tree::{arguments, column, columns, has_unnamed_field, items, normalized, text};
@@ -20,15 +20,6 @@ const COMPARISONS: [(&str, &str); 6] = [
     ("COMPARE_GREATERTHANOREQUALTO", ">="),
 ];
 const ARITHMETIC: [&str; 6] = ["+", "-", "*", "/", "//", "%"];
-
-/// The context in which a name is resolved.
-#[derive(Clone, Default)]
-pub struct Context<'c> {
-    /// The parameters of the enclosing lambdas.
-    pub parameters: Vec<String>,
-    /// In HAVING, outside its aggregates: the group keys, and true after GROUP BY ALL.
-    pub group_keys: Option<(&'c [Expr], bool)>,
-}
 
 impl<'p> Binder<'p> {
     pub(super) fn expression(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {

@@ -2,11 +2,9 @@
 
 use serde_json::{Value as Json, json};
 
-use super::Binder;
-use super::expressions::Context;
-use crate::decompose::expression::{Expr, Operator, Subquery, SubqueryKind};
+use super::{Binder, Context};
 use crate::decompose::namespace::{Named, Namespace, lookup};
-use crate::decompose::query::{Input, JoinKind, Select};
+use crate::decompose::query::{Expr, Input, JoinKind, Operator, Select, Subquery, SubqueryKind};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::references::tables_in;
 use crate::parse::tree::{has_collation, items, text};

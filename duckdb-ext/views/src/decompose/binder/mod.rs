@@ -8,18 +8,25 @@ use std::collections::HashMap;
 
 use serde_json::Value as Json;
 
-use super::expression::{Expr, Operator};
 use super::namespace::{Named, Namespace, lookup};
-use super::query::{Grouping, Input, Limit, Select, SetOperator, SortKey};
+use super::query::{Expr, Grouping, Input, Limit, Operator, Select, SetOperator, SortKey};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::select::{groups_by_all, ordinal};
 use crate::parse::tree::{items, operands, text};
 use crate::plan::planner::Planner;
-use expressions::Context;
 use maniac_model::sql::{Sql, sql};
 
 /// Each reference to a WITH query is bound separately, so a short query can expand to very many.
 const MAX_RELATIONS: usize = 5_000;
+
+/// The context in which a name is resolved.
+#[derive(Clone, Default)]
+pub struct Context<'c> {
+    /// The parameters of the enclosing lambdas.
+    pub parameters: Vec<String>,
+    /// In HAVING, outside its aggregates: the group keys, and true after GROUP BY ALL.
+    pub group_keys: Option<(&'c [Expr], bool)>,
+}
 
 pub struct Binder<'p> {
     planner: &'p Planner<'p>,

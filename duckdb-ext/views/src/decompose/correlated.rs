@@ -1,0 +1,36 @@
+//! The lowered form of a subquery that reads columns of an outer query.
+
+use super::join::Rows;
+use super::query::{Expr, Operator};
+
+/// The rows of a subquery for all outer rows.
+#[derive(Clone)]
+pub struct Correlated {
+    pub rows: Rows,
+    /// The conditions under which a row belongs to an outer row.
+    pub links: Vec<Link>,
+}
+
+/// An equality between a key of a subquery and an expression of the outer query.
+#[derive(Clone)]
+pub struct Link {
+    pub inner: Expr,
+    pub outer: Expr,
+    /// True if NULL matches NULL.
+    pub is_null_safe: bool,
+}
+
+impl Link {
+    pub fn condition(&self) -> Expr {
+        match self.is_null_safe {
+            true => Expr::call(Operator::Other, "$0 IS NOT DISTINCT FROM $1", &[&self.outer, &self.inner]),
+            false => self.outer.equals(&self.inner),
+        }
+    }
+}
+
+impl Correlated {
+    pub fn keys(&self) -> Vec<Expr> {
+        self.links.iter().map(|link| link.inner.clone()).collect()
+    }
+}

@@ -1,0 +1,31 @@
+//! The age and the schedule of a refreshed view.
+
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+
+/// How current the rows of a refreshed view are.
+#[derive(Clone, Copy, Debug)]
+pub struct Freshness {
+    /// The version at which the rows were computed. `None` for an incremental view, and for a
+    /// deferred view whose present query has not run yet.
+    pub version: Option<Version>,
+    /// True if an input may have changed since the last refresh began.
+    pub is_stale: bool,
+    /// The start of the running refresh.
+    pub running_since: Option<Instant>,
+    /// The earliest start of the next refresh.
+    pub next: Instant,
+}
+
+impl Freshness {
+    /// Describes rows of `version` that may be refreshed after `delay`.
+    pub fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
+        Freshness { version, is_stale, running_since: None, next: Instant::now() + delay }
+    }
+
+    /// Returns true if no input has changed since the rows were computed.
+    pub fn is_current(&self) -> bool {
+        !self.is_stale && self.running_since.is_none()
+    }
+}

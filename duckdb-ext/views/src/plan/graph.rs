@@ -1,0 +1,40 @@
+//! The steps of a composed view, and the projection that users read.
+
+use std::sync::Arc;
+
+use super::step_plan::{Cost, StepPlan};
+use maniac_model::sql::Sql;
+
+/// The steps of a composed view. Each reads only tables, views and earlier steps.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Graph {
+    pub steps: Vec<HiddenStep>,
+    pub projection: Projection,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct HiddenStep {
+    pub name: String,
+    pub query: Sql,
+    pub plan: Arc<StepPlan>,
+}
+
+/// The columns and the order of a composed view, as expressions over its last step `_t0`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Projection {
+    pub columns: Vec<Sql>,
+    pub order: Vec<Sql>,
+    /// The positions of the last step's keys among the columns, if all of them are there.
+    pub key: Option<Vec<usize>>,
+}
+
+impl Graph {
+    /// Returns the highest cost of a step, and a description that names such a step.
+    pub fn summary(&self) -> (Cost, String) {
+        let count = if self.steps.len() == 1 { "1 step".to_string() } else { format!("{} steps", self.steps.len()) };
+        match self.steps.iter().position(|step| step.plan.cost == Cost::Data) {
+            Some(index) => (Cost::Data, format!("it has {count}, and the cost of step {} follows the data", index + 1)),
+            None => (Cost::Change, format!("it has {count}, whose cost follows the change")),
+        }
+    }
+}
