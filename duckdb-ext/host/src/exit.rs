@@ -14,7 +14,7 @@
 use std::cell::Cell;
 use std::marker::PhantomData;
 use std::sync::Once;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use maniac_disk::os;
@@ -22,6 +22,8 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 static GATE: RwLock<()> = RwLock::new(());
 static ENDING: AtomicBool = AtomicBool::new(false);
+/// The process that last took the gate. A forked child inherits the gate, but not its holders.
+static HOLDER: AtomicU32 = AtomicU32::new(0);
 
 /// How long an exit waits for calls that cannot be interrupted, such as a commit.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,8 +50,9 @@ impl Drop for Busy {
 /// Returns `None` if the process is exiting. The thread must then not call DuckDB, even to close a
 /// connection.
 pub fn busy() -> Option<Busy> {
+    HOLDER.store(std::process::id(), Ordering::SeqCst);
     let gate = GATE.read_recursive();
-    if ENDING.load(Ordering::Acquire) {
+    if ENDING.load(Ordering::SeqCst) {
         return None;
     }
     BUSY.with(|busy| busy.set(busy.get() + 1));
@@ -63,8 +66,10 @@ pub fn is_awaited() -> bool {
 
 /// Waits for the running calls into DuckDB, and refuses new ones.
 pub fn end() {
-    ENDING.store(true, Ordering::Release);
-    drop(GATE.try_write_for(TIMEOUT));
+    ENDING.store(true, Ordering::SeqCst);
+    if HOLDER.load(Ordering::SeqCst) == std::process::id() {
+        drop(GATE.try_write_for(TIMEOUT));
+    }
 }
 
 struct Hook;
