@@ -5,6 +5,7 @@
 mod foreign;
 mod fork;
 mod isolated;
+mod local_socket;
 mod lock;
 mod map;
 mod paths;
@@ -28,6 +29,7 @@ use rustix::thread::futex;
 use crate::{Disk, File, Locks, Map, Open, Space, Stat, Words};
 
 pub use foreign::ForeignFile;
+pub use local_socket::{LocalListener, LocalStream, connect_local};
 pub use lock::LockMode;
 pub use paths::{
     cache_directory, copy_permissions, create_directory_like, lock_whole_file, path_from_bytes, read_user_file,

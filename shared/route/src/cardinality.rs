@@ -1,0 +1,114 @@
+//! Estimates row counts by descending b-trees, so that the router needs no `ANALYZE`.
+//!
+//! A descent treats the subtrees of a page as equally large. Text is compared without its
+//! collation. Both affect only the estimate.
+
+use std::cmp::Ordering;
+
+use maniac_base::{PageNo, Value};
+use maniac_sqlite_format::{Database, FieldReader, PageKind, TreePage};
+
+/// SQLite's limit for the depth of a b-tree. It ends the descent of a corrupt one.
+const MAX_DEPTH: usize = 20;
+
+/// A table or an index. Methods return `None` if a page cannot be read.
+#[derive(Clone, Copy)]
+pub struct Tree<'a> {
+    pub database: &'a Database<'a>,
+    pub root: PageNo,
+    /// True for each index column that descends.
+    pub directions: &'a [bool],
+}
+
+/// The leaf cell at which a descent has ended.
+struct Position<'a> {
+    leaf: TreePage<'a>,
+    cell: usize,
+    /// The share of the tree's rows that precede the cell.
+    fraction: f64,
+    /// The product of the fanouts on the path.
+    rows: f64,
+}
+
+impl<'a> Tree<'a> {
+    pub fn rows(&self) -> Option<f64> {
+        Some(self.descend(|_, count| Some(count.saturating_sub(1) / 2))?.rows)
+    }
+
+    /// Returns the share of the rows that precede `key`, or with `is_after` do not follow it.
+    pub fn fraction(&self, key: &[Value<'_>], is_after: bool) -> Option<f64> {
+        let search = |page: &TreePage<'_>, _| {
+            let (mut low, mut high) = (0, page.cell_count());
+            while low < high {
+                let middle = (low + high) / 2;
+                let order = self.compare(&self.key_at(page, middle, key.len())?, key);
+                if order.is_lt() || is_after && order.is_eq() { low = middle + 1 } else { high = middle }
+            }
+            Some(low)
+        };
+        Some(self.descend(search)?.fraction)
+    }
+
+    /// Returns the share of the rows that agree with a sampled row in the first `columns` columns.
+    pub fn selectivity(&self, columns: usize) -> Option<f64> {
+        if columns == 0 {
+            return Some(1.0);
+        }
+        // The sample is near the end, because NULL sorts first and never matches.
+        let sample =
+            self.descend(|page, count| Some(if page.no() == self.root { count * 3 / 4 } else { count / 2 }))?;
+        let key = self.key_at(&sample.leaf, sample.cell, columns)?;
+        Some(self.fraction(&key, true)? - self.fraction(&key, false)?)
+    }
+
+    /// `choose` gets each page with its number of children or rows, and selects one of them.
+    fn descend(&self, choose: impl Fn(&TreePage<'_>, usize) -> Option<usize>) -> Option<Position<'a>> {
+        let (mut number, mut fraction, mut rows) = (self.root, 0.0, 1.0);
+        for _ in 0..MAX_DEPTH {
+            let page = self.database.tree_page(number, number, 0).ok()?;
+            let count = if page.kind().is_leaf() { page.cell_count() } else { page.child_count() };
+            let cell = choose(&page, count)?;
+            rows *= count as f64;
+            fraction += cell as f64 / f64::max(rows, 1.0);
+            if page.kind().is_leaf() {
+                return Some(Position { leaf: page, cell, fraction, rows });
+            }
+            number = page.child(cell).ok()?;
+        }
+        None
+    }
+
+    /// Returns up to `columns` values of a cell's key. Values in overflow pages are omitted.
+    fn key_at<'p>(&self, page: &'p TreePage<'_>, cell: usize, columns: usize) -> Option<Vec<Value<'p>>> {
+        match page.kind() {
+            _ if cell >= page.cell_count() => None,
+            PageKind::InteriorTable => Some(vec![Value::Integer(page.interior_rowid(cell).ok()?)]),
+            kind if kind.is_table() => Some(vec![Value::Integer(page.cell(cell).ok()?.rowid)]),
+            _ => {
+                let mut reader = FieldReader::new(page.cell(cell).ok()?.local).ok()?;
+                let fields = std::iter::from_fn(|| reader.next_field().ok()?).take(columns);
+                Some(
+                    fields.map(|(serial, bytes)| serial.value(bytes, self.database.header().encoding, false)).collect(),
+                )
+            }
+        }
+    }
+
+    fn compare(&self, stored: &[Value<'_>], key: &[Value<'_>]) -> Ordering {
+        let orders = stored.iter().zip(key).enumerate().map(|(column, (stored, key))| {
+            let order = sort_key(stored).partial_cmp(&sort_key(key)).unwrap_or(Ordering::Equal);
+            if self.directions.get(column) == Some(&true) { order.reverse() } else { order }
+        });
+        orders.fold(Ordering::Equal, Ordering::then)
+    }
+}
+
+fn sort_key<'v>(value: &'v Value<'_>) -> (u8, f64, &'v [u8]) {
+    match value {
+        Value::Null => (0, 0.0, &[]),
+        Value::Integer(number) => (1, *number as f64, &[]),
+        Value::Real(number) => (1, *number, &[]),
+        Value::Text(bytes) => (2, 0.0, bytes),
+        Value::Blob(bytes) => (3, 0.0, bytes),
+    }
+}

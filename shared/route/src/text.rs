@@ -1,0 +1,173 @@
+//! Examines the tokens of a statement.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use maniac_sqlite_format::{Token, TokenKind, tokens};
+
+use crate::work::Engine;
+
+const TIME_FUNCTIONS: [&str; 6] = ["date", "time", "datetime", "strftime", "julianday", "unixepoch"];
+const TIME_KEYWORDS: [&str; 3] = ["CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"];
+
+/// A tokenized statement.
+pub struct StatementText<'t> {
+    sql: &'t str,
+    tokens: Vec<Token<'t>>,
+}
+
+/// A statement whose parameters all have the form `?N`.
+#[derive(Debug, PartialEq)]
+pub struct Parameterized {
+    /// The statement.
+    pub sql: String,
+    /// The expressions whose values follow the statement's own parameters. SQLite must evaluate
+    /// them, because they depend on its clock or on its parsing of real numbers.
+    pub constants: Vec<String>,
+}
+
+impl<'t> StatementText<'t> {
+    /// Tokenizes a statement. One with an unclosed quote has no tokens.
+    pub fn new(sql: &'t str) -> StatementText<'t> {
+        StatementText { sql, tokens: tokens(sql).unwrap_or_default() }
+    }
+
+    /// Returns the statement.
+    pub fn sql(&self) -> &'t str {
+        self.sql
+    }
+
+    /// Returns the engine that the comment `/*+ store */` or `/*+ mirror */` asks for.
+    pub fn hint(&self) -> Option<Engine> {
+        self.sql.match_indices("/*+").find_map(|(start, _)| {
+            let is_quoted = self.tokens.iter().any(|token| (token.start..token.end()).contains(&start));
+            let word = self.sql[start + 3..].split("*/").next()?.trim();
+            [Engine::Store, Engine::Mirror]
+                .into_iter()
+                .find(|engine| !is_quoted && word.eq_ignore_ascii_case(engine.name()))
+        })
+    }
+
+    /// Returns the reason why the text alone keeps the statement in SQLite.
+    pub fn store_rule(&self) -> Option<&'static str> {
+        let has = |words: &[&str]| self.tokens.iter().any(|token| token.is_any(words));
+        let has_pair =
+            |test: fn(&Token<'_>, &Token<'_>) -> bool| self.tokens.windows(2).any(|pair| test(&pair[0], &pair[1]));
+        let is_query = self.tokens.first().is_some_and(|first| first.is_any(&["SELECT", "WITH", "VALUES"]));
+        if !is_query || has(&["INTO", "UPDATE", "DELETE"]) {
+            Some("it is not a query")
+        } else if has_pair(|token, _| token.is_sign(";")) {
+            Some("it is more than one statement")
+        } else if !has(&["FROM"]) {
+            Some("it reads no table")
+        } else if has_pair(|name, next| {
+            next.is_sign("(") && name.unquoted().to_ascii_lowercase().starts_with("maniac_")
+        }) {
+            Some("it calls a function of Maniac")
+        } else {
+            (self.hint() == Some(Engine::Store)).then_some("a hint asks for the store")
+        }
+    }
+
+    /// Returns true if any token could be this name.
+    pub fn mentions(&self, name: &str) -> bool {
+        self.tokens.iter().any(|token| token.can_be_name() && token.unquoted().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns a hash that is equal for statements that differ only in literals and comments.
+    pub fn shape(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.tokens.iter().filter(|token| !is_literal(token)).for_each(|token| token.text.hash(&mut hasher));
+        hasher.finish()
+    }
+
+    /// Numbers the parameters, and replaces real literals and constant times by further ones.
+    /// `names` has the name of each parameter by its index, as SQLite reports it.
+    pub fn parameterized(&self, names: &[String]) -> Parameterized {
+        let numbered = self.numbered(names);
+        let (text, mut constants) = (StatementText::new(&numbered), Vec::new());
+        let sql = text.replaced(|rest| {
+            let length = constant_length(rest)?;
+            let constant = numbered[rest[0].start..rest[length - 1].end()].to_string();
+            let index = constants.iter().position(|known| *known == constant).unwrap_or_else(|| {
+                constants.push(constant);
+                constants.len() - 1
+            });
+            Some((length, names.len() + index + 1))
+        });
+        Parameterized { sql, constants }
+    }
+
+    /// SQLite gives a bare `?` the index after the highest one so far.
+    fn numbered(&self, names: &[String]) -> String {
+        let mut highest = 0;
+        self.replaced(|rest| {
+            let next = rest.get(1).filter(|next| next.start == rest[0].end());
+            let index_of =
+                |last: &Token<'_>| names.iter().position(|name| *name == self.sql[rest[0].start..last.end()]);
+            let (length, index) = match (rest[0].text, next) {
+                ("?", Some(digits)) if digits.kind == TokenKind::Number => (2, digits.text.parse().ok()?),
+                ("?", _) => (1, highest + 1),
+                (":" | "@", Some(name)) => (2, index_of(name)? + 1),
+                (word, _) if word.starts_with('$') => (1, index_of(&rest[0])? + 1),
+                _ => return None,
+            };
+            highest = highest.max(index);
+            Some((length, index))
+        })
+    }
+
+    /// Calls `find` at each token. It returns how many tokens to replace by which parameter.
+    fn replaced(&self, mut find: impl FnMut(&[Token<'t>]) -> Option<(usize, usize)>) -> String {
+        let (mut sql, mut copied, mut rest) = (String::new(), 0, self.tokens.as_slice());
+        while let Some(first) = rest.first() {
+            let found = find(rest);
+            if let Some((length, index)) = found {
+                sql += &format!("{}?{index} ", &self.sql[copied..first.start]);
+                copied = rest[length - 1].end();
+            }
+            rest = &rest[found.map_or(1, |(length, _)| length)..];
+        }
+        sql + &self.sql[copied..]
+    }
+}
+
+fn is_literal(token: &Token<'_>) -> bool {
+    matches!(token.kind, TokenKind::Number | TokenKind::String | TokenKind::Blob)
+}
+
+/// Returns the number of tokens in the real literal or the constant time that begins here.
+fn constant_length(tokens: &[Token<'_>]) -> Option<usize> {
+    let first = &tokens[0];
+    let is_real =
+        first.kind == TokenKind::Number && first.text.contains(['.', 'e', 'E']) && !first.text.contains(['x', 'X']);
+    if is_real || first.is_any(&TIME_KEYWORDS) {
+        return Some(1);
+    }
+    tokens.get(1).filter(|next| first.is_any(&TIME_FUNCTIONS) && next.is_sign("("))?;
+    let mut end = 2;
+    while !tokens.get(end)?.is_sign(")") {
+        let is_plain = is_literal(&tokens[end]) || tokens[end].kind == TokenKind::Other && !tokens[end].is_sign("(");
+        end += if is_plain { 1 } else { constant_length(&tokens[end..])? };
+    }
+    Some(end + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_get_the_indexes_that_sqlite_gives_them() {
+        let names = [":a", "?", "?", "?4", "?", "$b"].map(String::from);
+        let text = StatementText::new("SELECT :a,?,?4,:a,?,$b,'?',0.5,date('now',:a),date(x),0.5");
+        let Parameterized { sql, constants } = text.parameterized(&names);
+        assert_eq!(sql.replace(' ', ""), "SELECT?1,?2,?4,?1,?5,?6,'?',?7,?8,date(x),?7");
+        assert_eq!(constants, ["0.5", "date('now',?1 )"]);
+    }
+
+    #[test]
+    fn a_hint_in_a_string_is_data() {
+        assert_eq!(StatementText::new("SELECT '/*+ mirror */'").hint(), None);
+        assert_eq!(StatementText::new("SELECT /*+ other */ /*+MIRROR*/ 1").hint(), Some(Engine::Mirror));
+    }
+}

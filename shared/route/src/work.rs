@@ -1,0 +1,78 @@
+//! Converts the estimated work of a query into its cost in each engine.
+
+use crate::protocol::Tier;
+
+/// The engine that runs a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Engine {
+    /// SQLite, on the store.
+    Store,
+    /// DuckDB, on a mirror.
+    Mirror,
+}
+
+impl Engine {
+    /// Returns the name that users see.
+    pub fn name(self) -> &'static str {
+        ["store", "mirror"][self as usize]
+    }
+}
+
+/// The estimated numbers of operations in a query.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Work {
+    /// Bytecode instructions that SQLite executes.
+    pub instructions: f64,
+    /// Rows that its loops visit.
+    pub visited_rows: f64,
+    /// B-tree pages that its searches visit.
+    pub searched_pages: f64,
+    /// Rows that it sorts or stores in temporary tables.
+    pub sorted_rows: f64,
+    /// Calls of scalar functions.
+    pub calls: f64,
+    /// Values in the result.
+    pub result_values: f64,
+    /// Values in the columns that the query reads, which a mirror scans.
+    pub column_values: f64,
+    /// Pairs of rows that a mirror compares, because their join condition is not an equality.
+    pub compared_pairs: f64,
+    /// The length of the program, which stands for DuckDB's planning time.
+    pub program_length: f64,
+}
+
+impl Work {
+    /// Returns the cost in SQLite, in milliseconds. The weights are nanoseconds per operation,
+    /// rounded from the times in `bench/routing.py`.
+    pub fn store_ms(&self) -> f64 {
+        let reading = 4.0 * self.instructions + 25.0 * self.visited_rows + 100.0 * self.searched_pages;
+        0.005 + (reading + 200.0 * self.sorted_rows + 60.0 * self.calls + 20.0 * self.result_values) / 1e6
+    }
+
+    /// Returns the cost in a mirror, in milliseconds, with weights like those of `store_ms`.
+    pub fn mirror_ms(&self, tier: Tier) -> f64 {
+        let (startup_ms, scan_ns) = match tier {
+            Tier::Native => (1.5, 1.0),
+            Tier::Tiered => (8.0, 3.0),
+            Tier::Lake => (10.0, 5.0),
+        };
+        // DuckDB joins equal keys by hashing, so SQLite's nested loops do not multiply its work.
+        let computing = 2.0 * self.searched_pages + 8.0 * self.sorted_rows + 25.0 * self.calls;
+        let per_value = scan_ns * self.column_values + computing.min(50.0 * self.column_values);
+        startup_ms + 0.025 * self.program_length + (per_value + self.compared_pairs + 100.0 * self.result_values) / 1e6
+    }
+
+    /// Returns the inputs of the learned model: the query's size, and the mix of its operations.
+    pub(crate) fn features(&self) -> Vec<f64> {
+        let counts = [
+            self.instructions,
+            self.searched_pages,
+            self.sorted_rows,
+            self.calls,
+            self.result_values,
+            self.column_values,
+        ];
+        let per_row = counts.map(|count| count / (1.0 + self.visited_rows));
+        per_row.into_iter().chain([self.visited_rows, self.program_length]).map(f64::ln_1p).collect()
+    }
+}
