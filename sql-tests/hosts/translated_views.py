@@ -39,7 +39,7 @@ EXPRESSIONS = [
     s = c COLLATE NOCASE; c IN ('ADA', s); i NOT IN (1, NULL); i IN (); i BETWEEN j AND 2.5; s GLOB 'a*'
     s LIKE 'A!%' ESCAPE '!'; CASE c WHEN 'ADA' THEN 1 WHEN p THEN 2.5 END; CASE WHEN r THEN s ELSE c END
     CAST(r AS INTEGER); CAST(i AS REAL) / j; CAST(f AS TEXT); coalesce(i, r, 0); nullif(c, 'ada'); iif(i, s, NULL)
-    max(i, j); min(i, r, 1); abs(i); round(r); round(r, 1); length(s); upper(s); lower(s); trim(s); ltrim(s, c)
+    max(i, j); min(i, r, 1); abs(i); floor(r); ceil(m); ceil(i); round(r); round(r, 1); length(s); upper(s); lower(s); trim(s); ltrim(s, c)
     instr(s, c); replace(s, 'a', c); replace(s, '', c); substr(s, i); substr(s, i, j); date(d); time(e); strftime('%Y-%m %w %W %j', d)
     CAST(strftime('%m', d) AS INT); CAST(s || i || '.9' AS INTEGER)
     d >= '2024-02-29'; d < '2024-02-29'; c IN (SELECT s FROM b); i NOT IN (SELECT i FROM b)

@@ -1,29 +1,50 @@
 //! Translates operators, literals and subquery expressions (<https://sqlite.org/lang_expr.html>).
 
-use maniac_sqlite_format::Collation;
+use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{Expr, LikeOperator, Literal, Operator, Select, UnaryOperator};
 
-use super::scope::{Scope, unquote};
-use super::value::{Class, Outcome, Value, ascii_lower, common_class, list};
+use super::guard;
+use super::scope::{Role, Scope, unquote};
+use super::value::{Class, Outcome, Value, ascii_lower, choice, common_class, list};
 use crate::schema::{ColumnType, time};
+use crate::source::Value as Constant;
 use crate::sql::{Sql, literal, sql};
 
 impl Scope<'_> {
     pub fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        self.budget.nested(|| self.translate(expression), |value| &value.sql)
+        let approximate = &self.budget.has_approximate_operand;
+        let has_approximate_sibling = approximate.take();
+        let translate = || self.grouping_key(expression).map_or_else(|| self.translate(expression), Ok);
+        let value = self.budget.nested(translate, Value::size)?;
+        let is_approximate = self.is_exact()
+            && matches!(value.class, Class::Real | Class::Numeric)
+            && (value.is_approximate || approximate.get());
+        approximate.set(has_approximate_sibling || is_approximate);
+        Ok(Value { is_exact: self.is_exact(), is_approximate, ..value })
+    }
+
+    /// Returns the key of GROUP BY that an expression repeats.
+    fn grouping_key(&self, expression: &Expr<'_>) -> Option<Value> {
+        let grouping = self.grouping.filter(|grouping| self.is_exact() && !grouping.keys.is_empty())?;
+        let value = Scope { grouping: None, ..*self }.translate(expression).ok()?;
+        grouping.keys.contains(&value.sql).then(|| value.without_flag())
     }
 
     /// Translates the operand of a function or operator that may return a text. SQLite would pass
-    /// its COLLATE clause on to the result.
+    /// its COLLATE clause on to the result. Such an operand has no affinity.
     pub fn operand(&self, expression: &Expr<'_>) -> Outcome<Value> {
-        let value = self.value(expression)?;
+        let value = Value { affinity: None, ..self.value(expression)? };
         if value.has_collate_clause { Err("it has COLLATE inside of an expression".into()) } else { Ok(value) }
     }
 
     fn translate(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let unsupported = || format!("it has no exact translation of {expression}");
         match expression {
-            Expr::Literal(token) => constant(token).ok_or_else(unsupported),
+            Expr::Literal(token) => Value::of_constant(constant(token).ok_or_else(unsupported)?),
+            Expr::Variable(number) => {
+                let parameter = || self.routed?.parameters.get(number.parse::<usize>().ok()?.checked_sub(1)?);
+                Value::of_constant(parameter().ok_or_else(unsupported)?.value().into_owned())
+            }
             Expr::Id(name) => self.column(None, name.0),
             Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => self.column(Some(table.0), name.0),
             Expr::Parenthesized(inner) if inner.len() == 1 => self.value(&inner[0]),
@@ -31,9 +52,14 @@ impl Scope<'_> {
                 let collation = Some(Collation::named(&unquote(name)));
                 Ok(Value { collation, has_collate_clause: true, ..self.value(inner)? })
             }
-            Expr::Unary(UnaryOperator::Positive, inner) => self.value(inner),
+            Expr::Unary(UnaryOperator::Positive, inner) => Ok(Value { affinity: None, ..self.value(inner)? }),
             Expr::Unary(UnaryOperator::Not, inner) => Ok(predicate(true, &self.value(inner)?.condition()?)),
-            Expr::Unary(UnaryOperator::Negative, inner) => arithmetic(&integer(0), "-", &self.value(inner)?),
+            Expr::Unary(UnaryOperator::Negative, inner) => match self.value(inner)? {
+                Value { constant: Some(Constant::Integer(number @ 0..)), .. } => {
+                    Value::of_constant(Constant::Integer(-number))
+                }
+                value => arithmetic(&Value::of_constant(Constant::Integer(0))?, "-", &value),
+            },
             Expr::IsNull(inner) | Expr::NotNull(inner) => {
                 Ok(predicate(matches!(expression, Expr::NotNull(_)), &sql!("{} IS NULL", self.value(inner)?.sql)))
             }
@@ -43,14 +69,15 @@ impl Scope<'_> {
             }
             Expr::InList { lhs, not, rhs } => Ok(predicate(*not, &self.in_list(lhs, rhs.unwrap_or_default())?)),
             Expr::InSelect { lhs, not, rhs } => {
-                let (column, from) = self.single_column(rhs, false)?;
+                let (column, from) = self.single_column(rhs, Role::Table)?;
                 let (left, right) = self.value(lhs)?.compared_with(&column)?;
                 Ok(predicate(*not, &sql!("{left} IN (SELECT {right} FROM {from})")))
             }
-            Expr::Exists(query) => Ok(predicate(false, &sql!("EXISTS {}", self.query(query)?.sql))),
+            Expr::Exists(query) => Ok(predicate(false, &sql!("EXISTS {}", self.query(query, Role::Exists)?.sql))),
             Expr::Subquery(query) => {
-                let (column, from) = self.single_column(query, true)?;
-                Ok(Value::new(column.class, from))
+                let (column, from) = self.single_column(query, Role::Scalar)?;
+                let sql = sql!("(SELECT {} FROM {from})", column.sql);
+                Ok(Value { sql, collation: None, has_collate_clause: false, ..column.without_flag() })
             }
             Expr::Like { lhs, not, op, rhs, escape } => {
                 Ok(predicate(*not, &self.matches(lhs, *op, rhs, *escape)?.ok_or_else(unsupported)?))
@@ -71,6 +98,8 @@ impl Scope<'_> {
                 word @ ("true" | "false") if table.is_none() => {
                     Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
                 }
+                // SQLite has accepted the name, as an outer column in an aggregate or as a string.
+                _ if self.is_exact() => Err(format!("it has no exact translation of this reference to {name}")),
                 _ => Err(format!("it reads the column {name}, which does not exist")),
             }
         })
@@ -123,21 +152,22 @@ impl Scope<'_> {
             Some(day) => Value::new(left.class, sql!("DATE {}", literal(&day))),
             None => self.value(right)?,
         };
-        left.compared_with(&right).map(|(left, right)| sql!("{left} {sign} {right}"))
+        left.compare(sign, &right)
     }
 
     fn in_list(&self, left: &Expr<'_>, items: &[Expr<'_>]) -> Outcome<Sql> {
-        let (left, items) =
-            (self.value(left)?, items.iter().map(|item| self.operand(item)).collect::<Outcome<Vec<_>>>()?);
+        let left = self.value(left)?;
+        let items =
+            items.iter().map(|item| self.operand(item)?.with_affinity_of(&left)).collect::<Outcome<Vec<_>>>()?;
         let class = common_class(items.iter().chain([&left]))?;
         let key = |value: &Value| value.collated(class, left.collation.as_ref());
         Ok(if items.is_empty() { "false".into() } else { sql!("{} IN ({})", key(&left)?, list(&items, key)?) })
     }
 
-    fn single_column(&self, query: &Select<'_>, first_row: bool) -> Outcome<(Value, Sql)> {
-        let relation = self.limited_query(query, first_row)?;
+    fn single_column(&self, query: &Select<'_>, role: Role) -> Outcome<(Value, Sql)> {
+        let relation = self.query(query, role)?;
         match relation.columns.as_slice() {
-            [column] => Ok((column.value.clone(), relation.sql)),
+            [column] => Ok((column.readable()?.clone(), relation.sql)),
             _ => Err("it uses a row value".into()),
         }
     }
@@ -149,14 +179,17 @@ impl Scope<'_> {
         pattern: &Expr<'_>,
         escape: Option<&Expr<'_>>,
     ) -> Outcome<Option<Sql>> {
-        let (left, right) = (self.value(text)?.text()?, self.value(pattern)?.text()?);
+        self.require_builtin(if operator == LikeOperator::Glob { "glob" } else { "like" })?;
+        let pattern = self.value(pattern)?;
+        let (left, right) = (self.value(text)?.text()?, pattern.text()?);
         let like = sql!("{} LIKE {}", ascii_lower(&left), ascii_lower(&right));
         Ok(match (operator, escape.map(string)) {
             (LikeOperator::Like, None) => Some(like),
             (LikeOperator::Like, Some(Some(escape))) if escape.len() == 1 && "\\!#^|/$@~".contains(&escape) => {
                 Some(sql!("{like} ESCAPE {}", literal(&escape)))
             }
-            (LikeOperator::Glob, None) => string(pattern)
+            (LikeOperator::Glob, None) => pattern
+                .constant_text()
                 .filter(|pattern| !pattern.contains(['?', '[', '\\']))
                 .map(|_| sql!("{left} GLOB {right}")),
             _ => None,
@@ -171,29 +204,24 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         let results = branches.iter().map(|(_, result)| result).chain(default);
         let results = results.map(|result| self.operand(result)).collect::<Outcome<Vec<_>>>()?;
-        let (class, mut sql) = (common_class(&results)?, Sql::new("CASE"));
-        for (index, result) in results.iter().enumerate() {
-            sql.push(match (branches.get(index), base) {
-                (Some((when, _)), Some(base)) => sql!(" WHEN {} THEN ", self.compare(base, "=", when)?),
-                (Some((when, _)), None) => sql!(" WHEN {} THEN ", self.value(when)?.condition()?),
-                (None, _) => " ELSE ".into(),
-            });
-            sql.push(result.as_class(class));
-        }
-        sql.push(" END");
-        Ok(Value::new(class, sql))
+        let conditions = branches.iter().map(|(when, _)| match base {
+            Some(base) => self.compare(base, "=", when),
+            None => self.value(when)?.condition(),
+        });
+        choice(&conditions.collect::<Outcome<Vec<_>>>()?, &results)
     }
 }
 
 /// Returns the content of a string literal.
-pub fn string(expression: &Expr<'_>) -> Option<String> {
+fn string(expression: &Expr<'_>) -> Option<String> {
     if let Expr::Literal(Literal::String(token)) = expression { Some(unquote(token)) } else { None }
 }
 
-/// Returns the value of an integer literal without a sign.
+/// Returns the value of an integer literal that is not negative.
 pub fn unsigned(expression: &Expr<'_>) -> Option<u32> {
     match expression {
         Expr::Literal(Literal::Numeric(token)) => token.parse().ok(),
+        Expr::Unary(UnaryOperator::Positive, inner) => unsigned(inner),
         Expr::Parenthesized(inner) if inner.len() == 1 => unsigned(&inner[0]),
         _ => None,
     }
@@ -203,34 +231,44 @@ fn predicate(is_negated: bool, sql: &Sql) -> Value {
     Value::new(Class::Boolean, if is_negated { sql!("(NOT ({sql}))") } else { sql!("({sql})") })
 }
 
-fn integer(number: i64) -> Value {
-    Value::new(Class::Integer, sql!("CAST({number} AS BIGINT)"))
-}
-
-fn constant(token: &Literal<'_>) -> Option<Value> {
-    let real =
-        |text: &str| text.parse::<f64>().ok().map(|real| Value::new(Class::Real, sql!("CAST('{real:?}' AS DOUBLE)")));
+fn constant(token: &Literal<'_>) -> Option<Constant> {
     match token {
-        Literal::Null => Some(Value::new(Class::Null, "NULL")),
-        Literal::Numeric(text) => text.parse().ok().map(integer).or_else(|| real(text)),
-        Literal::String(text) => Some(Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", literal(&unquote(text))))),
+        Literal::Null => Some(Constant::Null),
+        Literal::Numeric(text) if text.contains(['.', 'e', 'E']) => text.parse().ok().map(Constant::Real),
+        Literal::Numeric(text) => text.parse().ok().map(Constant::Integer),
+        Literal::String(text) => Some(Constant::text(&unquote(text)).into_owned()),
         _ => None,
     }
 }
 
 /// Integers divide without a fraction, and a division by zero is NULL.
 fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value> {
-    let (left, right) = (left.number()?, right.number()?);
+    let (left, right, is_exact) = (left.number()?, right.number()?, right.is_exact);
     let class =
         if [left.class, right.class].contains(&Class::Real) { Class::Real } else { left.class.union(right.class)? };
+    let (x, y) = (left.as_class(class), right.as_class(class));
+    let are_integers = || sql!("({} AND {})", left.is_integer(), right.is_integer());
     let sql = match (sign, class) {
         ("%", _) => sql!("({} % nullif({}, 0))", left.integer()?, right.integer()?),
-        ("/", Class::Numeric) => return Err(format!("it divides {}: cast an operand to REAL", class.describe())),
-        ("/", Class::Integer) => sql!("({} // nullif({}, 0))", left.sql, right.sql),
-        ("/", _) => sql!("({} / nullif({}, 0))", left.real()?, right.real()?),
-        _ => sql!("({} {sign} {})", left.sql, right.sql),
+        ("/", Class::Numeric) => {
+            let refusal = format!("it divides {}: cast an operand to REAL", class.describe());
+            if !is_exact {
+                return Err(refusal);
+            }
+            let (real, flag) = (sql!("{x} / nullif({y}, 0)"), are_integers());
+            let unknown = guard::unless(&sql!("{real} IS NOT NULL"), &refusal, &"NULL".into());
+            sql!("CASE {flag} WHEN false THEN {real} WHEN true THEN trunc({real}) ELSE {unknown} END")
+        }
+        ("/", Class::Integer) => sql!("({x} // nullif({y}, 0))"),
+        ("/", _) => sql!("({x} / nullif({y}, 0))"),
+        _ => sql!("({x} {sign} {y})"),
     };
-    Ok(Value::new(class, sql))
+    let sql = match class {
+        Class::Real if is_exact => guard::finite(&sql),
+        Class::Numeric if is_exact => guard::exact_in_double(&sql),
+        _ => sql,
+    };
+    Ok(Value::new(class, sql).with_flag(is_exact, are_integers))
 }
 
 fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
@@ -241,8 +279,17 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
         ),
         "INT" | "INTEGER" | "BIGINT" => (Class::Integer, sql!("CAST(trunc({}) AS BIGINT)", value.number()?.sql)),
         "REAL" | "FLOAT" | "DOUBLE" => (Class::Real, value.real()?),
+        // Django wraps each decimal expression in this cast, which leaves a number as it is.
+        "NUMERIC" if value.is_exact && !value.has_collate_clause => {
+            return Ok(Value { affinity: Some(Affinity::Numeric), ..value.number()? });
+        }
         "TEXT" | "VARCHAR" => (Class::Text, value.text()?),
         _ => return Err(format!("it has no exact translation of a cast to {type_name}")),
     };
-    Ok(Value { class, sql, ..value.clone() })
+    let affinity = value.is_exact.then_some(match class {
+        Class::Integer => Affinity::Integer,
+        Class::Real => Affinity::Real,
+        _ => Affinity::Text,
+    });
+    Ok(Value { class, sql, affinity, constant: None, ..value.clone().without_flag() })
 }

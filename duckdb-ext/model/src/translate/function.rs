@@ -2,14 +2,24 @@
 
 use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Over};
 
-use super::expression::{string, unsigned};
+use super::date_function::{DATE, format_time};
+use super::expression::unsigned;
+use super::guard;
+use super::order::Order;
 use super::scope::{Scope, unquote};
-use super::value::{Class, LOWER, Outcome, UPPER, Value, ascii_lower, common_class, list};
-use crate::schema::ColumnType;
-use crate::sql::{Joined, Sql, literal, sql};
+use super::value::{Class, Outcome, Storage, Value, ascii_lower, ascii_upper, choice, common_class, list};
+use crate::sql::{Joined, Sql, sql};
 
-/// The times that both systems read alike from a text.
-const ISO_TIME: &str = r"'[1-9]\d{3}-\d\d-\d\d([ T]([01]\d|2[0-3]):\d\d(:\d\d(\.\d+)?Z?)?)?'";
+/// The window functions whose result depends on the order of rows that tie.
+const POSITIONAL: [&str; 5] = ["row_number", "lag", "lead", "first_value", "last_value"];
+
+/// A translated OVER clause.
+struct Window {
+    /// PARTITION BY and ORDER BY.
+    keys: Sql,
+    frame: Sql,
+    counts_rows: bool,
+}
 
 impl Scope<'_> {
     pub fn call(
@@ -21,16 +31,19 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
+        self.require_builtin(&name)?;
         let unsupported = || format!("it has no exact translation of this call of {name}()");
         let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
         let is_aggregate =
             is_extreme || ["count", "sum", "total", "avg", "group_concat", "string_agg"].contains(&name.as_str());
         let over = tail.and_then(|tail| tail.over_clause);
         let is_grouped = is_aggregate && over.is_none();
-        let inner = if is_grouped { Scope { grouping: None, ..*self } } else { *self };
+        // An aggregate of outer columns could belong to the outer query, so it is not routed.
+        let outer = self.outer.filter(|_| !self.is_exact());
+        let inner = if is_grouped { Scope { grouping: None, outer, ..*self } } else { *self };
         let values = arguments.iter().map(|argument| inner.operand(argument)).collect::<Outcome<Vec<_>>>()?;
         if !is_aggregate && over.is_none() {
-            return scalar(&name, &values, arguments)?.ok_or_else(unsupported);
+            return scalar(&name, &values)?.ok_or_else(unsupported);
         }
         let filter =
             tail.and_then(|tail| tail.filter_clause).map(|filter| inner.value(filter)?.condition()).transpose()?;
@@ -45,11 +58,26 @@ impl Scope<'_> {
             }
         }
         let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
-        let tail = sql!("{filter}{}", over.map_or(Ok(Sql::default()), |over| self.window(over))?);
-        aggregate(&name, &values, distinct == Some(Distinctness::Distinct), &tail)?.ok_or_else(unsupported)
+        let with =
+            |tail| aggregate(&name, &values, distinct == Some(Distinctness::Distinct), &tail)?.ok_or_else(unsupported);
+        let Some(Window { keys, frame, counts_rows }) = over.map(|over| self.window(over)).transpose()? else {
+            return with(filter);
+        };
+        self.aggregates.inspect(|aggregates| aggregates.has_window.set(true));
+        // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh).
+        if is_extreme && !filter.is_empty() && !frame.is_empty() {
+            return Err(unsupported());
+        }
+        let mut value = with(sql!("{filter} OVER ({keys}{frame})"))?;
+        if self.is_exact() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
+            let has_tie = sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
+            value.sql = guard::unless(&has_tie, "rows tie in a window; add a unique key to its ORDER BY", &value.sql);
+        }
+        // SQLite's sum stays a real after the last real has left a sliding frame.
+        Ok(if frame.is_empty() { value } else { value.without_flag() })
     }
 
-    fn window(&self, over: &Over<'_>) -> Outcome<Sql> {
+    fn window(&self, over: &Over<'_>) -> Outcome<Window> {
         const UNSUPPORTED: &str = "it has no exact translation of this window";
         let window = match over {
             Over::Window(window) => Some(*window),
@@ -62,7 +90,8 @@ impl Scope<'_> {
         if let Some(keys) = window.partition_by {
             sql = sql!("PARTITION BY {}", list(keys, |key| self.value(key)?.sort_key())?);
         }
-        sql.push(Scope::order_by(window.order_by, |key| self.value(key))?);
+        sql.push(Order::of(window.order_by, |key| self.value(key))?.clause());
+        let mut translated = Window { keys: sql, frame: Sql::default(), counts_rows: false };
         if let Some(frame) = &window.frame_clause {
             let rows = |count| unsigned(count).filter(|_| frame.mode == FrameMode::Rows).ok_or(UNSUPPORTED);
             let bound = |bound| -> Outcome<Sql> {
@@ -78,10 +107,12 @@ impl Scope<'_> {
                 return Err(UNSUPPORTED.into());
             }
             // Without offsets, GROUPS and RANGE select the same rows.
-            let mode = if frame.mode == FrameMode::Rows { "ROWS" } else { "RANGE" };
-            sql.push(sql!(" {mode} BETWEEN {} AND {}", bound(Some(&frame.start))?, bound(frame.end.as_ref())?));
+            translated.counts_rows = frame.mode == FrameMode::Rows;
+            let mode = if translated.counts_rows { "ROWS" } else { "RANGE" };
+            translated.frame =
+                sql!(" {mode} BETWEEN {} AND {}", bound(Some(&frame.start))?, bound(frame.end.as_ref())?);
         }
-        Ok(sql!(" OVER ({sql})"))
+        Ok(translated)
     }
 }
 
@@ -93,10 +124,15 @@ fn aggregate(name: &Sql, values: &[Value], is_distinct: bool, tail: &Sql) -> Out
         ("count", []) => (Class::Integer, call(name, &Sql::new("*"))),
         ("count", [x]) => (Class::Integer, call(name, &if is_distinct { x.sort_key()? } else { x.sql.clone() })),
         ("sum", [x]) if x.class.is_integer() => (Class::Integer, sql!("CAST({} AS BIGINT)", call(name, &x.integer()?))),
+        ("sum" | "total" | "avg", [x]) if x.is_exact => return sum_exactly(name, x, is_distinct, &call).map(Some),
         ("sum", [x]) => (x.class, call(name, &x.real()?)),
         ("total", [x]) => (Class::Real, sql!("coalesce({}, 0)", call(&Sql::new("sum"), &x.real()?))),
         ("avg", [x]) => (Class::Real, call(name, &x.real()?)),
-        ("min" | "max", [x]) if x.sort_key()? == x.sql => (x.class, call(name, &x.sql)),
+        ("min" | "max", [x]) if x.sort_key()? == x.sql => {
+            return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
+        }
+        // These depend on the order in which SQLite reads the rows.
+        ("min" | "max" | "group_concat" | "string_agg", [x, ..]) if x.is_exact => return Ok(None),
         ("min" | "max", [x]) => (x.class, call(&sql!("arg_{name}"), &sql!("{}, {}", x.sql, x.sort_key()?))),
         ("group_concat" | "string_agg", [x, ..]) if !is_distinct || x.sort_key()? == x.sql => {
             let separator = values.get(1).map_or(Ok("','".into()), Value::text)?;
@@ -104,13 +140,34 @@ fn aggregate(name: &Sql, values: &[Value], is_distinct: bool, tail: &Sql) -> Out
         }
         ("row_number" | "rank" | "dense_rank", []) => (Class::Integer, call(name, &Sql::default())),
         ("percent_rank" | "cume_dist", []) => (Class::Real, call(name, &Sql::default())),
-        ("lag" | "lead" | "first_value" | "last_value", [x]) => (x.class, call(name, &x.sql)),
+        ("lag" | "lead" | "first_value" | "last_value", [x]) => {
+            return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
+        }
         _ => return Ok(None),
     };
     Ok(Some(Value::new(class, sql)))
 }
 
-fn scalar(name: &Sql, values: &[Value], arguments: &[Expr<'_>]) -> Outcome<Option<Value>> {
+/// Translates a sum or an average in doubles. SQLite's `sum` is an integer if all its inputs are.
+fn sum_exactly(name: &Sql, x: &Value, is_distinct: bool, call: &dyn Fn(&Sql, &Sql) -> Sql) -> Outcome<Value> {
+    // DISTINCT must not merge large integers that round to one double.
+    let (sum, real) = (Sql::new("sum"), x.number()?.as_class(if is_distinct { Class::Numeric } else { Class::Real }));
+    let value = match name.as_str() {
+        "total" => Value::new(Class::Real, guard::finite(&sql!("coalesce({}, 0)", call(&sum, &real)))),
+        "sum" if x.class == Class::Numeric => {
+            let magnitude = guard::exact_in_double(&call(&sum, &sql!("abs({real})")));
+            let is_integer = if is_distinct { x.clone().without_flag().is_integer() } else { x.is_integer() };
+            // The minimum is 0 if any input is a real, and otherwise 1 if any is unknown.
+            let rank = sql!("CASE WHEN {real} IS NOT NULL THEN coalesce(2 * CAST({is_integer} AS INT), 1) END");
+            let storage = Storage::Flag(sql!("(nullif({}, 1) = 2)", call(&"min".into(), &rank)));
+            Value { storage, ..Value::new(x.class, sql!("CASE WHEN {magnitude} >= 0 THEN {} END", call(name, &real))) }
+        }
+        _ => Value::new(Class::Real, guard::finite(&call(name, &real))),
+    };
+    Ok(Value { is_approximate: !x.class.is_integer(), ..value })
+}
+
+fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
     let of_texts = || list(values, Value::text).map(|texts| sql!("{name}({texts})"));
     // DuckDB's `greatest` and `least` skip NULL.
     let strict = |sql: Sql| {
@@ -119,28 +176,42 @@ fn scalar(name: &Sql, values: &[Value], arguments: &[Expr<'_>]) -> Outcome<Optio
     };
     let (class, sql) = match (name.as_str(), values) {
         ("coalesce" | "ifnull", [_, _, ..]) => {
-            let class = common_class(values)?;
-            (class, sql!("coalesce({})", list(values, |value| Ok(value.as_class(class)))?))
+            let present: Vec<Sql> = values.iter().map(|value| sql!("{} IS NOT NULL", value.sql)).collect();
+            let first = choice(&present, values)?;
+            return Ok(Some(Value {
+                sql: sql!("coalesce({})", list(values, |value| Ok(value.as_class(first.class)))?),
+                ..first
+            }));
         }
         ("nullif", [x, y]) => {
             let (left, right) = x.compared_with(y)?;
-            (x.class, sql!("CASE WHEN {left} = {right} THEN NULL ELSE {} END", x.sql))
+            return Ok(Some(x.derived(x.class, sql!("CASE WHEN {left} = {right} THEN NULL ELSE {} END", x.sql))));
         }
-        ("iif", [test, x, y]) => {
-            let class = x.class.union(y.class)?;
-            (class, sql!("CASE WHEN {} THEN {} ELSE {} END", test.condition()?, x.as_class(class), y.as_class(class)))
-        }
+        ("iif", [test, _, _]) => return choice(&[test.condition()?], &values[1..]).map(Some),
         ("min" | "max", [_, _, ..]) => {
             let numbers = values.iter().map(Value::number).collect::<Outcome<Vec<_>>>()?;
             let function = if name == "max" { "greatest" } else { "least" };
-            (common_class(&numbers)?, strict(sql!("{function}({})", list(&numbers, |number| Ok(number.sql.clone()))?)))
+            let class = common_class(&numbers)?;
+            (class, strict(sql!("{function}({})", list(&numbers, |number| Ok(number.as_class(class)))?)))
         }
-        ("abs", [x]) => x.number().map(|x| (x.class, sql!("abs({})", x.sql)))?,
+        ("abs", [x]) => return x.number().map(|x| Some(x.derived(x.class, sql!("abs({})", x.sql)))),
+        ("floor" | "ceil" | "ceiling", [x]) if x.class.is_integer() => return x.number().map(Some),
+        ("floor" | "ceil" | "ceiling", [x]) => {
+            return Ok(Some(
+                Value::new(x.class, sql!("{name}({})", x.real()?)).with_flag(x.is_exact, || x.is_integer()),
+            ));
+        }
         ("round", [x] | [x, _]) => {
-            let Some(digits @ ..=15) = arguments.get(1).map_or(Some(0), unsigned) else { return Ok(None) };
+            let digits = values.get(1).map_or(Some(0), |digits| digits.constant.as_ref()?.as_integer());
+            let Some(digits @ 0..=15) = digits else { return Ok(None) };
+            if x.is_exact {
+                return Ok(round_exactly(x, digits as u32)?.map(|sql| Value::new(Class::Real, sql)));
+            }
             (Class::Real, sql!("round({}, {digits})", x.real()?))
         }
         ("length", [_]) | ("instr", [_, _]) => (Class::Integer, of_texts()?),
+        // Older versions return an integer unchanged if the pattern is empty.
+        ("replace", [x, _, _]) if x.is_exact && !x.class.is_text() => return Ok(None),
         // With an empty pattern, SQLite returns the text even if the replacement is NULL.
         ("replace", [x, pattern, _]) => {
             (Class::Text, sql!("(CASE WHEN {} = '' THEN {} ELSE {} END)", pattern.text()?, x.text()?, of_texts()?))
@@ -148,15 +219,21 @@ fn scalar(name: &Sql, values: &[Value], arguments: &[Expr<'_>]) -> Outcome<Optio
         ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
         ("trim" | "ltrim" | "rtrim", [x]) => (Class::Text, sql!("{name}({}, ' ')", x.text()?)),
         ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?)),
-        ("upper", [x]) => (Class::Text, sql!("translate({}, {LOWER}, {UPPER})", x.text()?)),
+        ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?)),
         ("substr" | "substring", [x, start] | [x, start, _]) => {
-            let length = values.get(2).map_or(Ok("1000000000".into()), Value::integer)?;
-            (Class::Text, strict(substring(&x.text()?, &start.integer()?, &length)))
+            // Older versions of SQLite truncate these arguments to 32 bits.
+            let narrow = |value: &Value| {
+                value.integer().map(|sql| if x.is_exact { sql!("CAST({sql} AS INTEGER)") } else { sql })
+            };
+            let length = values.get(2).map_or(Ok("1000000000".into()), narrow)?;
+            (Class::Text, strict(substring(&x.text()?, &narrow(start)?, &length)))
         }
-        ("date", [x]) => return format_time(x, "%Y-%m-%d"),
-        ("time", [x]) => return format_time(x, "%H:%M:%S"),
-        ("datetime", [x]) => return format_time(x, "%Y-%m-%d %H:%M:%S"),
-        ("strftime", [_, x]) => return string(&arguments[0]).map_or(Ok(None), |format| format_time(x, &format)),
+        ("date", [x, modifiers @ ..]) => return Ok(format_time(DATE, x, modifiers)),
+        ("time", [x, modifiers @ ..]) => return Ok(format_time("%H:%M:%S", x, modifiers)),
+        ("datetime", [x, modifiers @ ..]) => return Ok(format_time("%Y-%m-%d %H:%M:%S", x, modifiers)),
+        ("strftime", [format, x, modifiers @ ..]) => {
+            return Ok(format.constant_text().and_then(|format| format_time(format, x, modifiers)));
+        }
         _ => return Ok(None),
     };
     Ok(Some(Value::new(class, sql)))
@@ -169,17 +246,15 @@ fn substring(text: &Sql, start: &Sql, length: &Sql) -> Sql {
     sql!("substring({text}, {first}, greatest({start} + greatest({length}, 0) - {first}, 0))")
 }
 
-fn format_time(time: &Value, format: &str) -> Outcome<Option<Value>> {
-    let sql = &time.sql;
-    let time = match time.class {
-        Class::Ordered(ColumnType::Date | ColumnType::Timestamp) => sql.clone(),
-        Class::Text if !sql.to_ascii_lowercase().contains("'now'") => sql!(
-            "CAST(CASE WHEN regexp_full_match({sql}, {ISO_TIME}) THEN {sql} WHEN {sql} <> '' \
-             THEN error('this view of SQLite reads only ISO 8601 times in UTC, not ' || {sql}) END AS TIMESTAMP)"
-        ),
-        _ => return Ok(None),
-    };
-    let is_portable =
-        format.split('%').skip(1).all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
-    Ok(is_portable.then(|| Value::new(Class::Text, sql!("strftime({time}, {})", literal(format)))))
+/// SQLite rounds through decimal text, whose last digit at a tie depends on its version.
+fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
+    /// With more digits, older versions may also parse that text incorrectly.
+    const MAX_EXACT_DIGITS: u32 = 4;
+    let (real, factor) = (x.real()?, 10u64.pow(digits));
+    let (rounded, scaled) = (sql!("round({real}, {digits})"), sql!("abs({real} * {factor})"));
+    // All versions round away from zero if the binary value is exactly halfway.
+    let is_near_tie = sql!("abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0", 2u64 << digits);
+    let checked =
+        guard::unless(&sql!("{scaled} > 1e13 OR {is_near_tie}"), "round() meets a tie or a large number", &rounded);
+    Ok(if x.is_approximate { Some(rounded) } else { (digits <= MAX_EXACT_DIGITS).then_some(checked) })
 }

@@ -1,33 +1,30 @@
 //! Translates SELECT statements (<https://sqlite.org/lang_select.html>).
 
-use maniac_sqlite_format::Collation;
+use maniac_route::protocol::InputOrder;
+use maniac_sqlite_format::{Affinity, Collation};
 use sqlite3_parser::ast::{
-    As, CommonTableExpr, CompoundOperator, Distinctness, Expr, FromClause, JoinConstraint, JoinOperator, JoinType,
-    JoinedSelectTable, NullsOrder, OneSelect, ResultColumn, Select, SelectTable, SortOrder, SortedColumn,
+    CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select, UnaryOperator,
 };
 
 use super::expression::unsigned;
-use super::scope::{Aggregates, Column, Grouping, Relation, Scope, unquote};
-use super::value::{Class, Outcome, Value, list};
+use super::order::{Order, OrderBy};
+use super::scope::{Aggregates, Column, Grouping, Relation, Role, Scope, alias_of, unquote};
+use super::value::{Class, Outcome, Storage, Value, list};
 use crate::sql::{Joined, Sql, SqlPart, sql};
 
-type OrderBy<'a> = Option<&'a [SortedColumn<'a>]>;
+/// A limit that no result reaches, and that DuckDB accepts.
+const NO_LIMIT: u64 = 1 << 60;
 
 impl SqlPart for CompoundOperator {}
 
 impl Scope<'_> {
     /// Translates a query into a parenthesized one whose columns are `c0`, `c1` and so on.
-    pub fn query(&self, query: &Select<'_>) -> Outcome<Relation> {
-        self.limited_query(query, false)
-    }
-
-    /// With `first_row`, the query returns at most one row, as a scalar subquery does in SQLite.
-    pub fn limited_query(&self, query: &Select<'_>, first_row: bool) -> Outcome<Relation> {
+    pub fn query(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
         let tables = query.with.as_ref().map_or(&[][..], |with| with.ctes);
-        self.budget.nested(|| self.with(tables, query, first_row), |relation| &relation.sql)
+        self.budget.nested(|| self.with(tables, query, role), |relation| relation.sql.len())
     }
 
-    fn with(&self, tables: &[CommonTableExpr<'_>], query: &Select<'_>, first_row: bool) -> Outcome<Relation> {
+    fn with(&self, tables: &[CommonTableExpr<'_>], query: &Select<'_>, role: Role) -> Outcome<Relation> {
         let mut known: Vec<(String, Outcome<Relation>)> = Vec::new();
         for name in tables.iter().map(|table| unquote(table.tbl_name.0)) {
             let refusal = format!("it reads {name} before WITH has defined it");
@@ -46,10 +43,12 @@ impl Scope<'_> {
             let named = |relation: Relation| Relation { sql: alias.clone(), ..relation }.renamed(table.columns);
             // A recursive query reads the rows of its first part.
             if table.select.body.compounds.is_some() && table.select.with.is_none() {
-                known[index].1 = named(scoped(&known, &|scope| scope.select(&table.select.body.select, None))?);
+                known[index].1 =
+                    named(scoped(&known, &|scope| scope.select(&table.select.body.select, None, Role::Table))?);
             }
-            let rows = scoped(&known, &|scope| scope.query(table.select))?;
+            let rows = scoped(&known, &|scope| scope.query(table.select, Role::Table))?;
             let (is_recursive, whole) = (rows.sql.contains(&format!("{alias} AS")), named(rows.clone()));
+            self.refuse_if(is_recursive, "it is recursive")?;
             if is_recursive
                 && (whole != known[index].1 || table.select.order_by.is_some() || table.select.limit.is_some())
             {
@@ -58,31 +57,80 @@ impl Scope<'_> {
             definitions.push(sql!("WITH {}{alias} AS {}", if is_recursive { "RECURSIVE " } else { "" }, rows.sql));
             known[index].1 = whole;
         }
-        let body = scoped(&known, &|scope| scope.compound(query))?;
-        let sql = sql!("({}{})", body.sql, limit(query, first_row)?);
-        Ok(Relation { sql: definitions.iter().rfold(sql, |sql, with| sql!("({with} SELECT * FROM {sql})")), ..body })
+        let body = scoped(&known, &|scope| scope.limited(scope.compound(query, role)?, query, role))?;
+        Ok(Relation {
+            sql: definitions.iter().rfold(body.sql, |sql, with| sql!("({with} SELECT * FROM {sql})")),
+            ..body
+        })
     }
 
-    fn compound(&self, query: &Select<'_>) -> Outcome<Relation> {
-        let Some(parts) = &query.body.compounds else { return self.select(&query.body.select, query.order_by) };
-        let mut all = self.select(&query.body.select, None)?;
-        for part in parts {
-            all = combine(all, part.operator, &self.select(&part.select, None)?)?;
+    /// Applies the query's LIMIT, and parenthesizes it. A view's rows are also sorted here.
+    fn limited(
+        &self,
+        Relation { sql, columns, mut order }: Relation,
+        query: &Select<'_>,
+        role: Role,
+    ) -> Outcome<Relation> {
+        let (rows, offset) = match query.limit {
+            Some(limit) => (
+                self.count(&limit.expr, NO_LIMIT)?,
+                limit.offset.as_ref().map_or(Ok(0), |offset| self.count(offset, 0))?,
+            ),
+            None => (NO_LIMIT, 0),
+        };
+        let rows = if role == Role::Scalar { rows.min(1) } else { rows };
+        let is_limited = (rows, offset) != (NO_LIMIT, 0);
+        if self.is_exact() {
+            order.is_total |= role == Role::Exists;
+            let sql = if is_limited { order.limit_exactly(&sql, rows, offset) } else { sql };
+            return Ok(Relation { sql: sql!("({sql})"), columns, order });
         }
-        let order = Scope::order_by(query.order_by, |term| {
-            result_of(term, &all.columns, |_| true).ok_or_else(|| "it orders a compound query by an expression".into())
-        })?;
-        Ok(if order.is_empty() { all } else { Relation { sql: sql!("SELECT * FROM ({}){order}", all.sql), ..all } })
+        let sorted = if order.keys.is_empty() { sql } else { sql!("SELECT * FROM ({sql}){}", order.clause()) };
+        Ok(Relation::new(
+            if is_limited { sql!("({sorted} LIMIT {rows} OFFSET {offset})") } else { sql!("({sorted})") },
+            columns,
+        ))
     }
 
-    fn select(&self, select: &OneSelect<'_>, order: OrderBy<'_>) -> Outcome<Relation> {
+    /// Returns the value of LIMIT or OFFSET, or `if_negative`.
+    fn count(&self, count: &Expr<'_>, if_negative: u64) -> Outcome<u64> {
+        let is_plain = matches!(
+            count,
+            Expr::Literal(_) | Expr::Variable(_) | Expr::Unary(UnaryOperator::Negative, Expr::Literal(_))
+        );
+        let count = self.value(count)?.constant.and_then(|count| count.as_integer()).filter(|_| is_plain);
+        Ok(u64::try_from(count.ok_or("its LIMIT or OFFSET is not a plain number")?)
+            .unwrap_or(if_negative)
+            .min(NO_LIMIT))
+    }
+
+    fn compound(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
+        let Some(parts) = &query.body.compounds else { return self.select(&query.body.select, query.order_by, role) };
+        let mut all = self.select(&query.body.select, None, Role::Table)?;
+        for part in parts {
+            let keeps_order = role == Role::Outermost && query.order_by.is_none();
+            all = combine(all, part.operator, &self.select(&part.select, None, Role::Table)?, keeps_order)?;
+        }
+        if query.order_by.is_none() {
+            return Ok(all);
+        }
+        let mut order = Order::of(query.order_by, |term| {
+            let result =
+                result_of(term, &all.columns, |_| true)?.ok_or("it orders a compound query by an expression")?;
+            self.refuse_if(matches!(term, Expr::Collate(..)), "it orders a compound query under a collation")
+                .map(|()| result)
+        })?;
+        order.is_total = sorts_by_all(&order, &all.columns);
+        Ok(Relation { sql: sql!("SELECT *{} FROM ({})", order.project(), all.sql), columns: all.columns, order })
+    }
+
+    fn select(&self, select: &OneSelect<'_>, terms: OrderBy<'_>, role: Role) -> Outcome<Relation> {
         let OneSelect::Select { distinctness, columns, from, where_clause, group_by, having, window_clause } = select
         else {
             return Err("it has no exact translation of VALUES".into());
         };
-        let from = from
-            .as_ref()
-            .map_or(Ok(Relation { sql: "(SELECT 1)".into(), columns: Vec::new() }), |from| self.joins(from))?;
+        let has_joins = from.as_ref().is_some_and(|from| from.joins.is_some());
+        let from = from.as_ref().map_or(Ok(Relation::new("(SELECT 1)".into(), Vec::new())), |from| self.joins(from))?;
         let aliases = columns.iter().filter_map(|column| match column {
             ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias), expression)),
             _ => None,
@@ -90,56 +138,72 @@ impl Scope<'_> {
         let (aliases, aggregates) = (aliases.collect::<Vec<_>>(), Aggregates::default());
         let windows = window_clause.unwrap_or_default();
         let rows = Scope { aliases: &aliases, windows, aggregates: Some(&aggregates), ..self.inner(&from.columns) };
-        let output = |scope: &Scope<'_>| -> Outcome<(Vec<Column>, Sql)> {
+        let output = |scope: &Scope<'_>| -> Outcome<(Vec<Column>, Order, Sql)> {
             let results = Scope { aliases: &[], ..*scope }.results(columns)?;
             let is_alias = |name: &str| aliases.iter().any(|(alias, _)| alias.eq_ignore_ascii_case(name));
-            let order = Scope::order_by(order, |term| {
-                result_of(term, &results, is_alias).map_or_else(|| scope.value(term), Ok)
-            })?;
-            Ok((results, sql!("{}{order}", scope.clause("HAVING", *having)?)))
+            let order =
+                Order::of(terms, |term| result_of(term, &results, is_alias)?.map_or_else(|| scope.value(term), Ok))?;
+            Ok((results, order, scope.clause("HAVING", *having)?))
         };
-        let (mut results, mut tail) = output(&rows)?;
+        let (mut results, mut order, mut tail) = output(&rows)?;
+        let mut group_keys = None;
         if group_by.is_some() || aggregates.any.get() {
-            let key = |term| result_of(term, &results, |_| false).map_or_else(|| rows.value(term), Ok)?.sort_key();
+            let key = |term| result_of(term, &results, |_| false)?.map_or_else(|| rows.value(term), Ok)?.sort_key();
             let keys = group_by.unwrap_or_default().iter().map(key).collect::<Outcome<Vec<_>>>()?;
             let grouping = Grouping { keys, order: aggregates.extreme.take().unwrap_or_default() };
-            (results, tail) = output(&Scope { grouping: Some(&grouping), ..rows })?;
+            (results, order, tail) = output(&Scope { grouping: Some(&grouping), ..rows })?;
             if group_by.is_some() {
                 tail = sql!(" GROUP BY {}{tail}", grouping.keys.iter().joined(", "));
             }
+            group_keys = Some(grouping.keys);
         }
-        let distinct = match distinctness {
-            Some(Distinctness::Distinct) => {
-                sql!("DISTINCT ON ({}) ", list(&results, |result| result.value.sort_key())?)
+        let mut distinct = Sql::default();
+        if *distinctness == Some(Distinctness::Distinct) {
+            distinct = self.distinct(&mut results, &order)?;
+        } else if let Some(query) = self.routed {
+            let is_reordered = aggregates.has_window.get();
+            let input =
+                if role == Role::Outermost && !is_reordered { &query.input_order } else { &InputOrder::Unknown };
+            match group_keys {
+                Some(keys) => order.then_by_groups(keys, input),
+                None if terms.is_none() && !is_reordered && !from.order.keys.is_empty() => {
+                    order = from.order.inherited(role == Role::Outermost)
+                }
+                None if *input == InputOrder::Rowid && !has_joins => order.then_by_rowid(from.rowid()),
+                None => {}
             }
-            _ => Sql::default(),
-        };
-        let (selected, filter) = (number(&mut results), rows.clause("WHERE", *where_clause)?);
-        Ok(Relation { sql: sql!("SELECT {distinct}{selected} FROM {}{filter}{tail}", from.sql), columns: results })
+        }
+        order.is_total |= sorts_by_all(&order, &results);
+        if role != Role::Outermost {
+            results.iter_mut().for_each(|result| result.value.allow_materialization());
+        }
+        let (selected, keys, filter) = (number(&mut results), order.project(), rows.clause("WHERE", *where_clause)?);
+        Ok(Relation {
+            sql: sql!("SELECT {distinct}{selected}{keys} FROM {}{filter}{tail}", from.sql),
+            columns: results,
+            order,
+        })
     }
 
-    fn inner<'a>(&'a self, columns: &'a [Column]) -> Scope<'a> {
-        Scope {
-            outer: Some(self),
-            columns,
-            catalog: self.catalog,
-            ..Scope::new(self.statement, self.stored, self.budget)
+    /// SQLite keeps the first of several equal rows, so a routed query must not distinguish them.
+    fn distinct(&self, results: &mut [Column], order: &Order) -> Outcome<Sql> {
+        for Column { value, .. } in &mut *results {
+            self.refuse_if(value.sort_key()? != value.sql, "it uses DISTINCT under a collation")?;
+            *value = value.clone().without_flag();
         }
+        let is_selected = |(key, _): &(Sql, Sql)| results.iter().any(|result| result.value.sql == *key);
+        self.refuse_if(
+            !order.keys.iter().all(is_selected),
+            "it orders distinct rows by a value that it does not select",
+        )?;
+        if self.is_exact() {
+            return Ok("DISTINCT ".into());
+        }
+        Ok(sql!("DISTINCT ON ({}) ", list(&*results, |result| result.value.sort_key())?))
     }
 
     fn clause(&self, keyword: &'static str, condition: Option<&Expr<'_>>) -> Outcome<Sql> {
         condition.map_or(Ok(Sql::default()), |condition| Ok(sql!(" {keyword} {}", self.value(condition)?.condition()?)))
-    }
-
-    /// SQLite sorts NULL before all other values.
-    pub fn order_by(terms: OrderBy<'_>, value: impl Fn(&Expr<'_>) -> Outcome<Value>) -> Outcome<Sql> {
-        let Some(terms) = terms else { return Ok(Sql::default()) };
-        let terms = list(terms, |term| {
-            let ascends = term.order != Some(SortOrder::Desc);
-            let nulls = if term.nulls.map_or(ascends, |nulls| nulls == NullsOrder::First) { "FIRST" } else { "LAST" };
-            Ok(sql!("{} {} NULLS {nulls}", value(&term.expr)?.sort_key()?, if ascends { "ASC" } else { "DESC" }))
-        });
-        Ok(sql!(" ORDER BY {}", terms?))
     }
 
     fn results(&self, columns: &[ResultColumn<'_>]) -> Outcome<Vec<Column>> {
@@ -150,7 +214,7 @@ impl Scope<'_> {
                 ResultColumn::TableStar(table) => Some(unquote(table.0)),
                 ResultColumn::Expr(expression, alias) => {
                     let value = self.value(expression)?;
-                    let is_predicate = value.class == Class::Boolean && value.collation.is_none();
+                    let is_predicate = value.class == Class::Boolean && value.collation.is_none() && !self.is_exact();
                     let declared = self
                         .columns
                         .iter()
@@ -166,77 +230,13 @@ impl Scope<'_> {
                 }
             };
             for column in self.columns.iter().filter(|column| !column.is_hidden && column.is_in(table.as_deref())) {
-                results.push(Column::new(&column.name, self.read(column)?));
+                // A routed subquery may select a column that the mirror lacks, if nothing reads it.
+                let is_lacking = self.is_exact() && column.readable().is_err();
+                let value = if is_lacking { Value::new(column.value.class, "NULL") } else { self.read(column)? };
+                results.push(Column::new(&column.name, value));
             }
         }
         Ok(results)
-    }
-
-    fn joins(&self, from: &FromClause<'_>) -> Outcome<Relation> {
-        let first = self.table(from.select.ok_or("its FROM clause is empty")?)?;
-        from.joins.iter().flatten().try_fold(first, |left, right| self.join(left, right))
-    }
-
-    fn join(&self, mut left: Relation, join: &JoinedSelectTable<'_>) -> Outcome<Relation> {
-        let mut right = self.table(&join.table)?;
-        let is = |flag| matches!(join.operator, JoinOperator::TypedJoin(Some(flags)) if flags.contains(flag));
-        let mut conditions = Sql::new("true");
-        for column in right.columns.iter_mut().filter(|column| !column.is_hidden) {
-            let is_listed = matches!(&join.constraint, Some(JoinConstraint::Using(names)) if names.iter().any(|name| column.is_named(&unquote(name.0))));
-            let partner = left.columns.iter().find(|other| !other.is_hidden && other.is_named(&column.name));
-            if let Some(partner) = partner.filter(|_| is_listed || is(JoinType::NATURAL)) {
-                if is(JoinType::RIGHT) {
-                    return Err("it has no exact translation of a RIGHT or FULL JOIN without ON".into());
-                }
-                let scope = self.inner(&[]);
-                let (one, other) = scope.read(partner)?.compared_with(&scope.read(column)?)?;
-                conditions.push(sql!(" AND {one} = {other}"));
-                column.is_merged = true;
-            }
-        }
-        left.columns.extend(right.columns);
-        if let Some(JoinConstraint::On(condition)) = &join.constraint {
-            conditions = self.inner(&left.columns).value(condition)?.condition()?;
-        }
-        let kind = match (is(JoinType::LEFT), is(JoinType::RIGHT)) {
-            (true, true) => "FULL",
-            (true, false) => "LEFT",
-            (false, true) => "RIGHT",
-            (false, false) => "INNER",
-        };
-        Ok(Relation { sql: sql!("({} {kind} JOIN {} ON {conditions})", left.sql, right.sql), ..left })
-    }
-
-    fn table(&self, table: &SelectTable<'_>) -> Outcome<Relation> {
-        let (mut relation, name, alias) = match table {
-            SelectTable::Table(name, alias, _) => {
-                let catalog = if name.db_name.is_some() { self.stored } else { self.catalog };
-                (catalog(&unquote(name.name.0))?, name.name.0, alias)
-            }
-            SelectTable::Select(query, alias) => (self.query(query)?, "", alias),
-            SelectTable::TableCall(name, Some([first, last]), alias)
-                if name.name.0.eq_ignore_ascii_case("generate_series") =>
-            {
-                let (first, last) = (self.value(first)?.integer()?, self.value(last)?.integer()?);
-                let columns = vec![Column::new("value", Value::new(Class::Integer, "c0"))];
-                (
-                    Relation { sql: sql!("(FROM generate_series({first}, {last}) AS series(c0))"), columns },
-                    name.name.0,
-                    alias,
-                )
-            }
-            SelectTable::TableCall(name, ..) => {
-                return Err(format!("it reads {}(), which is no table of the mirror", name.name.0));
-            }
-            SelectTable::Sub(from, None) => return self.budget.nested(|| self.joins(from), |relation| &relation.sql),
-            SelectTable::Sub(_, Some(_)) => return Err("it has no exact translation of a join with an alias".into()),
-        };
-        let (name, unique) = (alias.as_ref().map_or_else(|| unquote(name), alias_of), self.budget.alias());
-        for Column { table, value, .. } in &mut relation.columns {
-            (*table, value.sql, value.has_collate_clause) = (name.clone(), sql!("{unique}.{}", value.sql), false);
-            value.collation.get_or_insert(Collation::Binary);
-        }
-        Ok(Relation { sql: sql!("{} AS {unique}", relation.sql), ..relation })
     }
 }
 
@@ -249,12 +249,18 @@ fn number(results: &mut [Column]) -> Sql {
             count += 1;
             results[index].name = format!("{stem}:{count}");
         }
-        selected.push(sql!("{} AS c{index}", std::mem::replace(&mut results[index].value.sql, sql!("c{index}"))));
+        let value = &mut results[index].value;
+        selected.push(sql!("{} AS c{index}", std::mem::replace(&mut value.sql, sql!("c{index}"))));
+        if let Storage::Flag(flag) = &mut value.storage {
+            selected.push(sql!("{} AS f{index}", std::mem::replace(flag, sql!("f{index}"))));
+        }
+        value.constant = None;
     }
     selected.iter().joined(", ")
 }
 
-fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation) -> Outcome<Relation> {
+/// With `keeps_order`, the result is sorted as SQLite usually returns it.
+fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, keeps_order: bool) -> Outcome<Relation> {
     if left.columns.len() != right.columns.len() {
         return Err(format!("the parts of its {operator} have different numbers of columns"));
     }
@@ -262,52 +268,86 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation) -> 
     for (Column { value, .. }, other) in left.columns.iter_mut().zip(&right.columns) {
         let class = value.class.union(other.value.class)?;
         for (list, part) in lists.iter_mut().zip([&*value, &other.value]) {
-            if operator != CompoundOperator::UnionAll && part.sort_key()? != part.as_class(part.class) {
+            if operator != CompoundOperator::UnionAll
+                && part.collated(class, part.collation.as_ref())? != part.as_class(class)
+            {
                 return Err(format!("it has no exact translation of {operator} under a collation"));
             }
             list.push(sql!("{} AS {}", part.as_class(class), part.sql));
         }
-        if class == Class::Text
-            && value.collated(class, value.collation.as_ref()) != value.collated(class, other.value.collation.as_ref())
+        merge_properties(value, &other.value)?;
+        if class.is_text()
+            && value.collated(Class::Text, value.collation.as_ref())
+                != value.collated(Class::Text, other.value.collation.as_ref())
         {
             // The collation that SQLite applies to such a column depends on its query plan.
+            if value.is_exact {
+                return Err(format!("the parts of its {operator} have different collations"));
+            }
             value.class = Class::Unknown;
         } else {
             value.class = class;
         }
     }
+    let mut order = Order::default();
+    if keeps_order && operator == CompoundOperator::UnionAll {
+        for (index, (list, part)) in lists.iter_mut().zip([&left, right]).enumerate() {
+            list.push(sql!("{index} AS part, row_number() OVER ({}) AS part_row", part.order.clause()));
+        }
+        ["part", "part_row"].into_iter().for_each(|key| order.then_by(key.into(), false));
+    } else if keeps_order {
+        left.columns.iter().for_each(|column| order.then_by(column.value.sql.clone(), false));
+    }
     let [one, other] = lists.map(|list| list.iter().joined(", "));
-    Ok(Relation {
-        sql: sql!("SELECT {one} FROM ({}) {operator} SELECT {other} FROM ({})", left.sql, right.sql),
-        ..left
-    })
+    let sql = sql!("SELECT {one} FROM ({}) {operator} SELECT {other} FROM ({})", left.sql, right.sql);
+    Ok(Relation { sql, columns: left.columns, order })
 }
 
-fn limit(query: &Select<'_>, first_row: bool) -> Outcome<Sql> {
-    let Some(limit) = query.limit else { return Ok(if first_row { " LIMIT 1" } else { "" }.into()) };
-    let plain = |count| unsigned(count).filter(|_| matches!(count, &Expr::Literal(_)));
-    let counts = plain(&limit.expr).zip(limit.offset.as_ref().map_or(Some(0), plain));
-    let (rows, offset) = counts.ok_or("its LIMIT or OFFSET is not a plain number")?;
-    Ok(sql!(" LIMIT {} OFFSET {offset}", if first_row { rows.min(1) } else { rows }))
+/// Keeps what holds for a column in both parts of a compound query. SQLite may apply the affinity
+/// of either part to the values of both.
+fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
+    // Numeric affinity converts texts to numbers, and whole reals to integers.
+    let converts = |part: &Value| {
+        part.has_numeric_affinity()
+            && (part.class.is_text() || part.class == Class::Real && part.affinity != Some(Affinity::Real))
+    };
+    if value.affinity != other.affinity {
+        if converts(value) || converts(other) {
+            return Err("the parts of its compound query have different affinities".into());
+        }
+        value.affinity = None;
+    }
+    let is_by_value =
+        |part: &Value| part.class.is_integer() || part.class == Class::Numeric && part.storage == Storage::ByValue;
+    value.storage = if is_by_value(value) && is_by_value(other) { Storage::ByValue } else { Storage::Unknown };
+    value.is_approximate |= other.is_approximate;
+    Ok(())
+}
+
+/// Returns true if rows that tie in `order` have equal results.
+fn sorts_by_all(order: &Order, results: &[Column]) -> bool {
+    let is_key = |value: &Value| order.has_key(&value.sql) && !matches!(value.storage, Storage::Flag(_));
+    results.iter().all(|result| result.value.constant.is_some() || is_key(&result.value))
 }
 
 /// Resolves a term of ORDER BY or GROUP BY that refers to a result by its position or its alias.
-fn result_of(term: &Expr<'_>, results: &[Column], is_alias: impl Fn(&str) -> bool) -> Option<Value> {
+fn result_of(term: &Expr<'_>, results: &[Column], is_alias: impl Fn(&str) -> bool + Copy) -> Outcome<Option<Value>> {
     let result = match term {
         Expr::Collate(inner, name) => {
-            return Some(Value {
-                collation: Some(Collation::named(&unquote(name))),
-                ..result_of(inner, results, is_alias)?
-            });
+            let collation = Some(Collation::named(&unquote(name)));
+            return Ok(result_of(inner, results, is_alias)?.map(|value| Value { collation, ..value }));
         }
-        Expr::Id(name) => results.iter().find(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name)),
-        _ => results.get(unsigned(term)?.checked_sub(1)? as usize),
+        Expr::Parenthesized(inner) if inner.len() == 1 => return result_of(&inner[0], results, is_alias),
+        Expr::Id(name) => {
+            let mut named = results.iter().filter(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name));
+            match (named.next(), named.next()) {
+                (_, Some(_)) => return Err(format!("it orders by {}, which names several results", name.0)),
+                (result, None) => result,
+            }
+        }
+        _ => unsigned(term).and_then(|position| results.get(position.checked_sub(1)? as usize)),
     };
-    result.map(|result| result.value.clone())
-}
-
-fn alias_of((As::As(name) | As::Elided(name)): &As<'_>) -> String {
-    unquote(name.0)
+    Ok(result.map(|result| result.value.clone()))
 }
 
 /// SQLite names a result without an alias after its column, or else after its text as written.

@@ -2,8 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 
-use sqlite3_parser::ast::{Expr, IndexedColumn, WindowDef};
+use maniac_route::protocol::Query;
+use sqlite3_parser::ast::{As, Expr, IndexedColumn, WindowDef};
 
+use super::guard;
+use super::order::Order;
 use super::value::{Class, Outcome, Value};
 use crate::sql::{Sql, sql};
 
@@ -36,6 +39,18 @@ impl Column {
         self.name.eq_ignore_ascii_case(name)
     }
 
+    /// Returns the value, unless the mirror lacks it.
+    pub fn readable(&self) -> Outcome<&Value> {
+        let name = &self.name;
+        match self.value.class {
+            Class::Missing => Err(format!("it reads the column {name}, which is not mirrored")),
+            Class::Inexact => {
+                Err(format!("the column {name} mixes types or formats, or has values that the mirror has altered"))
+            }
+            _ => Ok(&self.value),
+        }
+    }
+
     pub fn is_in(&self, table: Option<&str>) -> bool {
         table.map_or(!self.is_merged, |table| self.table.eq_ignore_ascii_case(table))
     }
@@ -46,9 +61,23 @@ impl Column {
 pub struct Relation {
     pub(super) sql: Sql,
     pub(super) columns: Vec<Column>,
+    /// The order that a reader must still establish.
+    pub(super) order: Order,
 }
 
 impl Relation {
+    pub(super) fn new(sql: Sql, columns: Vec<Column>) -> Relation {
+        Relation { sql, columns, order: Order::default() }
+    }
+
+    /// Returns the rowid, if the relation is a table whose rowid is mirrored.
+    pub(super) fn rowid(&self) -> Option<&Sql> {
+        self.columns
+            .iter()
+            .find(|column| column.is_hidden && column.value.class == Class::Integer)
+            .map(|rowid| &rowid.value.sql)
+    }
+
     /// Applies the column list of a view or a common table expression.
     pub(super) fn renamed(mut self, names: Option<&[IndexedColumn<'_>]>) -> Outcome<Relation> {
         if names.is_some_and(|names| names.len() != self.columns.len()) {
@@ -67,11 +96,13 @@ pub struct Budget {
     depth: Cell<usize>,
     bytes: Cell<usize>,
     aliases: Cell<usize>,
+    /// True if the expression that is being translated has an approximate operand.
+    pub has_approximate_operand: Cell<bool>,
 }
 
 impl Budget {
-    /// Runs one level of a recursive translation. `sql` returns the text that it has produced.
-    pub fn nested<T>(&self, work: impl FnOnce() -> Outcome<T>, sql: fn(&T) -> &str) -> Outcome<T> {
+    /// Runs one level of a recursive translation. `size` returns the bytes that it has produced.
+    pub fn nested<T>(&self, work: impl FnOnce() -> Outcome<T>, size: fn(&T) -> usize) -> Outcome<T> {
         if self.depth.get() >= MAX_DEPTH || self.bytes.get() > MAX_BYTES {
             return Err(TOO_LARGE.into());
         }
@@ -79,7 +110,7 @@ impl Budget {
         let done = work();
         self.depth.update(|depth| depth - 1);
         let done = done?;
-        self.bytes.update(|bytes| bytes + sql(&done).len());
+        self.bytes.update(|bytes| bytes + size(&done));
         if self.bytes.get() > MAX_BYTES { Err(TOO_LARGE.into()) } else { Ok(done) }
     }
 
@@ -90,10 +121,24 @@ impl Budget {
     }
 }
 
+/// The use of a query's rows.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Role {
+    /// They are the result of a routed query.
+    Outermost,
+    /// They are read as a table.
+    Table,
+    /// Only the first row is read.
+    Scalar,
+    /// Only their existence matters.
+    Exists,
+}
+
 /// The aggregates that one SELECT calls.
 #[derive(Default)]
 pub struct Aggregates {
     pub any: Cell<bool>,
+    pub has_window: Cell<bool>,
     /// The order whose first row has the result of the last `min` or `max`.
     pub extreme: RefCell<Option<Sql>>,
 }
@@ -110,6 +155,8 @@ pub struct Grouping {
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     pub statement: &'a str,
+    /// The routed query that is being translated. It is `None` for a view of the mirror.
+    pub routed: Option<&'a Query>,
     /// Resolves tables and views. `catalog` looks at common table expressions first.
     pub stored: Catalog<'a>,
     pub catalog: Catalog<'a>,
@@ -126,6 +173,7 @@ impl<'a> Scope<'a> {
     pub fn new(statement: &'a str, catalog: Catalog<'a>, budget: &'a Budget) -> Scope<'a> {
         Scope {
             statement,
+            routed: None,
             stored: catalog,
             catalog,
             budget,
@@ -136,6 +184,27 @@ impl<'a> Scope<'a> {
             aggregates: None,
             grouping: None,
         }
+    }
+
+    /// Returns the scope of a SELECT within this one.
+    pub fn inner(&'a self, columns: &'a [Column]) -> Scope<'a> {
+        let empty = Scope::new(self.statement, self.stored, self.budget);
+        Scope { outer: Some(self), columns, catalog: self.catalog, routed: self.routed, ..empty }
+    }
+
+    pub fn is_exact(&self) -> bool {
+        self.routed.is_some()
+    }
+
+    /// Refuses a routed query for `reason` if `condition` holds.
+    pub fn refuse_if(&self, condition: bool, reason: &str) -> Outcome<()> {
+        if self.is_exact() && condition { Err(reason.into()) } else { Ok(()) }
+    }
+
+    /// Fails if the connection has its own function with this lower-case name.
+    pub fn require_builtin(&self, name: &str) -> Outcome<()> {
+        let is_custom = self.routed.is_some_and(|query| query.custom_functions.iter().any(|custom| custom == name));
+        self.refuse_if(is_custom, &format!("the connection has its own definition of {name}()"))
     }
 
     /// Resolves a column, or else a result's alias, from the innermost query outwards.
@@ -150,13 +219,21 @@ impl<'a> Scope<'a> {
         }
     }
 
-    pub fn read(&self, Column { name, value, .. }: &Column) -> Outcome<Value> {
+    pub fn read(&self, column: &Column) -> Outcome<Value> {
+        let (name, value) = (&column.name, column.readable()?);
         match self.grouping.filter(|grouping| !grouping.keys.contains(&value.sql)) {
-            _ if value.class == Class::Missing => Err(format!("it reads the column {name}, which is not mirrored")),
+            Some(_) if self.is_exact() => {
+                Ok(Value { sql: guard::uniform(&value.sql, name), ..value.clone().without_flag() })
+            }
             Some(Grouping { order, .. }) => Ok(Value { sql: sql!("first({}{order})", value.sql), ..value.clone() }),
+            None if self.grouping.is_some() => Ok(value.clone().without_flag()),
             None => Ok(value.clone()),
         }
     }
+}
+
+pub fn alias_of((As::As(name) | As::Elided(name)): &As<'_>) -> String {
+    unquote(name.0)
 }
 
 /// Removes the quotes of an identifier or a string literal.

@@ -1,15 +1,17 @@
 //! Translated expressions, and the conversions between them (<https://sqlite.org/datatype3.html>).
 
-use maniac_sqlite_format::{Affinity, Collation, Column};
+use maniac_sqlite_format::{Affinity, Collation};
 
-use crate::schema::{ColumnType, MirrorColumn};
-use crate::sql::{Joined, Sql, ident, sql};
+use super::guard;
+use crate::schema::{ColumnType, TimeFormat};
+use crate::source::Value as Constant;
+use crate::sql::{Joined, Sql, literal, sql};
 
 /// A translation, or the reason why there is none.
 pub type Outcome<T> = Result<T, String>;
 
-pub const UPPER: &str = "'ABCDEFGHIJKLMNOPQRSTUVWXYZ'";
-pub const LOWER: &str = "'abcdefghijklmnopqrstuvwxyz'";
+const UPPER: &str = "'ABCDEFGHIJKLMNOPQRSTUVWXYZ'";
+const LOWER: &str = "'abcdefghijklmnopqrstuvwxyz'";
 
 /// What is known about an expression's storage class in SQLite.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,12 +24,16 @@ pub enum Class {
     /// An integer in some rows, and a real in others.
     Numeric,
     Text,
+    /// A text in SQLite, and a DATE or a TIMESTAMP in DuckDB.
+    Time(TimeFormat),
     /// A type whose values can only be compared with each other, such as a timestamp.
     Ordered(ColumnType),
     /// The mirror has not kept the storage class, as in a column without a type.
     Unknown,
     /// The mirror does not have the column.
     Missing,
+    /// SQLite's values cannot be recovered from the mirror's column.
+    Inexact,
 }
 
 impl Class {
@@ -39,6 +45,10 @@ impl Class {
         self.is_integer() || matches!(self, Class::Real | Class::Numeric)
     }
 
+    pub fn is_text(self) -> bool {
+        matches!(self, Class::Text | Class::Time(_))
+    }
+
     /// Returns the class that holds the values of both.
     pub fn union(self, other: Class) -> Outcome<Class> {
         match (self, other) {
@@ -46,6 +56,7 @@ impl Class {
             _ if self == other => Ok(self),
             _ if self.is_integer() && other.is_integer() => Ok(Class::Integer),
             _ if self.is_number() && other.is_number() => Ok(Class::Numeric),
+            _ if self.is_text() && other.is_text() => Ok(Class::Text),
             _ => Err(format!("it combines {} with {}", self.describe(), other.describe())),
         }
     }
@@ -56,11 +67,22 @@ impl Class {
             Class::Boolean | Class::Integer => "an integer".into(),
             Class::Real => "a real".into(),
             Class::Numeric => "a number that may be an integer or a real".into(),
-            Class::Text => "a text".into(),
+            Class::Text | Class::Time(_) => "a text".into(),
             Class::Ordered(column_type) => format!("a {column_type}"),
-            Class::Unknown | Class::Missing => "a value of no fixed type".into(),
+            Class::Unknown | Class::Missing | Class::Inexact => "a value of no fixed type".into(),
         }
     }
+}
+
+/// Distinguishes the integers from the reals in an exact value of the class `Numeric`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Storage {
+    /// A whole number may be either.
+    Unknown,
+    /// Every whole number is an integer.
+    ByValue,
+    /// This expression is true for an integer, and NULL where that is unknown.
+    Flag(Sql),
 }
 
 /// An expression in DuckDB's SQL. Its text needs no further parentheses.
@@ -71,33 +93,112 @@ pub struct Value {
     /// `None` unless the expression is a column or has a COLLATE clause.
     pub collation: Option<Collation>,
     pub has_collate_clause: bool,
+    /// The value of a literal or a parameter.
+    pub constant: Option<Constant>,
+    /// True in a routed query. The remaining fields are meaningful only there.
+    pub is_exact: bool,
+    pub affinity: Option<Affinity>,
+    pub storage: Storage,
+    /// True if the value depends on a sum of reals, whose last digits vary between executions.
+    pub is_approximate: bool,
 }
 
 impl Value {
     pub fn new(class: Class, sql: impl Into<Sql>) -> Value {
-        Value { sql: sql.into(), class, collation: None, has_collate_clause: false }
+        Value {
+            sql: sql.into(),
+            class,
+            collation: None,
+            has_collate_clause: false,
+            constant: None,
+            is_exact: false,
+            affinity: None,
+            storage: Storage::Unknown,
+            is_approximate: false,
+        }
     }
 
-    pub fn of_column(mirrored: &MirrorColumn, definition: &Column) -> Value {
-        use ColumnType as T;
-        let class = match (mirrored.column_type, definition.affinity) {
-            (T::Boolean, _) => Class::Boolean,
-            (T::BigInt, _) => Class::Integer,
-            (T::Double, Affinity::Real) => Class::Real,
-            (T::Double | T::Decimal { .. } | T::HugeInt, _) => Class::Numeric,
-            (T::Varchar, Affinity::Text) => Class::Text,
-            (T::Varchar | T::Json, _) => Class::Unknown,
-            (other, _) => Class::Ordered(other),
+    pub fn of_constant(constant: Constant) -> Outcome<Value> {
+        let (class, sql) = match &constant {
+            Constant::Null => (Class::Null, "NULL".into()),
+            Constant::Integer(number) => (Class::Integer, sql!("CAST({number} AS BIGINT)")),
+            Constant::Real(number) => (Class::Real, sql!("CAST('{number:?}' AS DOUBLE)")),
+            Constant::Text(_) => {
+                let text = constant
+                    .as_str()
+                    .filter(|text| !text.contains('\0'))
+                    .ok_or("it has a text with NUL or invalid UTF-8")?;
+                (Class::Text, sql!("CAST({} AS VARCHAR)", literal(text)))
+            }
+            Constant::Blob(bytes) => {
+                let digits: Sql = bytes.iter().map(|byte| sql!("{:02x}", byte)).collect();
+                (Class::Ordered(ColumnType::Blob), sql!("unhex('{digits}')"))
+            }
         };
-        Value { collation: Some(definition.collation.clone()), ..Value::new(class, ident(&mirrored.name)) }
+        Ok(Value { constant: Some(constant), ..Value::new(class, sql) })
+    }
+
+    pub fn constant_text(&self) -> Option<&str> {
+        self.constant.as_ref()?.as_str()
+    }
+
+    /// Returns an expression that is an integer in the same rows as this one.
+    pub fn derived(&self, class: Class, sql: Sql) -> Value {
+        Value { is_exact: self.is_exact, storage: self.storage.clone(), ..Value::new(class, sql) }
+    }
+
+    /// Describes the value as read from another row or query, where its flag does not apply.
+    pub fn without_flag(self) -> Value {
+        Value { storage: if self.storage == Storage::ByValue { Storage::ByValue } else { Storage::Unknown }, ..self }
+    }
+
+    /// Accounts for the affinity that SQLite applies if it stores a subquery's column, which turns
+    /// whole reals into integers.
+    pub fn allow_materialization(&mut self) {
+        match (self.class, &self.storage) {
+            _ if self.affinity != Some(Affinity::Numeric) => {}
+            (Class::Real, _) | (Class::Numeric, Storage::Flag(_)) => {
+                (self.class, self.storage) = (Class::Numeric, Storage::Unknown)
+            }
+            _ => {}
+        }
+    }
+
+    /// Sets the expression that is true for integers, if the value needs one.
+    pub fn with_flag(self, is_exact: bool, flag: impl FnOnce() -> Sql) -> Value {
+        if is_exact && self.class == Class::Numeric { Value { storage: Storage::Flag(flag()), ..self } } else { self }
+    }
+
+    /// Returns an expression that is true if a number is an integer, and NULL if that is unknown.
+    pub fn is_integer(&self) -> Sql {
+        let sql = &self.sql;
+        match &self.storage {
+            _ if self.class != Class::Numeric => sql!("{}", self.class.is_integer()),
+            Storage::Unknown => sql!("nullif(trunc({sql}) = {sql}, true)"),
+            Storage::ByValue => sql!("(trunc({sql}) = {sql})"),
+            Storage::Flag(flag) => flag.clone(),
+        }
+    }
+
+    /// Returns the length of the value's SQL in bytes.
+    pub fn size(&self) -> usize {
+        self.sql.len() + if let Storage::Flag(flag) = &self.storage { flag.len() } else { 0 }
+    }
+
+    pub fn has_numeric_affinity(&self) -> bool {
+        matches!(self.affinity, Some(Affinity::Integer | Affinity::Real | Affinity::Numeric))
     }
 
     /// Converts the value to a class that `Class::union` has returned for it.
     pub fn as_class(&self, class: Class) -> Sql {
-        match class {
-            Class::Integer if self.class != class => sql!("CAST({} AS BIGINT)", self.sql),
-            Class::Real | Class::Numeric if self.class != Class::Real => sql!("CAST({} AS DOUBLE)", self.sql),
-            Class::Text if self.class != class => sql!("CAST({} AS VARCHAR)", self.sql),
+        let cast = |to: &'static str| sql!("CAST({} AS {to})", self.sql);
+        match (self.class, class) {
+            (Class::Numeric, _) if self.is_exact => self.sql.clone(),
+            (Class::Integer, Class::Numeric) if self.is_exact => guard::exact_in_double(&cast("DOUBLE")),
+            (own, Class::Real | Class::Numeric) if own != Class::Real => cast("DOUBLE"),
+            (Class::Time(format), Class::Text) => format.format(&self.sql),
+            (own, Class::Integer) if own != class => cast("BIGINT"),
+            (own, Class::Text) if own != class => cast("VARCHAR"),
             _ => self.sql.clone(),
         }
     }
@@ -105,7 +206,7 @@ impl Value {
     /// Returns the value as a BIGINT or a DOUBLE.
     pub fn number(&self) -> Outcome<Value> {
         let class = if self.class.is_integer() { Class::Integer } else { self.class };
-        self.require(class.is_number(), "a number").map(|()| Value::new(class, self.as_class(class)))
+        self.require(class.is_number(), "a number").map(|()| self.derived(class, self.as_class(class)))
     }
 
     pub fn integer(&self) -> Outcome<Sql> {
@@ -118,7 +219,7 @@ impl Value {
 
     pub fn text(&self) -> Outcome<Sql> {
         match self.class {
-            Class::Text => Ok(self.sql.clone()),
+            Class::Text | Class::Time(_) => Ok(self.as_class(Class::Text)),
             class => self.require(class.is_integer(), "a text").and_then(|()| Ok(self.number()?.as_class(Class::Text))),
         }
     }
@@ -139,21 +240,92 @@ impl Value {
     pub fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let sql = self.as_class(class);
         match (class, collation) {
-            (Class::Unknown, _) => Err(format!("it compares {}", class.describe())),
+            (Class::Unknown | Class::Missing | Class::Inexact, _) => Err(format!("it compares {}", class.describe())),
             (Class::Text, Some(Collation::NoCase)) => Ok(ascii_lower(&sql)),
             (Class::Text, Some(Collation::Rtrim)) => Ok(sql!("rtrim({sql}, ' ')")),
-            (Class::Text, Some(Collation::Other(name))) => Err(format!("it uses the application's collation {name}")),
+            (Class::Text | Class::Time(_), Some(Collation::Other(name))) => {
+                Err(format!("it uses the application's collation {name}"))
+            }
             _ => Ok(sql),
         }
     }
 
+    /// Converts a constant as SQLite does before it compares it with `other`.
+    pub fn with_affinity_of(&self, other: &Value) -> Outcome<Value> {
+        let converted = match &self.constant {
+            Some(number @ Constant::Integer(_)) if other.affinity == Some(Affinity::Text) => {
+                Affinity::Text.apply(number.clone())
+            }
+            Some(text @ Constant::Text(digits)) if other.has_numeric_affinity() => {
+                // Older versions of SQLite round other reals incorrectly when they parse them.
+                let is_short = |point| digits.len() <= usize::min(15, point + 5);
+                let is_plain = !digits.iter().any(u8::is_ascii_alphabetic)
+                    && digits.len() <= 19
+                    && digits.iter().position(|digit| *digit == b'.').is_none_or(is_short);
+                let number = Affinity::Numeric.apply(text.clone());
+                self.require(is_plain || number == *text, "a number").map(|()| number)?
+            }
+            _ => return Ok(self.clone()),
+        };
+        let Value { sql, class, constant, .. } = Value::of_constant(converted)?;
+        Ok(Value { sql, class, constant, ..self.clone() })
+    }
+
     /// Returns the two operands of a comparison.
-    pub fn compared_with(&self, right: &Value) -> Outcome<(Sql, Sql)> {
-        let class = self.class.union(right.class)?;
+    fn operands(&self, right: &Value) -> Outcome<(Sql, Sql)> {
+        let (class, collation) = (self.class.union(right.class)?, self.collation_with(right));
+        Ok((self.collated(class, collation)?, right.collated(class, collation)?))
+    }
+
+    fn collation_with<'v>(&'v self, right: &'v Value) -> Option<&'v Collation> {
         let [first, second] =
             if right.has_collate_clause && !self.has_collate_clause { [right, self] } else { [self, right] };
-        let collation = first.collation.as_ref().or(second.collation.as_ref());
-        Ok((self.collated(class, collation)?, right.collated(class, collation)?))
+        first.collation.as_ref().or(second.collation.as_ref())
+    }
+
+    /// Returns the two operands of a test for equality.
+    pub fn compared_with(&self, right: &Value) -> Outcome<(Sql, Sql)> {
+        if self.is_approximate && right.is_approximate {
+            return Err("it tests two sums of reals for equality".into());
+        }
+        self.with_affinity_of(right)?.operands(&right.with_affinity_of(self)?)
+    }
+
+    /// Returns a comparison with one of DuckDB's operators.
+    pub fn compare(&self, sign: &'static str, right: &Value) -> Outcome<Sql> {
+        let (left, right) = (self.with_affinity_of(right)?, right.with_affinity_of(self)?);
+        let may_become_number = |text: &Value, other: &Value| {
+            text.class == Class::Text
+                && text.constant.is_none()
+                && !text.has_numeric_affinity()
+                && other.has_numeric_affinity()
+        };
+        if matches!(sign, "<" | "<=" | ">" | ">=")
+            && (may_become_number(&left, &right) || may_become_number(&right, &left))
+        {
+            return Err("it compares a text with a column of numeric affinity".into());
+        }
+        if let Some(range) = left.time_range(sign, &right) {
+            return Ok(range);
+        }
+        let (left, right) = if matches!(sign, "<" | ">") { left.operands(&right) } else { left.compared_with(&right) }?;
+        Ok(sql!("{left} {sign} {right}"))
+    }
+
+    /// Compares a time with a constant text without formatting it, so that DuckDB can skip rows.
+    fn time_range(&self, sign: &'static str, right: &Value) -> Option<Sql> {
+        let (Class::Time(format), None | Some(Collation::Binary)) = (self.class, self.collation_with(right)) else {
+            return None;
+        };
+        let (time, constant) = (&self.sql, right.constant_text()?);
+        let (start, end) = (|| format.earliest(|text| text >= constant), || format.earliest(|text| text > constant));
+        match sign {
+            "<" | ">=" => Some(sql!("{time} {sign} {}", start())),
+            "<=" => Some(sql!("{time} < {}", end())),
+            ">" => Some(sql!("{time} >= {}", end())),
+            "=" => Some(sql!("({time} >= {} AND {time} < {})", start(), end())),
+            _ => None,
+        }
     }
 
     fn require(&self, holds: bool, expected: &str) -> Outcome<()> {
@@ -168,7 +340,30 @@ pub fn common_class<'v>(values: impl IntoIterator<Item = &'v Value>) -> Outcome<
 
 /// SQLite folds the case of ASCII letters only.
 pub fn ascii_lower(sql: &Sql) -> Sql {
-    sql!("translate({sql}, {UPPER}, {LOWER})")
+    fold_case(sql, "lower", UPPER, LOWER)
+}
+
+pub fn ascii_upper(sql: &Sql) -> Sql {
+    fold_case(sql, "upper", LOWER, UPPER)
+}
+
+/// DuckDB's own function is much faster than `translate`, and equivalent on ASCII text.
+fn fold_case(sql: &Sql, function: &'static str, from: &'static str, to: &'static str) -> Sql {
+    sql!("CASE WHEN strlen({sql}) = length({sql}) THEN {function}({sql}) ELSE translate({sql}, {from}, {to}) END")
+}
+
+/// Returns the first result whose condition is true, or else the one without a condition.
+pub fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
+    let class = common_class(results)?;
+    let case = |each: &dyn Fn(&Value) -> Sql| {
+        let branches = results.iter().enumerate().map(|(index, result)| match conditions.get(index) {
+            Some(condition) => sql!("WHEN {condition} THEN {}", each(result)),
+            None => sql!("ELSE {}", each(result)),
+        });
+        sql!("CASE {} END", branches.joined(" "))
+    };
+    let value = Value::new(class, case(&|result| result.as_class(class)));
+    Ok(value.with_flag(results[0].is_exact, || case(&Value::is_integer)))
 }
 
 /// Translates each item, and joins the results with commas.

@@ -1,0 +1,31 @@
+//! Builds the runtime checks of a routed query.
+//!
+//! Some translations are exact only for certain data. A check raises an error on other data, and
+//! the router then runs the query in SQLite.
+
+use crate::sql::{Sql, literal, sql};
+
+/// The DuckDB function that returns its first argument, and fails unless the absolute value of that
+/// is below the second.
+pub const RANGE_CHECK: &str = "_maniac_check_range";
+
+/// Returns `value`, but fails with `reason` where `violation` is true.
+pub fn unless(violation: &Sql, reason: &str, value: &Sql) -> Sql {
+    sql!("CASE WHEN {violation} THEN error({}) ELSE {value} END", literal(reason))
+}
+
+/// Fails on infinity and NaN. SQLite has NULL in place of NaN.
+pub fn finite(double: &Sql) -> Sql {
+    sql!("{RANGE_CHECK}({double}, CAST('inf' AS DOUBLE))")
+}
+
+/// Fails outside the range in which a double represents every integer.
+pub fn exact_in_double(double: &Sql) -> Sql {
+    sql!("{RANGE_CHECK}({double}, {})", 1u64 << 53)
+}
+
+/// Returns the value that all rows of a group have. SQLite would choose among several by its plan.
+pub fn uniform(value: &Sql, column: &str) -> Sql {
+    let varies = sql!("min({value}) <> max({value}) OR count({value}) NOT IN (0, count({value} IS NULL))");
+    unless(&varies, &format!("the column {column} has several values in one group"), &sql!("min({value})"))
+}

@@ -1,0 +1,110 @@
+//! Translates ORDER BY and LIMIT.
+
+use maniac_route::protocol::InputOrder;
+use sqlite3_parser::ast::{Expr, NullsOrder, SortOrder, SortedColumn};
+
+use super::guard;
+use super::value::{Outcome, Value};
+use crate::sql::{Joined, Sql, sql};
+
+pub type OrderBy<'a> = Option<&'a [SortedColumn<'a>]>;
+
+/// The order of a relation's rows.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Order {
+    /// Each sort key with its direction.
+    pub keys: Vec<(Sql, Sql)>,
+    /// The number of leading keys that SQLite is known to obey. The others make the order
+    /// reproducible.
+    known: usize,
+    /// True if the keys put the rows in SQLite's order, except for interchangeable rows.
+    pub is_total: bool,
+}
+
+impl Order {
+    /// Translates the terms. SQLite sorts NULL before all other values.
+    pub fn of(terms: OrderBy<'_>, value: impl Fn(&Expr<'_>) -> Outcome<Value>) -> Outcome<Order> {
+        let key = |term: &SortedColumn<'_>| {
+            Ok((value(&term.expr)?.sort_key()?, direction(term.order == Some(SortOrder::Desc), term.nulls)))
+        };
+        let keys = terms.unwrap_or_default().iter().map(key).collect::<Outcome<Vec<_>>>()?;
+        Ok(Order { known: keys.len(), keys, is_total: false })
+    }
+
+    /// Returns the order of a query that reads these rows and has no ORDER BY. Below the outermost
+    /// query, SQLite may discard the order of a subquery.
+    pub fn inherited(&self, is_outermost: bool) -> Order {
+        if is_outermost { self.clone() } else { Order { keys: self.keys.clone(), ..Order::default() } }
+    }
+
+    /// Adds a key that breaks the remaining ties.
+    pub fn then_by(&mut self, key: Sql, descends: bool) {
+        self.keys.push((key, direction(descends, None)));
+    }
+
+    /// Breaks ties by the keys of GROUP BY, in SQLite's directions if `input` has them.
+    pub fn then_by_groups(&mut self, keys: Vec<Sql>, input: &InputOrder) {
+        let directions = match input {
+            InputOrder::Groups(directions) if directions.len() == keys.len() => directions.as_slice(),
+            _ => &[],
+        };
+        self.is_total = !directions.is_empty() || keys.iter().all(|key| self.has_key(key));
+        keys.into_iter().enumerate().for_each(|(index, key)| self.then_by(key, directions.get(index) == Some(&true)));
+    }
+
+    /// Breaks ties as a scan of the table does, if its rowid is mirrored.
+    pub fn then_by_rowid(&mut self, rowid: Option<&Sql>) {
+        if let Some(rowid) = rowid {
+            self.then_by(rowid.clone(), false);
+            self.is_total = true;
+        }
+    }
+
+    /// Returns true if SQLite is known to sort by this expression.
+    pub fn has_key(&self, sql: &Sql) -> bool {
+        self.keys[..self.known].iter().any(|(key, _)| key == sql)
+    }
+
+    /// Returns the items that add the keys to a select list, and refers to them by those names.
+    pub fn project(&mut self) -> Sql {
+        let item = |(index, (key, _)): (usize, &mut (Sql, Sql))| {
+            sql!(", {} AS s{index}", std::mem::replace(key, sql!("s{index}")))
+        };
+        self.keys.iter_mut().enumerate().map(item).collect()
+    }
+
+    /// Returns the ORDER BY clause with a leading space, or nothing.
+    pub fn clause(&self) -> Sql {
+        clause(&self.keys)
+    }
+
+    /// Applies a limit to a query. The result fails if the limit would separate rows that tie.
+    pub fn limit_exactly(&self, query: &Sql, rows: u64, offset: u64) -> Sql {
+        let (all, known, end) = (self.clause(), clause(&self.keys[..self.known]), offset + rows);
+        if self.is_total {
+            return sql!("SELECT * FROM ({query}){all} LIMIT {rows} OFFSET {offset}");
+        }
+        let ranked = sql!(
+            "SELECT *, rank() OVER ({known}) AS first_peer, count(*) OVER ({known}) AS last_peer \
+             FROM (SELECT * FROM ({query}){all} LIMIT {})",
+            end + 1
+        );
+        let splits = [offset, end].iter().map(|at| sql!("first_peer <= {at} AND last_peer > {at}")).joined(" OR ");
+        let within = sql!("first_peer > {offset} AND first_peer <= {end}");
+        let reason = "its LIMIT or scalar subquery chooses among rows that tie; add a unique key to ORDER BY";
+        // The LIMIT removes no row. It keeps the filters of outer queries from bypassing the check.
+        sql!("SELECT * FROM ({ranked}) WHERE {} LIMIT {rows}", guard::unless(&splits, reason, &within))
+    }
+}
+
+fn direction(descends: bool, nulls: Option<NullsOrder>) -> Sql {
+    let nulls = if nulls.map_or(!descends, |nulls| nulls == NullsOrder::First) { "FIRST" } else { "LAST" };
+    sql!("{} NULLS {nulls}", if descends { "DESC" } else { "ASC" })
+}
+
+fn clause(keys: &[(Sql, Sql)]) -> Sql {
+    match keys {
+        [] => Sql::default(),
+        _ => sql!(" ORDER BY {}", keys.iter().map(|(key, direction)| sql!("{key} {direction}")).joined(", ")),
+    }
+}

@@ -1,0 +1,40 @@
+//! Parses statements.
+
+use sqlite3_parser::ast::{Cmd, Stmt};
+use sqlite3_parser::lexer::Scanner;
+use sqlite3_parser::lexer::sql::{Parser, Tokenizer};
+use sqlite3_parser::{Bump, FallibleIterator};
+
+use super::scope::{Relation, Role, Scope};
+use super::value::Outcome;
+
+/// Translates the SELECT or CREATE VIEW statement of a new scope.
+pub fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
+    let (arena, statement) = (Bump::new(), &with_offsets(scope.statement)?);
+    let scope = Scope { statement, ..*scope };
+    match Parser::new(&arena, statement.as_bytes()).next().map_err(|error| error.to_string())? {
+        Some(Cmd::Stmt(Stmt::CreateView { columns, select, .. })) => scope.query(select, Role::Table)?.renamed(columns),
+        Some(Cmd::Stmt(Stmt::Select(select))) => scope.query(select, Role::Outermost),
+        _ => Err("its statement is not a query".into()),
+    }
+}
+
+/// Rewrites `LIMIT 3, 90` as `LIMIT 90 OFFSET 3`, because sqlite3-parser 0.17 exchanges the two.
+/// Any other limit must be a single token, or a negative one that no comma follows.
+fn with_offsets(statement: &str) -> Outcome<String> {
+    let (mut scanner, mut tokens) = (Scanner::new(Tokenizer::new()), Vec::new());
+    while let Ok((start, Some(_), end)) = scanner.scan(statement.as_bytes()) {
+        tokens.push(start..end);
+    }
+    let mut rewritten = statement.to_string();
+    for window in tokens.windows(4).rev() {
+        let [keyword, offset, comma, count] = [0, 1, 2, 3].map(|index| &statement[window[index].clone()]);
+        match [offset, comma, count] {
+            _ if !keyword.eq_ignore_ascii_case("LIMIT") => {}
+            ["-", _, ","] | [_, ",", "-"] => return Err("its LIMIT or OFFSET is not a plain number".into()),
+            [_, ",", _] => rewritten.replace_range(window[1].start..window[3].end, &format!("{count} OFFSET {offset}")),
+            _ => {}
+        }
+    }
+    Ok(rewritten)
+}
