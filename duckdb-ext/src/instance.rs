@@ -20,7 +20,7 @@ use maniac_mirror::tenants::TenantSet;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::Source;
 
-use crate::servers::Servers;
+use crate::servers::{RouteServers, Servers};
 
 /// How often the reaper polls for user connections. A poll costs 0.4 ms of CPU time.
 const REAPER_PERIOD: Duration = Duration::from_millis(40);
@@ -53,6 +53,7 @@ pub struct Instance {
     /// The Rust values that the extension's own statements refer to by number.
     pub handles: Arc<HandleRegistry>,
     pub servers: Servers,
+    pub route_servers: RouteServers,
 }
 
 impl Context for Instance {
@@ -78,6 +79,7 @@ impl Instance {
             workers: WorkersHeld::default(),
             handles,
             servers: Servers::default(),
+            route_servers: RouteServers::default(),
         });
         let weak = Arc::downgrade(&instance);
         thread::Builder::new()
@@ -120,6 +122,7 @@ impl Instance {
     }
 
     pub fn remove(&self, mirror: &Arc<Mirror>) {
+        self.route_servers.stop(mirror);
         let mut mirrors = self.mirrors.lock();
         let key = mirror.name.to_lowercase();
         if mirrors.get(&key).is_some_and(|known| Arc::ptr_eq(known, mirror)) {
@@ -177,6 +180,7 @@ impl Instance {
         self.close_idle(Duration::ZERO);
         // The threads of a set may be waiting for a lease, so they stop before the pool does.
         self.workers.release();
+        self.route_servers.stop_all();
         self.tenant_sets().iter().for_each(|set| self.detach_tenant_set(set));
         // Refuse new leases.
         self.sessions.suspend();

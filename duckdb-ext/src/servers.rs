@@ -1,13 +1,16 @@
-//! Owns the HTTP servers of one database instance.
+//! Owns the servers of one database instance.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use maniac_base::Kind;
+use maniac_host::sessions::Sessions;
 use maniac_http::{ListenOptions, Request, Response, Server};
+use maniac_mirror::{DesiredState, Mirror, RouteServer};
 use maniac_model::error::{Error, Result};
 use parking_lot::Mutex;
 
-/// At most one server for each SQL function that starts one.
+/// At most one HTTP server for each SQL function that starts one.
 #[derive(Default)]
 pub struct Servers {
     running: Mutex<BTreeMap<&'static str, (ListenOptions, Server)>>,
@@ -48,5 +51,31 @@ impl Servers {
 
     pub fn stop_all(&self) {
         self.running.lock().clear();
+    }
+}
+
+/// The server of each mirror that answers routed queries.
+#[derive(Default)]
+pub struct RouteServers(Mutex<Vec<(Arc<Mirror>, RouteServer)>>);
+
+impl RouteServers {
+    /// Starts the server of a running mirror.
+    pub fn start(&self, mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<()> {
+        let server = RouteServer::start(mirror, sessions)?;
+        let mut servers = self.0.lock();
+        // Another call may have detached the mirror meanwhile.
+        if mirror.desired_state() != DesiredState::Stopped {
+            servers.push((mirror.clone(), server));
+        }
+        Ok(())
+    }
+
+    /// Stops the mirror's server, if it has one, and cancels its queries.
+    pub fn stop(&self, mirror: &Arc<Mirror>) {
+        self.0.lock().retain(|(served, _)| !Arc::ptr_eq(served, mirror));
+    }
+
+    pub fn stop_all(&self) {
+        self.0.lock().clear();
     }
 }

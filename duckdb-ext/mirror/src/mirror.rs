@@ -399,14 +399,7 @@ impl Mirror {
                 *answer.lock() = Some(outcome);
             })
         };
-        {
-            let mut inner = self.inner.lock();
-            if inner.report.state == State::Copying {
-                return Err(Error::input(format!("mirror {} is still being copied", self.name)));
-            }
-            inner.commands.push_back(command);
-        }
-        self.wake();
+        self.submit(command)?;
         let mut inner = self.inner.lock();
         loop {
             if let Some(answer) = answer.lock().take() {
@@ -418,6 +411,19 @@ impl Mirror {
             }
             self.changed.wait(&mut inner);
         }
+    }
+
+    /// Queues a command without waiting for it. Fails during the initial load.
+    pub(crate) fn submit(&self, command: Command) -> Result<()> {
+        {
+            let mut inner = self.inner.lock();
+            if inner.report.state == State::Copying {
+                return Err(Error::input(format!("mirror {} is still being copied", self.name)));
+            }
+            inner.commands.push_back(command);
+        }
+        self.wake();
+        Ok(())
     }
 
     /// Runs `work` as [`Mirror::with_pipeline`] does, but passes only the applier.

@@ -15,7 +15,7 @@ use super::{iceberg, limits, tier_rules};
 use crate::instance::Instance;
 use maniac_follow::{FileFollower, default_store, is_plain_file};
 use maniac_host::{Args, Field, Function, Kind, Parameter, Rows, Session};
-use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, TierRole};
+use maniac_mirror::{BatchOptions, CopyProgress, Mirror, MirrorOptions, RouteServer, TierRole};
 use maniac_model::config::Document;
 use maniac_model::config::stored_config_error;
 use maniac_model::error::{Error, Result};
@@ -45,6 +45,7 @@ pub static ATTACH: Function<Instance> = Function {
         Parameter::Named("snapshot_retention", Kind::Duration),
         Parameter::Named("direct_writes", Kind::Boolean),
         Parameter::Named("iceberg", Kind::Boolean),
+        Parameter::Named("routing", Kind::Boolean),
         Parameter::Named("config", Kind::Text),
         Parameter::Named("resync", Kind::Boolean),
         Parameter::Named("hot_for", Kind::Duration),
@@ -131,6 +132,12 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
     }
     let config = configured.as_ref().map(AttachConfig::stored);
     let identity = source.identity();
+    if args.flag("routing") {
+        RouteServer::address_of(&identity)?;
+        if !access::is_unrestricted(instance)? {
+            return Err(Error::input("routing := true cannot listen, because enable_external_access is false"));
+        }
+    }
     let over = args.text("base_mirror").map(|over| fork_of(instance, over, &identity, &target));
     let direct_writes = args.boolean("direct_writes");
     let resync = args.flag("resync");
@@ -198,7 +205,9 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
         configured.catch_up(&mirror, version)?;
         configured.make_views(instance, &mirror)
     };
-    if let Err(error) = started.and_then(|()| configured.map_or(Ok(()), configure)) {
+    let serve =
+        |()| if args.flag("routing") { instance.route_servers.start(&mirror, &instance.sessions) } else { Ok(()) };
+    if let Err(error) = started.and_then(|()| configured.map_or(Ok(()), configure)).and_then(serve) {
         mirror.stop();
         instance.remove(&mirror);
         return Err(error);

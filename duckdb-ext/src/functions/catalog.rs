@@ -11,8 +11,8 @@ use super::{
 use crate::instance::Instance;
 use maniac_host::{
     ConstantFunction, Function, Kind, Parameter, QueryFunction, ScanFunction, Session, bind_hold, register,
-    register_constant, register_filter, register_lookup, register_number, register_query, register_row_filter,
-    register_scan, register_texts,
+    register_constant, register_filter, register_lookup, register_number, register_query, register_range_check,
+    register_row_filter, register_scan, register_texts,
 };
 use maniac_model::config::aliases;
 use maniac_model::error::{Error, Result};
@@ -100,6 +100,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     register_constant(session, &VERSION)?;
     register_lookup(session, &time_travel::AT, instance)?;
     register_number(session, &AVERAGE)?;
+    register_range_check(session)?;
     register_texts(session)?;
     register_filter(session, &READ_FILTER)?;
     register_row_filter(session, &ROW_FILTER)?;

@@ -80,6 +80,9 @@ pub fn check_matches(session: &Session, mirror: &Mirror, args: &Args, request: &
     if let Some(wanted) = request.options.iceberg.filter(|wanted| *wanted != mirror.iceberg().is_some()) {
         differences.push(format!("iceberg := {}, not {wanted}", !wanted));
     }
+    if let Some(wanted) = args.boolean("routing").filter(|wanted| *wanted != mirror.arguments.wait().flag("routing")) {
+        differences.push(format!("routing := {}, not {wanted}", !wanted));
+    }
     if let Some(config) = &request.options.config {
         let mappings = mirror.with_applier(|applier| Ok(applier.mappings().clone()))?;
         differences.extend((mappings != config.tables).then(|| "the mappings differ".to_string()));

@@ -1,0 +1,44 @@
+//! The scalar function that checks the magnitude of a DOUBLE.
+
+#![allow(unsafe_code)]
+
+use libduckdb_sys as ffi;
+
+use super::Session;
+use super::scalar_function::{Arguments, Scalar, register_scalar};
+use super::table_function::Kind;
+use maniac_model::error::{Error, Result};
+use maniac_model::translate::RANGE_CHECK;
+
+/// Registers [`RANGE_CHECK`]. The same check in SQL would evaluate its argument twice.
+///
+/// # Errors
+/// Fails if DuckDB rejects the function.
+pub fn register_range_check(session: &Session) -> Result<()> {
+    // SAFETY: the body expects these types.
+    unsafe { register_scalar(session, RANGE_CHECK, ([Kind::Double; 2], Kind::Double), RangeCheck) }
+}
+
+struct RangeCheck;
+
+impl Scalar for RangeCheck {
+    unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
+        let rows = arguments.rows;
+        // SAFETY: all three vectors have a DOUBLE for each row, and a mask has a bit for each.
+        unsafe {
+            let data = |vector| ffi::duckdb_vector_get_data(vector).cast::<f64>();
+            let (values, limit) =
+                (std::slice::from_raw_parts(data(arguments.vector(0)), rows), *data(arguments.vector(1)));
+            if !values.iter().enumerate().all(|(row, value)| value.abs() < limit || !arguments.is_valid(0, row)) {
+                return Err(Error::input("a number is too large to compute with as SQLite does"));
+            }
+            data(output).copy_from(values.as_ptr(), rows);
+            let mask = ffi::duckdb_vector_get_validity(arguments.vector(0));
+            if !mask.is_null() {
+                ffi::duckdb_vector_ensure_validity_writable(output);
+                ffi::duckdb_vector_get_validity(output).copy_from(mask, rows.div_ceil(64));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,118 @@
+//! Runs one routed query at the version that its connection needs.
+
+use std::cell::RefCell;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use maniac_base::Version;
+use maniac_host::Activity;
+use maniac_host::sessions::Sessions;
+use maniac_model::error::Error;
+use maniac_model::translate::{RoutedQuery, exact_relation};
+use maniac_route::protocol::{Answer, Refusal, Request};
+use parking_lot::Mutex;
+
+use super::profiles::Profiles;
+use super::snapshot::MirrorSnapshot;
+use crate::mirror::Mirror;
+
+pub const PROFILING: &str = "the mirror is behind: it is checking changed values";
+
+/// The state that the routed queries of one mirror share.
+pub struct Executor {
+    mirror: Arc<Mirror>,
+    sessions: Weak<Sessions>,
+    /// A snapshot begins under this lock, so that the profiles are never ahead of it.
+    profiles: Mutex<Profiles>,
+}
+
+/// A translated query, and the transaction in which it is valid.
+pub struct PreparedQuery {
+    query: RoutedQuery,
+    snapshot: MirrorSnapshot,
+    empty: Answer,
+}
+
+impl Executor {
+    /// Scans the source's tables, so that the first queries need not wait for that.
+    pub fn new(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<Executor, Error> {
+        let (version, tables) =
+            mirror.with_applier(|applier| Ok((applier.version(), applier.state().tables.clone())))?;
+        let (mut profiles, schema) = (Profiles::default(), mirror.source.schema(version)?);
+        profiles.advance(&*mirror.source, version);
+        for table in tables.iter().filter(|table| table.projection.is_none()) {
+            schema
+                .table(&table.source)
+                .map(|definition| profiles.of(&*mirror.source, table, definition))
+                .transpose()?;
+        }
+        Ok(Executor { mirror: mirror.clone(), sessions: Arc::downgrade(sessions), profiles: Mutex::new(profiles) })
+    }
+
+    /// Brings the profiles up to the mirror's version, unless a query is using them.
+    pub fn advance_profiles(&self) {
+        if let Some(mut profiles) = self.profiles.try_lock() {
+            let version = self.mirror.report().applied.max(profiles.version());
+            profiles.advance(&*self.mirror.source, version);
+        }
+    }
+
+    /// Waits for the request's version, and translates its query. Only a table scan for a missing
+    /// profile continues after `deadline`.
+    pub fn prepare(&self, request: &Request, deadline: Instant) -> Result<PreparedQuery, Refusal> {
+        let (mirror, version, start) = (&*self.mirror, Version(request.version), Instant::now());
+        let (source, unavailable) = (&*mirror.source, |reason: &str| Refusal::Unavailable(reason.into()));
+        let failed = |error: Error| unavailable(&error.summary());
+        // This fails if the store has been replaced.
+        source.head().map_err(failed)?;
+        mirror.wait(version, request.max_wait).map_err(|_| {
+            let report = mirror.report();
+            unavailable(&format!(
+                "the mirror is behind: it has version {} of {version}, in the state {}",
+                report.complete, report.state
+            ))
+        })?;
+        let waited = start.elapsed();
+        let sessions = self.sessions.upgrade().ok_or_else(|| unavailable("the mirror is down"))?;
+        let profiles = RefCell::new(self.profiles.try_lock_until(deadline).ok_or_else(|| unavailable(PROFILING))?);
+        let snapshot = MirrorSnapshot::begin(mirror, &sessions, deadline).map_err(failed)?;
+        let schema = source.schema(snapshot.version).map_err(failed)?;
+        if snapshot.version > version
+            && (request.is_pinned || schema.rows != source.schema(version).map_err(failed)?.rows)
+        {
+            return Err(unavailable("the mirror is ahead of the connection's snapshot"));
+        }
+        profiles.borrow_mut().advance(source, snapshot.version);
+        let query = RoutedQuery::new(&request.query, &schema, &|definition| {
+            let table = snapshot.tables.position(&definition.name).map(|index| &snapshot.tables[index]);
+            let Some(table) = table.filter(|table| table.projection.is_none()) else {
+                return Err(format!("it reads {}, which the mirror leaves out or maps", definition.name));
+            };
+            let mut profiles = profiles.borrow_mut();
+            let columns = profiles.of(source, table, definition).map_err(|error| error.summary())?;
+            Ok(exact_relation(&mirror.target.table(&table.name), table, definition, columns))
+        });
+        let query = query.map_err(Refusal::Unsupported)?;
+        Ok(PreparedQuery { empty: Answer { columns: query.columns(), cells: Vec::new(), waited }, query, snapshot })
+    }
+}
+
+impl PreparedQuery {
+    /// Returns the answer without its rows.
+    pub fn describe(self) -> Answer {
+        self.empty
+    }
+
+    /// Runs the query. SQLite decides whether a failure is also an error there.
+    pub fn run(mut self, activity: Arc<Activity>) -> Result<Answer, Refusal> {
+        let values = self.snapshot.query(&self.query.sql, activity).map_err(|error| {
+            error
+                .summary()
+                .trim_start_matches("Invalid Input Error: ")
+                .trim_start_matches("maniac: input: ")
+                .to_string()
+        });
+        let cells = values.and_then(|values| self.query.convert(values)).map_err(Refusal::Unsupported)?;
+        Ok(Answer { cells, ..self.empty })
+    }
+}

@@ -1,0 +1,105 @@
+//! Tracks how SQLite represents the values of each mirrored column.
+//!
+//! A table is scanned once, and its changes are added afterwards. This reads only the source, so
+//! the mirror's batches do no work for it.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_model::schema::{ColumnProfile, MirrorTable};
+use maniac_model::source::{RowChange, Source};
+use maniac_sqlite_format::Table;
+
+const ROWS_PER_READ: usize = 2048;
+/// If more pages than this have changed, the tables are scanned again.
+const MAX_DIFFERENCE_BYTES: u64 = 64 << 20;
+/// A scan for repaired columns waits this many times as long as the last scan took.
+const RESCAN_DELAY_FACTOR: u32 = 100;
+
+struct TableProfile {
+    definition: Table,
+    columns: Vec<ColumnProfile>,
+    /// True if a value has left a column that cannot be recovered.
+    may_be_repaired: bool,
+    earliest_rescan: Instant,
+}
+
+impl TableProfile {
+    fn scan(source: &dyn Source, at: Version, table: &MirrorTable, definition: &Table) -> Result<TableProfile> {
+        let (start, mut columns) = (Instant::now(), Vec::from_iter(table.types().into_iter().map(ColumnProfile::new)));
+        let mut reader = source.scan(at, &table.source)?.reader(&Vec::from_iter(0..columns.len()));
+        while 0 < reader.read(ROWS_PER_READ, &mut |_, rows| {
+            for (index, profile) in columns.iter_mut().enumerate() {
+                let values = rows.column(index);
+                (0..rows.len()).for_each(|row| profile.add(&values.value(row)));
+            }
+            Ok(())
+        })? {}
+        let earliest_rescan = start + start.elapsed() * RESCAN_DELAY_FACTOR;
+        Ok(TableProfile { definition: definition.clone(), columns, may_be_repaired: false, earliest_rescan })
+    }
+
+    fn apply(&mut self, change: &RowChange) {
+        for (index, column) in self.columns.iter_mut().enumerate() {
+            let (added, removes) = match change {
+                RowChange::Insert(row) => (row.get(index), false),
+                RowChange::Delete(_) => (None, true),
+                RowChange::Update { new, .. } => (new[index].as_ref(), new[index].is_some()),
+            };
+            self.may_be_repaired |= removes && column.representation().is_none();
+            added.into_iter().for_each(|value| column.add(value));
+        }
+    }
+
+    fn is_current(&self, table: &MirrorTable) -> bool {
+        self.columns.iter().map(ColumnProfile::column_type).eq(table.types())
+            && !(self.may_be_repaired && Instant::now() >= self.earliest_rescan)
+    }
+}
+
+/// The profiles of a mirror's tables. Each covers all values that its table has at `version`.
+#[derive(Default)]
+pub struct Profiles {
+    version: Version,
+    tables: HashMap<String, TableProfile>,
+}
+
+impl Profiles {
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Adds the changes up to a version. It discards the profiles that it cannot update.
+    pub fn advance(&mut self, source: &dyn Source, to: Version) {
+        let from = std::mem::replace(&mut self.version, to);
+        if from == to || self.tables.is_empty() {
+            return;
+        }
+        let mut tables = std::mem::take(&mut self.tables);
+        let (Ok(schema), Ok(Some(commit))) =
+            (source.schema(to), source.differing((&source.identity(), from), to, MAX_DIFFERENCE_BYTES))
+        else {
+            return;
+        };
+        tables.retain(|name, profile| {
+            schema.table(name).is_some_and(|table| **table == profile.definition)
+                && !commit.unfollowed().any(|other| other == name)
+        });
+        for changes in &commit.tables {
+            if let Some(profile) = tables.get_mut(&changes.table) {
+                changes.rows.iter().for_each(|change| profile.apply(change));
+            }
+        }
+        self.tables = tables;
+    }
+
+    /// Returns a profile for each column of the table, and scans the table if necessary.
+    pub fn of(&mut self, source: &dyn Source, table: &MirrorTable, definition: &Table) -> Result<&[ColumnProfile]> {
+        if !self.tables.get(&definition.name).is_some_and(|profile| profile.is_current(table)) {
+            self.tables.insert(definition.name.clone(), TableProfile::scan(source, self.version, table, definition)?);
+        }
+        Ok(&self.tables[&definition.name].columns)
+    }
+}

@@ -1,0 +1,184 @@
+//! Accepts the connections of routers, and gives each request a thread.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use maniac_disk::os::{LocalListener, LocalStream};
+use maniac_host::Activity;
+use maniac_host::sessions::Sessions;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::Identity;
+use maniac_route::protocol::{Address, HEARTBEAT_INTERVAL, Refusal, Reply, Request, Tier, receive, send};
+use parking_lot::RwLock;
+
+use super::executor::{Executor, PROFILING};
+use crate::mirror::Mirror;
+
+/// The interval at which a server updates its profiles, and a standby tries to take over.
+const TICK: Duration = Duration::from_millis(500);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
+/// Further queries run in SQLite, so that the pool keeps connections for mirrors.
+const MAX_CONCURRENT_QUERIES: usize = 16;
+/// The translator recurses, and so does DuckDB's planner.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Serves routed queries from one mirror until it is dropped. If another mirror of the branch in
+/// the same tier is serving, this one stands by.
+pub struct RouteServer {
+    shared: Arc<Shared>,
+    listener: Arc<OnceLock<LocalListener>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    executor: Executor,
+    is_stopping: AtomicBool,
+    queries: AtomicUsize,
+    /// Each query holds this for reading while it may use a connection to DuckDB.
+    running: RwLock<()>,
+}
+
+impl RouteServer {
+    /// Returns the address under which routers look for a mirror of this source.
+    ///
+    /// # Errors
+    /// Returns `Input` unless the source is a local store.
+    pub fn address_of(source: &Identity) -> Result<Address> {
+        let remote = || {
+            Error::input(format!(
+                "routing := true needs the directory that SQLite opens, and {} is none",
+                source.location
+            ))
+        };
+        Ok(Address::new(&source.store, source.directory.ok_or_else(remote)?, source.branch_id))
+    }
+
+    /// Starts to serve a running mirror. It returns after one scan of the source's tables.
+    ///
+    /// # Errors
+    /// Fails as `address_of` does, or if the source, the socket or a thread is unavailable.
+    pub fn start(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<RouteServer> {
+        let tier = match (mirror.tiers(), mirror.target.lake) {
+            (Some(_), _) => Tier::Tiered,
+            (None, true) => Tier::Lake,
+            (None, false) => Tier::Native,
+        };
+        let name = RouteServer::address_of(&mirror.source.identity())?.socket(tier);
+        let executor = Executor::new(mirror, sessions)?;
+        let shared =
+            Arc::new(Shared { executor, is_stopping: false.into(), queries: 0.into(), running: RwLock::default() });
+        let listener = Arc::new(match LocalListener::bind(&name, TICK) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => OnceLock::new(),
+            bound => bound.map_err(|error| Error::source(format!("cannot listen for routed queries: {error}")))?.into(),
+        });
+        let mut server = RouteServer { shared: shared.clone(), listener: listener.clone(), thread: None };
+        server.thread = Some(spawn(move || shared.listen(&name, &listener)).map_err(Error::source)?);
+        Ok(server)
+    }
+}
+
+impl Drop for RouteServer {
+    fn drop(&mut self) {
+        self.shared.is_stopping.store(true, Ordering::Release);
+        self.listener.get().inspect(|listener| listener.shut_down());
+        drop(self.thread.take().map(JoinHandle::join));
+        drop(self.shared.running.write());
+    }
+}
+
+impl Shared {
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    fn listen(self: Arc<Self>, name: &str, listener: &OnceLock<LocalListener>) {
+        let mut last_tick = Instant::now();
+        while !self.is_stopping() {
+            if last_tick.elapsed() >= TICK {
+                self.executor.advance_profiles();
+                last_tick = Instant::now();
+            }
+            let shared = self.clone();
+            match listener.get().map(LocalListener::accept) {
+                // If a thread or a reply fails, the connection closes, and the router uses SQLite.
+                Some(Ok(stream)) => drop(spawn(move || drop(shared.respond(&stream)))),
+                Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Some(Err(_)) => thread::sleep(TICK / 100),
+                None => {
+                    thread::sleep(TICK);
+                    drop(LocalListener::bind(name, TICK).map(|bound| listener.set(bound)));
+                }
+            }
+        }
+    }
+
+    fn respond(&self, stream: &LocalStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
+        let request: Request = receive(stream)?;
+        let _running = self.running.read();
+        let outcome = match self.queries.fetch_add(1, Ordering::AcqRel) < MAX_CONCURRENT_QUERIES && !self.is_stopping()
+        {
+            true => self.supervise(stream, &request),
+            false => send(stream, &unavailable("the mirror is busy")),
+        };
+        self.queries.fetch_sub(1, Ordering::AcqRel);
+        outcome
+    }
+
+    /// Runs the query on a second thread. Meanwhile this one sends heartbeats, and cancels the
+    /// query when the router has left.
+    fn supervise(&self, stream: &LocalStream, request: &Request) -> io::Result<()> {
+        let deadline = Instant::now() + request.max_wait.min(IO_TIMEOUT) + HEARTBEAT_INTERVAL;
+        let (activity, is_prepared, (sender, receiver)) =
+            (&Arc::<Activity>::default(), &AtomicBool::new(false), mpsc::channel());
+        let work = move || {
+            let prepared = self.executor.prepare(request, deadline);
+            is_prepared.store(true, Ordering::Release);
+            drop(sender.send(prepared.and_then(|query| {
+                if request.is_dry_run { Ok(query.describe()) } else { query.run(activity.clone()) }
+            })));
+        };
+        thread::scope(|scope| {
+            let worker = builder().spawn_scoped(scope, work)?;
+            let outcome = loop {
+                let reply = match receiver.recv_timeout(HEARTBEAT_INTERVAL) {
+                    Ok(outcome) => Reply::Done(outcome),
+                    Err(RecvTimeoutError::Disconnected) => {
+                        Reply::Done(Err(Refusal::Unsupported("the mirror has panicked".into())))
+                    }
+                    Err(_) if self.is_stopping() => unavailable("the mirror is down"),
+                    Err(_) if Instant::now() > deadline && !is_prepared.load(Ordering::Acquire) => {
+                        unavailable(PROFILING)
+                    }
+                    Err(_) => Reply::Heartbeat,
+                };
+                match (send(stream, &reply), reply) {
+                    (Ok(()), Reply::Heartbeat) => {}
+                    (sent, _) => break sent,
+                }
+            };
+            while matches!(receiver.recv_timeout(HEARTBEAT_INTERVAL / 10), Err(RecvTimeoutError::Timeout)) {
+                activity.interrupt_if(|_, _| true);
+            }
+            drop(worker.join());
+            outcome
+        })
+    }
+}
+
+fn unavailable(reason: &str) -> Reply {
+    Reply::Done(Err(Refusal::Unavailable(reason.into())))
+}
+
+fn builder() -> thread::Builder {
+    thread::Builder::new().name("maniac routing".into()).stack_size(STACK_BYTES)
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    builder().spawn(work)
+}
