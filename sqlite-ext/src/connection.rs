@@ -3,13 +3,14 @@
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, CString};
+use std::ptr::null_mut;
 use std::time::Duration;
 
 use maniac_connection::BranchWriter;
 use rusqlite::{Connection, ffi};
 
 use crate::errors::{VfsError, VfsResult};
-use crate::vfs::{Database, PROCESS, database_of};
+use crate::vfs::{self, Database, PROCESS, database_of};
 
 /// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
 /// one.
@@ -54,7 +55,7 @@ fn no_store() -> VfsError {
 }
 
 unsafe fn database_named<'a>(db: *mut ffi::sqlite3, schema: &CStr) -> Option<&'a mut Database> {
-    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
+    let mut file: *mut ffi::sqlite3_file = null_mut();
     // SAFETY: guaranteed by the caller.
     unsafe {
         let out = (&raw mut file).cast();
@@ -74,10 +75,27 @@ pub fn with_database_of<T>(db: &Connection, call: impl FnOnce(&mut Database) -> 
     unsafe { with_database(db.handle(), call) }
 }
 
+/// Returns false if the connection's store is an attached database. Fails if it has no store.
+pub fn is_main_a_store(db: &Connection) -> VfsResult<bool> {
+    // SAFETY: the connection is open.
+    Ok(unsafe { schema_of(db.handle()) }? == "main")
+}
+
+/// Returns true if the running statement is interrupted. Before SQLite 3.41, that shows only in the
+/// parser, which then rejects even an empty statement.
+pub fn is_interrupted(db: &Connection) -> bool {
+    let mut statement = null_mut();
+    // SAFETY: the connection is open. Empty SQL creates no statement to finalize.
+    unsafe {
+        vfs::is_interrupted(db.handle())
+            || ffi::sqlite3_prepare_v2(db.handle(), c" ".as_ptr(), -1, &mut statement, null_mut())
+                == ffi::SQLITE_INTERRUPT
+    }
+}
+
 /// Fails unless the connection's `main` is a store, and has no open transaction.
 pub fn check_own_transaction(db: &Connection, function: &str) -> VfsResult<()> {
-    // SAFETY: the connection is open.
-    if unsafe { schema_of(db.handle()) }? != "main" {
+    if !is_main_a_store(db)? {
         return Err(VfsError::input(format!(
             "{function} works on the connection's main database; open the branch itself"
         )));

@@ -15,6 +15,8 @@ mod functions;
 mod last_error;
 mod migration;
 mod private_connection;
+mod router_state;
+mod routing;
 mod sync;
 mod tables;
 mod vfs;

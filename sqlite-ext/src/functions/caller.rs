@@ -2,19 +2,17 @@
 
 #![allow(unsafe_code)]
 
-use std::ptr::null_mut;
-
 use maniac_base::Kind;
 use maniac_history::relations::Point;
 use maniac_store::VersionRef;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Result, ffi};
+use rusqlite::{Connection, Result};
 
-use crate::connection::{check_own_transaction, schema_of, with_database};
+use crate::connection::{check_own_transaction, is_interrupted, is_main_a_store, with_database};
 use crate::errors::{VfsError, VfsResult, sql};
 use crate::last_error;
-use crate::vfs::{self, Database};
+use crate::vfs::Database;
 
 /// Parses a version, time or tag. Returns `None` for NULL.
 pub fn version_ref(value: ValueRef<'_>) -> Option<Result<VersionRef>> {
@@ -78,7 +76,7 @@ pub fn check_writable(context: &Context<'_>, function: &str) -> Result<()> {
 /// Returns true if the connection's store is an attached database, and not `main`.
 pub fn is_store_attached(context: &Context<'_>) -> Result<bool> {
     // SAFETY: the connection is the one that is calling the function.
-    Ok(unsafe { schema_of(context.get_connection()?.handle()) }.map_err(sql)? != "main")
+    Ok(!is_main_a_store(&*unsafe { context.get_connection() }?).map_err(sql)?)
 }
 
 /// Fails if the connection is read-only. It need not have a store open.
@@ -112,19 +110,6 @@ pub fn with_store<T>(context: &Context<'_>, call: impl FnOnce(&mut Database) -> 
 /// Returns a closure that returns false once the calling statement is interrupted.
 pub fn should_continue(context: &Context<'_>) -> Result<impl Fn() -> bool> {
     // SAFETY: the calling connection stays open during the call, and the closure borrows `context`.
-    let handle: *mut ffi::sqlite3 = unsafe { context.get_connection()?.handle() };
-    // SAFETY: as above.
-    Ok(move || unsafe { !vfs::is_interrupted(handle) && !parser_is_interrupted(handle) })
-}
-
-/// Detects an interrupt before SQLite 3.41, where the parser then rejects even an empty statement.
-///
-/// # Safety
-/// `connection` is open, and one of its functions is running on this thread.
-unsafe fn parser_is_interrupted(connection: *mut ffi::sqlite3) -> bool {
-    let mut statement = null_mut();
-    // SAFETY: guaranteed by the caller. Empty SQL creates no statement to finalize.
-    unsafe {
-        ffi::sqlite3_prepare_v2(connection, c" ".as_ptr(), -1, &mut statement, null_mut()) == ffi::SQLITE_INTERRUPT
-    }
+    let connection = unsafe { context.get_connection() }?;
+    Ok(move || !is_interrupted(&connection))
 }

@@ -4,7 +4,7 @@ use maniac_raft::ChangeKind;
 use rusqlite::types::Value;
 
 use super::function::{Access, Function};
-use super::{apply, caller, cluster, follow, history, key, merge, migration, remote, storage, sync};
+use super::{apply, caller, cluster, follow, history, key, merge, migration, remote, route, storage, sync};
 use crate::vfs;
 
 pub static FUNCTIONS: &[Function] = &[
@@ -42,6 +42,20 @@ pub static FUNCTIONS: &[Function] = &[
         parameters: &["version", "[timeout]"],
         access: Access::Read,
         call: |context| history::wait_commit(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_route",
+        description: "Returns as JSON where a statement should run, why, and its cost in the store and in a mirror.",
+        parameters: &["sql", "[parameters]"],
+        access: Access::DirectOnly,
+        call: |context| route::explain(context).map(Value::from),
+    },
+    Function {
+        name: "maniac_route_sql",
+        description: "Returns an equivalent statement that runs in the faster engine, or NULL if that is SQLite.",
+        parameters: &["sql"],
+        access: Access::DirectOnly,
+        call: |context| route::rewrite(context).map(Value::from),
     },
     Function {
         name: "maniac_branch",

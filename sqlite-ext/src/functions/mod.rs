@@ -14,6 +14,7 @@ mod merge;
 mod migration;
 mod progress;
 mod remote;
+mod route;
 mod storage;
 mod sync;
 mod transfer;

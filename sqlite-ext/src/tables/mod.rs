@@ -14,6 +14,7 @@ mod metrics;
 mod migrations;
 mod origin;
 mod remote;
+mod route_log;
 mod store;
 mod table_function;
 mod tags;
@@ -44,6 +45,7 @@ const TABLES: &[TableEntry] = &[
     TableEntry::of::<origin::Origin>(),
     TableEntry::of::<columns::Columns>(),
     TableEntry::of::<remote::Remote>(),
+    TableEntry::of::<route_log::RouteLog>(),
     TableEntry::of::<tags::Tags>(),
     TableEntry::of::<store::Store>(),
     TableEntry::of::<Functions>(),

@@ -14,6 +14,7 @@ use super::uri::{self, Request};
 use crate::background_thread::BackgroundThread;
 use crate::conflict_report::Conflict;
 use crate::errors::{VfsError, VfsResult, warn};
+use crate::router_state::RouterState;
 
 /// The state that all databases of this process share.
 pub static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(warn));
@@ -67,6 +68,9 @@ pub struct Database {
     pub follower: Option<FileFollower>,
     /// The thread that `maniac_sync` has started on this connection.
     pub background_sync: Option<BackgroundThread>,
+    /// True if the connection sees no later commits, as with `at=`.
+    pub is_at_fixed_version: bool,
+    router: Option<Box<RouterState>>,
 }
 
 impl Database {
@@ -118,6 +122,8 @@ impl Database {
             is_shared: false,
             follower: None,
             background_sync: None,
+            is_at_fixed_version: at.is_some(),
+            router: None,
         })
     }
 
@@ -128,6 +134,13 @@ impl Database {
         let staleness = *self.connection.max_staleness();
         self.connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
         *self.connection.max_staleness() = staleness;
+        self.router = None;
+    }
+
+    pub fn router(&mut self) -> VfsResult<&mut RouterState> {
+        let router =
+            self.router.take().map_or_else(|| RouterState::new(self.store(), self.branch()).map(Box::new), Ok)?;
+        Ok(self.router.insert(router))
     }
 
     /// Starts the uploader if another process has enabled uploads. Checks at most once a second.

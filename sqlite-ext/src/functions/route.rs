@@ -1,0 +1,38 @@
+//! Implements `maniac_route` and `maniac_route_sql`.
+
+use maniac_route::protocol::Cell;
+use rusqlite::Result;
+use rusqlite::functions::Context;
+use serde_json::Value;
+
+use super::caller::optional;
+use crate::errors::{invalid_call, sql};
+use crate::routing;
+
+pub fn explain(context: &Context<'_>) -> Result<String> {
+    let invalid = || {
+        invalid_call(
+            "the parameters of maniac_route are a JSON array of numbers, texts and nulls, such as json_array(7, 'ada')",
+        )
+    };
+    let parameters = optional(context, 1)?.map_or(Some(Vec::new()), |json| cells_of(&json)).ok_or_else(invalid)?;
+    // SAFETY: the connection is the one that is calling the function.
+    let db = unsafe { context.get_connection() }?;
+    routing::explain(&db, &context.get::<String>(0)?, &parameters).map_err(sql)
+}
+
+pub fn rewrite(context: &Context<'_>) -> Result<Option<String>> {
+    // SAFETY: the connection is the one that is calling the function.
+    let db = unsafe { context.get_connection() }?;
+    routing::rewrite(&db, &context.get::<String>(0)?).map_err(sql)
+}
+
+fn cells_of(json: &str) -> Option<Vec<Cell>> {
+    let cell = |value| match value {
+        Value::Null => Some(Cell::Null),
+        Value::Number(number) => number.as_i64().map(Cell::Integer).or(number.as_f64().map(Cell::Real)),
+        Value::String(text) => Some(Cell::Text(text.into())),
+        _ => None,
+    };
+    serde_json::from_str::<Vec<Value>>(json).ok()?.into_iter().map(cell).collect()
+}

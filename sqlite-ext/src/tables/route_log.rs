@@ -1,0 +1,39 @@
+//! `maniac_route_log`: one row per routed query of the connection.
+
+use maniac_history::relations::{Field, Relation, Rows, Type};
+use rusqlite::types::Value;
+
+use super::table_function::TableFunction;
+use crate::errors::VfsResult;
+use crate::router_state::LoggedQuery;
+use crate::vfs::Database;
+
+pub struct RouteLog;
+
+impl TableFunction for RouteLog {
+    const RELATION: Relation = Relation {
+        name: "maniac_route_log",
+        description: "Lists where this connection's last 1,000 routed queries ran, newest first.",
+        columns: &[
+            ("id", Type::Integer),
+            ("sql", Type::Text),
+            ("route", Type::Text),
+            ("reason", Type::Text),
+            ("stage", Type::Text),
+            ("store_ms", Type::Real),
+            ("mirror_ms", Type::Real),
+            ("elapsed_ms", Type::Real),
+        ],
+    };
+    const IS_INNOCUOUS: bool = false;
+
+    fn rows(database: &mut Database, _: &[Option<Value>]) -> VfsResult<Rows> {
+        let rows = database.router()?.log.clone().into_iter().map(|LoggedQuery { id, sql, choice, elapsed_ms }| {
+            let [store_ms, mirror_ms] = choice.costs.map_or([Field::Null, Field::Null], |costs| costs.map(Field::Real));
+            let [route, stage] = [choice.engine.name(), choice.stage.name()].map(Field::text);
+            let (id, elapsed_ms) = (Field::Integer(id), Field::Real(elapsed_ms));
+            Ok(vec![id, Field::Text(sql), route, Field::Text(choice.reason), stage, store_ms, mirror_ms, elapsed_ms])
+        });
+        Ok(Box::new(rows))
+    }
+}
