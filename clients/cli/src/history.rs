@@ -1,9 +1,9 @@
 //! The subcommands that read and change branches: `sql`, `log`, `diff`, `branch`, `tag`.
 
 use serde_json::json;
-use sqlite_maniac::rusqlite::Batch;
 use sqlite_maniac::rusqlite::fallible_iterator::FallibleIterator;
 use sqlite_maniac::rusqlite::types::Value;
+use sqlite_maniac::rusqlite::{Batch, Statement};
 
 use crate::args::{Branch, Diff, Log, Selection, Sql, Tag};
 use crate::context::{Context, Session};
@@ -20,11 +20,23 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     session.connection().pragma_update(None, "foreign_keys", false)?;
     let mut statements = Batch::new(session.connection(), &script);
     while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
-        session.run(context.output, statement)?;
+        session.run(context.output, routed(&session, statement)?)?;
     }
     match session.connection().is_autocommit() {
         true => Ok(()),
         false => Err(Failure::new("input", "the script ends inside a transaction, which was rolled back: add COMMIT")),
+    }
+}
+
+/// Replaces a large query by one that may run in a mirror. Other statements are not prepared again,
+/// because preparing a pragma can already execute it.
+fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statement<'s>> {
+    if statement.column_count() == 0 || statement.parameter_count() > 0 {
+        return Ok(statement);
+    }
+    match session.value("SELECT maniac_route_sql(?)", [statement.expanded_sql()])?.as_str() {
+        Some(rewritten) => session.connection().prepare(rewritten).map_err(|error| session.explain(error)),
+        None => Ok(statement),
     }
 }
 

@@ -17,7 +17,10 @@ import sqlite3
 import time
 import urllib.parse
 from collections.abc import Iterator
-from typing import Any, Union
+from typing import Any, Literal, Union
+
+from . import _mirrors
+from ._routing import RoutedConnection, with_routing
 
 __all__ = ["Change", "changes", "connect", "duckdb_path", "load", "load_duckdb", "loadable_path", "uri"]
 
@@ -119,6 +122,7 @@ def connect(
     at: Version | None = None,
     keyfile: StrPath | None = None,
     mode: str | None = None,
+    analytics: bool | Literal["external"] = False,
     **options: Any,
 ) -> sqlite3.Connection:
     """Opens a store, and creates it if it does not exist.
@@ -127,12 +131,39 @@ def connect(
     are recorded first. `branch` defaults to `main`, and `at` opens an earlier version read-only.
     `keyfile` has the key of an encrypted store. `mode` is `ro`, `rw` (do not create) or `rwc`. Other
     options go to `sqlite3.connect`. Raises `sqlite3.OperationalError` with the reason of a failure.
+
+    With `analytics`, large queries run in a DuckDB mirror and return SQLite's result. If no mirror
+    is up, `True` loads one into this process's memory before it returns, or raises `ImportError`
+    without `duckdb`. With `"external"`, queries stay in SQLite until another process attaches one.
     """
+    _choose_factory(path, analytics, options)
     with _opening():
         if os.path.isfile(path) and _store_of(path) != os.fspath(path):
             with contextlib.closing(sqlite3.connect(uri(path, keyfile=keyfile), uri=True)) as store:
                 store.execute("SELECT maniac_follow(?)", [os.fspath(path)]).fetchall()
-        return sqlite3.connect(uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options)
+        connection = sqlite3.connect(uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options)
+    return _with_mirror(connection, path, analytics, at, keyfile)
+
+
+def _choose_factory(path: StrPath, analytics: Any, options: dict[str, Any]) -> None:
+    """Adds routing to the options of `sqlite3.connect`, if `analytics` asks for it."""
+    if analytics not in (False, True, "external"):
+        raise ValueError(f"analytics must be True, False or 'external', not {analytics!r}")
+    if analytics and "://" in os.fspath(path):
+        raise ValueError(f"analytics needs a local store: restore {path} first")
+    if analytics:
+        options["factory"] = with_routing(options.get("factory", sqlite3.Connection), RoutedConnection)
+
+
+def _with_mirror(connection: Any, path: StrPath, analytics: Any, at: Version | None, keyfile: StrPath | None) -> Any:
+    """Starts a mirror if `analytics` asks for one. It would be of no use for an earlier version."""
+    if analytics and analytics != "external" and at is None:
+        try:
+            connection._lease = _mirrors.acquire(connection, _store_of(path), keyfile and os.fspath(keyfile), duckdb_path())
+        except BaseException:
+            connection.close()
+            raise
+    return connection
 
 
 @dataclasses.dataclass(frozen=True)

@@ -23,6 +23,7 @@ mod error;
 mod library;
 #[cfg(feature = "duckdb")]
 mod replica;
+mod router;
 
 pub use database::{Branch, Change, Database, DatabaseManager, OnConflict};
 #[cfg(feature = "duckdb")]
@@ -31,4 +32,5 @@ pub use error::{Error, Result};
 pub use library::load;
 #[cfg(feature = "duckdb")]
 pub use replica::{DucklakeReplica, QueryResult, ReplicaConfig, ReplicationStatus, SchemaEvolution};
+pub use router::Routed;
 pub use rusqlite;

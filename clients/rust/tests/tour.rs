@@ -48,19 +48,28 @@ fn a_plain_file_is_followed() {
 #[test]
 fn a_replica_follows_a_store() {
     use sqlite_maniac::duckdb::types::Value;
-    use sqlite_maniac::{DucklakeReplica, ReplicaConfig, SchemaEvolution};
+    use sqlite_maniac::{DucklakeReplica, ReplicaConfig, Routed, SchemaEvolution};
 
     let directory = tempfile::tempdir().unwrap();
     let db = DatabaseManager::new(directory.path()).create_database("shop").unwrap();
     let main = db.branch("main").unwrap();
     main.execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 10)").unwrap();
-    let config = ReplicaConfig { schema: "shop".into(), ..ReplicaConfig::default() };
+    let config =
+        ReplicaConfig { schema: "shop".into(), options: vec!["routing := true".into()], ..ReplicaConfig::default() };
     let replica = DucklakeReplica::connect(db.path().to_str().unwrap(), &config).unwrap();
+    let mut routed = main.prepare_routed("SELECT /*+ mirror */ sum(n) / ? FROM t").unwrap();
+    let mut answer = || -> (i64, String) {
+        let quotient = routed.query_row([3], |row| row.get(0)).unwrap();
+        (quotient, main.query_row("SELECT route FROM maniac_route_log", [], |row| row.get(0)).unwrap())
+    };
+    assert_eq!(answer(), (3, "mirror".into()));
 
     replica.pause().unwrap();
     main.execute("UPDATE t SET n = 20", []).unwrap();
     assert_eq!(replica.status().unwrap().state, "Paused");
+    assert_eq!(answer(), (6, "store".into()));
     replica.resume().unwrap();
+    assert_eq!(answer(), (6, "mirror".into()));
     replica.wait().unwrap();
     assert_eq!(replica.query("SELECT n FROM shop.t").unwrap().rows, [[Value::BigInt(20)]]);
     assert_eq!(replica.query_at_version("SELECT n FROM t", 2).unwrap().rows, [[Value::BigInt(10)]]);

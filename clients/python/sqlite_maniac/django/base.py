@@ -85,8 +85,11 @@ class DatabaseWrapper(base.DatabaseWrapper):
         # A transaction that reads before it writes could otherwise fail despite the busy timeout.
         self.transaction_mode = getattr(self, "transaction_mode", None) or "IMMEDIATE"
         parameters = {name: value for name, value in parameters.items() if name not in _STORE_OPTIONS}
+        sqlite_maniac._choose_factory(self.settings_dict["NAME"], parameters.pop("analytics", False), parameters)
         return {**parameters, "database": _uri(self.settings_dict)}
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         with sqlite_maniac._opening():
-            return super().get_new_connection(conn_params)
+            connection = super().get_new_connection(conn_params)
+        options = map(self.settings_dict["OPTIONS"].get, ["analytics", "at", "keyfile"])
+        return sqlite_maniac._with_mirror(connection, self.settings_dict["NAME"], *options)

@@ -1,0 +1,79 @@
+"""Connections and cursors that run large queries in a mirror."""
+
+from __future__ import annotations
+
+import functools
+import sqlite3
+from time import monotonic
+from typing import Any
+
+#: A statement that belongs in SQLite bypasses the router for this long.
+_BYPASS_SECONDS = 1.0
+_MAX_BYPASSED = 1000
+
+_cursor, _execute = sqlite3.Connection.cursor, sqlite3.Cursor.execute
+
+
+class RoutedCursor(sqlite3.Cursor):
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        connection = self.connection
+        if connection._bypassed.get(sql, 0.0) > monotonic():
+            return _execute(self, sql, parameters)
+        try:
+            return _execute(self, connection._rewrite(sql), parameters)
+        except sqlite3.OperationalError as error:
+            # Another connection may have changed the schema since the query was rewritten.
+            if "the columns of a routed query have changed" not in str(error):
+                raise
+        return _execute(self, sql, parameters)
+
+
+class RoutedConnection(sqlite3.Connection):
+    _has_authorizer = False
+    #: Keeps the mirror running that this process has started for the connection.
+    _lease: object = None
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self._bypassed: dict[str, float] = {}
+        super().__init__(*arguments, **options)
+
+    def cursor(self, factory: Any = RoutedCursor) -> Any:
+        return _cursor(self, with_routing(factory, RoutedCursor) if isinstance(factory, type) else factory)
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        cursor = _cursor(self, RoutedCursor)
+        # Point reads save a call by this second check.
+        if self._bypassed.get(sql, 0.0) > monotonic():
+            return _execute(cursor, sql, parameters)
+        return cursor.execute(sql, parameters)
+
+    def set_authorizer(self, authorizer_callback: Any) -> None:
+        """An authorizer can hide values, so all statements stay in SQLite while there is one."""
+        super().set_authorizer(authorizer_callback)
+        self._has_authorizer = authorizer_callback is not None
+
+    def close(self) -> None:
+        super().close()
+        self._lease = None
+
+    def _rewrite(self, sql: str) -> str:
+        if self._has_authorizer or not isinstance(sql, str) or "\0" in sql:
+            return sql
+        # A plain cursor and a blob are independent of the row factory and the text factory.
+        query = "SELECT CAST(maniac_route_sql(?) AS BLOB)"
+        ((rewritten,),) = sqlite3.Cursor(self).execute(query, [sql]).fetchall()
+        if rewritten is not None:
+            # A UTF-16 database, whose texts have NUL bytes, never rewrites a statement.
+            return sql if 0 in rewritten else rewritten.decode()
+        if len(self._bypassed) >= _MAX_BYPASSED:
+            self._bypassed.clear()
+        self._bypassed[sql] = monotonic() + _BYPASS_SECONDS
+        return sql
+
+
+@functools.cache
+def with_routing(custom: type, routed: type) -> type:
+    """Returns a class that has the caller's methods, whose calls of `super()` are routed."""
+    if issubclass(routed, custom):
+        return routed
+    return custom if issubclass(custom, routed) else type(custom.__name__, (custom, routed), {})
