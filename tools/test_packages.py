@@ -105,7 +105,7 @@ class Wheel(Environment):
 
     def test_the_examples(self):
         self.check_command()
-        for program, shown in examples("languages.md", "python run"):
+        for program, shown in examples("languages.md", "python run") + examples("routing.md", "python run"):
             self.assertEqual(self.python(program, "1.5.5", "orms"), shown)
         self.write_files("languages.md")
         for options in "", "-n 2":

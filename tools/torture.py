@@ -108,6 +108,7 @@ SUITES = {
     "http": sql("monitoring::clients_"),
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
+    "routing": sql("routing::random_", max_scale=8, CASES=400),
     "tenants": sql("tenants::random_", ROUNDS=8),
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),

@@ -122,6 +122,7 @@ fn main() -> ExitCode {
         Some("clones") => script("clones.py"),
         Some("monitoring") => script("monitoring.py"),
         Some("events") => script("events.py"),
+        Some("routing") => script("routing.py"),
         Some("tenants") => script("tenants.py"),
         Some("iceberg") => script_in(workspace_root().join(".venv/bin/python"), "iceberg.py"),
         Some("tpc_views") => script_in(workspace_root().join(".venv/bin/python"), "tpc_views.py"),

@@ -74,6 +74,7 @@ mod reconnects;
 mod reference;
 mod relations;
 mod renamed_columns;
+mod routing;
 mod runner_detects;
 mod schema_merges;
 mod schema_steps;

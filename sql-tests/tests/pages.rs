@@ -147,6 +147,11 @@ fn tour() {
 }
 
 #[test]
+fn routing() {
+    assert_eq!(run("docs/routing.md"), 2);
+}
+
+#[test]
 fn tenants() {
     assert_eq!(run("docs/tenants.md"), 2);
 }
@@ -250,6 +255,7 @@ fn clusters() {
 #[test]
 fn every_page_is_run() {
     let tested = [
+        "routing.md",
         "sqlite.md",
         "merges.md",
         "migrations.md",

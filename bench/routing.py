@@ -1,0 +1,172 @@
+"""Measures the query router through the Python package. Prints Markdown.
+
+Usage: routing.py EXTENSION DIRECTORY [--details]
+"""
+
+import json
+import math
+import os
+import pathlib
+import random
+import statistics
+import sys
+import time
+
+EXTENSION, DIRECTORY = pathlib.Path(sys.argv[1]).resolve(), pathlib.Path(sys.argv[2]).resolve()
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+ORDERS = 2_000_000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
+CUSTOMERS, QUERIES, ROUNDS = ORDERS // 20, 200, 3
+
+sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "clients/python")]
+import duckdb
+import sqlite_maniac
+
+sqlite_maniac._LIB = EXTENSION.parent
+SCHEMA = f"""
+CREATE TABLE customers(id INTEGER PRIMARY KEY, name TEXT, region TEXT);
+CREATE TABLE products(id INTEGER PRIMARY KEY, category TEXT, price REAL);
+CREATE TABLE orders(id INTEGER PRIMARY KEY, customer_id INT, product_id INT, quantity INT, amount REAL,
+    fee DECIMAL(9, 2), status TEXT, created DATETIME, note TEXT);
+CREATE TEMP TABLE n AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {ORDERS})
+    SELECT i, i * i % 1000003 * 7919 % 999983 AS r FROM n;
+INSERT INTO customers SELECT i, 'customer ' || r, 'region ' || (r % 12) FROM n LIMIT {CUSTOMERS};
+INSERT INTO products SELECT i, 'category ' || (r % 20), r % 9000 / 100.0 FROM n LIMIT 1000;
+INSERT INTO orders SELECT i, 1 + r % {CUSTOMERS}, 1 + r % 997, 1 + r % 9, r % 50021 / 100.0, r % 701 / 100.0,
+    iif(r % 101, 'shipped', 'open'), datetime(1700000000 + i * 30, 'unixepoch'), 'Note number ' || r FROM n;
+DROP TABLE n;
+CREATE INDEX by_customer ON orders(customer_id);
+CREATE INDEX by_time ON orders(created);
+"""
+# Both engines accept these. The sizes of the ranges are spread evenly on a logarithmic scale.
+SMALL = """SELECT * FROM orders WHERE id = {order}
+SELECT name, amount FROM orders o JOIN customers c ON c.id = customer_id WHERE o.id = {order}
+SELECT id, amount FROM orders WHERE customer_id = {customer} ORDER BY id
+SELECT id, status FROM orders WHERE id < {order} ORDER BY id DESC LIMIT 20
+SELECT category, avg(price) FROM products WHERE id > {digit} GROUP BY 1
+SELECT max(created) FROM orders""".splitlines()
+RANGES = """SELECT {measure} FROM orders o WHERE {range}
+SELECT {key}, {measure} FROM orders o WHERE {range} GROUP BY 1
+SELECT region, {measure} FROM orders o JOIN customers c ON c.id = customer_id WHERE {range} GROUP BY 1
+SELECT id, amount FROM orders o WHERE {range} AND status = 'open'
+SELECT id, amount FROM orders o WHERE {range} ORDER BY amount DESC, id LIMIT 10""".splitlines()
+LARGE = """SELECT {key}, {measure} FROM orders WHERE quantity > {digit} GROUP BY 1
+SELECT category, {measure} FROM orders JOIN products p ON p.id = product_id GROUP BY 1 ORDER BY 1
+SELECT customer_id, count(*) AS n FROM orders WHERE amount > {digit} GROUP BY 1 ORDER BY n DESC, 1 LIMIT 10
+SELECT count(*) FROM orders WHERE note LIKE '%number {digit}7%'
+SELECT count(*) FROM customers c WHERE NOT EXISTS (SELECT 1 FROM orders WHERE customer_id = c.id AND quantity = {digit})""".splitlines()
+MEASURES = ["count(*)", "sum(amount)", "avg(quantity)", "sum(fee * quantity)", "max(amount), min(amount)", "count(DISTINCT product_id)"]
+
+
+def workload(dice, count):
+    for _ in range(count):
+        size = int(10 * (ORDERS / 40) ** dice.random())
+        first = dice.randrange(1, ORDERS - size)
+        start, end = (time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(1700000000 + n * 30)) for n in (first, first + size))
+        ranges = [f"o.id BETWEEN {first} AND {first + size}", f"created >= '{start}' AND created < '{end}'", f"customer_id < {size // 20 + 2}"]
+        yield dice.choice(dice.choice([SMALL, SMALL, RANGES, RANGES, LARGE])).format(
+            order=first, customer=dice.randrange(CUSTOMERS), digit=dice.randrange(1, 9), range=dice.choice(ranges),
+            measure=dice.choice(MEASURES), key=dice.choice(["status", "quantity", "product_id", "strftime('%Y-%m', created)"]),
+        )  # fmt: skip
+
+
+def timed(connection, sql, *parameters):
+    """Returns the milliseconds and the rows."""
+    start = time.perf_counter()
+    rows = connection.execute(sql, parameters).fetchall()
+    return (time.perf_counter() - start) * 1e3, rows
+
+
+def check_equal(sql, expected, found):
+    pairs = [pair for rows in zip(sorted(expected), sorted(found), strict=True) for pair in zip(*rows)]
+    assert all(type(a) is type(b) and (a == b or math.isclose(a, b)) for a, b in pairs), sql
+
+
+def connect(analytics="external"):
+    return sqlite_maniac.connect("shop.maniac", analytics=analytics)
+
+
+def point_read_ratio(plain, routed):
+    def seconds(connection):
+        start = time.perf_counter()
+        for key in range(1, 20_000):
+            connection.execute("SELECT amount FROM orders WHERE id = ?", (key,)).fetchone()
+        return time.perf_counter() - start
+
+    return statistics.median(seconds(routed) / seconds(plain) for _ in range(9))
+
+
+def estimate_error(connection, queries, times):
+    """Returns the mean factor between estimated and observed times, and the share of the model's decisions."""
+    routes = [json.loads(timed(connection, "SELECT maniac_route(?)", sql)[1][0][0]) for sql in queries]
+    compared = [(route, pair) for route, pair in zip(routes, times) if route["store_ms"] > 0.2]
+    errors = [abs(math.log(route[f"{route['route']}_ms"] / pair[route["route"] == "mirror"])) for route, pair in compared]
+    return math.exp(statistics.mean(errors)), statistics.mean(route["stage"] == "model" for route, _ in compared)
+
+
+os.chdir(DIRECTORY)
+plain = connect(False)
+plain.executescript(SCHEMA)
+mirror = duckdb.connect(config={"allow_unsigned_extensions": "true"})
+sqlite_maniac.load_duckdb(mirror)
+mirror.execute("SET enable_progress_bar = false")
+load_ms, _ = timed(mirror, "CALL maniac_attach('shop.maniac', schema := 'first')")
+mirror.execute("CALL maniac_detach('first'); DROP SCHEMA first CASCADE")
+routing_load_ms, _ = timed(mirror, "CALL maniac_attach('shop.maniac', routing := true)")
+mirror.execute("USE shop")
+
+queries, rounds = list(workload(random.Random(50), QUERIES)), []
+for turn in range(ROUNDS):
+    engines = [(plain, ""), (connect(), "/*+ mirror */"), (mirror, ""), (connect(), "")]
+    results = [[timed(connection, hint + sql) for sql in queries] for connection, hint in engines]
+    for sql, (_, expected), (_, hinted), _, (_, found) in zip(queries, *results):
+        check_equal(sql, expected, hinted), check_equal(sql, expected, found)
+    assert timed(engines[1][0], "SELECT count(*) FROM maniac_route_log WHERE route = 'mirror'")[1] == [(QUERIES,)]
+    rounds.append([[elapsed for elapsed, _ in engine] for engine in results])
+store, hinted, direct, routed = ([statistics.median(times) for times in zip(*engine)] for engine in zip(*rounds))
+best = list(map(min, store, hinted))
+if "--details" in sys.argv:
+    for *times, sql in sorted(zip(store, hinted, direct, routed, queries)):
+        route = json.loads(timed(plain, "SELECT maniac_route(?)", sql)[1][0][0])
+        print(*(f"{ms:7.2f}" for ms in [route["store_ms"], route["mirror_ms"], *times]), sql, file=sys.stderr)
+
+trained = connect()
+untrained_error, _ = estimate_error(trained, queries, zip(store, hinted))
+# ALL gives the training queries other shapes than the measured ones.
+for sql in workload(random.Random(2), 4 * QUERIES):
+    timed(trained, sql.replace("SELECT", "SELECT ALL", 1))
+trained_error, model_share = estimate_error(trained, queries, zip(store, hinted))
+unseen = list(workload(random.Random(3), 2000))
+decisions = [timed(trained, "SELECT maniac_route_sql(?)", f"{sql} -- {index}")[0] for index, sql in enumerate(unseen)]
+explanations = [timed(trained, "SELECT maniac_route(?)", sql)[0] for sql in unseen]
+percentiles = lambda times: "{49:.3f} ms | {98:.3f} ms".format(*statistics.quantiles(times, n=100))
+row = lambda name, times: f"| {name} | {sum(times):,.0f} ms | {statistics.median(times):.2f} ms | {sum(times) / sum(routed):.2f}x |"
+worst_time, worst_store = max(zip(routed, store), key=lambda pair: pair[0] / pair[1])
+
+print(f"""## The query router
+
+{QUERIES} mixed queries on {ORDERS:,} orders, through Python's `sqlite3`, with a native mirror in memory.
+Two fifths are lookups, two fifths read ranges of 10 to {ORDERS // 4:,} rows, and the rest read whole tables.
+Each time is the median of {ROUNDS} rounds, and each round has a new connection that has learned nothing.
+Every routed result is compared with SQLite's.
+
+| engine | total | median query | the router's speed |
+|---|--:|--:|--:|
+{row("routed", routed)}
+{row("always the better route", best)}
+{row("SQLite alone", store)}
+{row("always the mirror, by a hint", hinted)}
+{row("DuckDB alone, with its own semantics", direct)}
+{row("always the better of SQLite and DuckDB alone", list(map(min, store, direct)))}
+
+Against SQLite alone, the best query has {max(a / b for a, b in zip(store, routed)):.0f}x its speed, and the worst {worst_store / worst_time:.2f}x ({worst_time:.3f} ms).
+A repeated point read takes {point_read_ratio(plain, connect()):.2f}x its time without the router.
+With `routing := true`, attaching the mirror takes {routing_load_ms / load_ms:.2f}x as long ({routing_load_ms:,.0f} ms).
+
+| for a statement that is new to the connection | p50 | p99 |
+|---|--:|--:|
+| the decision and the rewrite, `maniac_route_sql` | {percentiles(decisions)} |
+| `maniac_route`, which also asks a mirror that it chooses | {percentiles(explanations)} |
+
+On queries that it has not seen, the estimate for the chosen engine is off by a factor of {untrained_error:.2f} on a
+new connection, and of {trained_error:.2f} after {4 * QUERIES} other queries. The model then decides {model_share:.0%} of those
+that are not trivial.""")

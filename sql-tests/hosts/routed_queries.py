@@ -1,0 +1,215 @@
+"""Compares random queries over awkward values, routed to a mirror and in SQLite.
+
+Usage: routed_queries.py EXTENSION DRIVER[,TARGET]
+
+DRIVER is sqlite3 or apsw, whose versions of SQLite differ. TARGET is lake or tiered.
+MANIAC_SEED and MANIAC_CASES choose the queries.
+"""
+
+import collections
+import importlib
+import math
+import os
+import random
+import sys
+
+import duckdb
+
+EXTENSION, (DRIVER, _, TARGET) = sys.argv[1], sys.argv[2].partition(",")
+SEED, CASES = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_CASES", 150 if TARGET else 600))
+dice, driver = random.Random(SEED), importlib.import_module(DRIVER)
+pick = lambda *choices: dice.choice(choices)
+
+INTEGERS = [0, 1, 2, 3, -1, -7, 10]
+# Sums of these reals are exact in any order.
+REALS = [0.0, 2.0, 2.5, -0.25, -7.0, 0.125]
+TEXTS = ["", "ada", "Ada", "ADA ", "ada ", " é", "É", "a%", "a_a", "Zoe", "\u212a", "k", "10", "9", "2.5", "it's", "a\\b", "e\u0301😀"]
+DAYS = ["2024-02-29", "2024-03-01", "2023-12-31", "1969-07-20"]
+TIMES = [f"{day} {time}" for day in DAYS for time in ["00:00:00", "23:59:59"]]
+# Each column has a declaration, a kind, its usual values, and values that a mirror converts with a loss.
+COLUMNS = {
+    "i": ("INT", "integer", INTEGERS, [1.5, "x"]),
+    "j": ("INT", "integer", INTEGERS, [2**53 + 1, 2**63 - 1, -(2**63)]),
+    "f": ("BOOLEAN", "integer", [0, 1], [2, "true"]),
+    "u": ("", "integer", INTEGERS, ["1", 1.0]),
+    "e": ("DATETIME", "integer", [1709210096, 1709164800, 86400 * 400], [2460369.5, TIMES[0]]),
+    "r": ("REAL", "number", REALS, [math.inf, "x"]),
+    "n": ("NUMERIC", "number", REALS, [2**53 + 1, b"\0"]),
+    "m": ("DECIMAL(9, 3)", "number", REALS, [0.0625, 1 + 2**-52]),
+    "s": ("TEXT", "text", TEXTS, [b"ada", "a\0b"]),
+    "c": ("TEXT COLLATE NOCASE", "text", TEXTS, [b"\xff"]),
+    "p": ("VARCHAR(9) COLLATE RTRIM", "text", TEXTS, [b""]),
+    "g": ("UUID", "text", [f"{digit * 8}-aaaa-bbbb-cccc-dddddddddddd" for digit in "19f"], ["FFFFFFFF-aaaa-bbbb-cccc-dddddddddddd"]),
+    "o": ("JSON", "text", ['{"a": 1}', '{"a":1}', "[]"], [1, b"[]"]),
+    "d": ("DATE", "time", DAYS + ["9999-12-31", "0001-01-01"], [TIMES[0], "2024-02-30"]),
+    "t": ("DATETIME", "time", TIMES + ["2024-02-29 00:00:00.500000"], ["2024-02-29T00:00:00", "2024-02-29 23:59:59.999999"]),
+    "z": ("TIMESTAMP", "time", [time.replace(" ", "T") + ".250Z" for time in TIMES], ["2024-02-29T02:00:00.250+02:00"]),
+    "w": ("TEXT", "time", DAYS + TIMES + [""], ["12:00", "2024-02-29 24:00:00"]),
+    "y": ("BLOB", "blob", [b"", b"\0", b"\xff", b"a"], ["a"]),
+}
+CONSTANTS = {"integer": INTEGERS, "number": REALS + INTEGERS, "text": TEXTS, "time": DAYS + TIMES + ["2024", "2024-02", "2024-02-29T"], "blob": [b"a"]}
+KINDS = ["integer", "number", "number", "text", "time"]
+# In a form, {k} is any one kind, and the other fields are kinds of their own.
+FORMS = {
+    "integer": """{i} + {i}; {i} * {i}; {i} / {i}; {i} % {i}; - {i}; {i} & {i}; abs({i}); length({s}); instr({s}, {s}); {b}
+        CAST({n} AS INTEGER); CAST({s} AS INT); max({i}, {i}); CAST(strftime('%m', {t}) AS INT)""",
+    "number": """{n} + {n}; {n} - {i}; {n} * {n}; {n} / 2; {n} / 4.0; {i} / nullif(2, {n}); - {n}; abs({n}); round({n}); {i}
+        CAST({n} AS REAL); CAST({n} AS NUMERIC); min({n}, {n}); floor({n}); ceil({n}); coalesce({n}, 0)""",
+    "text": """{s} || {s}; {s} || {i}; lower({s}); upper({s}); trim({s}); rtrim({s}, {s}); replace({s}, {s}, {s}); {t}
+        substr({s}, {i}); substr({s}, {i}, {i}); CAST({i} AS TEXT); strftime('%Y-%m %w %W %j %H', {t}); time({t}); {s} COLLATE NOCASE
+        replace({i}, {s}, {s})""",
+    "time": """date({t}); datetime({t}); date({t}, 'start of month'); datetime({t}, '-36 hours', 'start of day')
+        datetime({i}, 'unixepoch'); date('2024-03-31', '-1 month'); date({t}, '+1 day')""",
+    "boolean": """{k} = {k}; {k} < {k}; {k} >= {k}; {k} <= {k}; {k} > {k}; {k} <> {k}; {k} IS {k}; {k} IS NULL; {k} BETWEEN {k} AND {k}
+        {k} IN ({k}, {k}); {k} NOT IN ({k}, {k}); {s} LIKE {s}; {s} LIKE '%K%'; {s} NOT LIKE '_'; {s} LIKE {s} ESCAPE '\\'; {s} GLOB 'a*'
+        {b} AND {b}; {b} OR {b}; NOT {b}; {n} IS TRUE; {n} > '2.5'; {s} < 10; {n} / {n} > 1; round({n} / 3.0, 2) = 0.67; {y} < {y}""",
+    "any": "CASE WHEN {b} THEN {k} ELSE {k} END; CASE {s} WHEN {s} THEN {k} END; coalesce({k}, {k}); nullif({k}, {k}); iif({b}, {k}, {k}); + {k}",
+}
+FIELDS = {"i": "integer", "n": "number", "s": "text", "t": "time", "b": "boolean", "y": "blob"}
+
+
+class Generator:
+    """Makes one query. A scope lists its columns as pairs of an expression and a kind."""
+
+    def __init__(self):
+        self.parameters, self.aliases = {}, 0
+
+    def constant(self, kind):
+        value = pick(None, *CONSTANTS[kind] * 3)
+        if isinstance(value, bytes) or dice.random() < 0.3:
+            self.parameters[name := f"p{len(self.parameters)}"] = value
+            return f":{name}"
+        return "NULL" if value is None else "'" + value.replace("'", "''") + "'" if isinstance(value, str) else f"({value})"
+
+    def value(self, scope, kind, depth):
+        if dice.random() < 0.01:
+            kind = pick(*KINDS)
+        if kind == "blob" or kind != "boolean" and (depth <= 0 or dice.random() < 0.4):
+            columns = [name for name, own in scope if own == kind]
+            return pick(*columns) if columns and dice.random() < 0.75 else self.constant(kind)
+        if depth > 0 and dice.random() < 0.1:
+            return self.subquery(scope, kind)
+        family = "any" if kind != "boolean" and dice.random() < 0.3 else kind
+        kinds = {**FIELDS, "k": kind if family == "any" else pick(*KINDS)}
+        first, *fields = pick(*FORMS[family].replace("\n", ";").split(";")).strip().split("{")
+        return f"({first}{''.join(self.value(scope, kinds[field[0]], depth - 1) + field[2:] for field in fields)})"
+
+    def subquery(self, outer, kind):
+        table, scope = self.table(0)
+        rest, other = f"FROM {table} WHERE {self.value(scope + pick([], outer), 'boolean', 0)}", pick(*KINDS)
+        if kind == "boolean":
+            member = f"{self.value(outer, other, 0)} {pick('IN', 'NOT IN')} (SELECT {self.value(scope, other, 0)} {rest})"
+            return f"({pick(member, f'EXISTS (SELECT 1 {rest} LIMIT 1)')})"
+        order = pick("", f"ORDER BY {scope[0][0]} DESC", "ORDER BY 1")
+        return pick(f"(SELECT {self.aggregate(scope, kind)} {rest})", f"(SELECT {self.value(scope, kind, 0)} {rest} {order})")
+
+    def aggregate(self, scope, kind, over=""):
+        # An average would make later sums inexact.
+        functions = {"integer": ["count(", "sum(", "count(DISTINCT "], "number": ["sum(", "sum(", "total(", "sum(DISTINCT "]}
+        function = pick(*(name for name in functions.get(kind, []) + ["min(", "max("] if not over or " " not in name))
+        argument = self.value(scope, pick(*KINDS) if "count" in function else kind, 1)
+        return f"{function}{argument}){pick('', '', '', ' FILTER (WHERE ' + self.value(scope, 'boolean', 0) + ')')}{over}"
+
+    def table(self, depth):
+        self.aliases += 1
+        alias = f"x{self.aliases}"
+        if depth > 0 and dice.random() < 0.3:
+            kinds = ["integer", *dice.sample(KINDS, 3)]
+            return f"({self.query(kinds, depth - 1)[0]}) {alias}", [(f"{alias}.v{index}", kind) for index, kind in enumerate(kinds)]
+        columns = [(f"{alias}.{name}", column[1]) for name, column in COLUMNS.items()]
+        return f"{pick('a', 'a', 'b', 'k', 'v')} {alias}", [(f"{alias}.id", "integer"), *columns]
+
+    def select(self, kinds, depth):
+        tables, scope = self.table(depth)
+        if dice.random() < 0.25:
+            (table, more), kind = self.table(depth), pick(*KINDS)
+            tables += f" {pick('', '', 'LEFT', 'LEFT', 'FULL')} JOIN {table} ON {self.value(scope, kind, 0)} = {self.value(more, kind, 0)}"
+            scope = scope + more
+        results, form, tail = [self.value(scope, kind, pick(0, 1, 2)) for kind in kinds], dice.random(), ""
+        if form < 0.4:
+            keys = dice.randrange(len(kinds))
+            results[keys:] = [self.aggregate(scope, kind) for kind in kinds[keys:]]
+            if keys:
+                tail = f" GROUP BY {', '.join(pick(str(n + 1), f'v{n}') for n in range(keys))}{pick('', ' HAVING count(*) > 1')}"
+        elif form < 0.55:
+            frame = pick("", "", "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING")
+            over = f" OVER (PARTITION BY {pick(*scope)[0]} ORDER BY {pick(*scope)[0]} DESC{pick('', ', ' + scope[0][0])} {frame})"
+            ranks = [f"rank(){over}", f"row_number(){over}"] if kinds[-1] == "integer" else []
+            results[-1] = pick(self.aggregate(scope, kinds[-1], over), f"lag({results[-1]}){over}", *ranks)
+        where = pick("", f" WHERE {self.value(scope, 'boolean', pick(0, 1, 2))}")
+        listed = ", ".join(f"{result} AS v{index}" for index, result in enumerate(results))
+        return f"SELECT {'DISTINCT ' if form > 0.9 else ''}{listed} FROM {tables}{where}{tail}"
+
+    def query(self, kinds, depth):
+        """Returns a query, and the positions of the columns that order it."""
+        sql = self.select(kinds, depth)
+        if dice.random() < 0.12:
+            sql += f" {pick('UNION ALL', 'UNION ALL', 'UNION', 'EXCEPT', 'INTERSECT')} {self.select(kinds, 0)}"
+        if order := dice.sample(range(len(kinds)), pick(0, 1, len(kinds))):
+            sql += " ORDER BY " + ", ".join(f"{n + 1}{pick('', ' DESC', ' NULLS LAST')}" for n in order)
+        return sql + pick(*[""] * 6, " LIMIT 3", " LIMIT 5 OFFSET 2", " LIMIT 1, 2"), order
+
+
+def open_store():
+    loader, uri = driver.Connection(":memory:"), "file:db.maniac?vfs=maniac"
+    loader.enable_load_extension(True)
+    loader.load_extension(EXTENSION)
+    if DRIVER == "sqlite3":
+        return driver.connect(uri, uri=True, isolation_level=None)
+    return driver.Connection(uri, driver.SQLITE_OPEN_URI | driver.SQLITE_OPEN_READWRITE | driver.SQLITE_OPEN_CREATE)
+
+
+def answer(sql, parameters):
+    """Returns the description and the rows, or the error."""
+    try:
+        cursor = db.execute(sql, parameters)
+        first = cursor.fetchone()
+        return first and cursor.description, [first, *cursor.fetchall()] if first else []
+    except (driver.Error, UnicodeDecodeError) as error:
+        return str(error), None
+
+
+def comparable(description, rows, order):
+    """Returns the rows as a multiset with their types, and the sequence of their sort keys."""
+    typed = lambda value: f"{value + 0.0:.11e}" if isinstance(value, float) else repr(value)
+    key = lambda value: value.rstrip().lower() if isinstance(value, str) else typed(value * 1.0) if isinstance(value, (int, float)) else value
+    return description, collections.Counter(tuple(map(typed, row)) for row in rows or []), [[key(row[n]) for n in order] for row in rows or []]
+
+
+def write_row(table, key, stray=None):
+    row = [pick(*rare) if name == stray else pick(None, *usual) for name, (_, _, usual, rare) in COLUMNS.items()]
+    db.execute(f"INSERT OR REPLACE INTO {table} VALUES (?{', ?' * len(row)})", [key, *row])
+
+
+db, declared = open_store(), ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
+for statement in f"""PRAGMA synchronous = OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, {declared}); CREATE TABLE b(id INT, {declared});
+        CREATE TABLE k(id INT PRIMARY KEY DESC, {declared}) WITHOUT ROWID; CREATE VIEW v AS SELECT * FROM a WHERE id % 3;
+        CREATE INDEX a_i ON a(i, s); CREATE INDEX a_d ON a(d DESC); CREATE INDEX b_c ON b(c); CREATE INDEX b_n ON b(n)""".split(";"):
+    db.execute(statement)
+for table, count in ("a", 40), ("b", 12), ("k", 15):
+    for key in range(count):
+        write_row(table, key)
+mirror = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true", "threads": 1})
+mirror.load_extension(f"{EXTENSION}.duckdb_extension")
+if TARGET:
+    mirror.execute(f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')")
+options = {"": "", "lake": ", lake := 'lake'", "tiered": ", lake := 'lake', hot_for := '1 second', flush_rows := 3"}[TARGET]
+mirror.execute(f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})").fetchall()
+
+reasons, failures = collections.Counter(), []
+for case in range(CASES):
+    if case % 25 == 24:
+        write_row(pick("a", "k"), 1, pick(None, pick(*COLUMNS)))
+    generator = Generator()
+    sql, order = generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
+    (routed,) = db.execute("SELECT maniac_route_sql(?)", [f"/*+ mirror */ {sql}"]).fetchall()[0]
+    expected, found = (answer(text, generator.parameters) for text in (sql, routed))
+    # Whether SQLite overflows depends on the rows that its plan happens to evaluate.
+    if expected[1] is not None:
+        reasons[db.execute("SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1").fetchall()[0][0][:90]] += 1
+        if (one := comparable(*expected, order)) != (other := comparable(*found, order)):
+            difference = (one[0], other[0]) if one[0] != other[0] else ([*one[1] - other[1]][:3], [*other[1] - one[1]][:3])
+            failures.append(f"case {case}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}")
+print(*(f"{count:6} {reason}" for reason, count in reasons.most_common()), sep="\n")
+assert not failures, f"{len(failures)} failed with MANIAC_SEED={SEED} MANIAC_CASES={CASES}\n" + "\n".join(sorted(failures, key=len)[:8])
+assert reasons["mirror"] > CASES / 3, reasons

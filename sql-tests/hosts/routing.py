@@ -1,0 +1,335 @@
+"""Cases for the query router, through the Python package and the command.
+
+Usage: routing.py EXTENSION CASE
+"""
+
+import contextlib
+import datetime
+import json
+import os
+import pathlib
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"))
+import duckdb
+import sqlite_maniac
+
+DIST = sqlite_maniac._LIB = pathlib.Path(sys.argv[1]).parent
+ROWS, HINT = 60_000, "/*+ mirror */ "
+REPORT = "SELECT k, count(*) FROM t GROUP BY k"
+
+
+def connect(analytics="external", **options):
+    return sqlite_maniac.connect("shop.maniac", analytics=analytics, isolation_level=None, **options)
+
+
+def attach(options=""):
+    mirror = duckdb.connect(config={"allow_unsigned_extensions": "true"})
+    sqlite_maniac.load_duckdb(mirror)
+    mirror.execute(f"CALL maniac_attach('shop.maniac', routing := true{options})").fetchall()
+    return mirror
+
+
+def unrouted(db, sql, parameters=()):
+    return sqlite3.Cursor(db).execute(sql, parameters)
+
+
+def route(db, sql, *parameters):
+    return json.loads(unrouted(db, "SELECT maniac_route(?, ?)", [sql, json.dumps(parameters)]).fetchall()[0][0])
+
+
+def last(db):
+    return (unrouted(db, "SELECT id, route || ': ' || reason FROM maniac_route_log LIMIT 1").fetchall() or [(0, "")])[0]
+
+
+def run(db, sql, parameters=()):
+    """Requires SQLite's columns and rows in their order, and returns where the query ran."""
+    before = last(db)
+    found, expected = (repr((cursor.description, cursor.fetchall())) for cursor in map(lambda how: how(db, sql, parameters), [type(db).execute, unrouted]))
+    assert found == expected, (sql, found[:300], expected[:300])
+    return "bypassed" if last(db) == before else last(db)[1]
+
+
+def check(db, sql, expected="mirror: ", parameters=()):
+    assert expected in (outcome := run(db, HINT + sql, parameters)), (sql, outcome)
+
+
+def until(condition):
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def error_of(call):
+    try:
+        call()
+    except sqlite3.Error as error:
+        return type(error), str(error)
+    raise AssertionError("the call succeeded")
+
+
+def decisions():
+    db = connect(True)
+    ranged = "SELECT k, count(*) FROM t WHERE {} BETWEEN ? AND ? GROUP BY k"
+    for expected, sql, *parameters in [
+        ("store", "SELECT * FROM t LIMIT 10"),
+        ("store", "SELECT max(n) FROM t"),
+        ("store", "SELECT * FROM t a JOIN t b USING (n) WHERE a.id = 5"),
+        # DuckDB would compare all pairs of rows.
+        ("store", "SELECT count(*) FROM t a JOIN t b ON b.id = a.n OR b.n = a.id"),
+        ("store", "SELECT count(*) FROM t a JOIN t b ON b.id IN (a.k, a.n)"),
+        ("store", "SELECT count(*) FROM t a WHERE EXISTS (SELECT 1 FROM t b WHERE b.k + a.id > 0)"),
+        ("store", "SELECT sum((SELECT max(b.id) FROM t b WHERE b.id < a.id)) FROM t a"),
+        ("mirror", "SELECT count(*) FROM t a WHERE EXISTS (SELECT 1 FROM t b WHERE b.k = a.id)"),
+        ("mirror", "SELECT sum(b.k) FROM t a JOIN t b USING (n)"),
+        *[(engine, ranged.format(key), 5, end) for key in ("id", "n") for engine, end in (("store", 50), ("mirror", ROWS))],
+    ]:
+        assert (decision := route(db, sql, *parameters))["route"] == expected and decision["stage"] == "cost", (sql, decision)
+    assert run(db, "SELECT * FROM t WHERE id = ?", [7]) == "bypassed"
+    assert run(db, "SELECT * FROM t") == "bypassed"
+    assert run(db, "/*+ store */" + REPORT) == "bypassed"
+    assert run(db, ranged.format("id"), [5, 50]).startswith("store")
+    until(lambda: run(connect(), REPORT) == "mirror: the mirror has the lower estimated cost")
+
+
+def results():
+    db = connect(True, detect_types=sqlite3.PARSE_DECLTYPES)
+    sqlite3.register_converter("DATE", lambda text: datetime.date.fromisoformat(text.decode()))
+    check(db, "SELECT day, day, price * 2, k / 2, rowid FROM t WHERE k = ?2 AND +n < ?1 LIMIT ?; -- end", parameters=[99, "3", 4])
+    check(db, f"SELECT count(*) FROM t WHERE day < date('now') AND n IN ({', '.join('?' * 250)})", parameters=range(250))
+    # The rows tie, and SQLite's plan decides.
+    for order in "2", "2 DESC":
+        check(db, f"{REPORT} ORDER BY {order} LIMIT 3")
+        check(db, f"SELECT n, count(*) FROM t GROUP BY n ORDER BY {order} LIMIT 3")
+        check(db, f"SELECT id, k FROM t ORDER BY {order} LIMIT 3 OFFSET 2")
+    check(db, "SELECT * FROM (SELECT id FROM t ORDER BY k LIMIT 3) WHERE id = 20", "rows that tie")
+    newest = "SELECT * FROM (SELECT id FROM t ORDER BY id DESC) LIMIT 1"
+    check(db, newest), check(db, f"SELECT * FROM ({newest}) ORDER BY 1", "rows that tie")
+    check(db, "SELECT max(n * 9223372036854775807) FROM t", "Overflow")
+    check(db, "WITH s(x) AS (SELECT sum(price) FROM t GROUP BY k) SELECT * FROM s WHERE x = (SELECT max(x) FROM s)", "sums of reals")
+    for sql in "SELECT none FROM t", "SELECT sum(9223372036854775807) FROM t", "SELECT ? FROM t", "SELECT 1 FROM t; SELECT 2":
+        assert error_of(lambda: db.execute(HINT + sql)) == error_of(lambda: unrouted(db, sql)), sql
+    db.row_factory = sqlite3.Row
+    assert db.cursor().execute(HINT + "SELECT day FROM t LIMIT 1").fetchone()["day"] == datetime.date(2024, 1, 2)
+
+
+def connection_state():
+    for change, sql, reason in [
+        (lambda db: db.execute("PRAGMA case_sensitive_like = 1"), "SELECT count(*) FROM t WHERE s LIKE 'row%'", "like()"),
+        (lambda db: db.create_function("LOWER", 1, str.upper), "SELECT max(lower(s)) FROM t", "lower()"),
+        (lambda db: db.create_collation("NOCASE", lambda a, b: 0), "SELECT count(DISTINCT k) FROM t WHERE s = '' COLLATE NOCASE", "NOCASE"),
+        (lambda db: db.execute("CREATE TEMP VIEW t AS SELECT 1 AS k FROM main.t"), REPORT, "temporary"),
+        (lambda db: db.execute("CREATE TEMP TABLE t(k)"), REPORT, "temporary"),
+        (lambda db: db.execute("PRAGMA reverse_unordered_selects = 1"), "SELECT s FROM t LIMIT 1", "rows that tie"),
+        (lambda db: db.set_authorizer(lambda _, table, *rest: sqlite3.SQLITE_IGNORE * (table == "t")), REPORT, "bypassed"),
+    ]:
+        check(db := connect(True), sql)
+        change(db)
+        check(db, sql, reason)
+
+
+def snapshots():
+    mirror, db = attach(", batch_interval := '1 hour'"), connect()
+    db.execute("DELETE FROM t WHERE id = 1")
+    check(db, REPORT)
+    past = connect(at=unrouted(db, "SELECT maniac_head()").fetchall()[0][0])
+    db.executescript("BEGIN; DELETE FROM t WHERE id = 2")
+    check(db, REPORT, "bypassed")
+    assert route(db, REPORT)["reason"] == "it is in a write transaction"
+    db.execute("ROLLBACK")
+    in_transaction, with_cursor = connect(), connect()
+    in_transaction.execute("BEGIN")
+    cursor = unrouted(with_cursor, "SELECT * FROM t")
+    for expected in "mirror: ", "ahead of the connection's snapshot":
+        for reader in past, in_transaction, with_cursor:
+            check(reader, REPORT, expected)
+        db.execute("DELETE FROM t WHERE id < 9")
+        check(db, REPORT)
+    cursor.close()
+    check(with_cursor, REPORT)
+    plain.execute("SELECT maniac_branch_create('dev')").fetchall()
+    check(connect(branch="dev"), REPORT, "bypassed")
+    subprocess.run(["cp", "-r", "shop.maniac", "copy.maniac"], check=True)
+    check(sqlite_maniac.connect("copy.maniac", analytics="external"), REPORT, "bypassed")
+    mirror.close()
+
+
+def changes():
+    mirror, db, rows = attach(), connect(), "SELECT * FROM t WHERE id < 3"
+    (prepared,) = unrouted(db, "SELECT maniac_route_sql(?)", [HINT + rows]).fetchall()[0]
+    plain.execute("ALTER TABLE t ADD COLUMN added TEXT DEFAULT 'x'")
+    check(db, rows)
+    assert "prepare it again" in error_of(lambda: unrouted(db, prepared))[1]
+    plain.execute("UPDATE t SET s = x'41' WHERE id = 1")
+    check(db, rows, "the column s mixes types")
+    check(db, f"SELECT sum(k) FROM ({rows})")
+    plain.execute("UPDATE t SET s = 'A' WHERE id = 1")
+    until(lambda: run(db, HINT + rows).startswith("mirror"))
+    mirror.execute("CALL maniac_resync('shop')").fetchall()
+    check(db, rows)
+    mirror.execute("SET GLOBAL default_collation = 'nocase'")
+    check(db, "SELECT count(*) FROM t WHERE s = 'a'")
+    mirror.execute("RESET GLOBAL default_collation; CALL maniac_map('shop', 't', filter := 'k = 1')").fetchall()
+    check(db, REPORT, "leaves out or maps")
+
+
+def outages():
+    child = f"import sqlite_maniac as m, pathlib; m._LIB = pathlib.Path({str(DIST)!r}); db = m.connect('shop.maniac', analytics=True); print(flush=True); input()"
+    server = subprocess.Popen([sys.executable, "-c", child], env={**os.environ, "PYTHONPATH": ":".join(sys.path)}, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    try:
+        server.stdout.readline()
+        check(db := connect(True), REPORT)
+        assert not sqlite_maniac._mirrors._mirrors
+        standby = attach()
+        server.send_signal(signal.SIGSTOP)
+        os.waitpid(server.pid, os.WUNTRACED)
+        check(db, REPORT, "does not respond")
+    finally:
+        server.kill()
+    db = connect()
+    until(lambda: run(db, HINT + REPORT).startswith("mirror"))
+    standby.execute("CALL maniac_pause('shop')").fetchall()
+    db.execute("DELETE FROM t WHERE id = 1")
+    check(db, REPORT, "the mirror is behind")
+    standby.execute("CALL maniac_resume('shop')").fetchall()
+    check(db, REPORT)
+    standby.execute("CALL maniac_detach('shop')").fetchall()
+    assert run(db, HINT + REPORT) in ("store: the mirror is down", "bypassed")
+
+
+def forks():
+    """A child uses its parent's mirror, and does not keep the socket when the parent detaches."""
+    mirror = attach()
+    if not (child := os.fork()):
+        check(connect(), REPORT)
+        os.kill(os.getpid(), signal.SIGSTOP)
+    try:
+        assert os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1])
+        mirror.execute("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', routing := true)").fetchall()
+        check(connect(), REPORT)
+    finally:
+        os.kill(child, signal.SIGKILL)
+
+
+def invalid_requests():
+    db = connect(True)
+    own = os.popen(f"readlink /proc/{os.getpid()}/fd/*").read()
+    sockets = [line.split() for line in open("/proc/net/unix") if "@maniac-route" in line]
+    (name,) = {"\0" + fields[7][1:] for fields in sockets if f"[{fields[6]}]" in own}
+
+    def reply(message):
+        with socket.socket(socket.AF_UNIX) as client, contextlib.suppress(ConnectionError):
+            client.connect(name)
+            client.sendall(message)
+            return client.recv(100)
+
+    # This is a request for "SELECT 1", as docs/format.md describes it.
+    valid = b"\x11\0\0\0\x08SELECT 1" + bytes(8)
+    assert reply(valid) and not reply(b"\xff" * 4) and not reply(b"\1\0\0\0\x09")
+    if os.geteuid() == 0:
+        if not (child := os.fork()):
+            os.setuid(65534)
+            os._exit(bool(reply(valid)))
+        assert os.waitpid(child, 0)[1] == 0
+    check(db, REPORT)
+
+
+def is_query_running():
+    """The server has one thread for its socket, and two for each query."""
+    return os.popen(f"cat /proc/{os.getpid()}/task/*/comm 2>&1").read().count("maniac routing") >= 3
+
+
+def interrupts():
+    db = connect(True)
+    check(db, REPORT)
+    until(lambda: not is_query_running())
+    threading.Thread(target=lambda: (until(is_query_running), db.interrupt())).start()
+    for handler in None, is_query_running:
+        db.set_progress_handler(handler, 100_000)
+        assert error_of(lambda: db.execute(HINT + "SELECT sum(a.k * b.k * c.k) FROM t a, t b, t c"))[1] == "interrupted"
+        until(lambda: not is_query_running())
+    db.set_progress_handler(None, 0)
+    check(db, REPORT)
+
+
+def concurrent_writers():
+    """Each transaction keeps the sum of k, and each thread must see its own last commit."""
+    total, seen = connect(True).execute("SELECT sum(k) FROM t").fetchall()[0][0], []
+
+    def work(key):
+        db = connect(timeout=120)
+        for step in range(1, 31):
+            db.executescript(f"BEGIN IMMEDIATE; UPDATE t SET k = k + 1 WHERE id = {key}; UPDATE t SET k = k - 1 WHERE id = 9; COMMIT")
+            rows = db.execute(HINT + "SELECT sum(k), sum(k * (id = ?)) FROM t", [key]).fetchall()
+            seen.append((rows == [(total, key + step)], last(db)[1]))
+            db.execute("BEGIN")
+            run(db, HINT + "SELECT k FROM t WHERE id = 9")
+            db.execute("COMMIT")
+
+    threads = [threading.Thread(target=work, args=[key]) for key in (1, 2, 3)]
+    [thread.start() for thread in threads], [thread.join() for thread in threads]
+    assert seen == [(True, "mirror: a hint asks for the mirror")] * 90, set(seen)
+
+
+def command():
+    script = f"DELETE FROM t WHERE id = 1; {HINT} SELECT count(*) FROM t; SELECT route FROM maniac_route_log"
+    output = lambda: subprocess.check_output([DIST / "bin/maniac", "sql", "shop.maniac", script], text=True).split()
+    assert output() == ["count(*)", str(ROWS - 1), "route"]
+    with attach():
+        assert output() == ["count(*)", str(ROWS - 1), "route", "mirror"]
+
+
+def django_reports():
+    sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
+    import django.conf
+    from django.db import connection, models
+
+    database = {"ENGINE": "sqlite_maniac.django", "NAME": "shop.maniac", "OPTIONS": {"analytics": True}}
+    django.conf.settings.configure(DATABASES={"default": database, "plain": {**database, "OPTIONS": {}}})
+    django.setup()
+
+    class Item(models.Model):
+        k, price, day = models.IntegerField(), models.DecimalField(max_digits=9, decimal_places=2), models.DateField()
+
+        class Meta:
+            app_label, db_table = "shop", "t"
+
+    report = Item.objects.filter(price__gt="0.5", day__year=2024).values("day").annotate(models.Sum("price"), models.Count("k", distinct=True))
+
+    def is_routed():
+        connection.close()
+        assert list(report.all()) == list(report.using("plain"))
+        return last(connection.connection)[1].startswith("mirror")
+
+    until(is_routed)
+
+
+def idle_mirrors():
+    sqlite_maniac._mirrors._IDLE_SECONDS = 0.05
+    db = connect(True)
+    time.sleep(0.5)
+    check(db, REPORT)
+    db.close()
+    until(lambda: route(connect(), REPORT)["tier"] is None)
+
+
+def encryption():
+    pathlib.Path("key").write_text("5a" * 32)
+    db = sqlite_maniac.connect("secret.maniac", keyfile=pathlib.Path("key"), analytics=True)
+    db.executescript("CREATE TABLE t(k); INSERT INTO t VALUES (1), (1)")
+    check(db, REPORT)
+
+
+plain = connect(False)
+plain.executescript(f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, n INT, price DECIMAL(9, 2), day DATE, s TEXT);
+    WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT {ROWS})
+    INSERT INTO t SELECT i, i % 10, i / 2, i % 7 / 2.0, date('2024-01-01', (i % 300) || ' days'), 'Row ' || i FROM c;
+    CREATE INDEX by_n ON t(n)""")
+globals()[sys.argv[2]]()

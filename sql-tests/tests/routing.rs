@@ -1,0 +1,46 @@
+//! The query router. The cases are in `hosts/routing.py` and `hosts/routed_queries.py`.
+
+use maniac_sql_tests::Tools;
+use maniac_sql_tests::python::{VERSIONS, WITH_DUCKLAKE, run_cases_in};
+use maniac_sql_tests::tools::{python, workspace_root};
+
+fn run(duckdb: &str, program: &str, cases: &[&str]) {
+    let (venv, ducklake) = (workspace_root().join(".venv"), Tools::find().ducklake);
+    let python = if cases[0].starts_with("apsw") { venv.join("bin/python") } else { python() };
+    let host = venv.join("hosts").join(duckdb);
+    run_cases_in(&python, program, cases, &[("PYTHONPATH", host.as_os_str()), ("DUCKLAKE", ducklake.as_os_str())]);
+}
+
+#[test]
+fn large_queries_run_in_the_mirror_with_sqlites_result() {
+    run(
+        WITH_DUCKLAKE,
+        "routing.py",
+        &["decisions", "results", "connection_state", "command", "django_reports", "encryption"],
+    );
+}
+
+#[test]
+fn queries_see_the_version_of_their_connection() {
+    run(VERSIONS[2], "routing.py", &["snapshots", "changes", "concurrent_writers"]);
+}
+
+#[test]
+fn queries_survive_the_end_of_a_mirror() {
+    run(WITH_DUCKLAKE, "routing.py", &["outages", "forks", "invalid_requests", "interrupts", "idle_mirrors"]);
+}
+
+#[test]
+fn random_queries_agree_in_the_oldest_hosts() {
+    run(WITH_DUCKLAKE, "routed_queries.py", &["sqlite3"]);
+}
+
+#[test]
+fn random_queries_agree_in_the_newest_hosts() {
+    run(VERSIONS[2], "routed_queries.py", &["apsw"]);
+}
+
+#[test]
+fn random_queries_agree_in_lakes() {
+    run(WITH_DUCKLAKE, "routed_queries.py", &["apsw,lake", "apsw,tiered"]);
+}
