@@ -173,7 +173,7 @@ impl Scope<'_> {
                 None => {}
             }
         }
-        order.is_total |= sorts_by_all(&order, &results);
+        order.is_total |= self.is_exact() && sorts_by_all(&order, &results);
         if role != Role::Outermost {
             results.iter_mut().for_each(|result| result.value.allow_materialization());
         }
@@ -275,7 +275,9 @@ fn combine(mut left: Relation, operator: CompoundOperator, right: &Relation, kee
             }
             list.push(sql!("{} AS {}", part.as_class(class), part.sql));
         }
-        merge_properties(value, &other.value)?;
+        if value.is_exact {
+            merge_properties(value, &other.value)?;
+        }
         if class.is_text()
             && value.collated(Class::Text, value.collation.as_ref())
                 != value.collated(Class::Text, other.value.collation.as_ref())
