@@ -27,10 +27,13 @@ pub unsafe extern "C" fn maniac_init_c_api(
 }
 
 /// The settings of the extension's own connections: UTC, and otherwise DuckDB's defaults.
-const FIXED_SETTINGS: [&str; 5] = [
+const FIXED_SETTINGS: [&str; 8] = [
     "TimeZone = 'UTC'",
     "Calendar = 'gregorian'",
     "default_collation = ''",
+    "default_order = 'ASC'",
+    "default_null_order = 'NULLS_LAST'",
+    "scalar_subquery_error_on_multiple_rows = true",
     "integer_division = false",
     "ieee_floating_point_ops = true",
 ];
