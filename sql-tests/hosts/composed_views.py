@@ -60,6 +60,8 @@ READERS = [
     "SELECT u.id, o.x FROM u LEFT JOIN o0 o ON o.x = u.z",
     "SELECT a.n, count(*) AS pairs FROM o2 a JOIN o2 b USING (n) GROUP BY 1",
     "SELECT id FROM u WHERE k NOT IN (SELECT k FROM o4)",
+    "SELECT k, count(*) AS n FROM t GROUP BY ROLLUP (k)",
+    "SELECT k, rank() OVER (ORDER BY n) AS r FROM r3",
 ]
 REFUSED = {
     "SELECT id, row_number() OVER (ORDER BY x) AS r FROM t": "without a partition",
@@ -97,6 +99,9 @@ for prefix, queries in ("q", QUERIES), ("o", ORDERED), ("r", READERS):
 for query, expected in REFUSED.items():
     if expected not in (reason := oracle.create("refused", query) or "accepted") or "refresh :=" not in reason:
         print(query, reason)
+# The mirror must ignore these defaults. The oracle's connection keeps DuckDB's.
+for setting, own, other in ("default_order", "ASC", "DESC"), ("default_null_order", "NULLS_LAST", "NULLS_FIRST"):
+    oracle.run(f"SET GLOBAL {setting} = '{other}'; SET SESSION {setting} = '{own}'")
 for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
     statements = "DELETE FROM u" if step % 10 == 1 else ";".join(change() for _ in range(dice.choice([1, 4, 12])))
     oracle.change(statements)

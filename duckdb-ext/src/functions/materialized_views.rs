@@ -226,7 +226,12 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             counted(&sql!("({stored} EXCEPT ALL {computed})")),
         ];
         let counts = counts.map(|count| sql!("{count}::VARCHAR")).iter().joined(" || ' ' || ");
-        let counts = text(instance, &mirror, &sql!("SELECT {counts}"))?;
+        let counts = text(instance, &mirror, &sql!("SELECT {counts}")).map_err(|error| {
+            Error::with_kind(
+                error.kind(),
+                format!("cannot check view {}: {}. Check the others with view := '...'", view.name, error.summary()),
+            )
+        })?;
         let counts = counts.split(' ').map(|count| Field::Integer(count.parse().unwrap_or(-1)));
         rows.push(std::iter::once(Field::text(view.name.clone())).chain(counts).collect());
     }

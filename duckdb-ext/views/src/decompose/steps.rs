@@ -223,7 +223,7 @@ impl<'p> Steps<'p> {
             columns: join.print_all(&columns)?,
             order: join.print_order(&order)?,
         };
-        Ok(Graph { steps: self.list, projection })
+        Ok(Graph { steps: self.list, projection, size: relation.size })
     }
 }
 

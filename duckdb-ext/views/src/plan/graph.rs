@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::step_plan::{Cost, StepPlan};
+use crate::parse::source::Size;
 use maniac_model::sql::Sql;
 
 /// The steps of a composed view. Each reads only tables, views and earlier steps.
@@ -10,6 +11,8 @@ use maniac_model::sql::Sql;
 pub struct Graph {
     pub steps: Vec<HiddenStep>,
     pub projection: Projection,
+    /// The size of the last step.
+    pub size: Size,
 }
 
 #[derive(Clone, Debug, PartialEq)]

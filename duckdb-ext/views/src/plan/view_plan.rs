@@ -122,7 +122,7 @@ impl ViewPlan {
 
     /// Returns the query of the DuckDB view that users read, or `None` if they read a table.
     pub fn output(&self, name: &str, target: &Target) -> Option<Sql> {
-        let Some(Graph { steps, projection }) = &self.graph else { return self.definition.output(name, target) };
+        let Some(Graph { steps, projection, .. }) = &self.graph else { return self.definition.output(name, target) };
         let order = projection.order.iter().joined(", ");
         let order = if order.is_empty() { order } else { sql!(" ORDER BY {order}") };
         Some(sql!(
@@ -150,9 +150,12 @@ impl ViewPlan {
 
     /// Describes the view to the planner of other views.
     pub fn as_relation(&self, name: &str) -> Relation {
-        let steps = self.steps(name);
-        let is_aggregated = steps.last().is_some_and(|(_, plan)| plan.is_aggregated());
-        self.definition.as_relation(name, if is_aggregated { Size::Groups } else { Size::Table })
+        let size = match &self.graph {
+            Some(graph) => graph.size.max(Size::Groups),
+            None if self.definition.is_aggregated() => Size::Groups,
+            None => Size::Table,
+        };
+        self.definition.as_relation(name, size)
     }
 
     /// Returns the statement that turns the last step's `DELTA` into `PROJECTED`.
