@@ -177,6 +177,7 @@ class Users{0}({1}):
         self.variables.update(PYTHONPATH=str(HOSTS / "dbt"), DO_NOT_TRACK="1", DBT_PROFILES_DIR=str(self.home))
         build = f"cd live\n{dict(blocks('recipes.md'))['sh dbt']}"
         self.sh(build.replace("dbt build", "dbt deps\ndbt build --threads 4"))
+        self.assertIn("would remove rows", self.sh(build.replace("dbt build", "dbt run --empty -s stg_payments"), code=1))
         # The models follow a change without dbt.
         self.sh("sqlite3 app.db \"INSERT INTO orders VALUES (3, 'ada', 4); INSERT INTO payments VALUES (4, 3, 'cash', 400)\"")
         read = """import duckdb, sqlite_maniac

@@ -3,7 +3,13 @@
   plain view over it, which dbt may rename or drop without disturbing the mirror.
 #}
 {% materialization maniac_view, adapter='duckdb' %}
-  {% set mirror = config.require('mirror') %}
+  {% set options = config.get('meta') or {} %}
+  {% set mirror = options.get('mirror') or exceptions.raise_compiler_error(
+      "A maniac_view needs the name of its mirror, such as +meta: {mirror: app}") %}
+  {% if invocation_args_dict.get('empty') or invocation_args_dict.get('sample') %}
+    {% do exceptions.raise_compiler_error("--empty and --sample would remove rows from the live views that read "
+        ~ model.name ~ ": add --exclude config.materialized:maniac_view") %}
+  {% endif %}
   {% set name = maniac.view_name(model) %}
   {% set arguments = maniac.literal(mirror) ~ ', ' ~ maniac.literal(name) %}
   {% set relation = this.incorporate(type='view') %}
@@ -22,8 +28,8 @@
 
   {% call statement('main', auto_begin=False) %}
     CALL maniac_view({{ arguments }}, {{ maniac.literal(maniac.with_view_names(sql, mirror)) }}
-      {%- if config.get('refresh') %}, refresh := {{ maniac.literal(config.get('refresh')) }}{% endif %}
-      {%- if config.get('deferred') %}, deferred := true{% endif %})
+      {%- if options.get('refresh') %}, refresh := {{ maniac.literal(options.get('refresh')) }}{% endif %}
+      {%- if options.get('deferred') %}, deferred := true{% endif %})
   {% endcall %}
   {% do run_query('CALL maniac_view_refresh(' ~ arguments ~ ')') %}
 
@@ -57,7 +63,7 @@
   {% set no_alias = '(?=(?:\\s|--.*\\n)*(?:[,);]|$|(?i:anti|asof|cross|except|full|group|having|inner|intersect|join'
       ~ '|left|limit|natural|offset|on|order|qualify|right|select|semi|union|using|where|window)\\b))' %}
   {% for node in graph.nodes.values()
-      if node.resource_type == 'model' and node.config.materialized == 'maniac_view' and node.config.mirror == mirror %}
+      if node.resource_type == 'model' and node.config.materialized == 'maniac_view' and node.config.meta.mirror == mirror %}
     {% set view, alias = adapter.quote(maniac.view_name(node)), adapter.quote(node.alias) %}
     {% set reference = re.escape(node.relation_name) ~ '(?!\\w)' %}
     {% for after, replacement in [('(?=\\.)', alias), (no_alias, view ~ ' AS ' ~ alias), ('', view)] %}

@@ -1,2 +1,2 @@
-{{ config(deferred=true, refresh='1 hour') }}
+{{ config(meta={'deferred': true, 'refresh': '1 hour'}) }}
 SELECT median(amount) AS amount FROM {{ ref('stg_orders') }}
