@@ -62,9 +62,10 @@ def check(db, sql, expected="mirror: ", parameters=()):
 
 def until(condition):
     deadline = time.monotonic() + 120
-    while not condition():
+    while not (outcome := condition()):
         assert time.monotonic() < deadline
         time.sleep(0.05)
+    return outcome
 
 
 def error_of(call):
@@ -91,7 +92,9 @@ def decisions():
         ("mirror", "SELECT sum(b.k) FROM t a JOIN t b USING (n)"),
         *[(engine, ranged.format(key), 5, end) for key in ("id", "n") for engine, end in (("store", 50), ("mirror", ROWS))],
     ]:
-        assert (decision := route(db, sql, *parameters))["route"] == expected and decision["stage"] == "cost", (sql, decision)
+        # On a busy machine, the mirror may confirm too late, and a rule then overrides the costs.
+        decision = until(lambda: (found := route(db, sql, *parameters))["stage"] == "cost" and found)
+        assert decision["route"] == expected, (sql, decision)
     assert run(db, "SELECT * FROM t WHERE id = ?", [7]) == "bypassed"
     assert run(db, "SELECT * FROM t") == "bypassed"
     assert run(db, "/*+ store */" + REPORT) == "bypassed"
