@@ -25,7 +25,7 @@ fn random_tenants_equal_sqlite() {
 #[test]
 fn a_closed_database_is_released_by_its_tenants() {
     const SCRIPT: &str = "
-import time
+import re, time
 for id in 2001, 2002:
     con = connect('olap.db')
     con.execute(\"CALL maniac_attach_all('*.maniac', schema := 'shops', combine := true)\")
@@ -33,7 +33,7 @@ for id in 2001, 2002:
     con.execute(\"CALL maniac_wait('shops')\")
     print(con.execute('SELECT max(tenant), max(id) FROM shops.t').fetchone())
     con.close()
-    while 'maniac-tenants' in os.popen(f'cat /proc/{os.getpid()}/task/*/comm 2>&1').read():
+    while re.search('maniac-(tenants|reaper)', os.popen(f'cat /proc/{os.getpid()}/task/*/comm 2>&1').read()):
         time.sleep(0.01)
 ";
     for version in VERSIONS {
