@@ -100,7 +100,8 @@ for query, expected in REFUSED.items():
     if expected not in (reason := oracle.create("refused", query) or "accepted") or "refresh :=" not in reason:
         print(query, reason)
 # The mirror must ignore these defaults. The oracle's connection keeps DuckDB's.
-for setting, own, other in ("default_order", "ASC", "DESC"), ("default_null_order", "NULLS_LAST", "NULLS_FIRST"):
+# A lake refuses DESC, which view_sort_settings.py tests.
+for setting, own, other in ("default_order", "ASC", "ASC" if LAKE else "DESC"), ("default_null_order", "NULLS_LAST", "NULLS_FIRST"):
     oracle.run(f"SET GLOBAL {setting} = '{other}'; SET SESSION {setting} = '{own}'")
 for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
     statements = "DELETE FROM u" if step % 10 == 1 else ";".join(change() for _ in range(dice.choice([1, 4, 12])))

@@ -200,6 +200,11 @@ fn composed_views_match_in_the_newest_duckdb() {
 }
 
 #[test]
+fn a_lake_waits_while_the_default_order_is_descending() {
+    compare_in(WITH_DUCKLAKE, "", include_str!("../hosts/view_sort_settings.py"));
+}
+
+#[test]
 fn composed_views_match_natively() {
     compare_in(WITH_DUCKLAKE, "LAKE = False", include_str!("../hosts/composed_views.py"));
 }

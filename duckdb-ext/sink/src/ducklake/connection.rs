@@ -3,7 +3,7 @@
 use maniac_base::Version;
 
 use super::catalog_writer::CatalogWriter;
-use super::ducklake_1_5::{Faults, UnknownBounds};
+use super::ducklake_1_5::{Faults, UnknownBounds, check_default_order};
 use super::watermark::{AUTHOR, Watermark};
 use crate::{Connection, state};
 use maniac_model::error::Result;
@@ -26,8 +26,9 @@ impl LakeConnection {
     }
 
     /// Removes the column statistics that an insert would corrupt. Call it before any transaction
-    /// in which DuckLake may insert rows.
+    /// in which DuckLake may insert rows. It fails if such a transaction would read wrong rows.
     pub fn prepare_inserts(&mut self) -> Result<()> {
+        check_default_order(&self.connection.session)?;
         if self.faults.loses_bounds && self.unknown_bounds.remove(&self.connection)? {
             self.direct.invalidate();
         }

@@ -20,6 +20,7 @@
 //! - `lost_bounds`: an insert after a rewrite narrows a column's bounds (`slt/lake/null_files`;
 //!   pull request 1397 fixes a similar bug).
 //! - `long_texts`: the same happens after a string without bounds (`slt/lake/long_texts`).
+//! - `default_order`: a descending default shows deleted rows (`hosts/view_sort_settings.py`).
 //! - `placeholders`: `{SNAPSHOT_ID}` in a value is replaced (`slt/mirror/lake_placeholders`).
 //!
 //! Related measures elsewhere are useful for all versions:
@@ -29,6 +30,7 @@
 //! - `cold.rs` schedules a moved file for deletion under another id.
 
 mod compaction;
+mod default_order;
 mod faults;
 mod flush_check;
 mod long_fractions;
@@ -40,6 +42,7 @@ mod schema_pin;
 mod schema_refresh;
 
 pub use compaction::{hold_for_flush, read_versions, with_retries};
+pub use default_order::check_default_order;
 pub use faults::Faults;
 pub use flush_check::FlushCheck;
 pub use long_fractions::{is_rounded, may_round, rounded_columns, rounded_conditions};
