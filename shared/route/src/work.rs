@@ -42,8 +42,8 @@ pub struct Work {
 }
 
 impl Work {
-    /// Returns the cost in SQLite, in milliseconds. The weights are nanoseconds per operation,
-    /// rounded from the times in `bench/routing.py`.
+    /// Returns the cost in SQLite, in milliseconds. The weights are assumed nanoseconds per
+    /// operation. `bench/routing.py` measures their error, except for lakes and tiers.
     pub fn store_ms(&self) -> f64 {
         let reading = 4.0 * self.instructions + 25.0 * self.visited_rows + 100.0 * self.searched_pages;
         0.005 + (reading + 200.0 * self.sorted_rows + 60.0 * self.calls + 20.0 * self.result_values) / 1e6
