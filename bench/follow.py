@@ -10,6 +10,7 @@ import multiprocessing
 import os
 import pathlib
 import random
+import resource
 import shutil
 import sqlite3
 import statistics
@@ -126,18 +127,77 @@ def delay(name):
         return statistics.median(delays) * 1e3
 
 
-def idle_share():
-    with application(FOLLOWERS["Maniac"]) as (db, process):
-        tasks = pathlib.Path(f"/proc/{process.pid}/task")
-        used = lambda: sum(int(file.read_text().split()[0]) for file in tasks.glob("*/schedstat"))
-        before = used()
-        time.sleep(10)
-        return (used() - before) / 10e9
+def processor_seconds(process):
+    """Reads the process's CPU clock (clock_getcpuclockid(3)), which includes threads that have ended."""
+    return time.clock_gettime(~process.pid << 3 | 2)
+
+
+def idle_share(process):
+    before = processor_seconds(process)
+    time.sleep(10)
+    return (processor_seconds(process) - before) / 10
+
+
+def own_versions(journal_mode, synchronous, rate, megabytes):
+    """Connects for each commit. Returns the share that became versions, and the CPU ms for each."""
+    with application(journal_mode=journal_mode) as (db, _):
+        db.execute("WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT ?) INSERT INTO t SELECT i, i, hex(randomblob(480)) FROM s", [megabytes * 1000])
+        db.close()
+        subprocess.run([*FOLLOWERS["Maniac"], "--once"], cwd=DIRECTORY, check=True, capture_output=True)
+        with contextlib.closing(connect(name="app.db.maniac?vfs=maniac")) as store:
+            store.execute("SELECT maniac_checkpoint()").fetchall()
+            with subprocess.Popen(FOLLOWERS["Maniac"], cwd=DIRECTORY, stderr=subprocess.PIPE) as process:
+                process.stderr.readline()
+                before, commits, start = processor_seconds(process), rate * 5 * ROUNDS, time.perf_counter()
+                for n in range(commits):
+                    with contextlib.closing(connect(synchronous)) as request:
+                        request.execute("UPDATE t SET n = n + 1 WHERE id = ?", [random.randint(1, megabytes * 1000)])
+                    time.sleep(max(0, start + (n + 1) / rate - time.perf_counter()))
+                used = processor_seconds(process) - before
+                process.terminate()
+            (versions,), = store.execute("SELECT count(*) FROM maniac_log WHERE version > 1 AND kind = 'transaction'").fetchall()
+        return versions / commits, used / commits * 1e3
+
+
+def report_short_connections():
+    print(
+        "\nThe application connects for each commit of one row.\n\n"
+        "| journal mode | synchronous | commits a second | file, MB | commits that are their own version | follower's CPU for each, ms |\n"
+        "|---|---|---|---|---|---|"
+    )
+    for journal_mode, rate, megabytes in ("DELETE", 10, 1000 if ROUNDS > 1 else 100), ("WAL", 100, 10):
+        for synchronous in "FULL", "OFF":
+            share, cost = own_versions(journal_mode, synchronous, rate, megabytes)
+            print(f"| {journal_mode} | {synchronous} | {rate} | {megabytes:,} | {share:.1%} | {cost:.2f} |", flush=True)
+
+
+def report_idle_files(files=300):
+    print(f"\nOne service backs up {files} idle files to folders.\n\n| service | cores | anonymous memory, MB | threads |\n|---|---|---|---|")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    for name, command, head, entry in (
+        ("Maniac", [MANIAC, "serve"], "", '[[database]]\nfile = "{0}"\nremote = "file://{1}"\n'),
+        ("Litestream", [os.environ["MANIAC_LITESTREAM"], "replicate", "-config"], "dbs:\n", "- {{path: {0}, replica: {{path: {1}}}}}\n"),
+    ):
+        with application():
+            for n in range(files):
+                with contextlib.closing(connect("OFF", name=f"{n}.db")) as db:
+                    db.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 1 AS n")
+            (DIRECTORY / "bucket").mkdir()
+            (DIRECTORY / "config").write_text(head + "".join(entry.format(DIRECTORY / f"{n}.db", DIRECTORY / f"bucket/{n}") for n in range(files)))
+            with subprocess.Popen([*command, DIRECTORY / "config"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+                while len(os.listdir(DIRECTORY / "bucket")) < files:
+                    assert process.poll() is None, f"{name} has ended"
+                    time.sleep(0.5)
+                time.sleep(20)
+                share = idle_share(process)
+                status = {key: rest.split() for key, rest in (line.split(":", 1) for line in open(f"/proc/{process.pid}/status"))}
+                process.kill()
+            print(f"| {name} | {share:.3f} | {int(status['RssAnon'][0]) / 1e3:.0f} | {status['Threads'][0]} |")
 
 
 def comparison_rate():
-    """Returns the megabytes a second at which a changed file with a rollback journal is recorded."""
-    with application(journal_mode="DELETE") as (db, _), contextlib.closing(connect(name="app.db.maniac?vfs=maniac")) as store:
+    """Returns the megabytes a second at which a changed file is compared."""
+    with application(journal_mode="TRUNCATE") as (db, _), contextlib.closing(connect(name="app.db.maniac?vfs=maniac")) as store:
         db.execute("WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 1e6) INSERT INTO t SELECT i, i, hex(randomblob(100)) FROM s")
         rates = []
         for n in range(10):
@@ -155,13 +215,17 @@ def main():
     print("## Following a plain file\n")
     report_costs()
     report_overlapping_writers()
+    report_short_connections()
+    report_idle_files()
+    with application(FOLLOWERS["Maniac"]) as (_, process):
+        idle = idle_share(process)
     store, file = (statistics.median(delay(name) for _ in range(ROUNDS)) for name in ("app.maniac?vfs=maniac", "app.db"))
     print(
         "\n| measure | result |\n|---|---|\n"
         f"| commit to a store until a streaming native mirror shows it, p50 | {store:.1f} ms |\n"
         f"| the same for a followed file | {file:.1f} ms ({file / store:.2f}x) |\n"
-        f"| processor time of an idle follower | {idle_share():.2%} of a core |\n"
-        f"| comparing a cached file of 200 MB that has a rollback journal | {comparison_rate():,.0f} MB a second |"
+        f"| processor time of an idle follower | {idle:.2%} of a core |\n"
+        f"| comparing a cached file of 200 MB in the journal mode TRUNCATE | {comparison_rate():,.0f} MB a second |"
     )
 
 

@@ -101,7 +101,7 @@ SUITES = {
     "schema_merges": sql("schema_merges::", CASES=60),
     "merge_graphs": sql("merge_graphs::", CASES=30),
     "virtual_merges": sql("virtual_merges::", CASES=40),
-    "followed_files": sql("followed_files::random_"),
+    "followed_files": sql("followed_files::random_", max_scale=8, SCALE=1),
     "fast_forwards": sql("merge_options::random_"),
     "migrations": sql("migrations::random_"),
     "clones": sql("clones::random_"),

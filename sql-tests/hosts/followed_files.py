@@ -75,14 +75,107 @@ def a_connection_per_request():
     create().close()
     with Service():
         assert not WAL.exists() and not SHM.exists(), "the follower creates none of the application's files"
-        for n in range(300):
+        for _ in range(300):
             with contextlib.closing(connect()) as db:
                 db.execute(fill(10, 3000))
-            if n % 10 == 0:
-                catch_up()
-        assert kinds(1) == ["transaction"] * 300
-        assert WAL.stat().st_size < 1500 * FRAME, "3,000 pages were written"
+            assert not WAL.exists() and not SHM.exists()
         assert_equal_to_file()
+
+
+def a_deleted_wal_is_read():
+    create().close()
+    with Service() as follower:
+        for locking_mode in ["NORMAL", "EXCLUSIVE"] * 5:
+            db = connect()
+            db.executescript(f"PRAGMA locking_mode = {locking_mode}; SELECT count(*) FROM t")
+            catch_up()
+            with follower.suspended():
+                db.executescript(f"{fill(1)}; {fill(1)}; PRAGMA cache_size = 5; BEGIN; {fill(100)}")
+                db.close()
+                assert not WAL.exists() and not SHM.exists()
+        assert kinds(1) == ["transaction"] * 20
+        assert_equal_to_file()
+
+
+def a_wal_without_an_index():
+    for vfs in "unix", "unix-dotfile", "unix-excl":
+        db = create("locking_mode = EXCLUSIVE", "cache_size = 5", name=f"app.db?vfs={vfs}")
+        with Service():
+            for mode in "PASSIVE", "TRUNCATE", "RESTART":
+                db.executescript(f"{fill(1)}; {fill(1)}; BEGIN; {fill(100)}")
+                catch_up()
+                db.execute("ROLLBACK")
+                assert contents(store()) == contents(db) and not SHM.exists()
+                db.execute(f"PRAGMA wal_checkpoint({mode})")
+                catch_up()
+            assert kinds(1) == ["transaction"] * 6
+        db.close()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def an_invalid_commit_without_an_index():
+    db = create("locking_mode = EXCLUSIVE")
+    with Service() as follower:
+        with follower.suspended():
+            end = WAL.stat().st_size
+            db.execute(fill(10))
+            overwrite(WAL, bytes(16), end + 8)
+        fails(catch_up, "without valid checksums")
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        assert kinds(1) == ["resync"] and contents(store()) == contents(db)
+
+
+def a_wal_that_is_deleted_in_use():
+    db = create()
+    with Service():
+        WAL.unlink(), SHM.unlink()
+        db.execute(fill(1))
+        fails(catch_up, "its WAL has been deleted")
+        db.close()
+        assert_equal_to_file()
+
+
+def the_closed_file_is_the_applications():
+    def use():
+        db = connect(timeout=0)
+        db.executescript(f"PRAGMA journal_mode = wal; CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v); {fill(50)}")
+        catch_up()
+        return db
+
+    create().close()
+    with Service() as follower:
+        for step in (
+            "db().execute(\"VACUUM INTO 'new.db'\"); os.rename('new.db', 'app.db')",
+            "os.remove('app.db'); db().executescript('PRAGMA journal_mode = wal; CREATE TABLE u(v)')",
+            "assert db().execute('PRAGMA journal_mode = delete').fetchall() == [('delete',)]",
+            "db().executescript('PRAGMA locking_mode = EXCLUSIVE; DELETE FROM t')",
+        ):
+            db = use()
+            with follower.suspended():
+                db.close()
+                assert sorted(pathlib.Path().glob("app.db-*")) == [] and elsewhere(step).stderr == b""
+            assert_equal_to_file()
+
+
+def a_comparison_beside_commits():
+    """The writer never pauses for as long as a comparison takes."""
+    for journal_mode in "wal", "delete":
+        with contextlib.closing(create(journal_mode=journal_mode)) as db:
+            db.executescript(f"{fill(12_000, 3000)}; UPDATE t SET v = 0 WHERE id IN (1, 12000)")
+        program = "import time\nwhile not os.path.exists('stop'): c = db(); "
+        program += "c.executescript('BEGIN; UPDATE t SET v = v + 1 WHERE id IN (1, 12000)'); time.sleep(0.005); c.commit(); c.close()"
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            writer = pool.submit(elsewhere, program)
+            try:
+                with Service():
+                    eventually(lambda: kinds().count("transaction") > 20)
+            finally:
+                pathlib.Path("stop").touch()
+            assert writer.result().stderr == b""
+        for version in range(1, 21):
+            assert value(connect(f"{STORE}?vfs=maniac&at={version}"), "SELECT count(DISTINCT v) FROM t WHERE id IN (1, 12000)") == 1
+        assert_equal_to_file()
+        subprocess.run("rm -r app.db* stop", shell=True, check=True)
 
 
 def a_commit_whose_fsync_failed():
@@ -229,6 +322,7 @@ def an_overwrite_beside_a_checkpointed_wal():
         db.executescript("INSERT INTO t VALUES (1, 'old'); CREATE TABLE u(v)")
     shutil.copy("app.db", "old.db")
     db = connect()
+    value(db, "SELECT count(*) FROM t")
     with Service() as follower:
         for writes_again in (False, True, False):
             elsewhere("db().execute('UPDATE t SET v = random()')")
@@ -246,7 +340,7 @@ def an_overwrite_beside_a_checkpointed_wal():
 
 def overlapping_writers():
     """Three writers never pause at the same time. The WAL must restart anyway."""
-    create().close()
+    keeps_the_wal = create()
     generations = set()
 
     def restarts():
@@ -263,6 +357,7 @@ def overlapping_writers():
             pathlib.Path("stop").touch()
         assert [writer.result().stderr for writer in writers] == [b""] * 3
         assert os.path.getsize(WAL) <= 1 << 30
+        keeps_the_wal.close()
         assert_equal_to_file()
 
 
@@ -270,7 +365,7 @@ def an_unfinished_copy():
     with contextlib.closing(create(name="whole.db")) as db:
         db.execute(fill(100))
     pathlib.Path("app.db").write_bytes(pathlib.Path("whole.db").read_bytes()[: 5 * 4096])
-    assert "shorter than its header says" in maniac("follow", "app.db", code=5)
+    assert "shorter than its header says" in maniac("follow", "app.db", "--once", code=5)
     assert not os.path.exists(STORE)
 
 
@@ -359,10 +454,12 @@ def a_rollback_journal():
             db.execute(fill(1))
             catch_up()
         db.executescript(f"BEGIN; {fill(500)}; UPDATE t SET v = 0")
-        fails(catch_up, "keeps it locked exclusively")
+        assert kinds(1) == ["transaction"] * 3, "spilled pages are not committed"
         db.execute("ROLLBACK")
         elsewhere(f"c = db(); c.executescript('PRAGMA cache_size = 20; BEGIN; UPDATE t SET v = 0; {fill(500)}'); os._exit(0)")
-        fails(catch_up, "hot journal")
+        assert kinds(1) == ["transaction"] * 3
+        maniac("follow", "app.db", "--once", "--store", "new.maniac")
+        assert contents(connect("new.maniac?vfs=maniac")) == contents(store()) and os.path.exists("app.db-journal")
         assert value(db, "SELECT count(*) FROM t") == 3
         assert kinds(1) == ["transaction"] * 3
         db.executescript(f"PRAGMA journal_mode = wal; {fill(1)}")
@@ -370,9 +467,98 @@ def a_rollback_journal():
         assert value(store(), "SELECT journal_mode FROM maniac_follower") == "wal"
 
 
+def a_journal_says_what_to_read():
+    def bytes_read():
+        return int(pathlib.Path(f"/proc/{follower.process.pid}/io").read_text().split()[1])
+
+    for auto_vacuum in 0, 1:
+        db = create("secure_delete = OFF", f"auto_vacuum = {auto_vacuum}", journal_mode="delete")
+        db.executescript(f"{fill(4000, 3000)}; DELETE FROM t WHERE id > 3000")
+        with Service() as follower:
+            before = bytes_read()
+            for sql in [fill(2, 20_000), "DELETE FROM t WHERE id >= (SELECT max(id) - 2 FROM t)"] * 10:
+                db.executescript(f"BEGIN; {sql}")
+                catch_up()
+                db.execute("COMMIT")
+            assert kinds(1) == ["transaction"] * 20
+            assert bytes_read() - before < os.path.getsize("app.db") / 2
+            assert_equal_to_file()
+        db.close()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def exclusive_locking_with_a_journal():
+    for journal_mode in "delete", "truncate", "persist":
+        db = create("locking_mode = EXCLUSIVE", "cache_size = 5", journal_mode=journal_mode)
+        with Service():
+            for _ in range(3):
+                db.execute(fill(30))
+                committed = contents(db)
+                db.executescript("BEGIN; UPDATE t SET v = randomblob(900)")
+                assert catch_up() and contents(store()) == committed
+                db.execute("COMMIT")
+                assert catch_up() and contents(store()) == contents(db)
+        db.close()
+        subprocess.run("rm -r app.db*", shell=True, check=True)
+
+
+def an_unprovable_state():
+    db = create("cache_size = 5", name="app.db?vfs=unix-dotfile", journal_mode="memory")
+    db.execute(fill(100))
+    with Service():
+        db.executescript("BEGIN; UPDATE t SET v = zeroblob(900)")
+        fails(catch_up, "--enable-wal")
+        assert maniac_json("status", "app.db", code=3)["follower"]["state"] == "error"
+        assert "lock" in maniac("follow", "app.db", "--once", "--enable-wal", code=1)
+        db.execute("ROLLBACK")
+        assert kinds(1) == []
+        db.close()
+        maniac("follow", "app.db", "--once", "--enable-wal")
+        assert maniac_json("status", "app.db")["follower"]["journal_mode"] == "wal"
+        assert_equal_to_file()
+
+
+def the_checks_are_repeated():
+    create().close()
+    original = read("app.db")
+    os.symlink("app.db", "link.db")
+    with Service("follow", "link.db"), contextlib.closing(store()) as db:
+        for change, text in [
+            (": >app.db", "it is empty"),
+            ("touch app.db-tshm", "Turso"),
+            ("yes | dd of=app.db bs=32 seek=1 count=9 conv=notrunc status=none", "encrypted"),
+            ("cp app.db other.db; ln -sf other.db link.db", "now leads to"),
+        ]:
+            subprocess.run(change, shell=True, check=True)
+            eventually(lambda: text in (value(db, "SELECT last_error FROM maniac_follower") or ""))
+            maniac("status", STORE, code=3)
+            subprocess.run("rm -f app.db-tshm; ln -sf app.db link.db; cat >app.db", shell=True, input=original, check=True)
+            assert kinds(1) == []
+
+
+def a_write_without_an_event():
+    create(journal_mode="delete").close()
+    os.mkdir("elsewhere")
+    os.link("app.db", "elsewhere/app.db")
+    with Service():
+        for rows in 1, 2:
+            connect("elsewhere/app.db").execute(fill(1))
+            eventually(lambda: value(store(), "SELECT count(*) FROM t") == rows)
+
+
+def another_mount_point():
+    create().close()
+    os.mkdir("mount")
+    with Service():
+        script = f"mount --bind . mount && {MANIAC} log mount/app.db && {MANIAC} follow mount/app.db --once"
+        subprocess.run(["unshare", "-rm", "sh", "-c", script], check=True)
+        shutil.copy("app.db", "mount/app.db")
+        assert "another file" in maniac("follow", "mount/app.db", "--store", STORE, code=1)
+
+
 def refusals():
     def refused(text, code=1):
-        assert text in maniac("follow", "app.db", code=code), text
+        assert text in maniac("follow", "app.db", "--once", code=code), text
         assert not os.path.exists(STORE)
         subprocess.run("rm -f app.db*", shell=True, check=True)
 
@@ -385,7 +571,10 @@ def refusals():
     create().close()
     overwrite("app.db", bytes([255, 255]), 18)
     refused("MVCC")
-    db = create("locking_mode = EXCLUSIVE")
+    create().close()
+    overwrite("app.db", bytes(range(100, 200)), 32)
+    refused("encrypted")
+    db = create("locking_mode = EXCLUSIVE", journal_mode="memory")
     refused("locked exclusively", code=5)
     db.close()
 

@@ -56,8 +56,61 @@ fn the_application_is_not_harmed() {
 }
 
 #[test]
-fn a_rollback_journal_is_followed_by_comparing() {
-    run_cases("followed_files.py", &["a_rollback_journal"]);
+fn a_rollback_journal_is_followed() {
+    run_cases(
+        "followed_files.py",
+        &["a_rollback_journal", "a_journal_says_what_to_read", "exclusive_locking_with_a_journal"],
+    );
+}
+
+#[test]
+fn the_last_close_deletes_the_wal() {
+    run_cases("followed_files.py", &["a_deleted_wal_is_read", "the_closed_file_is_the_applications"]);
+}
+
+#[test]
+fn a_wal_needs_no_index() {
+    run_cases("followed_files.py", &["a_wal_without_an_index", "an_invalid_commit_without_an_index"]);
+}
+
+#[test]
+fn a_comparison_survives_commits() {
+    run_cases("followed_files.py", &["a_comparison_beside_commits"]);
+}
+
+#[test]
+fn a_stale_store_is_unhealthy() {
+    run_cases("followed_files.py", &["an_unprovable_state", "a_wal_that_is_deleted_in_use", "the_checks_are_repeated"]);
+}
+
+#[test]
+fn a_file_has_several_paths() {
+    run_cases("followed_files.py", &["a_write_without_an_event", "another_mount_point"]);
+}
+
+#[test]
+fn random_twins_have_a_wal() {
+    run_cases("followed_twins.py", &["wal"]);
+}
+
+#[test]
+fn random_twins_have_a_rollback_journal() {
+    run_cases("followed_twins.py", &["delete"]);
+}
+
+#[test]
+fn random_twins_switch_modes() {
+    run_cases("followed_twins.py", &["all_modes"]);
+}
+
+#[test]
+fn random_twins_have_no_file_events() {
+    run_cases("followed_twins.py", &["without_events"]);
+}
+
+#[test]
+fn random_corruption_of_logs_is_read_as_by_sqlite() {
+    run_cases("followed_logs.py", &["wal", "journal"]);
 }
 
 #[test]

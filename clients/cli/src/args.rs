@@ -150,6 +150,9 @@ pub struct Follow {
     /// How much history to keep; the store remembers it [default: 7 days]
     #[arg(long, value_name = "DURATION")]
     pub retention: Option<String>,
+    /// First switch the file to WAL mode, which it remembers
+    #[arg(long)]
+    pub enable_wal: bool,
     /// Record the file's current state, and exit
     #[arg(long)]
     pub once: bool,

@@ -5,6 +5,7 @@ mod cluster;
 mod context;
 mod failure;
 mod history;
+mod journal_mode;
 mod maintenance;
 mod merge;
 mod migrate;

@@ -46,7 +46,10 @@ pub struct Service {
 }
 
 pub fn follow(context: &Context, args: Follow) -> Result {
-    let Follow { file, store, replace, remote, options, retention, once } = args;
+    let Follow { file, store, replace, remote, options, retention, enable_wal, once } = args;
+    if enable_wal {
+        crate::journal_mode::enable_wal(&file)?;
+    }
     let service = Service {
         file: Some(file),
         store,

@@ -5,14 +5,11 @@ use std::path::{Path, PathBuf};
 use maniac_disk::os::Os;
 use maniac_disk::{Disk, Stat};
 
-use crate::database_file::{AppFile, with_suffix};
+use crate::files::app_file::{AppFile, Role};
+use crate::files::events::time_to_next_tick;
 
 /// The byte of the `-shm` file that a writer locks (<https://sqlite.org/walformat.html>).
 const WRITE_LOCK: u64 = 120;
-/// Two writes within this time may leave the same change time.
-const CLOCK_TICK_NS: i128 = 50_000_000;
-/// Replaces `CLOCK_TICK_NS` on a file system that records whole seconds.
-const COARSE_CLOCK_TICK_NS: i128 = 2_000_000_000;
 
 /// The metadata of a database file and its WAL.
 ///
@@ -27,15 +24,12 @@ impl FileFingerprint {
     /// Returns `None` if a later commit might leave the metadata as it is: the file has just been
     /// written, or a transaction may have written its frames and not yet published them.
     pub fn take(file: &Path) -> Option<FileFingerprint> {
-        let now_ns = i128::from(Os.now_ms()) * 1_000_000;
+        let now_ms = Os.now_ms();
         let resolved = Os.resolve(file).ok()?;
-        let paths = [file.to_owned(), with_suffix(&resolved, "-wal")];
+        let paths = [file.to_owned(), Role::Wal.path(&resolved)];
         let stats = stats(&paths);
-        let is_recent = |stat: &Stat| {
-            let tick = if stat.changed_ns % 1_000_000_000 == 0 { COARSE_CLOCK_TICK_NS } else { CLOCK_TICK_NS };
-            (now_ns - stat.changed_ns).abs() < tick
-        };
-        let writer = match AppFile::open(with_suffix(&resolved, "-shm")).ok()? {
+        let is_recent = |stat: &Stat| !time_to_next_tick(stat, now_ms).is_zero();
+        let writer = match AppFile::open(&resolved, Role::Index).ok()? {
             Some(index) => index.other_lock(WRITE_LOCK..WRITE_LOCK + 1).ok()?,
             None => None,
         };

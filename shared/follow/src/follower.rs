@@ -3,8 +3,6 @@
 use std::io::ErrorKind::AlreadyExists;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
@@ -12,8 +10,11 @@ use maniac_disk::os::{Os, create_directory_like};
 use maniac_disk::{Disk, Open};
 use maniac_store::{KeyChoice, OpenOptions, Store, Task, TaskLock};
 
-use crate::database_file::{DatabaseFile, with_suffix};
 use crate::error::FollowError;
+use crate::files::app_file::with_suffix;
+use crate::files::database::DatabaseFile;
+use crate::location::Location;
+use crate::scheduler::Scheduled;
 use crate::status_file::StatusFile;
 use crate::worker::Worker;
 
@@ -46,24 +47,23 @@ pub fn open_store(file: &Path, directory: &Path, key: &KeyChoice) -> Result<Arc<
     }
 }
 
-/// Returns the resolved path of a file that can be followed.
-fn check_format(file: &Path) -> Result<PathBuf, FollowError> {
+fn check_format(file: &Path) -> Result<(), FollowError> {
     let path = Os.resolve(file).map_err(FollowError::io(file, "find"))?;
     if !is_plain_file(&path) {
         return Err(FollowError::refused(file, "it is a directory, and not an SQLite file"));
     }
     match DatabaseFile::open(&path).and_then(|database| database.header()) {
-        Ok(_) | Err(FollowError::Busy { .. }) => Ok(path),
+        Ok(_) | Err(FollowError::Busy { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// A thread that follows a file, or stands by while another one does. Dropping it stops the thread.
+/// Follows a file in the background, or stands by while another follower does. Dropping it records
+/// the last transactions and stops.
 pub struct FileFollower {
     store: Arc<Store>,
     path: PathBuf,
-    is_stopping: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
+    worker: Arc<Scheduled<Worker>>,
 }
 
 impl FileFollower {
@@ -74,29 +74,31 @@ impl FileFollower {
     /// # Errors
     /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
     pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileFollower, FollowError> {
-        let (path, followed) = (check_format(file)?, store.followed_file().path()?);
-        if followed.as_ref() != Some(&path) {
-            let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));
-            let advice = "Choose another store, or replace its content: maniac follow --replace";
-            match followed {
-                _ if store.is_replica() => return refuse("belongs to a cluster or a bucket. Choose another store"),
-                Some(other) if is_running(store)? => return refuse(&format!("is following {}", other.display())),
-                _ if replaces => {}
-                // The file and its store have been moved or copied together.
-                Some(_) if default_store(&path) == store.path() => {}
-                Some(other) => return refuse(&format!("follows {}. {advice}", other.display())),
-                None if store.branch_head(BranchId::MAIN)? == Version(0) => {}
-                None => return refuse(&format!("has data, and follows no file. {advice}")),
-            }
-            store.followed_file().set_path(Some(&path))?;
+        check_format(file)?;
+        let (location, status) = (Location::of(file)?, StatusFile::open(store, Open::Create)?);
+        let (path, is_running) = (location.path.clone(), is_running(store)?);
+        let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));
+        let advice = "Choose another store, or replace its content: maniac follow --replace";
+        match store.followed_file().path()? {
+            Some(other) if location.is_same_file(&other, &status)? => {}
+            _ if store.is_replica() => return refuse("belongs to a cluster or a bucket. Choose another store"),
+            Some(other) if is_running => return refuse(&format!("is following another file, {}", other.display())),
+            _ if replaces => {}
+            // The file has been restored, or moved or copied together with its store.
+            Some(other) if other == path || default_store(&path) == store.path() => {}
+            Some(other) => return refuse(&format!("follows {}. {advice}", other.display())),
+            None if store.branch_head(BranchId::MAIN)? == Version(0) => {}
+            None => return refuse(&format!("has data, and follows no file. {advice}")),
         }
-        let is_stopping = Arc::new(AtomicBool::new(false));
-        let worker =
-            Worker::new(store.clone(), path.clone(), StatusFile::open(store, Open::Create)?, is_stopping.clone());
-        let run = move || worker.run().unwrap_or_else(|error| tracing::warn!(%error, "following ended"));
-        let thread = thread::Builder::new().name("maniac-follow".into()).spawn(run);
-        let thread = Some(thread.map_err(FollowError::io(file, "start a thread for"))?);
-        Ok(FileFollower { store: store.clone(), path, is_stopping, thread })
+        if !is_running {
+            location.save(store, &status)?;
+        }
+        let worker = Scheduled::start(|waker| Worker::new(store.clone(), location, status, waker));
+        Ok(FileFollower {
+            store: store.clone(),
+            path,
+            worker: worker.map_err(FollowError::io(file, "start a thread for"))?,
+        })
     }
 
     /// Returns true if this follower has been started for `file`, and has not ended.
@@ -105,7 +107,7 @@ impl FileFollower {
     }
 
     fn is_alive(&self) -> bool {
-        self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+        self.worker.is_alive()
     }
 
     /// Waits until the store has every transaction that was committed to the file before the call.
@@ -114,13 +116,18 @@ impl FileFollower {
     /// `Reported` if the file cannot be followed at present, `Timeout` after `timeout` without
     /// progress, and `Interrupted` if `on_progress` returns false. The follower keeps trying.
     pub fn catch_up(&self, timeout: Duration, on_progress: OnProgress<'_>) -> Result<(), FollowError> {
-        if wait(&self.store, timeout, on_progress, &|| Ok(self.is_alive()))? { Ok(()) } else { self.check() }
+        let has_follower = || {
+            self.worker.wake(true);
+            Ok(self.is_alive())
+        };
+        self.store.check_process()?;
+        if wait(&self.store, timeout, on_progress, &has_follower)? { Ok(()) } else { self.check() }
     }
 
     /// Returns the follower's current error, without waiting.
     ///
     /// # Errors
-    /// `Reported` if the file cannot be followed at present, and `Refused` if the thread has ended.
+    /// `Reported` if the file cannot be followed at present, and `Refused` if following has ended.
     pub fn check(&self) -> Result<(), FollowError> {
         if !self.is_alive() {
             return Err(FollowError::refused(&self.path, "its store was deleted, or has stopped following it"));
@@ -131,15 +138,12 @@ impl FileFollower {
 
 impl Drop for FileFollower {
     fn drop(&mut self) {
-        self.is_stopping.store(true, Ordering::Release);
-        let thread = self.thread.take();
         if self.store.check_process().is_err() {
-            // A forked child does not have the thread.
-            return std::mem::forget(thread);
+            // The watches and the locks belong to the parent of this forked child.
+            return std::mem::forget(self.worker.clone());
         }
-        self.store.interrupt();
-        if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the follower's thread panicked");
+        if let Some(worker) = self.worker.stop() {
+            worker.finish();
         }
     }
 }

@@ -1,29 +1,29 @@
 //! Records the transactions of a plain SQLite file as versions of a store.
 //!
 //! ```text
-//!   app.db-wal ──WalReader──> FrameQueue ──┐
-//!                                          ├──> PageWriter ──> the store's main branch
-//!   app.db ──────comparison of all pages ──┘
+//!   inotify ──Watcher──> FileEvents ─┬─> WalReader ──────┐
+//!                                    └─> RollbackReader ─┴─> Recorder ──> the store's main branch
 //! ```
 //!
-//! The crate opens the application's files read-only, takes only shared locks, and needs no SQLite
-//! library. The layouts and locks are those of <https://sqlite.org/fileformat.html> and
+//! The crate opens the application's files read-only, never locks the database file, and needs no
+//! SQLite library. The layouts and locks are those of <https://sqlite.org/fileformat.html> and
 //! <https://sqlite.org/walformat.html>. Design note 086 explains the protocol.
 
 #![warn(missing_docs)]
 
-mod comparison;
-mod database_file;
 mod error;
+mod files;
 mod fingerprint;
 mod follower;
-mod frame_queue;
+mod location;
+mod poll;
+mod recorder;
 mod relation;
-mod rollback_reader;
+mod rollback;
+mod scheduler;
+mod session;
 mod status_file;
-mod wal_file;
-mod wal_index;
-mod wal_reader;
+mod wal;
 mod worker;
 
 pub use error::FollowError;

@@ -23,6 +23,7 @@ mod at {
     pub const IS_WAL: usize = 40;
     /// UTF-8, up to a zero byte.
     pub const ERROR: usize = 41;
+    pub const DIRECTORY: usize = 4080;
 }
 
 pub struct Status {
@@ -32,11 +33,13 @@ pub struct Status {
     /// When the follower was last active, in milliseconds since the Unix epoch.
     pub heartbeat_ms: i64,
     pub is_wal: bool,
+    /// The device and the inode of the followed file's directory.
+    pub directory: (u64, u64),
     pub error: Option<FollowError>,
 }
 
 pub struct StatusFile {
-    path: PathBuf,
+    pub path: PathBuf,
     file: Box<dyn File>,
 }
 
@@ -47,13 +50,13 @@ impl StatusFile {
         Ok(StatusFile { path, file })
     }
 
-    /// Asks the follower to catch up, and returns the number that its answer must reach.
+    /// Asks the follower to catch up, and returns the number that its answer must reach. Closing
+    /// the handle of the lock raises the file event that wakes the follower.
     pub fn request(&self, store: &Store) -> Result<u64> {
         let locks = store.disk().locks(&self.path).map_err(FollowError::io(&self.path, "open"))?;
         locks.lock(0).map_err(FollowError::io(&self.path, "lock"))?;
         let request = self.last_request()? + 1;
         self.write(&request.to_le_bytes(), at::REQUEST)?;
-        store.interrupt();
         Ok(request)
     }
 
@@ -79,9 +82,13 @@ impl StatusFile {
         self.write(&[u8::from(is_wal)], at::IS_WAL)
     }
 
+    pub fn set_directory(&self, (device, inode): (u64, u64)) -> Result<()> {
+        self.write([device.to_le_bytes(), inode.to_le_bytes()].as_flattened(), at::DIRECTORY)
+    }
+
     /// Sets the error. An empty message clears it.
     pub fn set_error(&self, message: &str) -> Result<()> {
-        let message = &message[..message.floor_char_boundary(MAX_BYTES - at::ERROR - 1)];
+        let message = &message[..message.floor_char_boundary(at::DIRECTORY - at::ERROR - 1)];
         self.write(&[message.as_bytes(), &[0]].concat(), at::ERROR)
     }
 
@@ -94,6 +101,7 @@ impl StatusFile {
             progress: (number(at::COMPARED_BYTES), number(at::TOTAL_BYTES)),
             heartbeat_ms: number(at::HEARTBEAT) as i64,
             is_wal: bytes[at::IS_WAL] == 1,
+            directory: (number(at::DIRECTORY), number(at::DIRECTORY + 8)),
             error: error.map(String::from_utf8_lossy).map(|error| {
                 let (kind, message) = Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));
                 FollowError::Reported { kind, message: message.to_owned() }

@@ -1,248 +1,331 @@
-//! The follower's thread: polls the file, commits its transactions, and retries after failures.
+//! Decides when a follower polls, compares and retries, and publishes its state.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use maniac_connection::PageWriter;
 use maniac_store::{Store, Task, TaskLock};
 
-use crate::comparison::Progress;
-use crate::database_file::DatabaseFile;
 use crate::error::{FollowError, Result};
-use crate::frame_queue::{FrameQueue, Poll};
-use crate::rollback_reader::RollbackReader;
+use crate::files::database::{DatabaseHeader, check_writers};
+use crate::files::events::{CLOCK_TICK, FileEvents};
+use crate::location::Location;
+use crate::poll::{Attempt, Poll, Stop};
+use crate::recorder::Recorder;
+use crate::scheduler::{Job, MIN_POLL_INTERVAL, Next, Waker};
+use crate::session::Session;
 use crate::status_file::StatusFile;
-use crate::wal_reader::WalReader;
 
-/// A commit updates only shared memory, so the follower has to poll. The interval is this fraction
-/// of the time since the last commit, within the two limits.
-const IDLE_TIME_PER_INTERVAL: u32 = 100;
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A commit to a WAL ends in shared memory, after its last file event, so the follower also polls.
+/// The interval is this fraction of the time since that event.
+const IDLE_TIME_PER_INTERVAL: u32 = 10;
+/// The longest interval for a file without events.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A follower gives up its thread after this time without a change.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval for checking the store's location and its upload settings, and for the heartbeat.
-const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A file that cannot be read for this long is reported as an error.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum delay after an error. It is longer if the failed attempt was slow.
+/// The interval of the heartbeat, and for repeating the checks of the start.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// If no committed state can be proved for this long, the follower reports an error.
+const STALE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum delay after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const DELAY_PER_ATTEMPT_TIME: u32 = 4;
+/// The pause after a comparison is this multiple of its duration, unless a caller waits.
+const PAUSE_FACTOR: u32 = 4;
 /// The time for which a stopping follower records the remaining transactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-enum Reader {
-    Wal(Box<WalReader>),
-    Rollback(RollbackReader),
+/// The follower's side of the status file.
+struct Reporter {
+    status: StatusFile,
+    /// The newest request that has been answered.
+    answered: u64,
+    /// A request, and the number of polls after which it is served.
+    pending: Option<(u64, usize)>,
+    /// The time of the first failure since the follower was last current.
+    stale_since: Option<Instant>,
+    /// The error that the status file has, which is unknown at first.
+    message: Option<String>,
 }
 
-/// The open files and locks of one uninterrupted period of following.
-struct Session {
-    reader: Reader,
-    queue: FrameQueue,
-    writer: PageWriter,
-    files_examined: Instant,
-    /// A request that is answered when the queue has been applied up to a position.
-    pending: Option<(u64, u64)>,
-}
-
-impl Session {
-    fn open(store: &Arc<Store>, path: &Path, status: &StatusFile, progress: Progress<'_>) -> Result<Session> {
-        let database = DatabaseFile::open(path)?;
-        let (header, page_size) = (database.header()?, store.page_size() as usize);
-        if let Some(header) = header.filter(|header| page_size != 0 && header.page_size != page_size) {
-            let reason = format!(
-                "its pages now have {} bytes, and those of {} have {page_size}. Follow it into a new store",
-                header.page_size,
-                store.path().display()
-            );
-            return Err(FollowError::refused(path, reason));
+impl Reporter {
+    fn answer(&mut self, store: &Store, request: u64) -> Result<()> {
+        if self.answered != request {
+            self.status.answer(store, request)?;
         }
-        let file_page_size = header.map(|header| header.page_size);
-        let (header, mut writer) = (header.filter(|header| header.is_wal), PageWriter::new(store)?);
-        status.set_wal(header.is_some())?;
-        let reader = match header {
-            Some(header) => Reader::Wal(Box::new(WalReader::open(database, header.page_size, &mut writer, progress)?)),
-            None => Reader::Rollback(RollbackReader::new(database, file_page_size)),
-        };
-        Ok(Session { reader, queue: FrameQueue::default(), writer, files_examined: Instant::now(), pending: None })
-    }
-
-    fn poll(&mut self, progress: Progress<'_>, is_awaited: bool) -> Result<Poll> {
-        match &mut self.reader {
-            Reader::Rollback(reader) => reader.poll(&mut self.writer, progress, is_awaited),
-            Reader::Wal(reader) => {
-                let examines_files = is_awaited || self.files_examined.elapsed() >= MAX_POLL_INTERVAL;
-                if examines_files {
-                    self.files_examined = Instant::now();
-                }
-                reader.poll(&mut self.queue, examines_files)
-            }
-        }
-    }
-
-    fn apply_all(&mut self) -> Result<()> {
-        while !self.queue.is_empty() {
-            self.queue.apply_next(&mut self.writer)?;
-        }
+        (self.answered, self.pending) = (request, None);
         Ok(())
+    }
+
+    /// Returns true if the message is new.
+    fn set_error(&mut self, message: String) -> Result<bool> {
+        let is_new = self.message.as_ref() != Some(&message);
+        if is_new {
+            self.status.set_error(&message)?;
+            self.message = Some(message);
+        }
+        Ok(is_new)
+    }
+
+    fn stale_time(&self) -> Duration {
+        self.stale_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
 pub struct Worker {
     store: Arc<Store>,
-    path: PathBuf,
-    status: StatusFile,
-    is_stopping: Arc<AtomicBool>,
+    location: Location,
+    reporter: Reporter,
+    events: FileEvents,
     session: Option<Session>,
-    /// The newest request that has been answered.
-    answered: u64,
-    last_change: Instant,
-    busy_since: Option<Instant>,
-    /// The error that the status file has, which is unknown at first.
-    reported: Option<String>,
+    recorder: Option<Recorder>,
+    /// What the last session has left for the next.
+    recorded: Option<DatabaseHeader>,
+    /// The time that the newest comparison has spent reading pages, and when it last did so.
+    comparison_time: Duration,
+    compared_at: Instant,
+    next_check: Instant,
+    /// `None` while the follower stands by. It is released after the recorder's write lock.
+    lock: Option<TaskLock>,
 }
 
-impl Worker {
-    pub fn new(store: Arc<Store>, path: PathBuf, status: StatusFile, is_stopping: Arc<AtomicBool>) -> Worker {
-        let last_change = Instant::now();
-        let (session, busy_since, reported) = (None, None, None);
-        Worker { store, path, status, is_stopping, session, answered: 0, last_change, busy_since, reported }
-    }
-
-    /// Stands by until no other follower runs. Then follows until it is stopped, or until the store
-    /// is deleted or no longer names the file.
-    pub fn run(mut self) -> Result<()> {
-        let _lock = loop {
-            if self.is_stopping() || !self.is_wanted()? {
-                return Ok(());
-            }
-            match TaskLock::take(&**self.store.disk(), self.store.path(), Task::FollowFile)? {
-                Some(lock) => break lock,
-                None => drop(self.store.wait_until(Some(STANDBY_INTERVAL), || self.is_stopping())?),
-            }
-        };
-        tracing::info!(file = %self.path.display(), "following started");
-        let mut next_check = Instant::now();
-        while !self.is_stopping() {
-            if Instant::now() >= next_check {
-                next_check = Instant::now() + STORE_CHECK_INTERVAL;
-                if !self.is_wanted()? {
-                    self.session = None;
-                    return Ok(());
-                }
-                self.status.heartbeat(&self.store)?;
-                if let Err(error) = maniac_remote::resume(&self.store) {
-                    tracing::warn!(%error, "cannot start the uploader");
-                }
-            }
-            let (request, start) = (self.status.last_request()?, Instant::now());
-            let pause = self.step(request).unwrap_or_else(|error| self.handle_error(&error, request, start.elapsed()));
-            if !pause.is_zero() {
-                let has_request = || self.status.last_request().is_ok_and(|newest| newest != request);
-                self.store.wait_until(Some(pause), || self.is_stopping() || has_request())?;
-            }
-        }
-        self.finish()
-    }
-
-    fn is_stopping(&self) -> bool {
-        self.is_stopping.load(Ordering::Acquire)
-    }
-
-    fn is_wanted(&self) -> Result<bool> {
-        Ok(self.store.is_in_place() && self.store.followed_file().path()?.as_ref() == Some(&self.path))
-    }
-
-    /// Polls once, and applies one chunk. Returns the time to pause.
-    fn step(&mut self, request: u64) -> Result<Duration> {
-        let (store, status, is_stopping) = (&self.store, &self.status, &self.is_stopping);
-        let progress = |done, total| match is_stopping.load(Ordering::Acquire) {
-            true => Err(FollowError::Interrupted),
-            false => status.set_progress(done, total).and_then(|()| status.heartbeat(store)),
-        };
-        let session = match &mut self.session {
-            Some(session) => session,
-            None => self.session.insert(Session::open(&self.store, &self.path, status, &progress)?),
-        };
-        let is_awaited = request != self.answered && session.pending.is_none();
-        let polled = session.poll(&progress, is_awaited);
-        if !matches!(polled, Ok(Poll::Current | Poll::Deferred)) {
-            session.apply_all()?;
-        }
-        let polled = polled?;
-        if polled == Poll::Gap {
-            tracing::info!(file = %self.path.display(), "the file must be compared again");
-            self.session = None;
-            return Ok(MIN_POLL_INTERVAL);
-        }
-        if is_awaited && polled == Poll::Current {
-            session.pending = Some((request, session.queue.end()));
-        }
-        if !session.queue.is_empty() {
-            session.queue.apply_next(&mut session.writer)?;
-            self.last_change = Instant::now();
-        }
-        let is_idle = session.queue.is_empty();
-        let served = session.pending.take_if(|(_, position)| session.queue.has_applied(*position));
-        if polled == Poll::Current {
-            self.busy_since = None;
-            self.report(String::new())?;
-        }
-        served.map_or(Ok(()), |(request, _)| self.answer(request))?;
-        Ok(match is_idle && request == self.answered {
-            true => (self.last_change.elapsed() / IDLE_TIME_PER_INTERVAL).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL),
-            false => Duration::ZERO,
+impl Job for Worker {
+    fn step(&mut self) -> Next {
+        self.try_step().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot update the follower's state");
+            self.close_session();
+            Next::After(RETRY_DELAY)
         })
     }
 
-    fn answer(&mut self, request: u64) -> Result<()> {
-        if std::mem::replace(&mut self.answered, request) == request {
-            Ok(())
-        } else {
-            self.status.answer(&self.store, request)
+    fn has_work(&mut self) -> bool {
+        let mut is_idle = || -> Result<bool> {
+            if self.session.is_none() {
+                return Ok(
+                    self.is_wanted()? && TaskLock::is_taken(&**self.store.disk(), self.store.path(), Task::FollowFile)?
+                );
+            }
+            let is_unchanged = self.check_store()? && self.check_file().is_ok() && self.events.is_empty();
+            let is_awaited = self.reporter.status.last_request()? != self.reporter.answered;
+            Ok(is_unchanged && !is_awaited && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
+        };
+        !is_idle().unwrap_or(false)
+    }
+}
+
+impl Worker {
+    pub fn new(store: Arc<Store>, location: Location, status: StatusFile, waker: Waker) -> Worker {
+        Worker {
+            store,
+            events: FileEvents::new(&location.path, &status.path, waker),
+            location,
+            reporter: Reporter { status, answered: 0, pending: None, stale_since: None, message: None },
+            session: None,
+            recorder: None,
+            recorded: None,
+            comparison_time: Duration::ZERO,
+            compared_at: Instant::now(),
+            next_check: Instant::now(),
+            lock: None,
         }
     }
 
-    /// Releases the application's files, and reports the error unless it is likely to pass. Returns
-    /// the time to pause.
-    fn handle_error(&mut self, error: &FollowError, request: u64, attempt_time: Duration) -> Duration {
-        let is_busy = matches!(error, FollowError::Busy { .. });
-        // A reader of a rollback journal holds no lock, and remembers what it has recorded.
-        self.session.take_if(|session| !is_busy || matches!(session.reader, Reader::Wal(_)));
-        let is_recent = is_busy && self.busy_since.get_or_insert_with(Instant::now).elapsed() < BUSY_TIMEOUT;
-        if is_recent || matches!(error, FollowError::Interrupted) {
-            return MIN_POLL_INTERVAL.max(attempt_time);
+    fn try_step(&mut self) -> Result<Next> {
+        if self.lock.is_none() {
+            return self.stand_by();
         }
-        let message = error.kind().label(error);
-        if self.reported.as_ref() != Some(&message) {
-            tracing::warn!(file = %self.path.display(), kind = ?error.kind(), "the file cannot be followed");
+        let is_check_due = Instant::now() >= self.next_check;
+        if is_check_due {
+            if !self.check_store()? {
+                return Ok(Next::Never);
+            }
+            self.next_check = Instant::now() + CHECK_INTERVAL;
         }
-        if let Err(error) = self.report(message).and_then(|()| self.answer(request)) {
-            tracing::warn!(%error, "cannot report the follower's error");
+        let request = self.reporter.status.last_request()?;
+        let is_awaited = request != self.reporter.answered && self.reporter.pending.is_none();
+        if let Some(delay) = self.comparison_delay(is_awaited) {
+            return Ok(Next::After(delay.min(CHECK_INTERVAL)));
         }
-        if is_busy { MAX_POLL_INTERVAL } else { RETRY_DELAY }.max(attempt_time * DELAY_PER_ATTEMPT_TIME)
+        let busy = |worker: &Worker, reason| FollowError::Busy { path: worker.location.path.clone(), reason };
+        match self.poll(is_check_due || is_awaited) {
+            Ok(Poll::Unproven(reason)) if self.backlog() == 0 => self.report(&busy(self, reason), request),
+            Ok(poll) => self.serve(poll, request),
+            Err(Stop::Gap(reason)) => {
+                tracing::info!(file = %self.location.path.display(), reason, "the file must be compared again");
+                self.close_session();
+                self.reporter.status.set_progress(0, 1)?;
+                self.report(&busy(self, reason), request)
+            }
+            Err(Stop::Error(error)) => {
+                self.close_session();
+                self.recorder = None;
+                self.reporter.status.set_progress(0, 1)?;
+                self.report(&error, request)
+            }
+        }
     }
 
-    fn report(&mut self, message: String) -> Result<()> {
-        if self.reported.as_ref() != Some(&message) {
-            self.status.set_error(&message)?;
-            self.reported = Some(message);
+    fn stand_by(&mut self) -> Result<Next> {
+        if !self.is_wanted()? {
+            return Ok(Next::Never);
         }
-        Ok(())
+        self.lock = TaskLock::take(&**self.store.disk(), self.store.path(), Task::FollowFile)?;
+        if self.lock.is_some() {
+            tracing::info!(file = %self.location.path.display(), "following started");
+            return Ok(Next::After(Duration::ZERO));
+        }
+        Ok(if self.events.idle_time() < IDLE_TIMEOUT { Next::After(STANDBY_INTERVAL) } else { Next::Idle })
+    }
+
+    /// Returns false if the store was deleted, or no longer names the file.
+    fn is_wanted(&self) -> Result<bool> {
+        match self.store.followed_file().path()?.filter(|_| self.store.is_in_place()) {
+            Some(path) => Ok(path == self.location.path || self.location.is_same_file(&path, &self.reporter.status)?),
+            None => Ok(false),
+        }
+    }
+
+    /// Writes the heartbeat and starts the uploads, unless the follower is no longer wanted.
+    fn check_store(&self) -> Result<bool> {
+        if !self.is_wanted()? {
+            return Ok(false);
+        } else if let Err(error) = maniac_remote::resume(&self.store) {
+            tracing::warn!(%error, "cannot start the uploader");
+        }
+        self.reporter.status.heartbeat(&self.store).map(|()| true)
+    }
+
+    /// Looks for the changes that raise no file event.
+    fn check_file(&mut self) -> Result<()> {
+        // A reader that lags must not take events, so that the watcher's limit holds.
+        if self.events.is_empty() {
+            self.events.verify();
+        }
+        self.location.check_link().and_then(|()| check_writers(&self.location.path))
+    }
+
+    /// Returns the time until a new session may begin.
+    fn comparison_delay(&mut self, is_awaited: bool) -> Option<Duration> {
+        if self.session.is_some() {
+            return None;
+        }
+        self.events.stop();
+        let stale_time = self.reporter.stale_time();
+        // A program that overwrites the file in place takes no lock, so its pause is the only sign.
+        let is_written = self.events.ends_with_write() && stale_time < RETRY_DELAY;
+        let quiet = if is_written { CLOCK_TICK.saturating_sub(self.events.idle_time()) } else { Duration::ZERO };
+        let pause = if is_awaited { Duration::ZERO } else { self.comparison_time * PAUSE_FACTOR };
+        Some(pause.saturating_sub(self.compared_at.elapsed()).max(quiet)).filter(|delay| !delay.is_zero())
+    }
+
+    fn poll(&mut self, checks_file: bool) -> Attempt<Poll> {
+        if self.session.is_none() {
+            (self.comparison_time, self.compared_at) = (Duration::ZERO, Instant::now());
+            self.location.check_link()?;
+            self.location.save(&self.store, &self.reporter.status)?;
+            let session = self.session.insert(Session::open(&self.store, &mut self.events, self.recorded.take())?);
+            self.reporter.status.set_wal(session.is_wal())?;
+            self.reporter.status.set_progress(0, session.file_bytes)?;
+            self.recorder = None;
+            self.recorder = Some(Recorder::new(&self.store)?);
+        } else if checks_file {
+            self.check_file()?;
+        }
+        let (session, recorder) = self.session.as_mut().zip(self.recorder.as_mut()).expect("both have been opened");
+        let (start, was_comparing) = (Instant::now(), session.compared_bytes().is_some());
+        let poll = session.poll(&mut self.events, recorder);
+        match session.compared_bytes() {
+            Some(bytes) => {
+                if !matches!(poll, Ok(Poll::Unproven(_))) {
+                    (self.comparison_time, self.compared_at) = (self.comparison_time + start.elapsed(), Instant::now());
+                }
+                self.reporter.status.set_progress(bytes, session.file_bytes.max(bytes + 1))?;
+            }
+            None if was_comparing => {
+                self.reporter.stale_since = None;
+                self.reporter.status.set_progress(session.file_bytes, session.file_bytes)?;
+            }
+            None => {}
+        }
+        poll
+    }
+
+    fn backlog(&self) -> usize {
+        self.session.as_ref().map_or(0, Session::backlog)
+    }
+
+    /// Releases the application's files.
+    fn close_session(&mut self) {
+        self.recorded = self.session.take().and_then(Session::close);
+        self.reporter.pending = None;
+        self.events.stop();
+    }
+
+    /// Answers a request once its transactions are recorded.
+    fn serve(&mut self, poll: Poll, request: u64) -> Result<Next> {
+        let (backlog, reporter) = (self.backlog(), &mut self.reporter);
+        reporter.pending = reporter.pending.map(|(request, polls)| (request, polls - 1));
+        if poll == Poll::Current {
+            reporter.stale_since = None;
+            reporter.set_error(String::new())?;
+            reporter.pending = reporter.pending.or((request != reporter.answered).then_some((request, backlog)));
+        }
+        if let Some((request, 0)) = reporter.pending {
+            reporter.answer(&self.store, request)?;
+        }
+        let idle_time = self.events.idle_time();
+        let interval = (idle_time / IDLE_TIME_PER_INTERVAL).max(MIN_POLL_INTERVAL);
+        Ok(match poll {
+            _ if poll != Poll::Current || backlog > 0 || request != reporter.answered => Next::After(Duration::ZERO),
+            _ if self.events.is_polled() => Next::After(interval.min(MAX_POLL_INTERVAL)),
+            _ if idle_time >= IDLE_TIMEOUT => Next::Idle,
+            _ if self.session.as_ref().is_some_and(Session::is_wal) => Next::After(interval),
+            _ => Next::After(CHECK_INTERVAL),
+        })
+    }
+
+    /// Reports an error, unless it is likely to pass.
+    fn report(&mut self, error: &FollowError, request: u64) -> Result<Next> {
+        let (is_busy, reporter) = (matches!(error, FollowError::Busy { .. }), &mut self.reporter);
+        let stale_time = reporter.stale_since.get_or_insert_with(Instant::now).elapsed();
+        // A long comparison may meet a writer's lock briefly, and continues afterwards.
+        let is_progressing =
+            self.session.is_some() && !self.comparison_time.is_zero() && self.compared_at.elapsed() < RETRY_DELAY;
+        if !is_busy || stale_time >= STALE_TIMEOUT && !is_progressing {
+            if reporter.set_error(error.kind().label(error))? {
+                tracing::warn!(file = %self.location.path.display(), kind = ?error.kind(), "the file cannot be followed");
+            }
+            reporter.answer(&self.store, request)?;
+        }
+        if !is_busy {
+            (self.comparison_time, self.compared_at) =
+                (self.comparison_time.max(RETRY_DELAY / PAUSE_FACTOR), Instant::now());
+        }
+        let interval = stale_time.min(self.events.idle_time()) / IDLE_TIME_PER_INTERVAL;
+        Ok(Next::After(interval.clamp(MIN_POLL_INTERVAL, CHECK_INTERVAL)))
     }
 
     /// Records the last transactions, releases the application's files, and uploads what is left.
-    fn finish(mut self) -> Result<()> {
+    pub fn finish(mut self) {
+        if self.lock.is_none() {
+            return;
+        }
         let deadline = Instant::now() + STOP_TIMEOUT;
-        let progress = |_, _| if Instant::now() < deadline { Ok(()) } else { Err(FollowError::Interrupted) };
-        let recorded =
-            self.session.take().map_or(Ok(()), |mut session| session.poll(&progress, true).and(session.apply_all()));
+        while self.recorder.is_some() && self.store.is_in_place() && Instant::now() < deadline {
+            match self.poll(true) {
+                Ok(Poll::Current | Poll::Unproven(_)) if self.backlog() == 0 => break,
+                Ok(_) => {}
+                Err(Stop::Gap(_)) => self.close_session(),
+                Err(Stop::Error(error)) => {
+                    tracing::warn!(%error, "cannot record the last transactions");
+                    break;
+                }
+            }
+        }
+        self.close_session();
+        self.recorder = None;
         self.store.checkpointer().run_before_close();
         if let Err(error) = maniac_remote::finish(&self.store) {
             tracing::warn!(%error, "the final upload failed");
         }
-        recorded
     }
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::mem::{self, ManuallyDrop};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use parking_lot::Mutex;
@@ -28,6 +28,7 @@ pub struct ForeignFile(Handle);
 enum Handle {
     Parkable(ManuallyDrop<ForkSafeFile>),
     Isolated(IsolatedFile),
+    Unlocked(File),
 }
 
 impl ForeignFile {
@@ -36,9 +37,9 @@ impl ForeignFile {
     /// # Errors
     /// Fails if the file is missing or unreadable.
     pub fn open(path: &Path) -> io::Result<ForeignFile> {
-        let wanted = path.metadata()?;
         let mut parked = PARKED.lock();
         parked.retain(has_name);
+        let wanted = path.metadata()?;
         let is_wanted = |file: &ForkSafeFile| {
             file.file().metadata().is_ok_and(|found| (found.dev(), found.ino()) == (wanted.dev(), wanted.ino()))
         };
@@ -51,9 +52,17 @@ impl ForeignFile {
         }
         let file = match index {
             Some(index) => parked.swap_remove(index),
-            None => ForkSafeFile::open(|| File::open(path), mem::forget)?,
+            None => ForkSafeFile::open(|| open_without_waiting(path), mem::forget)?,
         };
         Ok(ForeignFile(Handle::Parkable(ManuallyDrop::new(file))))
+    }
+
+    /// Opens an existing file that its program never locks. Dropping the handle closes it.
+    ///
+    /// # Errors
+    /// Fails if the file is missing or unreadable.
+    pub fn open_unlocked(path: &Path) -> io::Result<ForeignFile> {
+        open_without_waiting(path).map(|file| ForeignFile(Handle::Unlocked(file)))
     }
 
     fn with<T: Send + 'static>(
@@ -63,6 +72,7 @@ impl ForeignFile {
         match &self.0 {
             Handle::Parkable(file) => operation(file.file()),
             Handle::Isolated(file) => file.with(operation),
+            Handle::Unlocked(file) => operation(file),
         }
     }
 
@@ -79,8 +89,10 @@ impl ForeignFile {
     /// # Errors
     /// Fails on an I/O error.
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if let Handle::Parkable(file) = &self.0 {
-            return fill(file.file(), buffer, offset);
+        match &self.0 {
+            Handle::Parkable(file) => return fill(file.file(), buffer, offset),
+            Handle::Unlocked(file) => return fill(file, buffer, offset),
+            Handle::Isolated(_) => {}
         }
         let mut copy = vec![0; buffer.len()];
         let (copy, filled) = self.with(move |file| fill(file, &mut copy, offset).map(|filled| (copy, filled)))?;
@@ -123,6 +135,11 @@ impl Drop for ForeignFile {
             PARKED.lock().push(file);
         }
     }
+}
+
+/// Opening a named pipe would otherwise wait for a writer.
+fn open_without_waiting(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)
 }
 
 fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {

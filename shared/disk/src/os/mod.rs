@@ -8,6 +8,7 @@ mod isolated;
 mod local_socket;
 mod lock;
 mod map;
+mod notify;
 mod paths;
 mod process;
 mod reopen_guard;
@@ -31,12 +32,13 @@ use crate::{Disk, File, Locks, Map, Open, Space, Stat, Words};
 pub use foreign::ForeignFile;
 pub use local_socket::{LocalListener, LocalStream, connect_local};
 pub use lock::LockMode;
+pub use notify::{Change, ChangeQueue, Interest, WatchId};
 pub use paths::{
     cache_directory, copy_permissions, create_directory_like, lock_whole_file, path_from_bytes, read_user_file,
 };
 pub use process::{
     at_exit, duplicate_stderr, find_symbol, host_id, is_main_thread, lower_thread_priority, peek, process_start_time,
-    thread_cpu_time,
+    shorten_time_slice, thread_cpu_time,
 };
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;

@@ -20,6 +20,20 @@ pub fn lower_thread_priority() {
     }
 }
 
+/// Asks for the shortest time slice, with which the calling thread preempts others when it wakes.
+/// Its share of the CPU is unchanged. Linux before 6.12 ignores the request (sched_setattr(2)).
+pub fn shorten_time_slice() {
+    const SLICE_NS: u64 = 100_000;
+    // SAFETY: the structure consists of integers, has the given size, and outlives both calls.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size_of_val(&attributes), 0) == 0 {
+            attributes.sched_runtime = SLICE_NS;
+            libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+        }
+    }
+}
+
 /// Returns the CPU time that the calling thread has used.
 pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()

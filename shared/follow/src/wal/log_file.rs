@@ -5,14 +5,17 @@
 //!   frame        page number, page count if it commits or else 0, salt (8), checksum (8), the page
 //! ```
 
+use std::ops::Range;
+
 use maniac_base::PageNo;
 
-use crate::comparison::CHUNK_BYTES;
-use crate::database_file::{AppFile, u32_at};
-use crate::error::{FollowError, Result};
+use crate::error::Result;
+use crate::files::app_file::{AppFile, u32_at};
+use crate::poll::CHUNK_BYTES;
 
 const HEADER: usize = 32;
 const FRAME_HEADER: usize = 24;
+const SALT: Range<usize> = 8..16;
 /// The lowest bit is 1 if checksums read the data as big-endian words.
 const MAGIC: u32 = 0x377f_0682;
 
@@ -70,10 +73,25 @@ impl<'a> Frame<'a> {
         Some(u32_at(self.0, 4)).filter(|pages| *pages > 0)
     }
 
-    /// Returns true if the frame commits a database that ends before `page`.
-    pub fn truncates(self, page: PageNo) -> bool {
-        self.commit_size().is_some_and(|pages| pages < page.0)
+    pub fn has_salt(self, salt: Salt) -> bool {
+        self.0[SALT] == salt
     }
+}
+
+/// The end of the committed frames of one generation.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct End {
+    pub salt: Salt,
+    pub frames: u32,
+}
+
+/// What SQLite's recovery would find.
+#[derive(Default)]
+pub struct Recovery {
+    pub end: End,
+    /// A later frame is marked as a commit, but it or an earlier one is invalid. A writer is still
+    /// writing it, or is older than SQLite 3.50.2 and regards it as committed.
+    pub has_invalid_commit: bool,
 }
 
 pub struct WalFile {
@@ -95,17 +113,15 @@ impl WalFile {
         self.file.read_array(self.offset(frame))
     }
 
-    /// Reads one chunk of the committed frames from `first` up to `end`, which is exclusive.
+    /// Reads one chunk of the committed frames from `first` up to `end`. Returns `None` if they are
+    /// missing, or may have been overwritten.
     ///
-    /// Their salts and checksums are not checked, because SQLite before 3.50.2 can commit frames
-    /// without them.
-    pub fn read(&self, first: u32, end: u32) -> Result<Frames> {
-        let frames = self.read_existing(first, end)?;
-        if frames.len() == 0 || frames.iter().any(|frame| frame.page_no() == PageNo(0)) {
-            let reason = "it lacks frames that its -shm file lists as committed";
-            return Err(FollowError::Busy { path: self.file.path.clone(), reason });
-        }
-        Ok(frames)
+    /// Their own salts and checksums are not checked, because SQLite before 3.50.2 can commit frames
+    /// without them. A restart changes the salt of the file's header before it writes a frame.
+    pub fn read(&self, first: u32, end: End) -> Result<Option<Frames>> {
+        let frames = self.read_existing(first, end.frames)?;
+        let is_valid = frames.len() > 0 && frames.iter().all(|frame| frame.page_no() != PageNo(0));
+        Ok((is_valid && self.file.read_array(16)? == Some(end.salt)).then_some(frames))
     }
 
     fn read_existing(&self, first: u32, end: u32) -> Result<Frames> {
@@ -116,11 +132,11 @@ impl WalFile {
         Ok(Frames { bytes, frame_size })
     }
 
-    /// Counts the transactions in the first `end` frames.
-    pub fn count_commits(&self, end: u32) -> Result<u32> {
+    /// Counts the transactions before `end`. Returns `None` if they have been overwritten.
+    pub fn count_commits(&self, end: End) -> Result<Option<u32>> {
         let (mut next, mut commits, mut previous) = (0, 0, None);
-        while next < end {
-            let frames = self.read(next, end)?;
+        while next < end.frames {
+            let Some(frames) = self.read(next, end)? else { return Ok(None) };
             for frame in frames.iter() {
                 // Without powersafe overwrite, SQLite repeats a commit frame to fill a sector.
                 let commit = frame.commit_size().map(|_| (frame.page_no(), frame.page().to_vec()));
@@ -129,11 +145,11 @@ impl WalFile {
             }
             next += frames.len();
         }
-        Ok(commits)
+        Ok(Some(commits))
     }
 
-    /// Returns the salt and the number of committed frames that SQLite's recovery would find.
-    pub fn recover(&self) -> Result<(Salt, u32)> {
+    /// Finds the committed frames by their checksums. The frames before `known` are not checked.
+    pub fn recover(&self, known: End) -> Result<Recovery> {
         let header = self.file.read_array::<HEADER>(0)?.unwrap_or_default();
         let salt = header[16..24].try_into().expect("eight bytes");
         let word = if header[3] & 1 == 1 { u32::from_be_bytes } else { u32::from_le_bytes };
@@ -143,24 +159,43 @@ impl WalFile {
             || sum != stored(&header, 24)
             || u32_at(&header, 8) as usize != self.page_size
         {
-            return Ok((salt, 0));
+            return Ok(Recovery::default());
         }
-        let (mut valid, mut committed) = (0, 0);
-        loop {
-            let frames = self.read_existing(valid, u32::MAX)?;
+        let mut end = End { salt, frames: if known.salt == salt { known.frames } else { 0 } };
+        if end.frames > 0 {
+            sum = stored(&self.frame_header(end.frames - 1)?.unwrap_or_default(), 16);
+        }
+        let (mut valid, marked) = (end.frames, self.last_commit_mark(end)?);
+        'frames: while valid < marked {
+            let frames = self.read_existing(valid, marked)?;
             if frames.len() == 0 {
-                return Ok((salt, committed));
+                break;
             }
             for frame in frames.iter() {
                 sum = checksum(checksum(sum, &frame.0[..8], word), frame.page(), word);
-                if frame.0[8..16] != salt || sum != stored(frame.0, 16) || frame.page_no() == PageNo(0) {
-                    return Ok((salt, committed));
+                if !frame.has_salt(salt) || sum != stored(frame.0, 16) {
+                    break 'frames;
                 }
                 valid += 1;
                 if frame.commit_size().is_some() {
-                    committed = valid;
+                    end.frames = valid;
                 }
             }
         }
+        Ok(Recovery { end, has_invalid_commit: end.frames < marked })
+    }
+
+    /// Returns the number of frames up to the last commit mark of a generation, valid or not.
+    fn last_commit_mark(&self, known: End) -> Result<u32> {
+        let (mut next, mut marked) = (known.frames, known.frames);
+        while let Some(header) = self.frame_header(next)?
+            && let frame = Frame(&header)
+            && (frame.has_salt(known.salt) || frame.has_salt(Salt::default()))
+            && frame.page_no() != PageNo(0)
+        {
+            next += 1;
+            marked = if frame.commit_size().is_some() { next } else { marked };
+        }
+        Ok(marked)
     }
 }

@@ -2,15 +2,16 @@
 //!
 //! A WAL restarts only if all its frames are checkpointed and no one holds read lock 1 to 4. A
 //! checkpoint copies frames only if no one holds read lock 0. The follower holds one of the two,
-//! and exchanges them only when it has read every checkpointed frame.
+//! and exchanges them only when it has read every checkpointed frame. The locks prove nothing,
+//! because the last close and the exclusive locking mode ignore them.
 
 use std::ops::Range;
 
 use maniac_disk::os::LockMode;
 
-use crate::database_file::AppFile;
 use crate::error::Result;
-use crate::wal_file::{Salt, checksum};
+use crate::files::app_file::AppFile;
+use crate::wal::log_file::{Salt, checksum};
 
 /// The offsets of fields, which have the machine's byte order. The file starts with two copies of
 /// the header.
@@ -30,7 +31,8 @@ mod at {
 const VERSION: u32 = 3_007_000;
 const CHECKPOINT_LOCK: Range<u64> = 121..122;
 const FIRST_READ_LOCK: u64 = 123;
-/// Every process that uses the file shares this lock. The first one resets the file.
+/// Every process that uses the file shares this lock. The first one resets the file, so the
+/// follower must not take it.
 const IN_USE_LOCK: Range<u64> = 128..129;
 /// A read is repeated this often if a writer has torn both copies of the header.
 const READ_ATTEMPTS: usize = 10;
@@ -75,7 +77,7 @@ impl Hold {
 }
 
 pub struct WalIndex {
-    pub file: AppFile,
+    file: AppFile,
     hold: Hold,
 }
 
@@ -114,45 +116,38 @@ impl WalIndex {
         Ok(None)
     }
 
-    /// Becomes a user of the file, which keeps the next connection from resetting it. Returns false
-    /// if the file is not known to be valid.
-    ///
-    /// A file without users may date from before a power loss, and SQLite would trust it because of
-    /// this lock. It is valid if another process uses it, or has changed it since `initial` was
-    /// read.
-    pub fn try_join(&self, initial: Option<IndexHeader>) -> Result<bool> {
-        let is_used = self.file.other_lock(IN_USE_LOCK)? == Some(LockMode::Shared);
-        let is_valid = self.header()?.is_some_and(|header| is_used || Some(header) != initial);
-        Ok(is_valid && self.file.try_share(IN_USE_LOCK)?)
+    /// Returns true if a connection uses the file. Otherwise it may date from before a power loss.
+    pub fn is_in_use(&self) -> Result<bool> {
+        Ok(self.file.other_lock(IN_USE_LOCK)? == Some(LockMode::Shared))
     }
 
     pub fn is_checkpoint_running(&self) -> Result<bool> {
         Ok(self.file.other_lock(CHECKPOINT_LOCK)?.is_some())
     }
 
-    /// Prevents a restart, by the read lock that limits checkpoints least. Returns false if the
-    /// locks are briefly unavailable.
-    pub fn prevent_restart(&mut self, header: &IndexHeader) -> Result<bool> {
+    /// Prevents a restart, by the read lock that limits checkpoints least, unless that lock is
+    /// briefly unavailable.
+    pub fn prevent_restart(&mut self, header: &IndexHeader) -> Result<()> {
         let best = (1..header.marks.len()).max_by_key(|slot| header.marks[*slot]).expect("four read locks");
-        match self.hold {
-            Hold::Restart(slot) if header.marks[slot] == header.marks[best] => {}
-            _ => drop(self.exchange(Hold::Restart(best), |_| Ok(true))?),
+        let is_held = matches!(self.hold, Hold::Restart(slot) if header.marks[slot] == header.marks[best]);
+        if !is_held && self.try_take(Hold::Restart(best))? {
+            self.keep(Hold::Restart(best))?;
         }
-        Ok(matches!(self.hold, Hold::Restart(_)))
+        Ok(())
     }
 
-    /// Takes the lock of `wanted`, and releases the previous one if `is_safe` then returns true.
-    /// Returns `None` if the lock is unavailable, and otherwise whether it was kept.
-    pub fn exchange(&mut self, wanted: Hold, is_safe: impl FnOnce(&Self) -> Result<bool>) -> Result<Option<bool>> {
-        if wanted == self.hold {
-            return Ok(Some(true));
-        }
-        if !wanted.bytes().map_or(Ok(true), |bytes| self.file.try_share(bytes))? {
-            return Ok(None);
-        }
-        let is_safe = is_safe(self)?;
-        let released = if is_safe { std::mem::replace(&mut self.hold, wanted) } else { wanted };
-        released.bytes().map_or(Ok(()), |bytes| self.file.unlock(bytes))?;
-        Ok(Some(is_safe))
+    /// Takes a second lock, which the caller must then keep or release.
+    pub fn try_take(&self, second: Hold) -> Result<bool> {
+        second.bytes().map_or(Ok(true), |bytes| self.file.try_share(bytes))
+    }
+
+    /// Releases the lock that was held before `second` was taken.
+    pub fn keep(&mut self, second: Hold) -> Result<()> {
+        let first = std::mem::replace(&mut self.hold, second);
+        self.release(first)
+    }
+
+    pub fn release(&self, second: Hold) -> Result<()> {
+        second.bytes().map_or(Ok(()), |bytes| self.file.unlock(bytes))
     }
 }

@@ -1,0 +1,188 @@
+//! The changes of one database's files, in the order in which they happened.
+//!
+//! The kernel reports no events on some file systems, for writes through a mapping or a hard link,
+//! and beyond its limits. The files' metadata is therefore compared too, and a change without an
+//! event is replaced by the events that prove least.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use maniac_disk::os::Os;
+use maniac_disk::{Disk, Stat};
+
+use crate::files::app_file::{AppFile, Role};
+use crate::files::watcher::{Event, Subscription};
+use crate::scheduler::Waker;
+
+/// Two writes within this time may leave the same change time.
+pub const CLOCK_TICK: Duration = Duration::from_millis(20);
+/// Replaces `CLOCK_TICK` on a file system that records whole seconds.
+const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
+
+type ByRole<T> = [T; Role::ALL.len()];
+
+/// Returns the time after which another write will certainly change the file's change time.
+pub fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
+    let tick = if stat.changed_ns % 1_000_000_000 == 0 { COARSE_CLOCK_TICK } else { CLOCK_TICK };
+    tick.saturating_sub(Duration::from_millis(now_ms.abs_diff((stat.changed_ns / 1_000_000) as i64)))
+}
+
+pub struct FileEvents {
+    paths: ByRole<PathBuf>,
+    status_file: PathBuf,
+    waker: Waker,
+    /// The subscription, and the identity of the directory that it watches.
+    subscription: Option<(Subscription, (u64, u64))>,
+    queue: VecDeque<Event>,
+    stats: ByRole<Option<Stat>>,
+    /// The files that have had an event since `stats` was read.
+    touched: ByRole<bool>,
+    /// Whether the kernel has reported the newest change. It is `None` before the first change.
+    is_reported: Option<bool>,
+    ends_with_write: bool,
+    last_change: Instant,
+}
+
+impl FileEvents {
+    pub fn new(database: &Path, status_file: &Path, waker: Waker) -> FileEvents {
+        FileEvents {
+            paths: Role::ALL.map(|role| role.path(database)),
+            status_file: status_file.to_owned(),
+            waker,
+            subscription: None,
+            queue: VecDeque::new(),
+            stats: ByRole::default(),
+            touched: ByRole::default(),
+            is_reported: None,
+            ends_with_write: false,
+            last_change: Instant::now(),
+        }
+    }
+
+    pub fn database(&self) -> &Path {
+        &self.paths[Role::Database as usize]
+    }
+
+    fn directory(&self) -> &Path {
+        self.database().parent().unwrap_or(self.database())
+    }
+
+    /// Begins a new sequence of events, in which the existing files count as just created.
+    pub fn restart(&mut self) {
+        self.stop();
+        self.subscribe();
+        self.stats = self.read_stats();
+        self.touched = ByRole::default();
+        if let Some((subscription, _)) = &self.subscription {
+            subscription.start();
+        } else {
+            for role in Role::ALL.into_iter().skip(1).filter(|role| self.stats[*role as usize].is_some()) {
+                let file = AppFile::open(&self.paths[Role::Database as usize], role).ok().flatten();
+                self.queue.push_back(Event::Created(role, file.map(Box::new)));
+            }
+        }
+        if let Some(stat) = self.stats[Role::Database as usize].filter(|_| self.is_reported != Some(true)) {
+            Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
+        }
+    }
+
+    fn subscribe(&mut self) {
+        let Ok(Stat { identity, .. }) = Os.stat(self.directory()) else { return };
+        // A new directory may have the inode of a deleted one, so missing events renew the watch too.
+        if self.is_polled() || self.subscription.as_ref().is_some_and(|(_, watched)| *watched != identity) {
+            match Subscription::new(self.database(), &self.status_file, self.waker.clone()) {
+                Ok(subscription) => self.subscription = Some((subscription, identity)),
+                Err(error) if self.is_reported != Some(false) => {
+                    tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
+                    (self.subscription, self.is_reported) = (None, Some(false));
+                }
+                Err(_) => self.subscription = None,
+            }
+        }
+    }
+
+    /// Discards all events until the next restart.
+    pub fn stop(&mut self) {
+        self.subscription.iter().for_each(|(subscription, _)| subscription.stop());
+        self.receive();
+        self.queue.clear();
+    }
+
+    /// Returns true if changes do not wake the follower.
+    pub fn is_polled(&self) -> bool {
+        self.subscription.is_none() || self.is_reported == Some(false)
+    }
+
+    /// Returns true if the database has been written after its journal.
+    pub fn ends_with_write(&self) -> bool {
+        self.ends_with_write
+    }
+
+    pub fn idle_time(&self) -> Duration {
+        self.last_change.elapsed()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub fn pop(&mut self) -> Option<Event> {
+        self.queue.pop_front()
+    }
+
+    /// Queues the events of all changes that have ended.
+    pub fn refresh(&mut self) {
+        if self.is_reported == Some(true) { self.receive() } else { self.verify() }
+    }
+
+    /// Like [`FileEvents::refresh`], but does not rely on the kernel's events.
+    pub fn verify(&mut self) {
+        let new = self.read_stats();
+        let (old, earlier) = (std::mem::replace(&mut self.stats, new), std::mem::take(&mut self.touched));
+        self.receive();
+        let is_silent = |events: &FileEvents, role: Role| {
+            let index = role as usize;
+            old[index] != new[index] && !earlier[index] && !events.touched[index]
+        };
+        let identity = |stats: &ByRole<Option<Stat>>, role: Role| stats[role as usize].map(|stat| stat.identity);
+        let is_replaced = |events: &FileEvents| {
+            let is_suspect = |role| role == Role::Database || is_silent(events, role);
+            Role::ALL.into_iter().any(|role| identity(&old, role) != identity(&new, role) && is_suspect(role))
+        };
+        if is_replaced(self) {
+            self.await_directory();
+            self.receive();
+            if is_replaced(self) {
+                self.queue.push_back(Event::Lost);
+            }
+        }
+        // SQLite also changes the metadata of a log when it opens it as root.
+        let logs = [Role::Wal, Role::Journal].into_iter();
+        let logs: Vec<Role> = logs.filter(|role| self.is_reported != Some(true) && is_silent(self, *role)).collect();
+        let database = is_silent(self, Role::Database).then_some(Role::Database);
+        if database.is_some() || !logs.is_empty() {
+            self.queue.extend(logs.iter().chain(&database).chain(&logs).copied().map(Event::Written));
+            (self.is_reported, self.last_change) = (Some(false), Instant::now());
+        }
+    }
+
+    fn receive(&mut self) {
+        let Some((subscription, _)) = &self.subscription else { return };
+        let inbox = subscription.take();
+        if let Some(ends_with_write) = inbox.ends_with_write {
+            (self.ends_with_write, self.is_reported, self.last_change) = (ends_with_write, Some(true), Instant::now());
+        }
+        self.touched = std::array::from_fn(|index| self.touched[index] || inbox.touched[index]);
+        self.queue.extend(inbox.events);
+    }
+
+    /// The kernel reports a creation or a removal under the directory's lock, for which a listing waits.
+    fn await_directory(&self) {
+        drop(Os.list(self.directory()));
+    }
+
+    fn read_stats(&self) -> ByRole<Option<Stat>> {
+        self.paths.each_ref().map(|path| Os.stat(path).ok())
+    }
+}

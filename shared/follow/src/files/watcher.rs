@@ -1,0 +1,289 @@
+//! Receives the file events of all followers of a process, on one thread.
+//!
+//! A WAL or a journal may exist for less than a millisecond, so this thread opens it at once, and
+//! does little else. It has two queues. `ordered` has all changes, and is not waited for during a
+//! burst, because each wakeup would slow the writer. `urgent` wakes the thread for new files and
+//! for requests.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_disk::Disk;
+use maniac_disk::os::{Change, ChangeQueue, Interest, Os, WatchId, shorten_time_slice};
+use parking_lot::Mutex;
+
+use crate::files::app_file::{AppFile, Role};
+use crate::scheduler::Waker;
+
+/// The time for which writes do not wake the thread again.
+const BURST_INTERVAL: Duration = Duration::from_millis(5);
+/// A follower that lags by more open files or events loses the later ones.
+const MAX_OPEN_FILES: usize = 128;
+const MAX_EVENTS: usize = 1 << 16;
+
+pub enum Event {
+    /// The handle is `None` if the file was unreadable, or was deleted before it could be opened.
+    Created(Role, Option<Box<AppFile>>),
+    Removed(Role),
+    Written(Role),
+    Closed(Role),
+    /// The database was replaced, or later events are missing.
+    Lost,
+}
+
+impl Event {
+    fn of(role: Role, change: Change) -> Event {
+        match change {
+            Change::Written => Event::Written(role),
+            Change::Closed => Event::Closed(role),
+            Change::Created if role != Role::Database => Event::Created(role, None),
+            Change::Removed if role != Role::Database => Event::Removed(role),
+            _ => Event::Lost,
+        }
+    }
+}
+
+/// The events that one follower has not taken yet.
+#[derive(Default)]
+pub struct Inbox {
+    pub events: Vec<Event>,
+    /// The files that have had an event, including the events that were not queued.
+    pub touched: [bool; Role::ALL.len()],
+    /// The newest event is a write to the database. A writer with a journal ends with that instead.
+    pub ends_with_write: Option<bool>,
+    open_files: usize,
+}
+
+struct Subscriber {
+    database: PathBuf,
+    /// The directory in `ordered`, and the directory and the status file in `urgent`.
+    watches: [WatchId; 3],
+    waker: Waker,
+    inbox: Inbox,
+    is_queuing: bool,
+}
+
+impl Subscriber {
+    /// Returns the index of an event whose file must be opened.
+    fn push(&mut self, event: Event) -> Option<usize> {
+        let inbox = &mut self.inbox;
+        let is_full = inbox.open_files >= MAX_OPEN_FILES || inbox.events.len() >= MAX_EVENTS;
+        let event = if is_full { Event::Lost } else { event };
+        let is_repeated =
+            matches!((&event, inbox.events.last()), (Event::Written(new), Some(Event::Written(old))) if new == old);
+        if !self.is_queuing || is_repeated {
+            return None;
+        }
+        self.is_queuing = !matches!(event, Event::Lost);
+        let index = matches!(event, Event::Created(..)).then_some(inbox.events.len());
+        inbox.events.push(event);
+        index
+    }
+}
+
+#[derive(Default)]
+struct Routes {
+    subscribers: BTreeMap<u64, Subscriber>,
+    names: BTreeMap<WatchId, BTreeMap<OsString, Vec<(u64, Role)>>>,
+    /// The subscriber, the role and the event of each file that must be opened.
+    unopened: VecDeque<(u64, Role, usize)>,
+    /// The subscribers to wake, and whether a caller waits for them.
+    due: BTreeMap<u64, bool>,
+}
+
+impl Routes {
+    fn subscriber(&mut self, id: u64) -> &mut Subscriber {
+        self.subscribers.get_mut(&id).expect("a subscription is registered until it is dropped")
+    }
+
+    fn distribute(&mut self, queue: &ChangeQueue) {
+        let Routes { subscribers, names, unopened, due } = self;
+        let is_complete = queue.read(|watch, name, change| {
+            for &(id, role) in names.get(&watch).and_then(|names| names.get(name)).into_iter().flatten() {
+                let subscriber = subscribers.get_mut(&id).expect("a name has its subscriber");
+                if change != Change::Closed {
+                    subscriber.inbox.touched[role as usize] = true;
+                    subscriber.inbox.ends_with_write = Some((role, change) == (Role::Database, Change::Written));
+                }
+                unopened.extend(subscriber.push(Event::of(role, change)).map(|index| (id, role, index)));
+                due.entry(id).or_default();
+            }
+        });
+        if !is_complete {
+            for (id, subscriber) in subscribers {
+                subscriber.push(Event::Lost);
+                subscriber.inbox.ends_with_write = Some(false);
+                due.entry(*id).or_default();
+            }
+        }
+    }
+
+    /// Distributes the events, and opens the files that were created.
+    fn drain(&mut self, queue: &ChangeQueue) {
+        self.distribute(queue);
+        while let Some((id, role, index)) = self.unopened.pop_front() {
+            if let Some(file) = self.open(queue, id, role, index) {
+                let inbox = &mut self.subscriber(id).inbox;
+                inbox.events[index] = Event::Created(role, Some(Box::new(file)));
+                inbox.open_files += 1;
+            }
+        }
+    }
+
+    /// Returns `None` unless the handle is certainly the file of the event, and not a later one.
+    fn open(&mut self, queue: &ChangeQueue, id: u64, role: Role, index: usize) -> Option<AppFile> {
+        let later_events = |routes: &mut Routes| {
+            let weights = routes.subscriber(id).inbox.events[index + 1..].iter().map(|event| match event {
+                Event::Created(other, _) | Event::Removed(other) => usize::from(*other == role),
+                Event::Lost => 2,
+                _ => 0,
+            });
+            weights.sum::<usize>()
+        };
+        let file = AppFile::open(&self.subscriber(id).database, role).ok()??;
+        self.distribute(queue);
+        if later_events(self) == 0 {
+            return Some(file);
+        }
+        // A file is visible before its creation is reported, but cannot be deleted before that.
+        let is_deleted = !file.is_in_place();
+        self.distribute(queue);
+        (is_deleted && later_events(self) == 1).then_some(file)
+    }
+}
+
+struct Watcher {
+    ordered: ChangeQueue,
+    urgent: ChangeQueue,
+    routes: Mutex<Routes>,
+    /// The fork count of the process that has the thread.
+    forks: u64,
+}
+
+impl Watcher {
+    fn get() -> io::Result<Arc<Watcher>> {
+        static WATCHER: Mutex<Option<Arc<Watcher>>> = Mutex::new(None);
+        let mut shared = WATCHER.lock();
+        if let Some(watcher) = shared.as_ref().filter(|watcher| watcher.forks == Os.forks()) {
+            return Ok(watcher.clone());
+        }
+        let (ordered, urgent) = (ChangeQueue::new()?, ChangeQueue::new()?);
+        let watcher = Arc::new(Watcher { ordered, urgent, routes: Mutex::default(), forks: Os.forks() });
+        let running = watcher.clone();
+        Os.spawn("maniac-watch", Box::new(move || running.run()))?;
+        // A forked child must not drop its parent's subscribers.
+        std::mem::forget(shared.replace(watcher.clone()));
+        Ok(watcher)
+    }
+
+    fn run(&self) {
+        shorten_time_slice();
+        loop {
+            ChangeQueue::wait([&self.urgent, &self.ordered], None);
+            let is_urgent = self.with_routes(|routes| {
+                let mut is_urgent = false;
+                // After an overflow, the periodic check finds a request.
+                self.urgent.read(|watch, _, change| {
+                    is_urgent = true;
+                    if change == Change::Closed {
+                        let requested = routes.subscribers.iter().filter(|(_, each)| each.watches[2] == watch);
+                        routes.due.extend(requested.map(|(id, _)| (*id, true)));
+                    }
+                });
+                is_urgent
+            });
+            // A creation may reach `ordered` slightly later than `urgent`.
+            if !is_urgent {
+                ChangeQueue::wait([&self.urgent], Some(BURST_INTERVAL));
+            }
+        }
+    }
+
+    /// Calls `call` after distributing all events, and then wakes their subscribers.
+    fn with_routes<T>(&self, call: impl FnOnce(&mut Routes) -> T) -> T {
+        let mut routes = self.routes.lock();
+        routes.drain(&self.ordered);
+        let result = call(&mut routes);
+        let due = std::mem::take(&mut routes.due).into_iter();
+        let due: Vec<_> = due.map(|(id, is_urgent)| (routes.subscriber(id).waker.clone(), is_urgent)).collect();
+        drop(routes);
+        due.into_iter().for_each(|(waker, is_urgent)| waker(is_urgent));
+        result
+    }
+}
+
+/// The registration of one database with the process's watcher.
+pub struct Subscription {
+    watcher: Arc<Watcher>,
+    id: u64,
+}
+
+impl Subscription {
+    /// Has `waker` called for each change of the database's files, and when `status_file` is closed.
+    pub fn new(database: &Path, status_file: &Path, waker: Waker) -> io::Result<Subscription> {
+        let (watcher, directory) = (Watcher::get()?, database.parent().unwrap_or(database));
+        let id = watcher.with_routes(|routes| {
+            let requests = watcher.urgent.watch(status_file, Interest::Closes)?;
+            let creations = watcher.urgent.watch(directory, Interest::Creations)?;
+            let watches = [watcher.ordered.watch(directory, Interest::All)?, creations, requests];
+            let id = routes.subscribers.last_key_value().map_or(0, |(id, _)| id + 1);
+            for role in Role::ALL {
+                let name = role.path(database).file_name().unwrap_or_default().to_owned();
+                routes.names.entry(watches[0]).or_default().entry(name).or_default().push((id, role));
+            }
+            let (database, inbox) = (database.to_owned(), Inbox::default());
+            routes.subscribers.insert(id, Subscriber { database, watches, waker, inbox, is_queuing: false });
+            Ok::<_, io::Error>(id)
+        })?;
+        Ok(Subscription { watcher, id })
+    }
+
+    /// Starts queuing events. The existing files count as just created.
+    pub fn start(&self) {
+        self.watcher.with_routes(|routes| {
+            routes.subscriber(self.id).is_queuing = true;
+            for role in [Role::Wal, Role::Index, Role::Journal] {
+                let subscriber = routes.subscriber(self.id);
+                if Os.stat(&role.path(&subscriber.database)).is_ok() {
+                    let index = subscriber.push(Event::Created(role, None));
+                    routes.unopened.extend(index.map(|index| (self.id, role, index)));
+                }
+            }
+            routes.drain(&self.watcher.ordered);
+        });
+    }
+
+    /// Stops queuing events, whose open files would keep disk space allocated.
+    pub fn stop(&self) {
+        self.watcher.routes.lock().subscriber(self.id).is_queuing = false;
+    }
+
+    /// Returns the events of all system calls that have ended since the last call.
+    pub fn take(&self) -> Inbox {
+        self.watcher.with_routes(|routes| std::mem::take(&mut routes.subscriber(self.id).inbox))
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let Watcher { ordered, urgent, routes, .. } = &*self.watcher;
+        let mut routes = routes.lock();
+        let Some(Subscriber { watches, .. }) = routes.subscribers.remove(&self.id) else { return };
+        for (index, queue) in [ordered, urgent, urgent].into_iter().enumerate() {
+            if routes.subscribers.values().all(|other| other.watches[index] != watches[index]) {
+                queue.unwatch(watches[index]);
+            }
+        }
+        routes.names.retain(|_, names| {
+            names.retain(|_, subscribers| {
+                subscribers.retain(|(id, _)| *id != self.id);
+                !subscribers.is_empty()
+            });
+            !names.is_empty()
+        });
+    }
+}

@@ -1,0 +1,57 @@
+//! Identifies the followed file by its directory's inode and its name.
+//!
+//! Unlike the path, they are the same at each mount point. Unlike the file's own inode, they survive
+//! a replacement, and determine which WAL or journal SQLite uses.
+
+use std::path::{Path, PathBuf};
+
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
+use maniac_store::Store;
+
+use crate::error::{FollowError, Result};
+use crate::status_file::StatusFile;
+
+pub struct Location {
+    /// The path without symbolic links.
+    pub path: PathBuf,
+    /// The absolute path that the user has named.
+    named: PathBuf,
+}
+
+impl Location {
+    pub fn of(file: &Path) -> Result<Location> {
+        let location = Os.resolve(file).and_then(|path| Ok(Location { path, named: std::path::absolute(file)? }));
+        location.map_err(FollowError::io(file, "find"))
+    }
+
+    fn directory(&self) -> Option<(u64, u64)> {
+        Some(Os.stat(self.path.parent()?).ok()?.identity)
+    }
+
+    /// Returns true if this is the file that was saved with the path `followed`.
+    pub fn is_same_file(&self, followed: &Path, status: &StatusFile) -> Result<bool> {
+        Ok(followed.file_name() == self.path.file_name() && Some(status.read()?.directory) == self.directory())
+    }
+
+    /// Makes this the store's followed file.
+    pub fn save(&self, store: &Store, status: &StatusFile) -> Result<()> {
+        self.directory().map_or(Ok(()), |directory| status.set_directory(directory))?;
+        if store.followed_file().path()?.as_ref() != Some(&self.path) {
+            store.followed_file().set_path(Some(&self.path))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the user has named a symbolic link that now leads to another file.
+    pub fn check_link(&self) -> Result<()> {
+        match (self.named != self.path).then(|| Os.resolve(&self.named)) {
+            Some(Ok(other)) if other != self.path => {
+                let (other, path) = (other.display(), self.path.display());
+                let reason = format!("it now leads to {other} instead of {path}. Start following it again");
+                Err(FollowError::refused(&self.named, reason))
+            }
+            _ => Ok(()),
+        }
+    }
+}

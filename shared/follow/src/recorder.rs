@@ -1,0 +1,1 @@
+pub use maniac_connection::PageWriter as Recorder;

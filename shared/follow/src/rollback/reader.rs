@@ -1,0 +1,189 @@
+//! Records the state after each journal, by reading only the pages that its transaction changed.
+//!
+//! The initial comparison is the same procedure with all pages. If a page of the target state is
+//! lost, the target moves to the next state, and the version contains several transactions.
+
+use std::collections::BTreeSet;
+
+use maniac_base::PageNo;
+
+use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
+use crate::files::events::FileEvents;
+use crate::poll::{Attempt, CHUNK_BYTES, Poll, Stop, require};
+use crate::recorder::Recorder;
+use crate::rollback::freelist::parse_trunk;
+use crate::rollback::journals::{CHANGING, Journals, LOCKED};
+
+/// If more journals wait, they become one version.
+const MAX_BACKLOG: usize = 64;
+
+/// The pages that must still be read for the next version.
+struct Pending {
+    pages: BTreeSet<u32>,
+    /// Former freelist leaves, which must be read unless they are still free.
+    leaves: BTreeSet<u32>,
+    /// All pages after this number must be read too.
+    known_pages: u32,
+    journals: usize,
+    target: Option<Target>,
+}
+
+impl Pending {
+    fn after(known_pages: u32) -> Pending {
+        Pending { pages: BTreeSet::new(), leaves: BTreeSet::new(), known_pages, journals: 0, target: None }
+    }
+}
+
+/// The state that is being read.
+struct Target {
+    header: DatabaseHeader,
+    page_count: u32,
+    /// Some of the freelist's leaves. Their content is irrelevant.
+    free: BTreeSet<u32>,
+}
+
+/// The outcome of reading one batch of pages.
+enum Batch {
+    Read,
+    Recorded,
+    Locked,
+    Lost,
+}
+
+pub struct RollbackReader {
+    journals: Journals,
+    pending: Option<Pending>,
+    is_comparing: bool,
+    /// The header of the newest recorded state, which may be that of an earlier reader.
+    recorded: Option<DatabaseHeader>,
+}
+
+impl RollbackReader {
+    pub fn new(database: DatabaseFile, format: DatabaseHeader, recorded: Option<DatabaseHeader>) -> RollbackReader {
+        RollbackReader {
+            journals: Journals::new(database, format),
+            pending: Some(Pending::after(0)),
+            is_comparing: true,
+            recorded,
+        }
+    }
+
+    /// Returns the number of compared pages, until the comparison has been committed.
+    pub fn compared_pages(&self) -> Option<u32> {
+        self.pending.as_ref().filter(|_| self.is_comparing).map(|pending| pending.known_pages)
+    }
+
+    /// Returns the recorded header, if the file's change counter continues from it.
+    pub fn into_recorded(self) -> Option<DatabaseHeader> {
+        self.recorded.filter(|header| !header.is_wal && self.journals.database.file.is_in_place())
+    }
+
+    /// Records the finished transactions, or compares one batch of pages.
+    pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+        self.journals.refresh(events)?;
+        let mut remaining = self.journals.finished();
+        while remaining > 0 || self.pending.is_some() {
+            let finished = self.journals.finished();
+            let skipped = if self.is_comparing || finished > MAX_BACKLOG {
+                finished
+            } else {
+                usize::from(self.pending.is_none())
+            };
+            (0..skipped).for_each(|_| self.advance());
+            remaining = remaining.saturating_sub(skipped);
+            match self.read_batch(events, recorder)? {
+                Batch::Read => return Ok(Poll::Deferred),
+                Batch::Recorded => {}
+                Batch::Locked => return Ok(Poll::Unproven(LOCKED)),
+                Batch::Lost if self.journals.finished() == 0 => return Ok(Poll::Unproven(INCOMPLETE)),
+                Batch::Lost => {
+                    self.advance();
+                    return Ok(Poll::Unproven(CHANGING));
+                }
+            }
+        }
+        let is_wal = self.recorded.is_some_and(|header| header.is_wal) && self.journals.later().next().is_none();
+        require(!is_wal, CHANGING)?;
+        Ok(self.journals.doubt()?.map_or(Poll::Current, Poll::Unproven))
+    }
+
+    /// Adds the next finished transaction to the pending version.
+    fn advance(&mut self) {
+        let journal = self.journals.advance().expect("a transaction has finished");
+        let pending = self.pending.get_or_insert_with(|| Pending::after(u32::MAX));
+        pending.pages.extend(journal.pages());
+        pending.leaves.extend(&journal.leaves);
+        pending.known_pages = pending.known_pages.min(journal.header.map_or(0, |header| header.original_pages));
+        (pending.journals, pending.target) = (pending.journals + 1, None);
+    }
+
+    fn read_batch(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Batch> {
+        let pending = self.pending.as_mut().expect("a version is pending");
+        if pending.target.is_none() {
+            match read_target(&mut self.journals, events, pending)? {
+                Batch::Read => {}
+                failure => return Ok(failure),
+            }
+        }
+        let Target { header, page_count, ref free } = *pending.target.as_ref().expect("the target has been read");
+        let known_pages = pending.known_pages.min(page_count);
+        let numbers =
+            pending.pages.range(..=known_pages).copied().chain((known_pages..page_count).map(|before| before + 1));
+        let numbers: Vec<u32> = numbers.take(CHUNK_BYTES / header.page_size).collect();
+        let Some(pages) = self.journals.read(events, &numbers)? else { return Ok(Batch::Locked) };
+        let mut is_complete = true;
+        for (no, page) in numbers.iter().zip(pages.bytes.chunks_exact(header.page_size)) {
+            pending.known_pages = pending.known_pages.max(*no);
+            if pages.lost.contains(no) && !free.contains(no) {
+                is_complete = false;
+                pending.pages.insert(*no);
+            } else {
+                recorder.write_if_changed(PageNo(*no), page)?;
+                pending.pages.remove(no);
+            }
+        }
+        if !is_complete {
+            return Ok(Batch::Lost);
+        } else if pages.bytes.len() == CHUNK_BYTES {
+            return Ok(Batch::Read);
+        }
+        if !self.is_comparing && pending.journals == 1 {
+            recorder.commit(page_count)?;
+        } else {
+            // In the exclusive locking mode, only the first of several commits increments the counter.
+            let is_next = self.recorded.is_some_and(|old| old.change_counter.wrapping_add(1) == header.change_counter);
+            recorder.commit_comparison(page_count, !is_next || self.journals.database.lock()?.is_some())?;
+        }
+        self.journals.mark_recorded();
+        (self.pending, self.is_comparing, self.recorded) = (None, false, Some(header));
+        Ok(Batch::Recorded)
+    }
+}
+
+/// Reads the header of the target state, and the trunk pages that list former leaves as still free.
+fn read_target(journals: &mut Journals, events: &mut FileEvents, pending: &mut Pending) -> Attempt<Batch> {
+    let stored_pages = journals.database.stored_pages(journals.format.page_size)?;
+    let header = match journals.read(events, &[1])? {
+        None => return Ok(Batch::Locked),
+        Some(first) if !first.lost.is_empty() => return Ok(Batch::Lost),
+        Some(first) => DatabaseHeader::parse(&first.bytes).map_err(Stop::Gap)?,
+    };
+    require(header.page_size == journals.format.page_size, CHANGING)?;
+    let original_pages = journals.later().next().and_then(|journal| journal.header).map(|header| header.original_pages);
+    let page_count = header.page_count.or(original_pages).unwrap_or(stored_pages);
+    // SQLite reuses the leaves of the first trunks, so the search ends at the second one without any.
+    let (mut free, mut trunk, mut misses) = (BTreeSet::new(), header.first_trunk, 0);
+    while (2..=page_count).contains(&trunk) && misses < 2 && (free.is_empty() || !pending.leaves.is_empty()) {
+        let Some(page) = journals.read(events, &[trunk])? else { return Ok(Batch::Locked) };
+        let Some((next, leaves)) = parse_trunk(&page.bytes, page_count).filter(|_| page.lost.is_empty()) else { break };
+        let candidates = pending.leaves.len();
+        for leaf in leaves {
+            pending.leaves.remove(&leaf);
+            free.insert(leaf);
+        }
+        (trunk, misses) = (next, misses + usize::from(pending.leaves.len() == candidates));
+    }
+    pending.pages.extend(std::mem::take(&mut pending.leaves));
+    pending.target = Some(Target { header, page_count, free });
+    Ok(Batch::Read)
+}

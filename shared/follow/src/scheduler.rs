@@ -1,0 +1,171 @@
+//! Gives a follower a thread only while it has work. One thread checks all idle followers.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+/// File events cause at most one step in this time.
+pub const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Schedules a step. The argument is true if a caller waits for it.
+pub type Waker = Arc<dyn Fn(bool) + Send + Sync>;
+
+/// The time of a job's next step, unless it is woken earlier.
+pub enum Next {
+    After(Duration),
+    Idle,
+    Never,
+}
+
+pub trait Job: Send + 'static {
+    fn step(&mut self) -> Next;
+    /// Returns true if an idle job needs a step. It must be quick, because other jobs wait.
+    fn has_work(&mut self) -> bool;
+}
+
+struct Timing {
+    /// `None` while the job is idle, and during a step unless it has been woken again.
+    next_step: Option<Instant>,
+    last_step: Instant,
+    has_thread: bool,
+    is_alive: bool,
+}
+
+impl Timing {
+    /// Returns true if the next step has become earlier.
+    fn schedule(&mut self, time: Instant) -> bool {
+        let is_earlier = self.next_step.is_none_or(|next| time < next);
+        self.next_step = if is_earlier { Some(time) } else { self.next_step };
+        is_earlier
+    }
+}
+
+/// A job and its timing. The lock order is `job`, then `timing`.
+pub struct Scheduled<J> {
+    job: Mutex<Option<J>>,
+    timing: Mutex<Timing>,
+    rescheduled: Condvar,
+}
+
+impl<J: Job> Scheduled<J> {
+    pub fn start(job: impl FnOnce(Waker) -> J) -> io::Result<Arc<Scheduled<J>>> {
+        let scheduled = Arc::new_cyclic(|weak: &Weak<Scheduled<J>>| {
+            let weak = weak.clone();
+            let job = job(Arc::new(move |is_urgent| weak.upgrade().iter().for_each(|job| job.wake(is_urgent))));
+            let timing = Timing { next_step: None, last_step: Instant::now(), has_thread: false, is_alive: true };
+            Scheduled { job: Mutex::new(Some(job)), timing: Mutex::new(timing), rescheduled: Condvar::new() }
+        });
+        register(Arc::downgrade(&scheduled) as Weak<dyn IdleCheck>)?;
+        scheduled.wake(true);
+        Ok(scheduled)
+    }
+
+    pub fn is_alive(&self) -> bool {
+        self.timing.lock().is_alive
+    }
+
+    pub fn wake(self: &Arc<Self>, is_urgent: bool) {
+        let mut timing = self.timing.lock();
+        let time = timing.last_step + if is_urgent { Duration::ZERO } else { MIN_POLL_INTERVAL };
+        if timing.schedule(time) {
+            self.rescheduled.notify_one();
+        }
+        if timing.is_alive && !timing.has_thread {
+            let scheduled = self.clone();
+            match Os.spawn("maniac-follow", Box::new(move || scheduled.run())) {
+                Ok(()) => timing.has_thread = true,
+                Err(error) => tracing::warn!(%error, "cannot start a follower's thread; retrying"),
+            }
+        }
+    }
+
+    /// Waits for the current step, and returns the job unless it has ended.
+    pub fn stop(&self) -> Option<J> {
+        self.timing.lock().is_alive = false;
+        self.rescheduled.notify_one();
+        self.job.lock().take()
+    }
+
+    fn run(&self) {
+        let mut timing = self.timing.lock();
+        while let Some(time) = timing.next_step.filter(|_| timing.is_alive) {
+            if Instant::now() < time {
+                self.rescheduled.wait_until(&mut timing, time);
+                continue;
+            }
+            timing.next_step = None;
+            let next = MutexGuard::unlocked(&mut timing, || self.step());
+            // A file event during the step must not end the pause after it.
+            let (now, is_urgent) = (Instant::now(), timing.next_step == Some(timing.last_step));
+            timing.next_step = timing.next_step.map(|time| if is_urgent { time } else { now + MIN_POLL_INTERVAL });
+            timing.last_step = now;
+            match next {
+                Next::After(pause) => _ = timing.schedule(now + pause),
+                Next::Idle => {}
+                Next::Never => timing.is_alive = false,
+            }
+        }
+        timing.has_thread = false;
+    }
+
+    /// A job that ends or panics is dropped, which releases its locks.
+    fn step(&self) -> Next {
+        let mut job = self.job.lock();
+        let next = catch_unwind(AssertUnwindSafe(|| job.as_mut().map_or(Next::Never, J::step)));
+        let next = next.inspect_err(|_| tracing::error!("a follower's thread panicked")).unwrap_or(Next::Never);
+        job.take_if(|_| matches!(next, Next::Never));
+        next
+    }
+}
+
+trait IdleCheck: Send + Sync {
+    fn check(self: Arc<Self>);
+}
+
+impl<J: Job> IdleCheck for Scheduled<J> {
+    fn check(self: Arc<Self>) {
+        let Timing { has_thread, next_step, .. } = *self.timing.lock();
+        let has_work = || self.job.try_lock().is_some_and(|mut job| job.as_mut().is_some_and(J::has_work));
+        if !has_thread && (next_step.is_some() || catch_unwind(AssertUnwindSafe(has_work)).unwrap_or(true)) {
+            self.wake(true);
+        }
+    }
+}
+
+struct Jobs {
+    jobs: Vec<Weak<dyn IdleCheck>>,
+    /// The fork count of the process that runs the timer thread, while that thread runs.
+    timer: Option<u64>,
+}
+
+static JOBS: Mutex<Jobs> = Mutex::new(Jobs { jobs: Vec::new(), timer: None });
+
+fn register(job: Weak<dyn IdleCheck>) -> io::Result<()> {
+    let mut all = JOBS.lock();
+    if all.timer != Some(Os.forks()) {
+        Os.spawn("maniac-poll", Box::new(check_idle_jobs))?;
+        *all = Jobs { jobs: Vec::new(), timer: Some(Os.forks()) };
+    }
+    all.jobs.push(job);
+    Ok(())
+}
+
+fn check_idle_jobs() {
+    loop {
+        Os.sleep(IDLE_CHECK_INTERVAL);
+        let mut all = JOBS.lock();
+        all.jobs.retain(|job| job.strong_count() > 0);
+        if all.jobs.is_empty() {
+            return all.timer = None;
+        }
+        let jobs = all.jobs.clone();
+        drop(all);
+        jobs.iter().filter_map(Weak::upgrade).for_each(IdleCheck::check);
+    }
+}

@@ -1,0 +1,109 @@
+//! One uninterrupted period of following, which begins with a comparison of all pages.
+
+use maniac_base::{BranchId, PageSource};
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
+use maniac_store::Store;
+use std::sync::Arc;
+
+use crate::error::{FollowError, Result};
+use crate::files::app_file::{AppFile, Role};
+use crate::files::database::{DatabaseFile, DatabaseHeader};
+use crate::files::events::FileEvents;
+use crate::files::watcher::Event;
+use crate::poll::{Attempt, Poll, require};
+use crate::recorder::Recorder;
+use crate::rollback::journal_file::MAGIC;
+use crate::rollback::reader::RollbackReader;
+use crate::wal::reader::WalReader;
+
+const EMPTIED: &str = "it is empty. Its store keeps the last content, which `maniac export` restores";
+
+enum Reader {
+    /// The file and the branch have no pages yet.
+    Empty,
+    Wal(Box<WalReader>),
+    Rollback(Box<RollbackReader>),
+}
+
+pub struct Session {
+    reader: Reader,
+    page_size: u64,
+    /// The length of the file at the start.
+    pub file_bytes: u64,
+}
+
+impl Session {
+    /// Opens the file, and selects its reader. `recorded` is the result of [`Session::close`].
+    pub fn open(store: &Arc<Store>, events: &mut FileEvents, recorded: Option<DatabaseHeader>) -> Result<Session> {
+        events.restart();
+        let path = events.database();
+        let database = DatabaseFile::open(path)?;
+        let (file_bytes, page_size) = (database.file.stat()?.length, store.page_size() as usize);
+        let Some(header) = database.header()? else {
+            return match store.newest_snapshot(BranchId::MAIN)?.1.page_count() {
+                0 => Ok(Session { reader: Reader::Empty, page_size: 0, file_bytes }),
+                _ => Err(database.busy(EMPTIED)),
+            };
+        };
+        if page_size != 0 && header.page_size != page_size {
+            let reason = format!(
+                "its pages now have {} bytes, and those of {} have {page_size}. Follow it into a new store",
+                header.page_size,
+                store.path().display()
+            );
+            return Err(FollowError::refused(path, reason));
+        }
+        // SQLite first rolls back a journal, and then uses an existing WAL whatever the header says.
+        let journal = AppFile::open(path, Role::Journal)?.map(|journal| journal.read_array(0)).transpose()?;
+        let has_wal = Os.stat(&Role::Wal.path(path)).is_ok_and(|wal| wal.length > 0);
+        let reader = match has_wal || header.is_wal && journal.flatten() != Some(MAGIC) {
+            true => Reader::Wal(Box::new(WalReader::new(database, header))),
+            false => Reader::Rollback(Box::new(RollbackReader::new(database, header, recorded))),
+        };
+        Ok(Session { reader, page_size: header.page_size as u64, file_bytes })
+    }
+
+    pub fn is_wal(&self) -> bool {
+        matches!(self.reader, Reader::Wal(_))
+    }
+
+    /// Returns the number of compared bytes, until the comparison has been committed.
+    pub fn compared_bytes(&self) -> Option<u64> {
+        let pages = match &self.reader {
+            Reader::Empty => None,
+            Reader::Wal(reader) => reader.compared_pages(),
+            Reader::Rollback(reader) => reader.compared_pages(),
+        };
+        pages.map(|pages| u64::from(pages) * self.page_size)
+    }
+
+    /// Returns the number of polls after which the queued transactions will have been recorded.
+    pub fn backlog(&self) -> usize {
+        if let Reader::Wal(reader) = &self.reader { reader.backlog() } else { 0 }
+    }
+
+    /// Returns true if something has changed that raises no file event.
+    pub fn has_work(&self) -> Result<bool> {
+        if let Reader::Wal(reader) = &self.reader { reader.has_work() } else { Ok(false) }
+    }
+
+    pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+        match &mut self.reader {
+            Reader::Wal(reader) => reader.poll(events, recorder),
+            Reader::Rollback(reader) => reader.poll(events, recorder),
+            Reader::Empty => {
+                events.refresh();
+                while let Some(event) = events.pop() {
+                    require(!matches!(event, Event::Lost | Event::Written(Role::Database)), "it keeps being emptied")?;
+                }
+                Ok(Poll::Current)
+            }
+        }
+    }
+
+    /// Returns the header by which the next session recognizes a single transaction.
+    pub fn close(self) -> Option<DatabaseHeader> {
+        if let Reader::Rollback(reader) = self.reader { reader.into_recorded() } else { None }
+    }
+}

@@ -1,0 +1,129 @@
+//! Tracks the current WAL and its index through their file events, and what those prove.
+
+use crate::files::app_file::Role;
+use crate::files::events::FileEvents;
+use crate::files::watcher::Event;
+use crate::poll::{Attempt, Stop, require};
+use crate::wal::index::WalIndex;
+use crate::wal::log_file::WalFile;
+
+pub const REWRITTEN: &str = "another program keeps rewriting it";
+pub const MISSED: &str = "the application keeps restarting or deleting its WAL before it can be read. Keep a \
+                          connection in the normal locking mode open, and check the limits of inotify";
+
+/// The worst that may have happened to an unread frame. SQLite overwrites a frame only after a
+/// checkpoint, so losing one takes a write to the WAL, one to the database, and another to the WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
+pub enum Exposure {
+    #[default]
+    NoFrame,
+    Written,
+    Checkpointed,
+    Overwritten,
+}
+
+impl Exposure {
+    fn after_write(self, role: Role) -> Exposure {
+        match (self, role) {
+            (Exposure::NoFrame, Role::Wal) => Exposure::Written,
+            (Exposure::Written, Role::Database) => Exposure::Checkpointed,
+            (Exposure::Checkpointed, Role::Wal) => Exposure::Overwritten,
+            _ => self,
+        }
+    }
+}
+
+/// What the events of one WAL file have shown.
+#[derive(Default)]
+pub struct Evidence {
+    /// The exposure since all frames were last read.
+    pub exposure: Exposure,
+    /// The exposure since the current attempt to read them began.
+    pub recent_exposure: Exposure,
+    /// The index's commit counter when all frames were last read, unless it may have been reset.
+    pub commits: Option<u32>,
+    /// The database has been written, and no checkpoint is known to have done that.
+    pub has_unexplained_write: bool,
+    /// The index has been reset or extended.
+    pub is_index_written: bool,
+    /// SQLite closes a WAL just before its database, and `cp` does not.
+    pub is_closing: bool,
+    is_wal_written: bool,
+    ends_with_database_write: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum Presence {
+    #[default]
+    Absent,
+    Present,
+    Removed,
+}
+
+#[derive(Default)]
+pub struct WalFiles {
+    /// `None` if there is no WAL, or if it could not be opened.
+    pub wal: Option<WalFile>,
+    pub presence: Presence,
+    pub index: Option<WalIndex>,
+    /// The last connection has deleted the index, whose header is therefore final.
+    pub is_index_final: bool,
+    pub evidence: Evidence,
+}
+
+impl WalFiles {
+    /// Applies the events up to the removal of the WAL. Returns true if a file was created or removed.
+    pub fn absorb(&mut self, events: &mut FileEvents, page_size: usize) -> Attempt<bool> {
+        let mut has_other_files = false;
+        while self.presence != Presence::Removed
+            && let Some(event) = events.pop()
+        {
+            let follows_write = std::mem::take(&mut self.evidence.ends_with_database_write);
+            has_other_files |= matches!(event, Event::Created(..) | Event::Removed(_));
+            match event {
+                Event::Created(Role::Wal, file) => {
+                    require(self.presence == Presence::Absent, MISSED)?;
+                    self.wal = file.map(|file| WalFile { file: *file, page_size });
+                    self.presence = Presence::Present;
+                    self.evidence = Evidence { commits: Some(0), ..Evidence::default() };
+                    self.index.take_if(|_| self.is_index_final);
+                }
+                Event::Created(Role::Index, file) => {
+                    (self.index, self.is_index_final) = (file.map(|file| WalIndex::new(*file)), false);
+                }
+                Event::Removed(Role::Wal) => self.presence = Presence::Removed,
+                Event::Removed(Role::Index) => self.is_index_final = true,
+                Event::Written(role) => self.note_write(role)?,
+                Event::Closed(Role::Wal) => self.evidence.is_closing = true,
+                Event::Closed(Role::Database) => {
+                    require(std::mem::take(&mut self.evidence.is_closing) || !follows_write, REWRITTEN)?;
+                }
+                Event::Lost => return Err(Stop::Gap(MISSED)),
+                Event::Created(..) | Event::Removed(_) | Event::Closed(_) => {}
+            }
+        }
+        Ok(has_other_files)
+    }
+
+    fn note_write(&mut self, role: Role) -> Attempt<()> {
+        let evidence = &mut self.evidence;
+        evidence.exposure = evidence.exposure.after_write(role);
+        evidence.recent_exposure = evidence.recent_exposure.after_write(role);
+        match role {
+            Role::Database => {
+                require(self.wal.is_some(), if self.presence == Presence::Absent { REWRITTEN } else { MISSED })?;
+                (evidence.has_unexplained_write, evidence.ends_with_database_write) = (true, true);
+            }
+            Role::Wal => {
+                evidence.is_wal_written = true;
+                self.index.take_if(|_| self.is_index_final);
+            }
+            Role::Index => {
+                evidence.is_index_written = true;
+                evidence.commits.take_if(|commits| evidence.is_wal_written || *commits > 0);
+            }
+            Role::Journal => {}
+        }
+        Ok(())
+    }
+}

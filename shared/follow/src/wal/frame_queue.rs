@@ -1,0 +1,34 @@
+//! Buffers frames between the WAL and the store, so that a slow commit does not delay a restart.
+
+use std::collections::VecDeque;
+
+use crate::wal::log_file::Frames;
+
+/// Beyond this size, frames stay in the WAL.
+const MAX_BYTES: usize = 16 << 20;
+
+#[derive(Default)]
+pub struct FrameQueue {
+    chunks: VecDeque<Frames>,
+    bytes: usize,
+}
+
+impl FrameQueue {
+    pub fn is_full(&self) -> bool {
+        self.bytes >= MAX_BYTES
+    }
+
+    /// Returns the number of chunks.
+    pub fn len(&self) -> usize {
+        self.chunks.len()
+    }
+
+    pub fn push(&mut self, frames: Frames) {
+        self.bytes += frames.byte_count();
+        self.chunks.push_back(frames);
+    }
+
+    pub fn pop(&mut self) -> Option<Frames> {
+        self.chunks.pop_front().inspect(|frames| self.bytes -= frames.byte_count())
+    }
+}

@@ -1,0 +1,8 @@
+//! Follows a file in WAL mode.
+
+mod cursor;
+mod files;
+mod frame_queue;
+mod index;
+mod log_file;
+pub mod reader;

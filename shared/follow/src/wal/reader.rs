@@ -1,0 +1,141 @@
+//! Compares a file in WAL mode once, and then records each transaction of its WALs.
+
+use std::collections::BTreeSet;
+
+use maniac_base::PageNo;
+
+use crate::error::{FollowError, Result};
+use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
+use crate::files::events::FileEvents;
+use crate::poll::{Attempt, CHUNK_BYTES, Poll, Stop};
+use crate::recorder::Recorder;
+use crate::wal::cursor::WalCursor;
+use crate::wal::frame_queue::FrameQueue;
+use crate::wal::log_file::Frames;
+
+/// A comparison of all pages. Checkpoints may tear the pages that it reads from the file, but the
+/// cursor reads the frames that they copy, and those take precedence.
+#[derive(Default)]
+struct Comparison {
+    compared_pages: u32,
+    from_frames: BTreeSet<PageNo>,
+    /// The size of the database after the newest commit in a WAL.
+    committed_pages: Option<u32>,
+    /// The size in the newest header of a WAL, which SQLite prefers if it is smaller.
+    header_pages: Option<u32>,
+    /// The size in the file's header, once the whole file has been read.
+    file_pages: Option<u32>,
+}
+
+pub struct WalReader {
+    cursor: WalCursor,
+    queue: FrameQueue,
+    comparison: Option<Comparison>,
+}
+
+impl WalReader {
+    pub fn new(database: DatabaseFile, format: DatabaseHeader) -> WalReader {
+        let (queue, comparison) = Default::default();
+        WalReader { cursor: WalCursor::new(database, format), queue, comparison: Some(comparison) }
+    }
+
+    /// Returns the number of compared pages, until the comparison has been committed.
+    pub fn compared_pages(&self) -> Option<u32> {
+        self.comparison.as_ref().map(|comparison| comparison.compared_pages)
+    }
+
+    /// Returns the number of polls after which the queued transactions will have been recorded.
+    pub fn backlog(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub fn has_work(&self) -> Result<bool> {
+        self.cursor.has_work()
+    }
+
+    /// Queues new frames, and then compares or records one chunk.
+    pub fn poll(&mut self, events: &mut FileEvents, recorder: &mut Recorder) -> Attempt<Poll> {
+        let poll = self.cursor.poll(events, &mut self.queue);
+        if self.comparison.is_some() {
+            return self.compare(poll?, recorder);
+        }
+        // The transactions before a gap are still versions of their own.
+        for _ in 0..if poll.is_ok() { 1 } else { self.queue.len() } {
+            for frame in self.next_chunk()?.iter().flat_map(Frames::iter) {
+                recorder.write(frame.page_no(), frame.page())?;
+                frame.commit_size().map_or(Ok(()), |page_count| recorder.commit(page_count))?;
+            }
+        }
+        poll
+    }
+
+    fn next_chunk(&mut self) -> Result<Option<Frames>> {
+        let frames = self.queue.pop();
+        for frame in frames.iter().flat_map(Frames::iter).filter(|frame| frame.page_no() == PageNo(1)) {
+            DatabaseHeader::parse(frame.page())
+                .map_err(|reason| FollowError::refused(&self.cursor.database.file.path, reason))?;
+        }
+        Ok(frames)
+    }
+
+    fn compare(&mut self, poll: Poll, recorder: &mut Recorder) -> Attempt<Poll> {
+        while let Some(frames) = self.next_chunk()? {
+            let comparison = self.comparison.as_mut().expect("a comparison is running");
+            for frame in frames.iter() {
+                recorder.write_if_changed(frame.page_no(), frame.page())?;
+                comparison.from_frames.insert(frame.page_no());
+                comparison.committed_pages = frame.commit_size();
+                if frame.page_no() == PageNo(1) {
+                    comparison.header_pages =
+                        DatabaseHeader::parse(frame.page()).ok().and_then(|header| header.page_count);
+                }
+            }
+        }
+        let comparison = self.comparison.as_mut().expect("a comparison is running");
+        let Some(file_pages) = comparison.file_pages else {
+            comparison.compare_chunk(&self.cursor.database, &self.cursor.format, recorder)?;
+            return Ok(Poll::Deferred);
+        };
+        if poll == Poll::Current {
+            if comparison.committed_pages.is_none() && !(1..=comparison.compared_pages).contains(&file_pages) {
+                return Err(Stop::Gap(INCOMPLETE));
+            }
+            let page_count =
+                comparison.committed_pages.unwrap_or(file_pages).min(comparison.header_pages.unwrap_or(u32::MAX));
+            // SQLite reads zeroes for a page that is neither in the file nor in the WAL.
+            let zeroes = vec![0; self.cursor.format.page_size];
+            for no in (comparison.compared_pages..page_count).map(|before| PageNo(before + 1)) {
+                if !comparison.from_frames.contains(&no) {
+                    recorder.write_if_changed(no, &zeroes)?;
+                }
+            }
+            recorder.commit_comparison(page_count, true)?;
+            self.comparison = None;
+        }
+        Ok(poll)
+    }
+}
+
+impl Comparison {
+    fn compare_chunk(
+        &mut self,
+        database: &DatabaseFile,
+        format: &DatabaseHeader,
+        recorder: &mut Recorder,
+    ) -> Result<()> {
+        let remaining = database.stored_pages(format.page_size)?.saturating_sub(self.compared_pages);
+        let mut chunk = vec![0; CHUNK_BYTES.min(remaining as usize * format.page_size)];
+        let length = database.file.read(&mut chunk, format.offset(self.compared_pages + 1))?;
+        for page in chunk[..length].chunks_exact(format.page_size) {
+            self.compared_pages += 1;
+            if !self.from_frames.contains(&PageNo(self.compared_pages)) {
+                recorder.write_if_changed(PageNo(self.compared_pages), page)?;
+            }
+        }
+        if length < CHUNK_BYTES {
+            self.file_pages =
+                Some(database.header()?.and_then(|header| header.page_count).unwrap_or(self.compared_pages));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,116 @@
+"""A random application runs alone, and again while a follower is frozen, killed and restarted.
+
+Results, errors and remaining files must be equal, except for the row that a checkpoint returns. The
+versions must be states that the application has committed, in their order. A follower that says it
+is current must have the last one. MANIAC_SEED selects the operations.
+"""
+
+import collections
+import concurrent.futures
+import random
+import threading
+
+from following import *
+from twin_application import digest
+
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+WITHOUT_INOTIFY = ["unshare", "-r", "sh", "-c", 'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"', "-"]
+RUNS = 40 * int(os.environ.get("MANIAC_SCALE", 1))
+
+
+def run(number, modes, directory, states="", before_exit=lambda mode: None):
+    """Returns the lines that one run prints, and the files that it leaves."""
+    library, python = random.Random(f"{SEED} {number}").choice([("sqlite3", sys.executable), ("apsw", ROOT / ".venv/bin/python")])
+    command = [python, ROOT / "sql-tests/hosts/twin_application.py", library, f"{number} {SEED}", modes, states]
+    with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        lines = []
+        while not (line := process.stdout.readline()).startswith("end"):
+            assert line, "the application has failed"
+            lines.append(line)
+        before_exit(line.split()[1])
+    return lines + sorted(name for name in os.listdir(directory) if "maniac" not in name)
+
+
+class DisturbedFollower:
+    def __init__(self, prefix):
+        self.command = [*prefix, MANIAC, "follow", "app.db"]
+        self.start()
+
+    def start(self):
+        self.process = subprocess.Popen(self.command, stderr=subprocess.DEVNULL)
+
+    def stop(self):
+        self.process.kill()
+        self.process.wait()
+
+    def disturb(self, dice, done):
+        kind = dice.choice(["none", "none", "stutter", "stutter", "freeze", "kill"])
+        while kind != "none" and not done.wait(dice.random() * (0.004 if kind == "stutter" else 0.08)):
+            if kind == "kill" or self.process.poll() is not None:
+                self.stop()
+                self.start()
+            else:
+                self.process.send_signal(signal.SIGSTOP)
+                done.wait(dice.random() * 0.004 if kind == "stutter" else None)
+                self.process.send_signal(signal.SIGCONT)
+
+
+def check(modes, prefix=()):
+    for directory in "oracle", "alone", "followed":
+        os.mkdir(directory)
+    os.chdir("followed")
+    dice, states = random.Random(SEED), []
+
+    def twins(number, before_exit=lambda mode: None):
+        states.extend(line.split()[1] for line in run(number, modes, "../oracle", "states") if line.startswith("state"))
+        expected = run(number, modes, "../alone")
+        return lambda: [pair for pair in zip(expected, run(number, modes, ".", "", before_exit), strict=True) if pair[0] != pair[1]]
+
+    def assert_current():
+        catch_up()
+        with contextlib.closing(store()) as db:
+            assert digest(db) == states[-1], f"the store is stale or wrong after run {number}"
+
+    def before_exit(mode):
+        done.set()
+        disturbance.result()
+        # Nothing proves the state of a file that stays locked and has no journal file.
+        if dice.random() < 0.5 and (os.path.exists("app.db-wal") or mode != "memory" and os.path.exists("app.db-journal")):
+            assert_current()
+
+    assert not twins(0)()
+    subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True)
+    follower = DisturbedFollower(prefix)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        try:
+            for number in range(1, RUNS):
+                done, find_differences = threading.Event(), twins(number, before_exit)
+                disturbance = pool.submit(follower.disturb, random.Random(dice.random()), done)
+                assert not (differences := find_differences()), (number, differences[:3])
+                if dice.random() < 0.5:
+                    assert_current()
+            assert_current()
+        finally:
+            done.set()
+            pool.shutdown()
+            follower.stop()
+
+    log, position = store().execute("SELECT version, kind FROM maniac_log").fetchall(), 0
+    for version, kind in log:
+        with contextlib.closing(connect(f"{STORE}?vfs=maniac&at={version}")) as db:
+            assert value(db, "PRAGMA integrity_check") == "ok", f"version {version} is corrupt"
+            assert (state := digest(db)) in states[position:], f"version {version} was never committed"
+        position = states.index(state, position)
+    counts = collections.Counter(kind for _, kind in log)
+    print(len(set(states)), "states,", dict(counts))
+    assert counts["transaction"] > 0
+
+
+run_case(
+    {
+        "wal": lambda: check("wal"),
+        "delete": lambda: check("delete"),
+        "all_modes": lambda: check("wal,delete,truncate,persist,memory"),
+        "without_events": lambda: check("wal,wal,delete,truncate", WITHOUT_INOTIFY),
+    }
+)
