@@ -64,10 +64,6 @@ def errors():
     assert maniac_json("diff", "s.maniac", "none", code=4)["error"], "a failed query prints no part of an array"
     maniac("branch", "s.maniac", "1")
     assert maniac_json("diff", "s.maniac", 1, 2), "a number is a version, and not a branch"
-    if os.geteuid() == 0:
-        os.chown("s.maniac", 65534, -1)
-        assert "sudo -u '#65534'" in maniac("gc", "s.maniac", code=1)
-        os.chown("s.maniac", 0, -1)
     pathlib.Path("text").write_text("not a database")
     maniac("import", "text", "new.maniac", code=1)
     assert not os.path.exists("new.maniac")
@@ -132,9 +128,10 @@ def backups():
     maniac("backup", "app.db", "copy.maniac")
     assert "can have one bucket" in maniac("backup", "app.db", BUCKET + "2", code=1)
     for number, source in enumerate([BUCKET, "copy.maniac"]):
-        maniac("restore", source, f"{number}.db", "--journal-mode", "delete")
+        maniac("restore", source, f"{number}.db")
         assert value(connect(f"{number}.db"), "SELECT count(*) FROM t") == 2, "a backup has the file's newest commit"
-    assert not any(os.stat(copy).st_mode & 0o077 for copy in ("copy.maniac", "0.db", "1.db"))
+    assert not os.stat("copy.maniac").st_mode & 0o077
+    assert os.stat("0.db").st_mode == os.stat("1.db").st_mode == os.stat("app.db").st_mode
     maniac("restore", "copy.maniac", "again.maniac")
     maniac("sql", "again.maniac", "DELETE FROM t")
     assert "no process is following" in subprocess.run([MANIAC, "status", "app.db"], capture_output=True, text=True).stderr
@@ -191,7 +188,7 @@ def progress_and_signals():
         terminal, attached = pty.openpty()
         export = subprocess.Popen([MANIAC, "export", "large.maniac", "copy.db"], stderr=attached, env={**os.environ, "TERM": "xterm"})
         os.close(attached)
-        eventually(lambda: os.path.exists("copy.db") and os.path.getsize("copy.db"))
+        eventually(lambda: any(file.stat().st_size for file in pathlib.Path().glob(".maniac-*.partial")))
         export.send_signal(signal.SIGSTOP)
         time.sleep(1.1)
         export.send_signal(signal.SIGCONT)
@@ -200,7 +197,7 @@ def progress_and_signals():
             shown += os.read(terminal, 1000)
         export.send_signal(number)
         assert b"% exported [" in shown and b"B/s" in shown, shown
-        assert export.wait() == 130 and not os.path.exists("copy.db")
+        assert export.wait() == 130 and sorted(os.listdir()) == ["large.db", "large.maniac"]
 
 
 run_case(globals())

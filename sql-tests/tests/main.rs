@@ -28,6 +28,7 @@ mod cluster_writers;
 mod clusters;
 mod cold_files;
 mod command_line;
+mod copies;
 mod copy_progress;
 mod events;
 mod failed_commits;

@@ -401,9 +401,6 @@ pub struct Restore {
     /// Do nothing if the target exists
     #[arg(long)]
     pub if_missing: bool,
-    /// The journal mode of a plain file
-    #[arg(long, default_value = "wal", value_parser = ["wal", "delete"])]
-    pub journal_mode: String,
     /// The bucket's options, as for maniac_restore
     #[arg(long, value_name = "JSON", value_parser = json_object)]
     pub options: Option<JsonObject>,

@@ -1,9 +1,10 @@
 //! Opens the store that an argument names, and runs statements on it.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::fs;
 use std::path::{Path, PathBuf};
 
+use maniac_disk::Disk;
+use maniac_disk::os::{Os, access_for_copy};
 use serde_json::Value;
 use sqlite_maniac::rusqlite::types::ValueRef;
 use sqlite_maniac::rusqlite::{self, Connection, ErrorCode, Params, Row, Statement};
@@ -39,24 +40,6 @@ pub fn default_store(file: &Path) -> PathBuf {
     name.into()
 }
 
-/// Fails if root is about to create files in a store whose owner could not write to them.
-pub fn check_owner(store: &Path) -> Result {
-    let owner = |path: &Path| fs::metadata(path).map(|metadata| metadata.uid()).ok();
-    match (owner("/proc/self".as_ref()), owner(store)) {
-        (Some(0), Some(owner @ 1..)) => {
-            let message = format!("{} belongs to another user: run this with sudo -u '#{owner}'", store.display());
-            Err(Failure::new("input", message))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Closes a copy of a database to the group and to others.
-pub fn make_private(copy: &Path) -> Result {
-    let mode = fs::metadata(copy).map_err(at_path(copy))?.permissions().mode() & 0o700;
-    fs::set_permissions(copy, fs::Permissions::from_mode(mode)).map_err(at_path(copy))
-}
-
 impl Context {
     pub fn database(&self, directory: &Path) -> Database {
         Database::new(directory).with_keyfile(self.keyfile.clone())
@@ -79,7 +62,6 @@ impl Context {
     /// Like `locate`, but a plain file's store first gets the file's newest commits.
     pub fn locate_current(&self, path: &Path) -> Result<Database> {
         let database = self.locate(path)?;
-        check_owner(database.path())?;
         if path.is_file() {
             let advice = |error: Failure| Failure {
                 message: format!("{}. To use the store as it is, name {}", error.message, database.path().display()),
@@ -96,29 +78,30 @@ impl Context {
 
     /// Opens the store for following `file`. A new store is as private as the file.
     pub fn create_for(&self, file: &Path, directory: &Path) -> Result<Session> {
-        let mode = fs::metadata(file).map_err(at_path(file))?.permissions().mode() & 0o066;
-        check_owner(directory)?;
-        if !directory.exists() {
-            DirBuilder::new().mode(0o700 | mode | (mode & 0o044) >> 2).create(directory).map_err(at_path(directory))?;
-        }
+        let access = access_for_copy(file, directory).map_err(at_path(file))?;
+        Os.create_directory_for(directory, access).map_err(at_path(directory))?;
         Ok(Session::new(self.database(directory).create()?))
     }
 
     /// Opens a branch for writing.
     pub fn write(&self, path: &Path, branch: Option<&str>) -> Result<Session> {
-        Ok(Session::new(self.locate_current(path)?.branch(branch.unwrap_or("main"))?))
+        Session::new(self.locate_current(path)?.branch(branch.unwrap_or("main"))?).with_schema()
     }
 
     /// Opens a branch. It is read-only at an earlier version, and in a bucket.
     pub fn open(&self, path: &Path, Selection { branch, at }: &Selection) -> Result<Session> {
-        match at.is_some() || is_url(utf8(path)?) {
-            true => Ok(Session::new(self.locate_current(path)?.read(branch.as_deref(), at.as_deref())?)),
-            false => self.write(path, branch.as_deref()),
-        }
+        let database = self.locate_current(path)?;
+        Ok(Session::new(match at.is_some() || is_url(utf8(path)?) {
+            true => database.read(branch.as_deref(), at.as_deref())?,
+            false => database.branch(branch.as_deref().unwrap_or("main"))?,
+        }))
     }
 }
 
 /// A connection whose statements a signal interrupts, and whose errors have the store's reason.
+///
+/// It skips the statements of the schema that this SQLite cannot parse, because Maniac's own tables
+/// do not depend on them. A caller that uses the application's tables needs `with_schema`.
 pub struct Session {
     connection: Connection,
 }
@@ -131,7 +114,19 @@ impl Session {
 
     /// Returns a connection for short statements. Nothing of it remains after it is closed.
     pub fn uninterruptible(branch: Branch) -> Session {
-        Session { connection: branch.into_connection() }
+        Session::ignoring_schema(branch.into_connection())
+    }
+
+    fn ignoring_schema(connection: Connection) -> Session {
+        // If this fails, the next statement reports the schema's error.
+        let _ = connection.pragma_update(None, "writable_schema", true);
+        Session { connection }
+    }
+
+    /// Makes statements fail if any part of the schema cannot be parsed.
+    pub fn with_schema(self) -> Result<Session> {
+        self.connection.pragma_update(None, "writable_schema", "reset")?;
+        Ok(self)
     }
 
     /// Returns a connection for the functions that need no open store.
@@ -149,7 +144,7 @@ impl Session {
     /// Returns a connection from which a store can be copied, even if the store is read-only.
     pub fn for_copying(database: &Database, Selection { branch, at }: &Selection) -> Result<Session> {
         sqlite_maniac::load()?;
-        let session = Session { connection: Connection::open_in_memory()? };
+        let session = Session::ignoring_schema(Connection::open_in_memory()?);
         signals::watch(&session.connection);
         // SQLite attaches only a database that has the text encoding of the main one.
         let source = Session::uninterruptible(database.read(branch.as_deref(), at.as_deref())?);

@@ -14,7 +14,8 @@ pub fn sql(context: &Context, args: Sql) -> Result {
     let session = match args.create && !args.store.exists() {
         true => Session::new(context.database(&args.store).create()?),
         false => context.open(&args.store, &args.selection)?,
-    };
+    }
+    .with_schema()?;
     // The bundled SQLite enforces foreign keys by default. Scripts for `sqlite3` do not expect that
     // dropping a table deletes the rows of other tables.
     session.connection().pragma_update(None, "foreign_keys", false)?;

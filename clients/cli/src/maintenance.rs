@@ -6,7 +6,7 @@ use maniac_monitor::{StoreStatus, store_problems};
 use serde_json::json;
 
 use crate::args::{Gc, Store};
-use crate::context::{Context, Session, check_owner, utf8};
+use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result};
 use crate::monitoring::SessionTables;
 use crate::output::text;
@@ -56,7 +56,7 @@ pub fn status(context: &Context, args: &Store) -> Result {
         lines.push(format!("Bucket:     {url} has version {version}, {lag} behind"));
     }
     context.output.done(&lines.join("\n"), &status)?;
-    if status["follower"].is_null() && args.store.is_file() {
+    if status["follower"].is_null() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
         return Err(Failure::new(
             "problem",
@@ -78,7 +78,6 @@ pub fn fsck(context: &Context, args: &Store) -> Result {
 }
 
 pub fn gc(context: &Context, args: &Gc) -> Result {
-    check_owner(context.locate(&args.store)?.path())?;
     let (function, list) = if args.remote { ("maniac_gc_remote", "objects") } else { ("maniac_gc", "files") };
     let (argument, verb) = if args.dry_run { ("'dry run'", "Would delete") } else { ("", "Deleted") };
     let garbage = Session::new(context.locate(&args.store)?.branch("main")?)

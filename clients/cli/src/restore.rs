@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use maniac_disk::Disk;
+use maniac_disk::os::{Os, hand_over};
 use serde_json::{Value, json};
-use sqlite_maniac::rusqlite::Connection;
 
 use crate::args::{Restore, Selection};
-use crate::context::{Context, Session, default_store, is_url, make_private, utf8};
+use crate::context::{Context, Session, default_store, is_url, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::transfer::options_text;
 
@@ -25,7 +26,6 @@ pub fn run(context: &Context, args: &Restore) -> Result {
         true => restore_store(context, args, &args.target)?,
         false => restore_file(context, args)?,
     };
-    make_private(&args.target)?;
     context.output.done(&format!("Restored version {version} to {target}."), &json!({"version": version}))
 }
 
@@ -65,7 +65,6 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
     let version = source.value("SELECT maniac_head()", [])?;
     source.value("SELECT maniac_export(?)", [utf8(&file)?])?;
     drop(source);
-    Connection::open(&file)?.pragma_update(None, "journal_mode", &args.journal_mode)?;
 
     let beside = default_store(&args.target);
     let keeps_store = is_url(&args.source) && args.at.is_none() && !beside.exists();
@@ -73,7 +72,7 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
         // The store is marked as following before it gets its name, which is before the file does.
         Session::new(context.database(&store).branch("main")?)
             .value("SELECT maniac_follow(?, 'replace')", [utf8(&file)?])?;
-        make_private(&store)?;
+        Os.stat(&file).and_then(|file| hand_over(&store, file.access)).map_err(at_path(&beside))?;
         fs::rename(&store, &beside).map_err(at_path(&beside))?;
     }
     // Unlike a rename, a link does not replace a file that an application has just created.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::args::{Follow, JsonObject, Serve};
-use crate::context::{Context, Session, check_owner, default_store, utf8};
+use crate::context::{Context, Session, default_store, utf8};
 use crate::failure::{Failure, Result, at_path};
 use crate::maintenance::{describe, problems};
 use crate::monitoring::{DashboardConfig, ServedStore, location, start_server};
@@ -155,7 +155,8 @@ impl Service {
     /// Waits for the follower on a connection that the signal does not interrupt.
     fn record_last_commits(&self, context: &Context) -> Result {
         let Some(file) = &self.file else { return Ok(()) };
-        Ok(context.database(&self.directory()).branch("main")?.follow(file).map(drop)?)
+        let session = Session::uninterruptible(context.database(&self.directory()).branch("main")?);
+        Ok(session.connection().query_row("SELECT maniac_follow(?)", [utf8(file)?], |_| Ok(()))?)
     }
 
     /// Runs until a signal, and logs failures. A file is followed even while its bucket is unusable.
@@ -204,7 +205,6 @@ impl Service {
 
     fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory());
-        check_owner(database.path())?;
         match &self.file {
             Some(file) => context.create_for(file, database.path()),
             None if self.creates_cluster || self.cluster.as_ref().is_some_and(|node| node.contains_key("join")) => {

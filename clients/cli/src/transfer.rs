@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::args::{Backup, Export, Import, JsonObject};
-use crate::context::{Context, Session, default_store, is_url, make_private, utf8};
+use crate::args::{Backup, Export, Import, JsonObject, Selection};
+use crate::context::{Context, Session, default_store, is_url, utf8};
 use crate::failure::{Failure, Result};
 
 /// Returns options as the text that SQL functions take.
@@ -30,7 +30,6 @@ pub fn import(context: &Context, args: &Import) -> Result {
 pub fn export(context: &Context, args: &Export) -> Result {
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
     let bytes = source.value("SELECT maniac_export(?)", [utf8(&args.file)?])?;
-    make_private(&args.file)?;
     context.output.done(&format!("Wrote {bytes} bytes to {}.", args.file.display()), &json!({"bytes": bytes}))
 }
 
@@ -43,14 +42,11 @@ pub fn backup(context: &Context, args: &Backup) -> Result {
             .create_for(&args.store, &default_store(&args.store))?
             .value("SELECT maniac_follow(?)", [utf8(&args.store)?])?;
     }
-    let session = context.write(&args.store, None)?;
+    let session = context.open(&args.store, &Selection::default())?;
     let version = match is_url(&args.destination) {
         true => upload(&session, &args.destination, args.options.as_ref())?,
         false => session.value("SELECT maniac_backup(?)", [&args.destination])?,
     };
-    if !is_url(&args.destination) {
-        make_private(args.destination.as_ref())?;
-    }
     context.output.done(&format!("{} has version {version}.", args.destination), &json!({"version": version}))
 }
 

@@ -9,8 +9,8 @@ use maniac_store::{Commit, Durability, Payload, Snapshot, Store, Transaction};
 use crate::committer::StoreCommitter;
 use crate::database::{Database, Target};
 use crate::error::ConnectionError;
-use crate::page_one::{self, LABEL};
 use crate::process::Process;
+use crate::{file_attributes, page_one};
 
 /// Bytes that are committed with a branch's pages, in a part of the header that SQLite ignores.
 pub type Label = [u8; 16];
@@ -100,7 +100,7 @@ impl BranchWriter {
 
     /// Returns page 1 of `content` with the branch's counters and the label.
     fn first_page(&self, content: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
-        let mut first = content.page(FIRST)?.into_owned();
+        let mut first = page_one::editable(content)?;
         let mut cookie = page_one::cookie_of(&first);
         if self.head.page_count() > 0 {
             page_one::copy_counters(&self.head.page(FIRST)?, &mut first);
@@ -109,7 +109,7 @@ impl BranchWriter {
             cookie = cookie.max(page_one::cookie_of(&first).wrapping_add(if is_same { 0 } else { 2 }));
         }
         page_one::stamp(&mut first, content.page_count(), cookie);
-        first[LABEL].copy_from_slice(&self.label);
+        file_attributes::set_label(&mut first, self.label);
         Ok(first)
     }
 
@@ -137,11 +137,7 @@ impl Drop for BranchWriter {
 /// # Errors
 /// `Page` if page 1 cannot be read.
 pub fn label_of(snapshot: &Snapshot) -> Result<Label, ConnectionError> {
-    let mut label = Label::default();
-    if snapshot.page_count() > 0 {
-        snapshot.read(FIRST, LABEL.start, &mut label)?;
-    }
-    Ok(label)
+    Ok(if snapshot.page_count() > 0 { file_attributes::label(&snapshot.page(FIRST)?) } else { Label::default() })
 }
 
 /// Returns true if two snapshots of a store are equal, apart from the header's counters and label.
@@ -156,7 +152,7 @@ pub fn has_same_pages(one: &Snapshot, other: &Snapshot) -> Result<bool, Connecti
         let (page, mut other) = (one.page(no)?, other.page(no)?);
         if no == FIRST {
             page_one::copy_counters(&page, other.to_mut());
-            other.to_mut()[LABEL].copy_from_slice(&page[LABEL]);
+            other.to_mut()[file_attributes::BYTES].copy_from_slice(&page[file_attributes::BYTES]);
         }
         if page != other {
             return Ok(false);

@@ -38,6 +38,11 @@ pub enum ConnectionError {
         file.display()
     )]
     Followed { file: PathBuf },
+    #[error(
+        "the database's header cannot be updated, because it is damaged or encrypted, as by SQLCipher. Following, merges, \
+         resets, clones and exclusive locking mode need a plain header: use the store's own encryption instead"
+    )]
+    OpaqueHeader,
     #[error("a write must cover exactly one page")]
     PartOfPage,
     #[error("a database cannot have more than 2^32 pages")]
@@ -59,6 +64,7 @@ impl ConnectionError {
             ConnectionError::Stale { .. } | ConnectionError::StaleExclusive { .. } => Kind::Stale,
             ConnectionError::PartialCommit { .. } => Kind::Undecided,
             ConnectionError::ReadOnly | ConnectionError::Followed { .. } => Kind::ReadOnly,
+            ConnectionError::OpaqueHeader => Kind::Input,
             ConnectionError::TooManyPages => Kind::Full,
             ConnectionError::Unreadable(error) => error.kind(),
             ConnectionError::PartOfPage | ConnectionError::Broken => Kind::Internal,

@@ -7,13 +7,13 @@
 //! | 28 | 4 | pages in the database |
 //! | 40 | 4 | schema cookie |
 //! | 44 | 28 | settings, such as the encoding, the user version and the application id |
-//! | 72 | 16 | reserved by SQLite; the label of a tracking branch |
+//! | 72 | 16 | reserved by SQLite; the label of a tracking branch, or `file_attributes` |
 //! | 92 | 4 | the change counter for which the page count is valid |
 
 use std::ops::Range;
 
 use maniac_base::{PageNo, PageSource};
-use maniac_sqlite_format::Schema;
+use maniac_sqlite_format::{Header, Schema, TreePage};
 use maniac_store::{StoreError, Transaction};
 
 use crate::error::ConnectionError;
@@ -25,8 +25,21 @@ const SCHEMA_COOKIE: usize = 40;
 pub const LABEL: Range<usize> = 72..88;
 const VALID_FOR: usize = 92;
 
-fn u32_at(page: &[u8], at: usize) -> u32 {
+pub fn u32_at(page: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(page[at..at + 4].try_into().expect("four bytes"))
+}
+
+/// Returns true if the header can be parsed, and so may be edited. SQLCipher encrypts page 1 above
+/// the VFS, optionally after a plain prefix, and a change of any encrypted byte destroys the page.
+pub fn is_plain(page: &[u8]) -> bool {
+    // The root of `sqlite_schema` follows the header. Its cell pointers must fit in the page.
+    let parse = |header: Header| TreePage::parse(PageNo(1), page.into(), header.usable);
+    Header::read(page).and_then(parse).is_ok_and(|root| root.kind().is_table())
+}
+
+/// Returns a copy of page 1 that may be edited.
+pub fn editable(pages: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
+    Some(pages.page(PageNo(1))?.into_owned()).filter(|page| is_plain(page)).ok_or(ConnectionError::OpaqueHeader)
 }
 
 /// Returns the schema cookie, or `None` if page 1 is missing or unreadable.
@@ -64,7 +77,7 @@ pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionErro
         let page = transaction.page(PageNo(1))?;
         (u32_at(&page, CHANGE_COUNTER) == u32_at(&page, VALID_FOR), u32_at(&page, PAGE_COUNT))
     };
-    if valid && (1..transaction.page_count()).contains(&pages) {
+    if valid && (1..transaction.page_count()).contains(&pages) && is_plain(&transaction.page(PageNo(1))?) {
         transaction.truncate(pages);
     }
     Ok(())
@@ -74,7 +87,7 @@ pub fn fit_to_header(transaction: &mut Transaction) -> Result<(), ConnectionErro
 /// it assumes that there are no other readers. A store allows other readers.
 pub fn count_change(transaction: &mut Transaction) -> Result<(), ConnectionError> {
     let counter = u32_at(&transaction.base().page(PageNo(1))?, CHANGE_COUNTER).wrapping_add(1).to_be_bytes();
-    let mut page = transaction.page(PageNo(1))?.into_owned();
+    let mut page = editable(transaction)?;
     page[CHANGE_COUNTER..][..4].copy_from_slice(&counter);
     page[VALID_FOR..][..4].copy_from_slice(&counter);
     Ok(transaction.write(PageNo(1), &page)?)
@@ -104,12 +117,12 @@ pub fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
 }
 
 /// The file format version bytes: 1 for a rollback journal, 2 for WAL.
-const FORMAT_VERSIONS: Range<usize> = 18..20;
+pub const FORMAT_VERSIONS: Range<usize> = 18..20;
 
 /// Returns page 1 with its WAL flags cleared, or `None` if they are not set. A database that is
 /// copied into a store may have them, but a store has no WAL file.
 pub fn without_wal(page: &[u8]) -> Option<Vec<u8>> {
-    (page.get(FORMAT_VERSIONS) == Some(&[2, 2])).then(|| {
+    (page.get(FORMAT_VERSIONS) == Some(&[2, 2]) && is_plain(page)).then(|| {
         let mut page = page.to_vec();
         page[FORMAT_VERSIONS].fill(1);
         page

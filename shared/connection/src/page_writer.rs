@@ -4,14 +4,16 @@
 //! WAL mode does not maintain the counter, and a file that was replaced may repeat a cookie with
 //! another schema. The branch therefore has its own values for both.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource};
+use maniac_disk::Access;
 use maniac_store::{Commit, Durability, Store, Transaction, WriteLock};
 
 use crate::capture::{Capture, Captured, Captures};
 use crate::error::ConnectionError;
-use crate::page_one;
+use crate::{file_attributes, page_checksum, page_one};
 
 /// Holds the write lock of the main branch, and turns page images into versions.
 ///
@@ -24,6 +26,12 @@ pub struct PageWriter {
     source_cookie: u32,
     /// The branch's schema cookie minus the source's.
     cookie_offset: u32,
+    /// The owner and the mode of the source, which each commit records.
+    access: Option<Access>,
+    /// The bytes at the end of each page that are no part of its content.
+    checksum_bytes: usize,
+    /// True if the branch has a state of the source, and no page has been written since.
+    is_committed: bool,
 }
 
 impl PageWriter {
@@ -36,7 +44,32 @@ impl PageWriter {
         lock.acquire()?;
         let transaction = Transaction::new(store.appender().snapshot_to_write(BranchId::MAIN)?);
         let capture = store.attachment::<Captures>().of(BranchId::MAIN);
-        Ok(PageWriter { lock, capture, transaction, source_cookie: 0, cookie_offset: 0 })
+        Ok(PageWriter {
+            lock,
+            capture,
+            transaction,
+            source_cookie: 0,
+            cookie_offset: 0,
+            access: None,
+            checksum_bytes: 0,
+            is_committed: false,
+        })
+    }
+
+    /// Records the owner and the mode of the source `file`, and closes the store to the users who
+    /// cannot read it. Call this before the first page, and whenever `access` may have changed.
+    ///
+    /// Directly after a commit, a change becomes a version of its own. Otherwise it is part of the
+    /// next commit. A call without a change costs nothing.
+    ///
+    /// # Errors
+    /// `Store` if the store's mode cannot be changed, or as [`Store::commit`] fails.
+    pub fn set_access(&mut self, file: &Path, access: Access) -> Result<(), ConnectionError> {
+        if self.access.replace(access) == Some(access) {
+            return Ok(());
+        }
+        self.transaction.base().store().permissions().restrict_to(file, access)?;
+        if self.is_committed { self.commit_marked(false) } else { Ok(()) }
     }
 
     /// Replaces a page in the pending transaction.
@@ -44,14 +77,23 @@ impl PageWriter {
     /// # Errors
     /// `Store` if the page has another size than the store's pages, or cannot be spilled to disk.
     pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
-        if no != PageNo(1) {
+        self.is_committed = false;
+        if no != PageNo(1) || !page_one::is_plain(page) {
             return Ok(self.transaction.write(no, page)?);
         }
         self.source_cookie = page_one::cookie_of(page);
-        let mut page = page_one::without_wal(page).unwrap_or_else(|| page.to_vec());
-        if self.transaction.base().page_count() > 0 {
-            page_one::copy_counters(&self.transaction.base().page(no)?, &mut page);
+        self.checksum_bytes = page_checksum::length(page);
+        let (has_wal, mut page) =
+            page_one::without_wal(page).map_or_else(|| (false, page.to_vec()), |page| (true, page));
+        let base = self.transaction.base();
+        if base.page_count() > 0 && base.page_size() == page.len() {
+            let previous = base.page(no)?;
+            page_one::copy_counters(&previous, &mut page);
+            for field in [file_attributes::BYTES, page.len() - self.checksum_bytes..page.len()] {
+                page[field.clone()].copy_from_slice(&previous[field]);
+            }
         }
+        file_attributes::set_wal(&mut page, has_wal);
         Ok(self.transaction.write(no, &page)?)
     }
 
@@ -60,7 +102,9 @@ impl PageWriter {
     /// # Errors
     /// As for `write`, and `Page` if the current page cannot be read.
     pub fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
-        let is_same = no.0 > 1 && no.0 <= self.transaction.page_count() && *self.transaction.page(no)? == *page;
+        let content = &page[..page.len() - self.checksum_bytes];
+        let is_same =
+            no.0 > 1 && no.0 <= self.transaction.page_count() && self.transaction.page(no)?.starts_with(content);
         if is_same { Ok(()) } else { self.write(no, page) }
     }
 
@@ -103,11 +147,18 @@ impl PageWriter {
 
     fn commit_marked(&mut self, is_resync: bool) -> Result<(), ConnectionError> {
         let (transaction, cookie) = (&mut self.transaction, self.source_cookie.wrapping_add(self.cookie_offset));
-        let mut first = transaction.page(PageNo(1))?.into_owned();
-        if page_one::cookie_of(&first) == cookie && transaction.is_undone()? {
+        let mut first = page_one::editable(transaction)?;
+        self.is_committed = true;
+        if page_one::cookie_of(&first) == cookie
+            && file_attributes::access(&first) == self.access
+            && transaction.is_undone()?
+        {
             return self.rollback();
         }
         page_one::stamp(&mut first, transaction.page_count(), cookie);
+        if let Some(access) = self.access {
+            file_attributes::set_access(&mut first, access);
+        }
         transaction.write(PageNo(1), &first)?;
         let changed = transaction.changed()?;
         let Captured { mut payload, mut follow } = self.capture.decode(transaction, &changed, warn)?;

@@ -9,6 +9,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Maniac supports only Linux. To port it, implement shared/disk/src/os for this system.");
 
+mod access;
 pub mod os;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+pub use access::Access;
 pub use whole::{discard_temporary, read_whole, replace_whole};
 pub use words::{CUTS, HEAD_BYTES, HeadWords, SLOTS, Slot, Slots};
 
@@ -52,6 +54,8 @@ pub struct Stat {
     /// The time of the last change to the contents or the metadata, in nanoseconds since the Unix
     /// epoch. The simulation does not record it.
     pub changed_ns: i128,
+    /// The owner and the permissions. The simulation does not record them.
+    pub access: Access,
 }
 
 /// The capacity of a file system.
@@ -65,7 +69,8 @@ pub struct Space {
 
 /// A file system, with the clocks and threads of its machine.
 ///
-/// Creating, renaming or removing a file is durable only after [`Disk::sync_directory`].
+/// Creating, renaming or removing a file is durable only after [`Disk::sync_directory`]. What
+/// root creates in a directory of another user belongs to that user.
 ///
 /// # Errors
 /// All fallible methods return the operating system's error, without the path.
@@ -86,6 +91,10 @@ pub trait Disk: Send + Sync {
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>>;
     /// Creates a directory, and fails if it exists.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
+    /// Creates the top directory of a store or of another copy, or takes an empty one. Users who
+    /// cannot read `source` cannot enter it, and root gives it to the owner of `source`. Anything
+    /// else at `path` stays as it is, for the caller to examine.
+    fn create_directory_for(&self, path: &Path, source: Access) -> io::Result<()>;
     /// Creates a directory and its missing ancestors. Succeeds if the directory exists.
     fn create_directories(&self, path: &Path) -> io::Result<()> {
         let Some(parent) = path.parent() else { return Ok(()) };
@@ -107,8 +116,8 @@ pub trait Disk: Send + Sync {
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
     /// Opens a lock file, and creates it if necessary.
     fn locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
-    /// Opens a directory for locks. Only shared locks can be taken on it.
-    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
+    /// Opens a directory or a file read-only. Only shared locks can be taken on it.
+    fn shared_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>>;
 
     /// Returns the wall-clock time, in milliseconds since the Unix epoch. It may jump.
     fn now_ms(&self) -> i64;

@@ -1,6 +1,5 @@
 //! Starts and stops following a file, and waits for a follower in any process.
 
-use std::io::ErrorKind::AlreadyExists;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
-use maniac_disk::os::{Os, create_directory_like};
+use maniac_disk::os::{Os, access_for_copy};
 use maniac_disk::{Disk, Open};
 use maniac_store::{KeyChoice, OpenOptions, Store, Task, TaskLock};
 
@@ -40,10 +39,10 @@ pub fn default_store(file: &Path) -> PathBuf {
 /// `Store` if the store cannot be created or opened.
 pub fn open_store(file: &Path, directory: &Path, key: &KeyChoice) -> Result<Arc<Store>, FollowError> {
     check_format(file)?;
-    match create_directory_like(directory, file) {
-        Err(error) if error.kind() != AlreadyExists => Err(FollowError::io(directory, "create the store")(error)),
-        _ => Ok(Store::open_with(directory, OpenOptions { create: true, ..maniac_remote::open_options() }, key)?),
-    }
+    access_for_copy(file, directory)
+        .and_then(|access| Os.create_directory_for(directory, access))
+        .map_err(FollowError::io(directory, "create the store"))?;
+    Ok(Store::open_with(directory, OpenOptions { create: true, ..maniac_remote::open_options() }, key)?)
 }
 
 /// Returns the resolved path of a file that can be followed.

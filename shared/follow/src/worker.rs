@@ -61,6 +61,7 @@ impl Session {
         }
         let file_page_size = header.map(|header| header.page_size);
         let (header, mut writer) = (header.filter(|header| header.is_wal), PageWriter::new(store)?);
+        writer.set_access(path, database.file.stat()?.access)?;
         status.set_wal(header.is_some())?;
         let reader = match header {
             Some(header) => Reader::Wal(Box::new(WalReader::open(database, header.page_size, &mut writer, progress)?)),
@@ -167,6 +168,9 @@ impl Worker {
             None => self.session.insert(Session::open(&self.store, &self.path, status, &progress)?),
         };
         let is_awaited = request != self.answered && session.pending.is_none();
+        if is_awaited && let Ok(stat) = store.disk().stat(&self.path) {
+            session.writer.set_access(&self.path, stat.access)?;
+        }
         let polled = session.poll(&progress, is_awaited);
         if !matches!(polled, Ok(Poll::Current | Poll::Deferred)) {
             session.apply_all()?;

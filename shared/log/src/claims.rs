@@ -40,7 +40,7 @@ pub struct Claims {
 impl Claims {
     /// `directory` is the log directory of the store.
     pub fn open(disk: &dyn Disk, directory: &Path) -> Result<Claims, LogError> {
-        let locks = disk.directory_locks(directory).map_err(LogError::io(directory, "open"))?;
+        let locks = disk.shared_locks(directory).map_err(LogError::io(directory, "open"))?;
         Ok(Claims { locks, directory: directory.to_owned() })
     }
 

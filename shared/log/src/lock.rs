@@ -59,8 +59,24 @@ impl LockFile {
     /// # Errors
     /// `SharedFileReplaced` if another process still uses a deleted one; otherwise `Io`.
     pub fn open(disk: &dyn Disk, store: &Path) -> Result<LockFile, LogError> {
+        LockFile::open_with(disk, store, |path| disk.locks(path))
+    }
+
+    /// Opens the file for [`LockFile::is_held_elsewhere`], which needs no permission to write.
+    ///
+    /// # Errors
+    /// As for [`LockFile::open`].
+    pub fn open_to_query(disk: &dyn Disk, store: &Path) -> Result<LockFile, LogError> {
+        LockFile::open_with(disk, store, |path| disk.locks(path).or_else(|_| disk.shared_locks(path)))
+    }
+
+    fn open_with(
+        disk: &dyn Disk,
+        store: &Path,
+        open: impl FnOnce(&Path) -> std::io::Result<Box<dyn Locks>>,
+    ) -> Result<LockFile, LogError> {
         let path = store.join("LOCK");
-        let locks = disk.locks(&path).map_err(LogError::io(&path, "open the lock file"))?;
+        let locks = open(&path).map_err(LogError::io(&path, "open the lock file"))?;
         let file = LockFile { locks, path };
         match Claims::open(disk, &log_dir(store)) {
             // The store is being created.

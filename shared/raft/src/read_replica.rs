@@ -75,7 +75,9 @@ pub fn open_read_replica(location: &Location, key: &KeyChoice) -> Result<Arc<Sto
     })?;
     // A cluster created from a backup has the same store id, so the name includes the cluster id.
     let (id, cluster) = node.ids;
-    let path = location.cache(&Os)?.join(format!("{:032x}-{cluster:08x}.maniac", id.0));
+    // A replica is private, so users who share the directory each have their own.
+    let user = maniac_disk::os::process_access().user;
+    let path = location.cache(&Os)?.join(format!("{:032x}-{cluster:08x}-{user}.maniac", id.0));
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     if !store.is_replica() {
         store.log().replica().save_state(&ReplicaState { joins: true, ..ReplicaState::default() })?;

@@ -25,6 +25,7 @@ use crate::error::StoreError;
 use crate::followed_file::FollowedFile;
 use crate::fsck::Fsck;
 use crate::key_rotation::KeyRotation;
+use crate::permissions::Permissions;
 use crate::rebuild::Rebuilder;
 use crate::refs::Refs;
 use crate::replication::source::ReplicationSource;
@@ -209,6 +210,11 @@ impl Store {
     /// Returns the handle for the plain SQLite file that the store follows.
     pub fn followed_file(&self) -> FollowedFile<'_> {
         FollowedFile::new(self.log())
+    }
+
+    /// Returns the interface to the store's owner and mode.
+    pub fn permissions(&self) -> Permissions<'_> {
+        Permissions::new(self.log())
     }
 
     /// Returns the handle for the destination and progress of uploads.

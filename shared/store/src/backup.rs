@@ -27,6 +27,7 @@ use crate::lock::{CHECKPOINT, Task, TaskLock, reload_keys};
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::open::OpenOptions;
+use crate::permissions::Permissions;
 use crate::refs::Refs;
 use crate::replication::target::ReplicationTarget;
 use crate::snapshot::Snapshot;
@@ -103,7 +104,7 @@ impl<'a> Backup<'a> {
         let number = disk.random().map_err(StoreError::io(&parent, "find a random number for a name in"))?;
         let partial = parent.join(format!(".{name}-{number:032x}{PARTIAL}"));
         let failed = |error| StoreError::io(&partial, "create the directory")(error);
-        disk.create_directory(&partial).map_err(failed)?;
+        disk.create_directory_for(&partial, Permissions::new(self.log).access()?.private()).map_err(failed)?;
         let copied = disk
             .create_directory(&partial.join("log"))
             .map_err(failed)

@@ -205,7 +205,8 @@ impl StoreError {
         move |unreadable| of(unreadable).into()
     }
 
-    pub(crate) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> StoreError {
+    /// Returns a closure for `map_err` that adds the path and the failed action to an I/O error.
+    pub fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> StoreError {
         let io = LogError::io(path, action);
         move |source| io(source).into()
     }

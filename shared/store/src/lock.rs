@@ -76,7 +76,7 @@ impl TaskLock {
     /// # Errors
     /// Fails if the lock file cannot be opened or queried.
     pub fn is_taken(disk: &dyn Disk, store: &Path, task: Task) -> Result<bool, LogError> {
-        LockFile::open(disk, store)?.is_held_elsewhere(LockName::Other(task as u64))
+        LockFile::open_to_query(disk, store)?.is_held_elsewhere(LockName::Other(task as u64))
     }
 }
 

@@ -8,7 +8,7 @@ use maniac_base::{Kind, StoreId, Version};
 use maniac_chunk::Compression;
 use maniac_crypto::{GivenKey, KeyChoice};
 use maniac_disk::Disk;
-use maniac_disk::os::Os;
+use maniac_disk::os::{Os, process_access};
 use maniac_log::{Log, LogError, open_key_file};
 use parking_lot::Mutex;
 
@@ -102,12 +102,9 @@ impl Store {
             let given = key.find().map_err(|reason| StoreError::BadKey { path: path.to_owned(), reason })?;
             let keys = key_file.map(|file| open_key_file(path, file, given.as_ref()).map(|keys| (file, keys)));
             let (keys, disk): (_, Arc<dyn Disk>) = (keys.transpose()?, Arc::new(Os));
-            match disk.create_directory(path) {
-                Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
-                    return Err(StoreError::io(path, "create the directory")(error));
-                }
-                _ => maniac_log::create_log_copy(&disk, path, id, keys)?,
-            }
+            disk.create_directory_for(path, process_access().private())
+                .map_err(StoreError::io(path, "create the directory"))?;
+            maniac_log::create_log_copy(&disk, path, id, keys)?;
         }
         Store::open_with(path, OpenOptions::default(), key)
     }
@@ -191,7 +188,7 @@ fn check_format(disk: &Arc<dyn Disk>, path: &Path, key: Option<&GivenKey>) -> Re
 fn open_directory(disk: &Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<(u64, u64), StoreError> {
     let stat = match disk.stat(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && options.create => {
-            disk.create_directory(path).map_err(StoreError::io(path, "create the directory"))?;
+            disk.create_directory_for(path, process_access()).map_err(StoreError::io(path, "create the directory"))?;
             disk.stat(path)
         }
         stat => stat,

@@ -10,7 +10,7 @@ use maniac_crypto::{GivenKey, KeyChoice};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_remote::ShouldContinue;
-use maniac_store::{OpenOptions, Store, Task, TaskLock};
+use maniac_store::{OpenOptions, Store, Task, TaskLock, check_staging};
 
 use crate::error::{Result, SyncError};
 use crate::location::Location;
@@ -46,11 +46,14 @@ pub fn clone(
     check_key(location.url(), &first, key.as_ref().map(|given| &given.key))?;
     let unfinished = path.with_added_extension(UNFINISHED);
     if unfinished.exists() {
+        check_staging(&Os, &unfinished)?;
         if TaskLock::is_taken(&Os, &unfinished, Task::Sync).unwrap_or(false) {
             return Err(exists());
         }
         std::fs::remove_dir_all(&unfinished).map_err(SyncError::io(&unfinished, "remove"))?;
     }
+    Os.create_directory_for(&unfinished, location.bucket.access_for_copy(path))
+        .map_err(SyncError::io(&unfinished, "create"))?;
     let filled = fill(process, location, &unfinished, key.as_ref(), should_continue, progress);
     let version = filled.inspect_err(|_| drop(std::fs::remove_dir_all(&unfinished)))?;
     Os.rename(&unfinished, path)

@@ -93,7 +93,14 @@ impl<'a> Origin<'a> {
         let tracking = Tracking::read(&self.store)?;
         match tracking.as_ref().filter(|tracking| tracking.commits() > 0) {
             Some(tracking) => self.check_has(tracking.position)?,
-            None => self.check_unused()?,
+            None => {
+                self.check_unused()?;
+                // Later pushes keep the mode, because several users may share the origin.
+                if let Some(folder) = self.location.bucket.folder() {
+                    folder.create_for(self.store.path())?;
+                    folder.restrict_to(self.store.path())?;
+                }
+            }
         }
         probe(&self.location.bucket, self.should_continue)?;
         self.start_tracking(tracking.is_none())

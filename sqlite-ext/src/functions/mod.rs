@@ -9,6 +9,7 @@ mod cluster;
 mod follow;
 mod function;
 mod history;
+mod integrity;
 mod key;
 mod merge;
 mod migration;

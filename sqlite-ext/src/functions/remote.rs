@@ -3,17 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use maniac_base::{Kind, duration};
-use maniac_store::Store;
+use maniac_base::duration;
+use rusqlite::Result;
 use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Result};
 use serde_json::json;
 
 use super::caller::{point, should_continue, version_ref, with_store};
+use super::integrity::check_restored;
 use super::progress::Progress;
 use crate::errors::{VfsError, invalid_call, sql};
-use crate::vfs::encode_uri_part;
 
 pub fn connect(context: &Context<'_>) -> Result<Option<String>> {
     let url: Option<String> = context.get(0)?;
@@ -79,23 +78,9 @@ pub fn restore(context: &Context<'_>) -> Result<i64> {
     let options = options.unwrap_or_default();
     let version = maniac_remote::restore(&url, &options, Path::new(&path), at.as_ref(), &report).map_err(sql)?;
     if maniac_remote::asks_for_integrity_check(&options) {
-        let failed = |reason| format!("{path} is restored, but does not pass PRAGMA integrity_check: {reason}");
-        check_integrity(&path).map_err(|reason| sql(VfsError::new(Kind::Corrupt, failed(reason))))?;
+        check_restored(&path).map_err(sql)?;
     }
     Ok(version.0 as i64)
-}
-
-/// Runs `PRAGMA integrity_check` on each branch of a store.
-fn check_integrity(path: &str) -> std::result::Result<(), Box<dyn std::error::Error>> {
-    let store = Store::open(Path::new(path), maniac_remote::open_options())?;
-    for branch in store.refs().branches()? {
-        let uri = format!("file:{}?vfs=maniac&mode=ro&branch={}", encode_uri_part(path), encode_uri_part(&branch.name));
-        let found: String = Connection::open(uri)?.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
-        if found != "ok" {
-            return Err(format!("branch \"{}\": {found}", branch.name).into());
-        }
-    }
-    Ok(())
 }
 
 pub fn fetch(context: &Context<'_>) -> Result<i64> {

@@ -1,10 +1,11 @@
-//! Imports and exports plain SQLite files with SQLite's backup API, and backs up whole stores.
+//! Imports and exports plain SQLite files, and backs up whole stores.
 
 use std::ffi::CStr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use maniac_base::Kind;
+use maniac_base::{BranchId, Kind, Version};
+use maniac_store::StoreError;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
@@ -36,13 +37,13 @@ pub fn import(
             format!("{path} is a directory, not an SQLite file: open it as a store, and maniac_export it to one");
         return Err(VfsError::input(message));
     }
-    let from = open_file(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let from = open_file(path)?;
     // Hold a read transaction, or the backup would restart whenever another process writes the
     // file.
     from.execute_batch("BEGIN")
         .and_then(|()| from.query_row("SELECT count(*) FROM sqlite_schema", (), |row| row.get::<_, i64>(0)))
         .map_err(|error| failed(path, "cannot be read as a SQLite database", error))?;
-    let mut to = open_with(&database.branch_uri()?, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    let mut to = open_branch(&database.branch_uri()?)?;
     let have = i64::from(database.store().page_size());
     let asked: i64 =
         from.query_row("PRAGMA page_size", (), |row| row.get(0)).map_err(|e| failed(path, "page size", e))?;
@@ -53,8 +54,14 @@ pub fn import(
         );
         return Err(VfsError::input(message));
     }
+    let (store, file) = (database.store(), Path::new(path));
+    if store.branch_head(BranchId::MAIN)? == Version(0) {
+        store
+            .permissions()
+            .restrict_to(file, store.disk().stat(file).map_err(StoreError::io(file, "look at"))?.access)?;
+    }
     to.busy_timeout(timeout.min(MAX_BUSY_WAIT))
-        .and_then(|()| with_vfs_message(id_of(&to), || copy(&from, &mut to, "imported", timeout, should_continue)))
+        .and_then(|()| with_vfs_message(id_of(&to), || copy(&from, &mut to, timeout, should_continue)))
         .map_err(|error| failed("the import of", path, error))?;
     drop(to);
     Ok(database.store().branch_head(database.branch())?.0 as i64)
@@ -67,7 +74,7 @@ pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() ->
     if folder.is_some_and(|folder| folder.starts_with(database.store().path())) {
         return Err(VfsError::input(format!("{path} is inside the store; choose another path")));
     }
-    if Path::new(path).exists() {
+    if Path::new(path).symlink_metadata().is_ok() {
         let message = format!("{path} exists already; choose another name, or remove it first");
         return Err(VfsError::new(Kind::Exists, message));
     }
@@ -75,17 +82,18 @@ pub fn export(database: &mut Database, path: &str, should_continue: &dyn Fn() ->
         let message = "maniac_export cannot run inside a transaction that has written; commit or roll back first";
         return Err(VfsError::input(message));
     }
-    // Use a separate connection, because the caller's is in the middle of a statement.
-    let from = open_with(&database.snapshot_uri()?, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-    let exported = open_file(path, create).and_then(|mut to| {
-        copy(&from, &mut to, "exported", Duration::ZERO, should_continue)
-            .map_err(|error| failed(path, "cannot be written", error))
-    });
-    // Do not leave a partial file.
-    exported.inspect_err(|_| drop(std::fs::remove_file(path)))?;
-    let size = std::fs::metadata(path).map_err(|error| VfsError::new(Kind::Unavailable, format!("{path}: {error}")))?;
-    Ok(size.len() as i64)
+    let leftovers = ["-wal", "-shm", "-journal"].map(|suffix| format!("{path}{suffix}"));
+    if let Some(leftover) = leftovers.iter().find(|leftover| Path::new(leftover).exists()) {
+        let message = format!("{leftover} would corrupt the exported file: choose another name, or move it away");
+        return Err(VfsError::new(Kind::Exists, message));
+    }
+    let (version, mut progress) = (database.version()?, Progress::new("exported"));
+    let snapshot = database.store().snapshot(database.branch(), version)?;
+    let bytes = maniac_connection::export(&snapshot, Path::new(path), &mut |written, total| {
+        progress.report(written, total);
+        should_continue()
+    })?;
+    Ok(bytes as i64)
 }
 
 /// Copies the whole store, and returns the latest version in the copy.
@@ -110,15 +118,18 @@ pub fn check_is_path(path: &str) -> VfsResult<()> {
     Ok(())
 }
 
-fn open_file(path: &str, flags: OpenFlags) -> VfsResult<Connection> {
-    Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, vfs::platform_name().as_c_str())
+fn open_file(path: &str) -> VfsResult<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    Connection::open_with_flags_and_vfs(path, flags, vfs::platform_name().as_c_str())
         .map_err(|error| failed(path, "cannot be opened", error))
 }
 
 /// Opens a connection to a store URI.
-fn open_with(uri: &str, mode: OpenFlags) -> VfsResult<Connection> {
-    let flags =
-        mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+fn open_branch(uri: &str) -> VfsResult<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+        | OpenFlags::SQLITE_OPEN_URI
+        | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let name: &CStr = vfs::NAME;
     Connection::open_with_flags_and_vfs(uri, flags, name).map_err(|error| failed(uri, "cannot be opened", error))
 }
@@ -126,13 +137,12 @@ fn open_with(uri: &str, mode: OpenFlags) -> VfsResult<Connection> {
 fn copy(
     from: &Connection,
     to: &mut Connection,
-    verb: &'static str,
     timeout: Duration,
     should_continue: &dyn Fn() -> bool,
 ) -> rusqlite::Result<()> {
     let page_size: u32 = from.pragma_query_value(None, "page_size", |row| row.get(0))?;
     let (backup, began) = (Backup::new(from, to)?, Instant::now());
-    let mut reporter = Progress::new(verb);
+    let mut reporter = Progress::new("imported");
     while should_continue() {
         match backup.step(PAGES_PER_STEP)? {
             StepResult::Done => return Ok(()),

@@ -218,12 +218,6 @@ impl Database {
         Ok(format!("file:{path}?branch={branch}&keyfile="))
     }
 
-    /// Returns a URI for the version that this connection sees.
-    pub fn snapshot_uri(&mut self) -> VfsResult<String> {
-        let version = self.version()?;
-        Ok(format!("{}&at={version}", self.branch_uri()?))
-    }
-
     /// Returns the version that this connection sees.
     pub fn version(&mut self) -> VfsResult<Version> {
         Ok(self.connection.version()?)

@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use maniac_disk::os::{access_for_copy, hand_over, restrict};
+
 use super::sink::{Event, Sink, SinkState};
 use crate::failure::{Failure, Result, at_path};
 
@@ -27,10 +29,12 @@ impl Lines {
         Ok(Lines { file, path: "standard output".into(), buffer: String::new() })
     }
 
-    /// Locks the file, and removes the incomplete line that a killed publisher may have left.
-    pub fn open(path: &Path, name: &str) -> Result<(Lines, SinkState)> {
+    /// Locks the file, and removes the incomplete line that a killed publisher may have left. The
+    /// file is closed to the users who cannot read `store`.
+    pub fn open(path: &Path, name: &str, store: &Path) -> Result<(Lines, SinkState)> {
         // A pipe that its writer also reads would never report that the consumer has gone.
         let is_regular = path.metadata().map_or(true, |metadata| metadata.is_file());
+        let is_new = !path.exists();
         // The events of an encrypted or private store are plain text.
         let file = OpenOptions::new().read(is_regular).append(true).create(true).mode(0o600).open(path);
         let lines = Lines { file: file.map_err(at_path(path))?, path: path.to_owned(), buffer: String::new() };
@@ -50,6 +54,8 @@ impl Lines {
                 format!("{} has the events of another name: give that --name, or another file", path.display());
             return Err(Failure::new("not found", message));
         }
+        let access = access_for_copy(store, path).map_err(at_path(store))?;
+        if is_new { hand_over(path, access) } else { restrict(path, access) }.map_err(at_path(path))?;
         Ok((lines, state))
     }
 

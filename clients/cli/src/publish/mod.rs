@@ -63,8 +63,10 @@ pub fn run(context: &Context, args: &Args) -> Result {
         session.value("SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'", [&args.name])?;
     let name = topic.as_str().and_then(|topic| topic.split('.').next()).unwrap_or_default().to_owned();
     let log = Log { json: context.output.json, problem: String::new() };
+    let store = session.value("SELECT path FROM maniac_store", [])?.as_str().unwrap_or_default().into();
     let mode = &args.snapshot;
-    let mut publisher = Publisher { args, session, name, tables, mode, position: None, version: 0, events: 0, log };
+    let mut publisher =
+        Publisher { args, session, store, name, tables, mode, position: None, version: 0, events: 0, log };
     match publisher.run(&destination) {
         Err(_) if !args.once && signals::check().is_err() => Ok(()),
         Ok(()) if !matches!(destination, Destination::Stdout) => {
@@ -101,6 +103,8 @@ impl Log {
 struct Publisher<'a> {
     args: &'a Args,
     session: Session,
+    /// The store's directory.
+    store: PathBuf,
     name: String,
     /// A JSON array.
     tables: Option<String>,
@@ -144,7 +148,7 @@ impl Publisher<'_> {
 
     /// Opens the sink, and takes the position from it.
     fn connect(&mut self, destination: &Destination) -> Result<Box<dyn Sink>> {
-        let (sink, state) = destination.open(&self.name)?;
+        let (sink, state) = destination.open(&self.name, &self.store)?;
         let has_published = self.events > 0;
         self.position = match state {
             SinkState::At(position) => Some(position),

@@ -1,7 +1,7 @@
 //! The interface of sinks, and the URLs that name them.
 
 use std::fmt::{self, Display};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -84,14 +84,14 @@ impl Destination {
         matches!(self, Destination::Kafka(_) | Destination::Nats(_))
     }
 
-    /// Opens the sink for the topics that start with `name`.
-    pub fn open(&self, name: &str) -> Result<(Box<dyn Sink>, SinkState)> {
+    /// Opens the sink for the topics that start with `name`. `store` is the directory of the store.
+    pub fn open(&self, name: &str, store: &Path) -> Result<(Box<dyn Sink>, SinkState)> {
         fn boxed((sink, state): (impl Sink + 'static, SinkState)) -> (Box<dyn Sink>, SinkState) {
             (Box::new(sink), state)
         }
         match self {
             Destination::Stdout => Ok(boxed((Lines::stdout()?, SinkState::Empty))),
-            Destination::File(path) => Lines::open(path, name).map(boxed),
+            Destination::File(path) => Lines::open(path, name, store).map(boxed),
             Destination::Kafka(servers) => KafkaSink::open(Executor::new()?, servers, name).map(boxed),
             Destination::Nats(server) => NatsSink::open(Executor::new()?, server, name).map(boxed),
         }

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::fork::ForkSafeFile;
+use super::permissions::create;
 use crate::Locks;
 
 pub(super) enum Op {
@@ -23,11 +24,11 @@ pub(super) struct LockFile(ForkSafeFile);
 
 impl LockFile {
     pub fn open(path: &Path) -> io::Result<LockFile> {
-        let open = || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+        let open = || create(OpenOptions::new().read(true).write(true).create(true).truncate(false), path);
         ForkSafeFile::open(open, drop).map(LockFile)
     }
 
-    pub fn open_directory(path: &Path) -> io::Result<LockFile> {
+    pub fn open_read_only(path: &Path) -> io::Result<LockFile> {
         ForkSafeFile::open(|| File::open(path), drop).map(LockFile)
     }
 }

@@ -8,7 +8,9 @@ mod isolated;
 mod local_socket;
 mod lock;
 mod map;
+mod new_file;
 mod paths;
+mod permissions;
 mod process;
 mod reopen_guard;
 mod signal;
@@ -26,13 +28,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::thread::futex;
 
-use crate::{Disk, File, Locks, Map, Open, Space, Stat, Words};
+use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
 pub use foreign::ForeignFile;
 pub use local_socket::{LocalListener, LocalStream, connect_local};
 pub use lock::LockMode;
-pub use paths::{
-    cache_directory, copy_permissions, create_directory_like, lock_whole_file, path_from_bytes, read_user_file,
+pub use new_file::NewFile;
+pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
+pub use permissions::{
+    access_for_copy, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
 };
 pub use process::{
     at_exit, duplicate_stderr, find_symbol, host_id, is_main_thread, lower_thread_priority, peek, process_start_time,
@@ -50,12 +54,12 @@ impl Disk for Os {
         let mut options = OpenOptions::new();
         options.read(true).write(how != Open::Read);
         match how {
-            Open::Read | Open::Write => &mut options,
+            Open::Read | Open::Write => return Ok(Box::new(options.open(path)?)),
             Open::Create => options.create(true).truncate(false),
             Open::CreateNew => options.create_new(true),
             Open::Replace => options.create(true).truncate(true),
         };
-        Ok(Box::new(options.open(path)?))
+        Ok(Box::new(permissions::create(&mut options, path)?))
     }
 
     fn create_temporary(&self, directory: &Path, prefix: &str, suffix: &str) -> io::Result<(PathBuf, Box<dyn File>)> {
@@ -65,6 +69,7 @@ impl Disk for Os {
             // Use the mode of ordinary files, which the umask then restricts.
             .permissions(Permissions::from_mode(0o666))
             .tempfile_in(directory)?;
+        inherit_owner(file.path())?;
         let (file, path) = file.keep().map_err(|error| error.error)?;
         Ok((path, Box::new(file)))
     }
@@ -94,7 +99,11 @@ impl Disk for Os {
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir(path)
+        fs::create_dir(path).and_then(|()| inherit_owner(path))
+    }
+
+    fn create_directory_for(&self, path: &Path, source: Access) -> io::Result<()> {
+        permissions::create_directory_for(path, source)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -117,8 +126,8 @@ impl Disk for Os {
         Ok(Box::new(lock::LockFile::open(path)?))
     }
 
-    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
-        Ok(Box::new(lock::LockFile::open_directory(path)?))
+    fn shared_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
+        Ok(Box::new(lock::LockFile::open_read_only(path)?))
     }
 
     fn now_ms(&self) -> i64 {
@@ -176,7 +185,8 @@ const WRITEBACK_BYTES: u64 = 4 << 20;
 
 fn stat(meta: fs::Metadata) -> Stat {
     let changed_ns = i128::from(meta.ctime()) * 1_000_000_000 + i128::from(meta.ctime_nsec());
-    Stat { length: meta.len(), is_directory: meta.is_dir(), identity: (meta.dev(), meta.ino()), changed_ns }
+    let access = permissions::access_of(&meta);
+    Stat { length: meta.len(), is_directory: meta.is_dir(), identity: (meta.dev(), meta.ino()), changed_ns, access }
 }
 
 impl File for fs::File {

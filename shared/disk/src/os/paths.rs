@@ -4,8 +4,10 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
+
+use super::permissions::create;
 
 /// Interprets the bytes of a C string as a path. They need not be UTF-8.
 pub fn path_from_bytes(bytes: &[u8]) -> &Path {
@@ -32,32 +34,24 @@ pub fn read_user_file(path: &Path) -> io::Result<String> {
     std::fs::read_to_string(path)
 }
 
-/// Waits for an exclusive `flock` on a file, and holds it until the result is dropped. The file and
-/// its directory are created if necessary.
+/// Waits for an exclusive `flock` on a file, and holds it until the result is dropped. The file is
+/// created if necessary.
 ///
 /// # Errors
 /// Fails if the file cannot be created or locked.
 pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
-    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    let file = std::fs::File::options().create(true).truncate(false).write(true).open(path)?;
+    let file = create(fs::File::options().create(true).truncate(false).write(true), path)?;
     file.lock()?;
     Ok(file)
 }
 
-/// Gives `to` the read and write permissions of `from`.
+/// Gives `to` the read and write permissions of `from`. Root also gives it that owner.
 ///
 /// # Errors
 /// Fails if either path does not exist, or if the process does not own `to`.
 pub fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
-    let mode = fs::metadata(from)?.permissions().mode() & 0o666;
-    fs::set_permissions(to, Permissions::from_mode(mode))
-}
-
-/// Creates a directory that the group and others can enter only if they may read `file`.
-///
-/// # Errors
-/// Fails if `file` does not exist, or the directory exists or cannot be created.
-pub fn create_directory_like(path: &Path, file: &Path) -> io::Result<()> {
-    let mode = fs::metadata(file)?.permissions().mode() & 0o066;
-    fs::DirBuilder::new().mode(0o700 | mode | (mode & 0o044) >> 2).create(path)
+    let from = fs::metadata(from)?;
+    // This fails unless the process is root, or is that owner.
+    let _ = lchown(to, Some(from.uid()), Some(from.gid()));
+    fs::set_permissions(to, Permissions::from_mode(from.mode() & 0o666))
 }

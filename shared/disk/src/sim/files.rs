@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::seeds::Random;
-use crate::{HEAD_BYTES, HeadWords, Open, Stat};
+use crate::{Access, HEAD_BYTES, HeadWords, Open, Stat};
 
 /// The unit of atomic writes, in bytes.
 const SECTOR: usize = 512;
@@ -60,7 +60,13 @@ impl Inode {
 
     pub fn stat(&self) -> Stat {
         let length = self.content().bytes.len() as u64;
-        Stat { length, is_directory: self.is_directory, identity: (1, self.number), changed_ns: 0 }
+        Stat {
+            length,
+            is_directory: self.is_directory,
+            identity: (1, self.number),
+            changed_ns: 0,
+            access: Access::default(),
+        }
     }
 
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-use crate::{Disk, File, HeadWords, Locks, Map, Open, Stat, Words};
+use crate::{Access, Disk, File, HeadWords, Locks, Map, Open, Stat, Words};
 
 pub use seeds::each_seed;
 pub use world::{Chances, Ended, Last, World};
@@ -85,6 +85,13 @@ impl Disk for Sim {
         self.files(|files| files.create_directory(path))
     }
 
+    fn create_directory_for(&self, path: &Path, _source: Access) -> io::Result<()> {
+        match self.create_directory(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            result => result,
+        }
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.files(|files| files.rename(from, to))
     }
@@ -105,7 +112,7 @@ impl Disk for Sim {
         self.open_locks(path, Open::Create)
     }
 
-    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
+    fn shared_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
         self.open_locks(path, Open::Read)
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
-use maniac_disk::{Disk, File, Locks, Open, Stat};
+use maniac_disk::{Access, Disk, File, Locks, Open, Stat};
 use maniac_log::LogError;
 use maniac_store::{OpenOptions, StoreError};
 
@@ -156,6 +156,10 @@ impl Disk for PartialDisk {
         self.local().create_directory(path)
     }
 
+    fn create_directory_for(&self, path: &Path, source: Access) -> io::Result<()> {
+        self.local().create_directory_for(path, source)
+    }
+
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
         self.local().remove_directory(path)
     }
@@ -169,8 +173,8 @@ impl Disk for PartialDisk {
         if self.writable { self.local().locks(path) } else { Err(io::ErrorKind::PermissionDenied.into()) }
     }
 
-    fn directory_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
-        self.local().directory_locks(path)
+    fn shared_locks(&self, path: &Path) -> io::Result<Box<dyn Locks>> {
+        self.local().shared_locks(path)
     }
 
     fn now_ms(&self) -> i64 {

@@ -9,14 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use maniac_base::Kind;
-use maniac_disk::Disk;
-use maniac_disk::os::lock_whole_file;
+use maniac_disk::os::{access_for_copy, lock_whole_file, process_access};
+use maniac_disk::{Access, Disk};
 use object_store::path::Path;
 use object_store::{
     Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion, WriteMultipart,
 };
 use tokio::runtime::Handle;
 
+use crate::client::folder::Folder;
 use crate::client::location::{self, FetchMode, RemoteLocation};
 use crate::client::runtime::sync_await;
 use crate::client::transport::CONCURRENT_PARTS;
@@ -147,6 +148,20 @@ impl Bucket {
         sync_await(future, should_continue).map_err(io)?.ok_or(RemoteError::Interrupted { what })
     }
 
+    /// Like `wait`, for a request that creates the object `name`.
+    fn write<T: Send + 'static>(
+        &self,
+        name: &str,
+        future: impl Future<Output = T> + Send + 'static,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<T, RemoteError> {
+        let write = || self.wait("writing to object storage", future, should_continue);
+        match self.folder() {
+            Some(folder) => folder.write(name, write),
+            None => write(),
+        }
+    }
+
     /// Returns an object and its version, or `None` if it does not exist.
     pub fn get(
         &self,
@@ -231,7 +246,7 @@ impl Bucket {
         let (storage, path) = (self.storage(), self.path(name));
         self.sent.fetch_add(bytes.len() as u64, Relaxed);
         let write = async move { storage.put(&path, PutPayload::from(bytes)).await };
-        let written = self.wait("writing to object storage", write, should_continue)?;
+        let written = self.write(name, write, should_continue)?;
         written.map(drop).map_err(|error| self.failed("writing", name, &error))
     }
 
@@ -275,7 +290,7 @@ impl Bucket {
             let parts = WriteMultipart::new_with_chunk_size(storage.put_multipart(&path).await?, part as usize);
             Ok(MultipartUpload { parts: Some(parts), runtime: Handle::current() })
         };
-        let mut upload = self.wait(what, begin, should_continue)?.map_err(failed)?;
+        let mut upload = self.write(name, begin, should_continue)?.map_err(failed)?;
         for at in (0..length).step_by(part as usize) {
             let bytes = piece(at)?;
             self.sent.fetch_add(bytes.len() as u64, Relaxed);
@@ -290,12 +305,19 @@ impl Bucket {
             upload.parts().wait_for_capacity(0).await?;
             upload.parts.take().expect("it is unfinished").finish().await
         };
-        self.wait(what, finish, should_continue)?.map(drop).map_err(failed)
+        self.write(name, finish, should_continue)?.map(drop).map_err(failed)
     }
 
     /// Returns the directory of a `file://` bucket.
-    pub(crate) fn folder(&self) -> Option<&std::path::Path> {
-        self.location.folder.as_deref()
+    pub fn folder(&self) -> Option<Folder<'_>> {
+        self.location.folder.as_deref().map(Folder)
+    }
+
+    /// Returns the access for a store that is made from the bucket at `path`. The readers of object
+    /// storage are unknown, so its copies are private.
+    pub fn access_for_copy(&self, path: &std::path::Path) -> Access {
+        let of_folder = self.folder().and_then(|folder| access_for_copy(folder.0, path).ok());
+        of_folder.unwrap_or_else(|| process_access().private())
     }
 
     /// Replaces an object if it still has the version `seen` (compare-and-swap). Returns the new
@@ -321,7 +343,7 @@ impl Bucket {
                 None => storage.put_opts(&path, payload, PutOptions::from(mode)).await,
             }
         };
-        match self.wait("writing to object storage", write, should_continue)? {
+        match self.write(name, write, should_continue)? {
             Ok(put) => Ok(Some(ObjectVersion(Some(put.into())))),
             Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(None),
             Err(error) => Err(self.failed("writing", name, &error)),

@@ -3,6 +3,7 @@
 pub mod bucket;
 pub mod credentials;
 pub mod fetch;
+pub mod folder;
 pub mod index;
 pub mod location;
 pub mod probe;

@@ -134,7 +134,9 @@ fn replica_path(bucket: &Bucket, cache_dir: &str) -> Result<PathBuf, RemoteError
     let given = std::path::absolute(&*percent_encoding::percent_decode_str(cache_dir).decode_utf8_lossy()).ok();
     let cache = given.or_else(maniac_disk::os::cache_directory).unwrap_or_else(|| std::env::temp_dir().join("maniac"));
     files::create_directories(disk, &cache)?;
-    Ok(cache.join(format!("{:016x}.maniac", checksum(bucket.address().as_bytes()))))
+    // A replica is private, so users who share the directory each have their own.
+    let user = maniac_disk::os::process_access().user;
+    Ok(cache.join(format!("{:016x}-{user}.maniac", checksum(bucket.address().as_bytes()))))
 }
 
 struct Follower {

@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_disk::{Disk, Open};
+use maniac_disk::os::process_access;
+use maniac_disk::{Access, Disk, Open};
 use maniac_log::{LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
-    GivenKey, KeyChoice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, VersionRef, time_text,
+    GivenKey, KeyChoice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock, TimeSearch, VersionRef, check_staging,
+    time_text,
 };
 
 use super::plan::{RestorePlan, plan_restore};
@@ -74,6 +76,7 @@ fn version_of_tag(
     let disk = bucket.disk();
     let scratch = staging_path(disk, target)?.with_extension("tags");
     let remove = || files::remove_directory(disk, &scratch);
+    check_staging(disk, &scratch)?;
     remove()?;
     restore_from(bucket, &scratch, None, FetchMode::OnDemand, false, progress)?;
     let tags = open_staged(bucket, &scratch, false).and_then(|store| store.refs().tags());
@@ -102,7 +105,13 @@ pub fn restore_from(
     let (mut state, lost_end) = read_or_salvage(bucket, follows, &|| progress(0, 0))?;
     let staging = staging_path(disk, target)?;
     plan_restore(bucket.url(), &state, at)?;
-    let _guard = lock_staging(disk, &staging, target)?;
+    let access = match disk.stat(target) {
+        _ if follows => process_access().private(),
+        // The store replaces an empty directory, which may have been prepared for another user.
+        Ok(prepared) => prepared.access.private(),
+        Err(_) => bucket.access_for_copy(target),
+    };
+    let _guard = lock_staging(disk, &staging, target, access)?;
     // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let (mut earlier, mut loss) = (None, None);
@@ -165,8 +174,10 @@ fn go_back_to(version: Version, bucket: &Bucket, state: &mut BucketState, at: Op
 }
 
 /// Creates the staging directory, and locks it against concurrent restores.
-fn lock_staging(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<TaskLock, RemoteError> {
-    files::create_directories(disk, staging)?;
+fn lock_staging(disk: &dyn Disk, staging: &Path, target: &Path, access: Access) -> Result<TaskLock, RemoteError> {
+    check_staging(disk, staging)?;
+    staging.parent().map_or(Ok(()), |parent| files::create_directories(disk, parent))?;
+    disk.create_directory_for(staging, access).map_err(io(staging, "create the directory"))?;
     let busy = || StoreError::BadTarget {
         path: target.to_owned(),
         reason: "another restore is under way: wait for it, or choose another path".into(),

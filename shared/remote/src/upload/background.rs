@@ -87,13 +87,14 @@ pub fn connect_bucket(
     bucket: Bucket,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), RemoteError> {
-    if bucket.folder().is_some_and(|folder| folder.starts_with(store.path())) {
+    if bucket.folder().is_some_and(|folder| folder.0.starts_with(store.path())) {
         return Err(RemoteError::BadUrl {
             url: bucket.url().to_owned(),
             reason: "it lies in the store itself: choose a directory outside the store".into(),
         });
     }
     probe(&bucket, should_continue)?;
+    bucket.folder().map_or(Ok(()), |folder| folder.create_for(store.path()))?;
     let writer = store.upload_state().writer_id(bucket.url())?;
     let remote = Remote { url: bucket.url().to_owned(), options: bucket.public_options().to_owned(), writer };
     let mut uploader = Uploader::new(bucket, writer);

@@ -131,6 +131,7 @@ impl Uploader {
                 state
             }
         };
+        self.bucket.folder().map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
         self.writer.sign(store.is_replica(), &mut state);
         state.write_index(&self.bucket, should_continue)?;
         self.write_root(&mut state, should_continue)?;
@@ -244,6 +245,7 @@ impl Uploader {
         replaces: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(LogPosition, i64), RemoteError> {
+        self.bucket.folder().map_or(Ok(()), |folder| folder.restrict_to(store.path()))?;
         let Root { number, index, .. } = state.root;
         let takes_over = !self.has_written(&state);
         if takes_over {

@@ -1,0 +1,74 @@
+//! Writes a snapshot to a plain SQLite file, page by page, without reading its schema.
+
+use std::path::Path;
+
+use maniac_base::{BranchId, PageNo, PageSource};
+use maniac_disk::Access;
+use maniac_disk::os::{NewFile, limit_by_directories};
+use maniac_store::{Snapshot, StoreError};
+
+use crate::error::ConnectionError;
+use crate::{file_attributes, page_checksum, page_one};
+
+/// The size of one write.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The store's mapped pages are dropped from memory after this many bytes.
+const RELEASE_BYTES: u64 = 64 << 20;
+
+/// Writes a new file, and returns its size in bytes. The file appears complete and durable, with
+/// the journal mode, page checksums, mode and owner of the followed file. Without one, it is
+/// private to the store's owner.
+///
+/// `should_continue` receives the written and the total bytes. Returning false cancels.
+///
+/// # Errors
+/// `Page` if a page cannot be read. `Store` if `path` exists or cannot be written, or if the export
+/// is cancelled.
+pub fn export(
+    snapshot: &Snapshot,
+    path: &Path,
+    should_continue: &mut dyn FnMut(u64, u64) -> bool,
+) -> Result<u64, ConnectionError> {
+    let target = NewFile::begin(path).map_err(StoreError::io(path, "create"))?;
+    let total = u64::from(snapshot.page_count()) * snapshot.page_size() as u64;
+    let (mut chunk, mut written, mut has_checksums) = (Vec::new(), 0, false);
+    for no in 1..=snapshot.page_count() {
+        let start = chunk.len();
+        chunk.extend_from_slice(&snapshot.page(PageNo(no))?);
+        let page = &mut chunk[start..];
+        if no == 1 && page_one::is_plain(page) {
+            has_checksums = page_checksum::length(page) > 0;
+            if file_attributes::has_wal(page) {
+                page[page_one::FORMAT_VERSIONS].fill(2);
+            }
+            page[file_attributes::BYTES].fill(0);
+        }
+        if has_checksums {
+            page_checksum::update(page);
+        }
+        if chunk.len() >= CHUNK_BYTES || no == snapshot.page_count() {
+            target.file().write_bulk_at(&chunk, written).map_err(StoreError::io(path, "write"))?;
+            written += chunk.len() as u64;
+            chunk.clear();
+            if !should_continue(written, total) {
+                return Err(StoreError::Interrupted { what: "the export" }.into());
+            } else if written.is_multiple_of(RELEASE_BYTES) {
+                snapshot.release();
+            }
+        }
+    }
+    target.finish(access_for(snapshot, path)?).map_err(StoreError::io(path, "finish"))?;
+    Ok(total)
+}
+
+/// The newest access counts for all versions, because a file may have become private.
+fn access_for(snapshot: &Snapshot, path: &Path) -> Result<Access, ConnectionError> {
+    let store = snapshot.store();
+    let (_, main) = store.newest_snapshot(BranchId::MAIN)?;
+    // An intact version can be exported even if the newest one is corrupt.
+    let first = (main.page_count() > 0).then(|| main.page(PageNo(1)).ok()).flatten();
+    Ok(match first.filter(|page| page_one::is_plain(page)).and_then(|page| file_attributes::access(&page)) {
+        Some(access) => store.followed_file().path()?.map_or(access, |file| limit_by_directories(access, &file, path)),
+        None => store.permissions().access()?.private(),
+    })
+}

@@ -1,0 +1,53 @@
+//! The attributes of a followed file, in the part of SQLite's header that is reserved.
+//!
+//! They are part of page 1, so every backup and bucket has them.
+//!
+//! | offset | bytes | big-endian |
+//! |---|---|---|
+//! | 72 | 4, 4, 4 | the file's owner, group and mode |
+//! | 84 | 4 | the change counter for which they are valid |
+//! | 88 | 1 | flags: 1 bytes 72 to 87 are these fields and not a label, 2 the file has a WAL |
+
+use std::ops::Range;
+
+use maniac_disk::Access;
+
+use crate::page_one::{CHANGE_COUNTER, LABEL, u32_at};
+
+/// All bytes of the header that belong to the store. They are zero in a plain file.
+pub const BYTES: Range<usize> = LABEL.start..FLAGS + 1;
+const FLAGS: usize = LABEL.end;
+const HAS_ACCESS: u8 = 1;
+const HAS_WAL: u8 = 2;
+
+/// Returns the file's access, unless another writer than the follower has committed this version.
+pub fn access(page: &[u8]) -> Option<Access> {
+    let [user, group, mode, counter] = [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
+    let is_valid = page[FLAGS] & HAS_ACCESS != 0 && counter == u32_at(page, CHANGE_COUNTER);
+    is_valid.then_some(Access { user, group, mode: mode & 0o777 })
+}
+
+/// Records the file's access in a page that has its final change counter.
+pub fn set_access(page: &mut [u8], Access { user, group, mode }: Access) {
+    let fields = [user, group, mode, u32_at(page, CHANGE_COUNTER)].map(u32::to_be_bytes);
+    page[LABEL].copy_from_slice(fields.as_flattened());
+    page[FLAGS] |= HAS_ACCESS;
+}
+
+pub fn has_wal(page: &[u8]) -> bool {
+    page[FLAGS] & HAS_WAL != 0
+}
+
+pub fn set_wal(page: &mut [u8], has_wal: bool) {
+    page[FLAGS] = page[FLAGS] & !HAS_WAL | if has_wal { HAS_WAL } else { 0 };
+}
+
+/// Returns the label of a tracking branch, or zeroes.
+pub fn label(page: &[u8]) -> [u8; 16] {
+    if page[FLAGS] & HAS_ACCESS == 0 { page[LABEL].try_into().expect("16 bytes") } else { [0; 16] }
+}
+
+pub fn set_label(page: &mut [u8], label: [u8; 16]) {
+    page[LABEL].copy_from_slice(&label);
+    page[FLAGS] &= !HAS_ACCESS;
+}

@@ -1,0 +1,178 @@
+//! Keeps a copy as private as its source, and usable by its owner.
+//!
+//! The top directory of a copy decides who may read it, so the files inside have ordinary modes.
+//! What root creates inside gets the owner of its directory. Owners change only through open
+//! descriptors and never through links, because another user may control the names.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use rustix::fs::{Dir, Mode, OFlags, openat};
+use rustix::process::{getegid, geteuid};
+
+use crate::Access;
+
+const STICKY: u32 = 0o1000;
+const WITHOUT_LINKS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+
+/// Returns the user and the group of this process, with a mode that restricts nothing.
+pub fn process_access() -> Access {
+    Access { user: geteuid().as_raw(), group: getegid().as_raw(), mode: 0o777 }
+}
+
+pub(super) fn access_of(metadata: &fs::Metadata) -> Access {
+    Access { user: metadata.uid(), group: metadata.gid(), mode: metadata.mode() & 0o777 }
+}
+
+pub(super) fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the access for a copy of the file or directory `source` at `copy`.
+///
+/// # Errors
+/// Fails if `source` cannot be examined.
+pub fn access_for_copy(source: &Path, copy: &Path) -> io::Result<Access> {
+    let metadata = fs::metadata(source)?;
+    let mut access = access_of(&metadata);
+    if metadata.is_dir() {
+        access = access.inside(access);
+    }
+    Ok(limit_by_directories(access, source, copy))
+}
+
+/// Limits `access` by the directories that enclose `source`, but not `copy`. A file with the mode
+/// 0644 in a private directory is private. Neither path need exist.
+pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Access {
+    let resolve = |path: &Path| {
+        let path = std::path::absolute(path).unwrap_or_default();
+        path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
+    };
+    let (source, copy) = (resolve(source), resolve(copy));
+    let enclosing = source.ancestors().take_while(|directory| !copy.starts_with(directory));
+    let directories = enclosing.filter_map(|path| fs::metadata(path).ok()).filter(fs::Metadata::is_dir);
+    directories.fold(access, |access, directory| access.inside(access_of(&directory)))
+}
+
+/// Returns true if a user who cannot read the source has permissions on the path.
+///
+/// # Errors
+/// Fails if the path cannot be examined.
+pub fn is_exposed(path: &Path, source: Access) -> io::Result<bool> {
+    fs::metadata(path).map(|metadata| metadata.mode() & source.forbidden_for(metadata.gid()) != 0)
+}
+
+/// Closes a file or directory to the users who cannot read the source. It adds no permission bits.
+///
+/// # Errors
+/// Fails if that is necessary, and the process does not own the path, or the path is a shared
+/// directory such as `/tmp`.
+pub fn restrict(path: &Path, source: Access) -> io::Result<()> {
+    if !is_exposed(path, source)? {
+        return Ok(());
+    }
+    let change = || {
+        let file = File::open(path)?;
+        if file.metadata()?.mode() & STICKY != 0 {
+            return Err(io::Error::other("it is a shared directory"));
+        }
+        if source.mode & 0o040 != 0 {
+            try_chown(&file, None, source.group);
+        }
+        let metadata = file.metadata()?;
+        file.set_permissions(Permissions::from_mode(metadata.mode() & !source.forbidden_for(metadata.gid())))
+    };
+    change().map_err(|error| {
+        io::Error::other(format!(
+            "users who cannot read the database could read this copy, and its mode cannot be changed: {error}. Choose \
+             a new path that this user can create, or have the owner run chmod go= on it"
+        ))
+    })
+}
+
+/// Implements [`crate::Disk::create_directory_for`].
+pub(super) fn create_directory_for(path: &Path, source: Access) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        Err(_) if !fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) => return Ok(()),
+        _ => (),
+    }
+    restrict(path, source)?;
+    hand_over(path, source)
+}
+
+/// If this process is root, gives a file or a directory tree of root to `owner`. Links, shared
+/// directories and the files of other users stay as they are.
+///
+/// # Errors
+/// Fails if a directory cannot be read.
+pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
+    fn visit(opened: rustix::io::Result<std::os::fd::OwnedFd>, owner: Access) -> io::Result<()> {
+        // A link, a socket, or a file that has been removed meanwhile.
+        let Ok(file) = opened.map(File::from) else { return Ok(()) };
+        let metadata = file.metadata()?;
+        if metadata.uid() != 0 || metadata.mode() & STICKY != 0 || !metadata.is_dir() && metadata.nlink() > 1 {
+            return Ok(());
+        }
+        // The owner must not be able to add entries before they have all been visited.
+        for entry in metadata.is_dir().then(|| Dir::read_from(&file)).transpose()?.into_iter().flatten() {
+            let entry = entry?;
+            if ![c".", c".."].contains(&entry.file_name()) {
+                visit(openat(&file, entry.file_name(), WITHOUT_LINKS, Mode::empty()), owner)?;
+            }
+        }
+        try_chown(&file, Some(owner.user), owner.group);
+        Ok(())
+    }
+    if owner.user == 0 || !geteuid().is_root() {
+        return Ok(());
+    }
+    visit(rustix::fs::open(path.components().as_path(), WITHOUT_LINKS, Mode::empty()), owner)
+}
+
+/// If this process is root, gives a file or directory that it has just created to the owner of the
+/// enclosing directory.
+///
+/// # Errors
+/// As for [`hand_over`].
+pub fn inherit_owner(path: &Path) -> io::Result<()> {
+    foreign_owner(path).map_or(Ok(()), |owner| hand_over(path, owner))
+}
+
+/// Opens a file with options that may create it, and then acts as [`inherit_owner`] does.
+pub(super) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    let Some(owner) = foreign_owner(path) else { return options.open(path) };
+    let file = options.custom_flags(libc::O_NOFOLLOW).open(path)?;
+    let metadata = file.metadata()?;
+    if (metadata.uid(), metadata.len(), metadata.nlink()) == (0, 0, 1) {
+        try_chown(&file, Some(owner.user), owner.group);
+    }
+    Ok(file)
+}
+
+/// Gives a private file the mode of its source, and where permitted its group and owner.
+pub(super) fn assign(file: &File, source: Access) -> io::Result<()> {
+    try_chown(file, None, source.group);
+    let Access { group, mode, .. } = access_of(&file.metadata()?);
+    match file.set_permissions(Permissions::from_mode(source.mode_for(group))) {
+        // Some file systems have one mode for all files, which will do if it exposes nothing.
+        Err(error) if mode & source.forbidden_for(group) != 0 => return Err(error),
+        _ => try_chown(file, Some(source.user), group),
+    }
+    Ok(())
+}
+
+/// Returns the owner of the enclosing directory, if this process is root and the owner is not.
+fn foreign_owner(path: &Path) -> Option<Access> {
+    let directory = geteuid().is_root().then(|| fs::metadata(parent_of(path)).ok())??;
+    Some(access_of(&directory)).filter(|owner| owner.user != 0)
+}
+
+/// Even root may lack the right, in a container or on a network drive.
+fn try_chown(file: &File, user: Option<u32>, group: u32) {
+    if let Err(error) = fchown(file, user, Some(group)) {
+        tracing::debug!(?user, group, %error, "cannot change the owner of a file");
+    }
+}

@@ -1,0 +1,84 @@
+//! The permissions of a `file://` bucket, which `object_store` does not manage.
+
+use std::path::Path;
+
+use maniac_base::Kind;
+use maniac_disk::os::{Os, access_for_copy, inherit_owner, is_exposed, restrict};
+use maniac_disk::{Access, Disk};
+
+use crate::client::location::folder_url;
+use crate::error::RemoteError;
+
+/// The names in a backup's or an origin's folder. `object_store` appends `#N` while it writes.
+const NAMES: [&str; 10] =
+    ["root", "lock", "log", "catalog", "chunks", "index", "archive", "commits", "parts", "lost+found"];
+
+/// The directory of a `file://` bucket.
+#[derive(Clone, Copy)]
+pub struct Folder<'a>(pub(crate) &'a Path);
+
+impl Folder<'_> {
+    /// Gives a new or empty folder the owner and the readers of the store in the directory `store`.
+    ///
+    /// # Errors
+    /// `Storage` if the folder cannot be created, or stays open to other users.
+    pub fn create_for(self, store: &Path) -> Result<(), RemoteError> {
+        let (access, parent) = (self.access_from(store)?, self.0.parent().unwrap_or(self.0));
+        let is_new = Os.stat(self.0).is_err();
+        create_durably(parent)?;
+        Os.create_directory_for(self.0, access).map_err(failed(self.0, "creating the folder"))?;
+        if is_new { Os.sync_directory(parent).map_err(failed(parent, "fsync")) } else { Ok(()) }
+    }
+
+    /// Closes the folder to the users who cannot read the store in the directory `store`.
+    ///
+    /// # Errors
+    /// `Storage` if that is necessary, and the folder belongs to another user or has other content.
+    pub fn restrict_to(self, store: &Path) -> Result<(), RemoteError> {
+        let access = self.access_from(store)?;
+        create_durably(self.0)?;
+        if !is_exposed(self.0, access).map_err(failed(self.0, "reading the mode"))? {
+            return Ok(());
+        }
+        let is_ours = |name: &str| NAMES.contains(&name.split_once('#').map_or(name, |(name, _)| name));
+        let names = Os.list(self.0).map_err(failed(self.0, "listing"))?;
+        let restricted = match names.iter().find(|name| !name.to_str().is_some_and(is_ours)) {
+            Some(name) => Err(std::io::Error::other(format!(
+                "users who cannot read the database could read this copy, and the folder also holds {}. Choose a new \
+                 folder, or run chmod go= on this one",
+                name.display()
+            ))),
+            None => restrict(self.0, access),
+        };
+        restricted.map_err(failed(self.0, "restricting the folder"))
+    }
+
+    /// Runs `write`, which creates an object. If this process is root, the object and its
+    /// directories get the folder's owner.
+    pub(crate) fn write<T>(self, name: &str, write: impl FnOnce() -> Result<T, RemoteError>) -> Result<T, RemoteError> {
+        let path = self.0.join(name);
+        path.parent().map_or(Ok(()), create_durably)?;
+        let written = write();
+        inherit_owner(&path).map_err(failed(&path, "changing the owner")).and(written)
+    }
+
+    fn access_from(self, store: &Path) -> Result<Access, RemoteError> {
+        access_for_copy(store, self.0).map_err(failed(store, "reading the mode"))
+    }
+}
+
+fn failed(path: &Path, action: &str) -> impl FnOnce(std::io::Error) -> RemoteError {
+    move |error| RemoteError::Storage {
+        url: folder_url(path),
+        action: action.to_owned(),
+        reason: error.to_string(),
+        kind: Kind::Unavailable,
+    }
+}
+
+/// Creates a directory and its missing ancestors.
+fn create_durably(path: &Path) -> Result<(), RemoteError> {
+    let Some(parent) = path.parent().filter(|_| Os.stat(path).is_err()) else { return Ok(()) };
+    create_durably(parent)?;
+    Os.create_directories(path).and_then(|()| Os.sync_directory(parent)).map_err(failed(path, "creating the folder"))
+}

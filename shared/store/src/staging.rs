@@ -1,0 +1,27 @@
+//! Recognizes the directory that an interrupted restore or clone has left.
+
+use std::path::Path;
+
+use maniac_disk::Disk;
+
+use crate::error::StoreError;
+
+/// The names in such a directory, without the suffixes of temporary files.
+const NAMES: [&str; 10] = ["LOCK", "HEAD", "KEY", "CLOCK", "SYNC", "ORIGIN", "GENERATION", "log", "chunks", "catalog"];
+
+/// Checks that a directory in which a store is to be assembled may be reused or removed.
+///
+/// # Errors
+/// `BadTarget` if it has an entry that Maniac does not create there.
+pub fn check_staging(disk: &dyn Disk, directory: &Path) -> Result<(), StoreError> {
+    let is_ours =
+        |name: &str| NAMES.iter().any(|ours| name == *ours || name.starts_with(ours) && name.ends_with(".new"));
+    // The caller's next step reports a directory that cannot be read.
+    match disk.list(directory).unwrap_or_default().iter().find(|name| !name.to_str().is_some_and(is_ours)) {
+        Some(name) => Err(StoreError::BadTarget {
+            path: directory.to_owned(),
+            reason: format!("it is needed for temporary files, but holds {}: move it away", name.display()),
+        }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,318 @@
+"""A restored file is the application's file, and no copy is more readable than its source."""
+
+import contextlib
+import ctypes
+import os
+import pathlib
+import random
+import shutil
+import struct
+import subprocess
+import sys
+
+from following import *
+
+BUCKET = f"file://{os.getcwd()}/bucket"
+OWNER, GROUP, OTHER = 4201, 4202, 4203
+os.umask(0o022)
+os.chmod(".", 0o755)
+os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
+
+
+def run(sql, name="app.db"):
+    with contextlib.closing(connect(name)) as db:
+        db.executescript(sql)
+
+
+def application(file_mode, name="app.db"):
+    run("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 'secret')", name)
+    os.chmod(name, file_mode)
+
+
+def read(name):
+    return pathlib.Path(name).read_bytes()
+
+
+def mode(name):
+    return os.stat(name).st_mode & 0o7777
+
+
+def owners(name):
+    paths = [pathlib.Path(name), *pathlib.Path(name).rglob("*")]
+    return {(path.stat().st_uid, path.stat().st_gid) for path in paths}
+
+
+def copies(prefix):
+    """Returns the names of plain copies of app.db, made in every way."""
+    names = [f"{prefix}-{way}.db" for way in ("command", "function", "bucket", "backup")]
+    maniac("follow", "app.db", "--once", "--remote", BUCKET)
+    maniac("export", "app.db", names[0])
+    with contextlib.closing(store()) as db:
+        value(db, "SELECT maniac_export(?)", names[1])
+    maniac("restore", BUCKET, names[2])
+    maniac("backup", "app.db", f"{prefix}.maniac")
+    maniac("restore", f"{prefix}.maniac", names[3])
+    return names
+
+
+def require_root():
+    if os.geteuid() != 0:
+        print("skipped: only root can act as other users", file=sys.stderr)
+        sys.exit(0)
+    # Other users may be unable to reach the build directory.
+    for program in MANIAC, DIST / "maniac.so":
+        shutil.copy(program, ".")
+
+
+def as_user(user, *arguments, groups=(), code=0):
+    identity = {"user": user, "group": user, "extra_groups": groups}
+    done = subprocess.run(["./maniac", *arguments], capture_output=True, text=True, **identity)
+    assert done.returncode == code, done
+    return done.stdout + done.stderr
+
+
+def journal_mode_and_file_mode():
+    application(0o644)
+    steps = ("delete", 0o644), ("wal", 0o644), ("wal", 0o660), ("delete", 0o660), ("delete", 0o600)
+    for version, (journal_mode, file_mode) in enumerate(steps, 1):
+        run(f"PRAGMA journal_mode = {journal_mode}")
+        os.chmod("app.db", file_mode)
+        for name in copies(version):
+            assert mode(name) == file_mode, (name, oct(mode(name)))
+            for part in slice(0, 24), slice(28, 92), slice(100, None):
+                assert read(name)[part] == read("app.db")[part], (name, part)
+        assert catch_up() == version
+        assert maniac_json("follow", f"{version}-bucket.db", "--once") == {"version": version}
+    maniac("export", "app.db", "old.db", "--at", 2)
+    assert (read("old.db")[18], mode("old.db")) == (2, 0o600), "the newest mode counts for old versions"
+
+
+def a_file_becomes_private():
+    application(0o644)
+    with Service("follow", "app.db", "--remote", BUCKET):
+        eventually(lambda: os.path.exists("bucket/root"))
+        assert mode(STORE) == mode("bucket") == 0o755
+        os.chmod("app.db", 0o600)
+        assert catch_up() == 2
+        eventually(lambda: mode(STORE) == mode("bucket") == 0o700)
+    os.chmod("app.db", 0o644)
+    maniac("follow", "app.db", "--once")
+    maniac("sql", STORE, "SELECT maniac_follow(NULL); INSERT INTO t VALUES (2, 2); SELECT maniac_export('own.db')")
+    assert (mode(STORE), mode("own.db")) == (0o700, 0o600), "the file's mode does not count for later data"
+
+
+def page_checksums():
+    def with_checksums(data):
+        for start in range(0, len(data), 4096):
+            one = two = 0
+            for x, y in struct.iter_unpack("<II", data[start : start + 4088]):
+                one = (one + x + two) % 2**32
+                two = (two + y + one) % 2**32
+            yield data[start : start + 4088] + struct.pack("<II", one, two)
+
+    script = [".filectrl reserve_bytes 8", "CREATE TABLE t(v); PRAGMA journal_mode = WAL"]
+    subprocess.run(["sqlite3", "app.db", *script], check=True, capture_output=True)
+    with contextlib.closing(connect()) as db:
+        db.execute("INSERT INTO t VALUES (randomblob(3000000))")
+        names = copies("checked")
+    for name in names:
+        assert len(read(name)) > 3000000 and read(name) == b"".join(with_checksums(read(name))), name
+    version = catch_up()
+    pathlib.Path("app.db").write_bytes(b"".join(with_checksums(read("app.db"))))
+    assert catch_up() == version, "the checksums that a checkpoint adds are no change"
+
+
+def a_schema_of_another_dialect():
+    application(0o644)
+    with Service():
+        run("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = sql || ' RANDOM ROWID'")
+        assert maniac_json("log", "app.db")[0]["version"] == 2
+        assert maniac_json("status", "app.db")["follower"]["state"] == "following"
+    assert all(read(name)[100:] == read("app.db")[100:] for name in copies("foreign"))
+    pathlib.Path("maniac.toml").write_text(f'[[database]]\nfile = "app.db"\nretention = "3 days"\nremote = "{BUCKET}"')
+    with Service("serve", "maniac.toml") as service:
+        assert "following" in service.first_line, service.first_line
+    maniac("backup", "app.db", BUCKET)
+    assert "malformed" in maniac("sql", "app.db", "SELECT * FROM sqlite_schema", code=1)
+    error = maniac("restore", BUCKET, "drill.maniac", "--options", '{"integrity_check": true}', code=1)
+    assert "cannot be checked" in error and "corrupt" not in error, error
+
+
+def a_drill_without_the_applications_collation():
+    def drill(name):
+        command = [MANIAC, "restore", BUCKET, name, "--options", '{"integrity_check": true}']
+        maniac("backup", "shop.maniac", BUCKET)
+        done = subprocess.run(command, capture_output=True, text=True)
+        return done.returncode, done.stderr
+
+    with contextlib.closing(connect()) as db:
+        db.create_collation("own", lambda a, b: (a < b) - (a > b))
+        db.create_function("twice", 1, lambda x: 2 * x, deterministic=True)
+        db.executescript(
+            "CREATE TABLE decks(name TEXT COLLATE own UNIQUE); INSERT INTO decks VALUES ('a'), ('b');"
+            "CREATE TABLE f(x); CREATE INDEX i ON f(twice(x)); INSERT INTO f VALUES (1);"
+            "CREATE TABLE plain(x /*T NU*/); INSERT INTO plain VALUES (NULL)"
+        )
+    maniac("import", "app.db", "shop.maniac")
+    code, said = drill("sound.maniac")
+    assert code == 0 and '"decks"' in said and '"f"' in said and '"plain"' not in said and "corrupt" not in said, said
+    sound = read("app.db")
+    for table, damaged in ("plain", sound.replace(b"/*T NU*/", b"NOT NULL")), ("decks", sound[:8192] + b"?" + sound[8193:]):
+        pathlib.Path("app.db").write_bytes(damaged)
+        maniac("import", "app.db", "shop.maniac")
+        code, said = drill(f"{table}.maniac")
+        assert code == 1 and said.startswith("maniac: corrupt:") and table in said, said
+
+
+def commit_pages(uri, pages):
+    """Writes pages through the VFS, as a host does that encrypts them."""
+    library, pointer = ctypes.CDLL("libsqlite3.so.0"), ctypes.c_void_p
+    db, file = pointer(), ctypes.POINTER(ctypes.POINTER(pointer))()
+    create_by_uri, file_pointer, sync, commit_phase_two, x_write, x_lock = 0x46, 7, 21, 22, 3, 7
+    assert library.sqlite3_open_v2(uri.encode(), ctypes.byref(db), create_by_uri, None) == 0
+    assert library.sqlite3_file_control(db, b"main", file_pointer, ctypes.byref(file)) == 0
+    method = lambda index, *types: ctypes.CFUNCTYPE(ctypes.c_int, pointer, *types)(file[0][index])
+    assert all(method(x_lock, ctypes.c_int)(file, level) == 0 for level in (1, 2, 4))
+    for index, page in enumerate(pages):
+        assert method(x_write, pointer, ctypes.c_int, ctypes.c_int64)(file, page, len(page), index * len(page)) == 0
+    assert all(library.sqlite3_file_control(db, b"main", step, None) == 0 for step in (sync, commit_phase_two))
+    assert library.sqlite3_close(db) == 0
+
+
+def encrypted_pages_are_not_edited():
+    noise = random.Random(1).randbytes
+    for number, prefix in enumerate([noise(18), b"SQLite format 3\0\x10\0"]):
+        uri = f"{number}.maniac?vfs=maniac"
+        for branch in "main", "main", "try":
+            if branch == "try":
+                run("SELECT maniac_branch_create('try')", uri)
+            # These bytes would mean a WAL and page checksums.
+            pages = [prefix + b"\2\2\x08" + noise(4075), noise(4096)]
+            commit_pages(f"file:{uri}&branch={branch}", pages)
+            main = pages if branch == "main" else main
+        for call in "maniac_merge('try')", "maniac_reset(1)":
+            fails(lambda: run(f"SELECT {call}", uri), "SQLCipher")
+        run(f"SELECT maniac_export('{number}.db')", uri)
+        assert read(f"{number}.db") == b"".join(main)
+
+
+def foreign_files_stay():
+    application(0o644)
+    maniac("follow", "app.db", "--once", "--remote", BUCKET)
+    maniac("push", "app.db", "origin")
+    for name, command in (
+        *((f"new.db{suffix}", ["export", "app.db", "new.db"]) for suffix in ("-wal", "-shm", "-journal")),
+        ("new.maniac.cloning/notes", ["clone", "origin", "new.maniac"]),
+        (".new.maniac.restore/notes", ["restore", BUCKET, "new.maniac"]),
+        (".new.maniac.tags/notes", ["restore", BUCKET, "new.maniac", "--at", "tag"]),
+    ):
+        pathlib.Path(name).parent.mkdir(exist_ok=True)
+        pathlib.Path(name).write_text("kept")
+        assert "move it away" in maniac(*command, code=1) and read(name) == b"kept"
+        os.remove(name)
+    os.symlink("nowhere", "new.db")
+    assert "exists" in maniac("export", "app.db", "new.db", code=1) and not os.path.exists("nowhere")
+
+
+def copies_are_private():
+    application(0o600)
+    for empty in "volume", "bucket", "prepared.maniac":
+        os.mkdir(empty)
+    pathlib.Path("old.jsonl").touch()
+    copies("private")
+    maniac("follow", "app.db", "--store", "volume", "--once")
+    run("SELECT maniac_follow('app.db'), maniac_backup('backup')", "followed.maniac?vfs=maniac")
+    run("SELECT maniac_import('app.db'), maniac_export('exported.db')", "imported.maniac?vfs=maniac")
+    duckdb("CALL maniac_attach('app.db', store_dir := 'attached')")
+    maniac("push", "app.db", "origin")
+    maniac("clone", "origin", "clone.maniac")
+    assert "secret" in maniac("sql", BUCKET, "SELECT v FROM t")
+    for name in "restored.maniac", "prepared.maniac":
+        run(f"SELECT maniac_restore('{BUCKET}', '{name}')", ":memory:")
+    for name in "old.jsonl", "new.jsonl":
+        maniac("publish", "app.db", name, "--once")
+    (replica,) = pathlib.Path("cache").glob("*.maniac")
+    assert [name for name in [*os.listdir(), replica] if mode(name) & 0o077] == ["cache"]
+
+    os.makedirs("shared/photos")
+    os.mkdir("tmp")
+    os.chmod("tmp", 0o1777)
+    for folder, unchanged in ("shared", 0o755), ("tmp", 0o1777):
+        assert "could read this copy" in maniac("backup", "imported.maniac", f"file://{os.getcwd()}/{folder}", code=1)
+        assert mode(folder) == unchanged and not os.path.exists(f"{folder}/root")
+
+
+def a_private_directory():
+    os.mkdir("home", 0o700)
+    application(0o644, "home/app.db")
+    maniac("follow", "home/app.db", "--once", "--remote", BUCKET)
+    maniac("follow", "home/app.db", "--once", "--store", "outside")
+    for name in "home/copy.db", "copy.db":
+        maniac("export", "home/app.db", name)
+    assert [mode(name) for name in ("bucket", "outside", "copy.db", "home/copy.db")] == [0o700, 0o700, 0o600, 0o644]
+
+
+def root_keeps_the_owner():
+    require_root()
+    os.umask(0o077)
+    application(0o640)
+    os.chown("app.db", OWNER, GROUP)
+    names = copies("root")
+    run("INSERT INTO t VALUES (2, randomblob(20000000))")
+    maniac("sql", "app.db", "SELECT maniac_checkpoint(); SELECT maniac_wait_remote()")
+    run("SELECT maniac_follow('app.db')", "followed.maniac?vfs=maniac")
+    maniac("push", "followed.maniac", "origin")
+    maniac("clone", "origin", "clone.maniac")
+    run("DELETE FROM t WHERE id = 2")
+    maniac("publish", "app.db", "events", "--once")
+    for name in *names, STORE, "bucket", "root.maniac", "followed.maniac", "origin", "clone.maniac", "events":
+        assert owners(name) == {(OWNER, GROUP)}, name
+    run("INSERT INTO t VALUES (3, 3)")
+    as_user(OWNER, "follow", "app.db", "--once", "--remote", BUCKET)
+
+    # Like object storage, this folder says nothing about the owner.
+    shutil.copytree("bucket", "moved")
+    maniac("restore", f"file://{os.getcwd()}/moved", "new.db")
+    assert owners("new.db") == owners("new.db.maniac") == {(OWNER, GROUP)} and mode("new.db") == 0o640
+    duckdb("CALL maniac_attach('app.db', store_dir := 'attached')")
+    assert owners("attached") == {(OWNER, GROUP)}
+
+
+def root_gives_nothing_else_away():
+    require_root()
+    os.mkdir("home")
+    os.chown("home", OWNER, GROUP)
+    application(0o600)
+    maniac("follow", "app.db", "--once", "--store", "home/store", "--remote", f"file://{os.getcwd()}/home/bucket")
+    maniac("export", "home/store", "home/copy.db")
+    maniac("backup", "home/store", "home/backup")
+    assert all(owners(f"home/{name}") == {(0, 0)} for name in os.listdir("home"))
+    application(0o644, "home/app.db")
+    os.chown("home/app.db", OWNER, GROUP)
+    os.mkdir("system")
+    os.symlink("../system", "home/app.db.maniac")
+    maniac("follow", "home/app.db", "--once")
+    assert owners("system") == {(0, 0)}
+
+
+def other_users():
+    require_root()
+    os.chmod(".", 0o777)
+    application(0o640)
+    os.chown("app.db", OWNER, GROUP)
+    with Service():
+        assert "(following," in as_user(OTHER, "status", "app.db", groups=[GROUP])
+        assert "Permission denied" in as_user(OTHER, "status", "app.db", code=4)
+    assert "(stopped," in as_user(OTHER, "status", "app.db", groups=[GROUP], code=3)
+    for user, groups, group, modes in (OTHER, [GROUP], GROUP, [0o750, 0o640]), (OWNER, [], OWNER, [0o700, 0o600]):
+        names = f"{user}.maniac", f"{user}.db"
+        as_user(user, "follow", "app.db", "--once", "--store", names[0], groups=groups)
+        as_user(user, "export", *names, groups=groups)
+        assert [(os.stat(name).st_gid, mode(name)) for name in names] == [(group, bits) for bits in modes]
+    os.mkdir("volume")
+    os.chmod("volume", 0o777)
+    assert "could read this copy" in as_user(OWNER, "follow", "app.db", "--once", "--store", "volume", code=1)
+    assert not os.listdir("volume")
+
+
+run_case(globals())
