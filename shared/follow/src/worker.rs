@@ -104,7 +104,9 @@ impl Job for Worker {
                     self.is_wanted()? && TaskLock::is_taken(&**self.store.disk(), self.store.path(), Task::FollowFile)?
                 );
             }
-            let is_unchanged = self.check_store()? && self.check_file().is_ok() && self.events.is_empty();
+            let stat = self.events.database_stat();
+            let is_checked = self.check_store()? && self.check_file().is_ok();
+            let is_unchanged = is_checked && self.events.is_empty() && self.events.database_stat() == stat;
             let is_awaited = self.reporter.status.last_request()? != self.reporter.answered;
             Ok(is_unchanged && !is_awaited && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
         };
@@ -218,7 +220,8 @@ impl Worker {
     }
 
     fn poll(&mut self, checks_file: bool) -> Attempt<Poll> {
-        if self.session.is_none() {
+        let is_new = self.session.is_none();
+        if is_new {
             (self.comparison_time, self.compared_at) = (Duration::ZERO, Instant::now());
             self.location.check_link()?;
             self.location.save(&self.store, &self.reporter.status)?;
@@ -231,6 +234,9 @@ impl Worker {
             self.check_file()?;
         }
         let (session, recorder) = self.session.as_mut().zip(self.recorder.as_mut()).expect("both have been opened");
+        if let Some(stat) = self.events.database_stat().filter(|_| is_new || checks_file) {
+            recorder.set_access(&self.location.path, stat.access)?;
+        }
         let (start, was_comparing) = (Instant::now(), session.compared_bytes().is_some());
         let poll = session.poll(&mut self.events, recorder);
         match session.compared_bytes() {

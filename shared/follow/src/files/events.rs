@@ -64,6 +64,11 @@ impl FileEvents {
         &self.paths[Role::Database as usize]
     }
 
+    /// Returns the metadata of the database at the last restart or verification.
+    pub fn database_stat(&self) -> Option<Stat> {
+        self.stats[Role::Database as usize]
+    }
+
     fn directory(&self) -> &Path {
         self.database().parent().unwrap_or(self.database())
     }
