@@ -329,7 +329,16 @@ fn is_integer(column: &Column) -> bool {
     column.declared_type.eq_ignore_ascii_case("integer")
 }
 
-/// Returns a column's affinity in a STRICT table, where ANY leaves values unchanged.
-pub(super) fn strict_affinity(column: &Column) -> Affinity {
-    if column.declared_type.eq_ignore_ascii_case("any") { Affinity::Blob } else { column.affinity }
+/// Returns a column's affinity in a STRICT table, where ANY converts no value. Fails for a type
+/// that SQLite does not allow there: Turso stores the values of its custom types encoded.
+pub(super) fn strict_affinity(column: &Column) -> Result<Affinity, String> {
+    match column.declared_type.to_ascii_lowercase().as_str() {
+        "any" => Ok(Affinity::Blob),
+        "" | "int" | "integer" | "real" | "text" | "blob" => Ok(column.affinity),
+        _ => Err(format!(
+            "column {} has the unknown STRICT type {}, whose stored values may be encoded; use one of SQLite's types, \
+             or exclude the table",
+            column.name, column.declared_type
+        )),
+    }
 }

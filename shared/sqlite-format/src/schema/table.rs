@@ -120,7 +120,7 @@ impl Table {
         }
         if table.strict {
             for column in &mut table.columns {
-                column.affinity = strict_affinity(column);
+                column.affinity = strict_affinity(column)?;
             }
         }
         for column in &mut table.columns {
