@@ -91,6 +91,11 @@ impl PageWriter {
         self.commit_marked(is_resync)
     }
 
+    /// Returns the pending transaction.
+    pub fn pending(&self) -> &Transaction {
+        &self.transaction
+    }
+
     /// Discards the pending pages.
     ///
     /// # Errors
@@ -112,6 +117,7 @@ impl PageWriter {
         let changed = transaction.changed()?;
         let Captured { mut payload, mut follow } = self.capture.decode(transaction, &changed, warn)?;
         payload.is_resync = is_resync;
+        let _claim = transaction.base().store().space_guard().admit_commit(transaction, &mut payload)?;
         let commit = Commit { transaction, lock: &self.lock, changed: &changed, payload: &payload };
         transaction.base().store().commit(&[commit], Durability::Normal, &mut |versions, truncations| {
             self.capture.follow(follow.take(), versions[0], truncations);

@@ -82,6 +82,11 @@ impl Syncer {
         Ok(segment)
     }
 
+    /// Closes the cached segment, which would stay allocated after it has been pruned.
+    pub fn release_segment(&self) {
+        *self.active.lock() = None;
+    }
+
     /// Waits until `version` is synced, and runs the fsync if no other thread or process is doing
     /// so.
     pub fn durable_to(&self, version: Version, truncations: TruncationCount) -> Result<(), LogError> {

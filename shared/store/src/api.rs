@@ -32,6 +32,7 @@ use crate::replication::target::ReplicationTarget;
 use crate::replication::upload_state::UploadState;
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
+use crate::space_guard::SpaceGuard;
 use crate::status::Status;
 use crate::store::Store;
 
@@ -164,6 +165,11 @@ impl Store {
     /// Returns the handle for reclaiming disk space.
     pub fn garbage_collector(self: &Arc<Self>) -> GarbageCollector<'_> {
         GarbageCollector::new(self)
+    }
+
+    /// Returns the handle for leaving `min_free` to other programs.
+    pub fn space_guard(self: &Arc<Self>) -> SpaceGuard<'_> {
+        SpaceGuard::new(self)
     }
 
     /// Returns the handle for changing the encryption key.

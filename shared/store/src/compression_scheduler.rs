@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_disk::Disk;
-use maniac_log::{ClosedSegment, Log, LogError, SegmentCompressor};
+use maniac_log::{ClosedSegment, Log, LogError, SegmentCompressor, segment_path};
 use parking_lot::Mutex;
 
+use crate::free_space::maintenance_budget;
 use crate::lock::CHECKPOINT;
 use crate::scheduler::PAUSE_FACTOR;
+use crate::size_limits::SizeLimits;
 
 /// A closed segment stays uncompressed this long, because mirrors, uploads and followers still read
 /// it.
@@ -33,6 +35,7 @@ pub(crate) struct Request {
     pub end: Version,
     /// True if disk space is short, so that even the most recent segments are compressed.
     pub is_urgent: bool,
+    pub limits: SizeLimits,
 }
 
 impl CompressionScheduler {
@@ -65,7 +68,7 @@ impl Worker {
     fn run(self, mut request: Request) {
         while self.is_open() {
             match self.compressor.pending(request.end) {
-                Ok(pending) => pending.into_iter().for_each(|segment| self.compress_when_due(segment)),
+                Ok(pending) => pending.into_iter().for_each(|segment| self.compress_when_due(segment, request.limits)),
                 Err(error) => tracing::warn!(%error, "cannot list the segments to compress"),
             }
             let mut newest = self.scheduler.request.lock();
@@ -79,12 +82,20 @@ impl Worker {
         self.log.strong_count() > 0
     }
 
-    fn compress_when_due(&self, segment: ClosedSegment) {
+    /// Returns true if the log is open, and its disk has space for a second copy of the segment.
+    fn can_copy(&self, segment: ClosedSegment, limits: SizeLimits) -> bool {
+        self.log.upgrade().is_some_and(|log| {
+            let length = self.disk.stat(&segment_path(log.path(), segment.first)).map_or(0, |stat| stat.length);
+            maintenance_budget(&log, limits).is_ok_and(|budget| length <= budget)
+        })
+    }
+
+    fn compress_when_due(&self, segment: ClosedSegment, limits: SizeLimits) {
         let is_urgent = || self.scheduler.request.lock().is_some_and(|request| request.is_urgent);
         while self.is_open() && !is_urgent() && self.disk.now_ms().abs_diff(segment.closed_ms) < MIN_AGE_MS {
             self.disk.sleep(POLL_INTERVAL);
         }
-        if !self.is_open() {
+        if !self.can_copy(segment, limits) {
             return;
         }
         let began = self.disk.monotonic_ns();

@@ -136,6 +136,15 @@ pub enum StoreError {
          is before you run it again"
     )]
     InDoubt { reason: String },
+    /// A follower's write would take the space that is kept for its application.
+    #[error(
+        "following is paused, because {} would leave less than its min_free of {:.1} MB on the disk. It resumes \
+         when there is space: free some, let pending uploads finish, lower min_free with maniac_retain, or use a \
+         store on another disk",
+        path.display(),
+        *min_free as f64 / 1e6
+    )]
+    LowSpace { path: PathBuf, min_free: u64 },
     /// The caller cancelled the operation.
     #[error("{what} was interrupted")]
     Interrupted { what: &'static str },
@@ -185,6 +194,7 @@ impl StoreError {
             StoreError::Busy { .. } | StoreError::NoLeader { .. } => Kind::Busy,
             StoreError::Stale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,
+            StoreError::LowSpace { .. } => Kind::Full,
             StoreError::Interrupted { .. } => Kind::Interrupted,
             StoreError::Cluster { .. } => Kind::Unavailable,
             StoreError::InDoubt { .. } => Kind::Undecided,

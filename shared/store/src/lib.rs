@@ -11,7 +11,7 @@
 //!
 //! ```text
 //!   Backup, Rebuilder, Fsck, ReplicationTarget
-//!   Refs, Settings, GarbageCollector, KeyRotation
+//!   Refs, Settings, GarbageCollector, SpaceGuard, KeyRotation
 //!   Appender, WriteLock, Transaction
 //!   Checkpointer, Rebaser, ClusterNode, ReplicationSource
 //!   Store, Snapshot, the idle stores
@@ -34,6 +34,7 @@ mod epoch;
 mod epoch_set;
 mod error;
 mod followed_file;
+mod free_space;
 mod fsck;
 mod idle;
 mod index;
@@ -46,11 +47,13 @@ mod open_state;
 mod rebuild;
 mod refs;
 mod replication;
+mod reserve;
 mod retention;
 mod scheduler;
 mod settings;
 mod size_limits;
 mod snapshot;
+mod space_guard;
 mod status;
 mod store;
 mod tail_cache;
@@ -93,6 +96,7 @@ pub use retention::{Retention, Tag};
 pub use settings::Settings;
 pub use size_limits::SizeLimits;
 pub use snapshot::{MergeBases, Snapshot};
+pub use space_guard::{SpaceClaim, SpaceGuard};
 pub use status::{HistoryStatus, Status};
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
 pub use time_search::TimeSearch;

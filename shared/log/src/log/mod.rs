@@ -401,6 +401,7 @@ impl Log {
             let first = end.version.next();
             let ended =
                 tail.close_segment(&segment, end).and_then(|()| self.files.create_segment(first, self.disk().now_ms()));
+            self.syncer.release_segment();
             tail.finish_append(ended.map(|_| LogEnd { version: end.version, segment: first, position: HEADER }))
         })
     }

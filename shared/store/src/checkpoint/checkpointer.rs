@@ -24,6 +24,7 @@ use crate::compression_scheduler::{Request, compress};
 use crate::epoch::{Epoch, pack_directory};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
+use crate::free_space::maintenance_budget;
 use crate::index::{BranchState, Index};
 use crate::lock::{CHECKPOINT, reload_keys, with_checkpoint_lock};
 use crate::manifests::catalog;
@@ -244,7 +245,9 @@ impl<'a> Checkpointer<'a> {
         let usage = DiskUsage::read(self.log, &checkpoints)?;
         if usage.segments().first().is_some_and(|(first, _)| *first < newest.segment) {
             let is_urgent = usage.history_bytes() > usage.allowance(newest.size_limits) / 2;
-            self.store.compression_scheduler().schedule(self.log, Request { end: newest.segment, is_urgent });
+            self.store
+                .compression_scheduler()
+                .schedule(self.log, Request { end: newest.segment, is_urgent, limits: newest.size_limits });
         }
         Ok(())
     }
@@ -269,6 +272,18 @@ impl<'a> Checkpointer<'a> {
         made.and_then(|made| scheduled.map(|()| Some(made)))
     }
 
+    fn budget(&self) -> Result<u64, StoreError> {
+        let limits = self.epochs.borrow_current().index.read().size_limits();
+        maintenance_budget(self.log, limits)
+    }
+
+    /// Estimates the uncompressed size of the pages that the next checkpoint writes.
+    pub(crate) fn pending_bytes(&self) -> Result<u64, StoreError> {
+        let (_, main) = Snapshot::newest(self.store, BranchId::MAIN)?;
+        let logged = self.epochs.borrow_current().index.read().page_images();
+        Ok((logged.min(main.page_count() as usize) * main.page_size()) as u64)
+    }
+
     /// Writes a checkpoint. The caller must hold the checkpoint lock.
     pub(crate) fn run_locked(&self, trigger: Trigger) -> Result<Option<Checkpoint>, StoreError> {
         reload_keys(self.log)?;
@@ -277,6 +292,10 @@ impl<'a> Checkpointer<'a> {
         self.epochs.switch_if_outdated()?;
         let version = self.epochs.refresh()?;
         if version == self.epochs.current().index.read().start() {
+            return Ok(None);
+        }
+        let budget = if trigger == Trigger::Automatic { self.budget()? } else { u64::MAX };
+        if budget < u64::MAX && self.pending_bytes()? > budget {
             return Ok(None);
         }
         // Use a private epoch that ends at this version, because the shared one keeps advancing.
@@ -342,7 +361,14 @@ impl<'a> Checkpointer<'a> {
                 last_pack: number,
             }
         };
-        let copied = compact(&mut manifest, &packs, number + 1, dictionary, trigger == Trigger::GarbageCollection)?;
+        let copied = compact(
+            &mut manifest,
+            &packs,
+            number + 1,
+            dictionary,
+            trigger == Trigger::GarbageCollection,
+            self.budget()?,
+        )?;
         // Keep the packs from here on: the manifest may exist even if writing it fails.
         std::mem::forget(unreferenced);
         manifest.write(&**disk, self.log.path(), self.store.id(), self.log.data_keys())?;

@@ -21,8 +21,8 @@ pub(crate) struct PackUsage {
     packs: BTreeMap<u32, (u64, u64)>,
     /// Packs that must be rewritten although they may be dense. See `packs_to_rewrite`.
     rewritten: BTreeSet<u32>,
-    /// The pack of the newest dictionary, which stays.
-    dictionary: u32,
+    /// Packs that stay although they may be sparse, such as that of the newest dictionary.
+    kept: BTreeSet<u32>,
 }
 
 impl PackUsage {
@@ -35,13 +35,30 @@ impl PackUsage {
         let used = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
         let of = |number: &u32| Ok((*number, (packs.content(*number)?, used.get(number).copied().unwrap_or(0))));
         let packs = manifest.packs.iter().map(of).collect::<Result<_, StoreError>>()?;
-        Ok(PackUsage { packs, rewritten, dictionary })
+        Ok(PackUsage { packs, rewritten, kept: BTreeSet::from([dictionary]) })
+    }
+
+    /// Keeps the sparse packs with the most live bytes, so that at most `budget` bytes are copied.
+    fn limit_to(&mut self, budget: u64, packs: &Packs) -> Result<(), StoreError> {
+        let (mut sparse, mut copied) = (self.sparse().collect::<Vec<_>>(), 0);
+        if sparse.iter().map(|(_, used)| used).sum::<u64>() <= budget {
+            return Ok(());
+        }
+        sparse.sort_by_key(|(_, used)| *used);
+        for (pack, used) in sparse {
+            copied += used;
+            // A pack that stays may need an older dictionary.
+            if copied > budget || packs.pack(pack)?.header().has_dictionary {
+                self.kept.insert(pack);
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if less than four fifths of a pack are live, or it must be rewritten.
     pub fn is_sparse(&self, pack: u32) -> bool {
         let little = self.packs.get(&pack).is_none_or(|(length, used)| *used < length / 5 * 4);
-        pack != self.dictionary && (little || self.rewritten.contains(&pack))
+        !self.kept.contains(&pack) && (little || self.rewritten.contains(&pack))
     }
 
     /// Returns the number and the live bytes of each sparse pack.
@@ -81,13 +98,14 @@ pub(crate) fn packs_to_rewrite(manifest: &Manifest, packs: &Packs) -> Result<BTr
 
 /// Copies the live data of sparse packs into the pack `number`, updates the manifest, and returns
 /// the bytes written. Without `full`, it scans only if the packs have grown enough or some
-/// must be rewritten.
+/// must be rewritten. It copies at most `budget` bytes.
 pub(crate) fn compact(
     manifest: &mut Manifest,
     packs: &Packs,
     number: u32,
     dictionary: u32,
     full: bool,
+    budget: u64,
 ) -> Result<u64, StoreError> {
     let lengths = manifest.packs.iter().map(|number| packs.length(*number)).collect::<Result<Vec<u64>, _>>()?;
     let max_bytes = manifest.live_bytes.saturating_add(manifest.live_bytes / WASTE_DIVISOR + (256 << 10));
@@ -95,7 +113,8 @@ pub(crate) fn compact(
     if !full && rewritten.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
         return Ok(0);
     }
-    let usage = PackUsage::count(manifest, packs, rewritten, dictionary)?;
+    let mut usage = PackUsage::count(manifest, packs, rewritten, dictionary)?;
+    usage.limit_to(budget, packs)?;
     if full && !usage.is_worth_compacting() {
         return Ok(0);
     }

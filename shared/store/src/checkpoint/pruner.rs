@@ -89,11 +89,17 @@ pub struct Pruner<'a> {
     log: &'a Arc<Log>,
     epochs: &'a EpochSet,
     limits: Limits,
+    /// The bytes to keep free in addition to `min_free`.
+    headroom: u64,
 }
 
 impl<'a> Pruner<'a> {
     pub(crate) fn new(epochs: &'a EpochSet, limits: Limits) -> Self {
-        Pruner { log: epochs.log(), epochs, limits }
+        Pruner { log: epochs.log(), epochs, limits, headroom: 0 }
+    }
+
+    pub(crate) fn with_headroom(self, headroom: u64) -> Self {
+        Pruner { headroom, ..self }
     }
 
     /// Removes obsolete checkpoints, and returns the other files that were removed with them.
@@ -170,7 +176,7 @@ impl<'a> Pruner<'a> {
         // The log before the first checkpoint is useless once its start is gone.
         let is_base = self.expired(&first, 0)? > 0 || self.log.start()? > Version(0) || {
             let usage = DiskUsage::read(self.log, &first)?;
-            usage.history_bytes() > usage.allowance(self.size_limits())
+            usage.history_bytes() > self.allowance(&usage)
         };
         let is_purgeable = is_base && self.uploaded(&first, false)? > 0;
         Ok(if is_purgeable { Version(first[0].segment.0.saturating_sub(1)) } else { Version(0) })
@@ -314,16 +320,18 @@ impl<'a> Pruner<'a> {
         Ok(checkpoints.partition_point(|checkpoint| checkpoint.version <= limit))
     }
 
-    fn size_limits(&self) -> SizeLimits {
-        self.epochs.borrow_current().index.read().size_limits()
+    /// Returns the largest history that satisfies the size limits and leaves the headroom.
+    fn allowance(&self, usage: &DiskUsage) -> u64 {
+        let limits = self.epochs.borrow_current().index.read().size_limits();
+        let min_free = limits.min_free_bytes_of(usage.space()).saturating_add(self.headroom);
+        usage.allowance(SizeLimits { min_free_bytes: Some(min_free), ..limits })
     }
 
     /// Selects the base and the checkpoints after it.
     pub(crate) fn plan(&self, checkpoints: &[Manifest], pruning: Pruning) -> Result<PruningPlan, StoreError> {
         let grace_ms = if pruning == Pruning::Complete { 0 } else { GRACE_PERIOD_MS };
         let (expired, usage) = (self.expired(checkpoints, grace_ms)?, DiskUsage::read(self.log, checkpoints)?);
-        let (allowance, has_large_packs) =
-            (usage.allowance(self.size_limits()), usage.old_pack_bytes() > TOLERATED_PACK_BYTES);
+        let (allowance, has_large_packs) = (self.allowance(&usage), usage.old_pack_bytes() > TOLERATED_PACK_BYTES);
         let keeps_recent = usage.history_bytes() <= allowance && !(pruning == Pruning::Thorough && has_large_packs);
         let recent_ms = self.log.disk().now_ms() - if keeps_recent { grace_ms } else { 0 };
         let intermediate = self.intermediate_checkpoints(checkpoints, expired, recent_ms, &usage)?;
@@ -348,7 +356,7 @@ impl<'a> Pruner<'a> {
         usage: &DiskUsage,
         slack_ms: i64,
     ) -> usize {
-        let allowance = usage.allowance(self.size_limits());
+        let allowance = self.allowance(usage);
         let kept_after = |n: usize| checkpoints[n..].iter().filter(|at| intermediate.contains(&at.version));
         if usage.history_bytes_with(Version(0), checkpoints.iter().take(1).chain(kept_after(0))) <= allowance {
             return 0;
@@ -379,7 +387,7 @@ impl<'a> Pruner<'a> {
             Retention::Versions(versions) => at.version.0 / (versions / STEPS).max(1),
             Retention::Time(_) => at.time_ms as u64 / retention.step_ms(self.limits.age_ms),
         };
-        let max_gap_bytes = TARGET_BYTES.min(usage.allowance(self.size_limits()) / STEPS);
+        let max_gap_bytes = TARGET_BYTES.min(self.allowance(usage) / STEPS);
         let (mut intermediate, mut rest) = (BTreeSet::new(), usage.segments());
         for (n, checkpoint) in checkpoints.iter().enumerate() {
             let (gap, after) = rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));

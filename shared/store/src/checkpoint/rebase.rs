@@ -84,7 +84,7 @@ impl<'a> Rebaser<'a> {
         (manifest.packs, manifest.last_pack) = (packs.sorted_numbers(), number);
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(own_bytes);
-        compact(&mut manifest, &packs, number + 1, dictionary, false)?;
+        compact(&mut manifest, &packs, number + 1, dictionary, false, u64::MAX)?;
         manifest.write(&**disk, directory, self.store.id(), self.log.data_keys())?;
         Ok(manifest.packs)
     }

@@ -15,7 +15,7 @@ use crate::snapshot::delta::Comparison;
 use crate::snapshot::{Snapshot, StoredPage, delta};
 
 /// The bytes of pages that a transaction keeps in memory. Further pages go to a spill file.
-const MEMORY_LIMIT: usize = 64 << 20;
+pub(crate) const MEMORY_LIMIT: usize = 64 << 20;
 
 /// A transaction with more pages is stored as full images in its own segment, and its changesets
 /// should be derived later instead of stored.
@@ -145,6 +145,16 @@ impl Transaction {
             }
         }
         Ok(())
+    }
+
+    /// Returns the pages that have been written, in order.
+    pub fn written(&self) -> impl ExactSizeIterator<Item = PageNo> {
+        self.pages.keys().copied()
+    }
+
+    /// Returns the bytes of pages in the spill file.
+    pub fn spilled_bytes(&self) -> u64 {
+        self.spilled * u64::from(self.page_size)
     }
 
     /// Makes the database end after `pages` pages.

@@ -11,6 +11,7 @@ use maniac_disk::{Disk, Open, replace_whole};
 use maniac_log::{Log, segment_path};
 
 use crate::error::StoreError;
+use crate::reserve::with_reserve;
 
 const REMOTE: &str = "REMOTE";
 const SHIPPED: &str = "SHIPPED";
@@ -157,7 +158,7 @@ impl<'a> UploadState<'a> {
                 lines.extend(remote.is_none().then(|| ("over", "true".to_owned())));
                 lines
             };
-            write(disk, &path, true, &lines)?;
+            with_reserve(self.log, || write(disk, &path, true, &lines))?;
         } else {
             remove(disk, &path)?;
         }
@@ -213,7 +214,7 @@ impl<'a> UploadState<'a> {
             lines.extend(progress.error.clone().map(|error| ("error", error)));
             lines
         };
-        write(&**self.log.disk(), &self.log.path().join(SHIPPED), false, &lines)?;
+        with_reserve(self.log, || write(&**self.log.disk(), &self.log.path().join(SHIPPED), false, &lines))?;
         self.log.head().notify();
         Ok(())
     }

@@ -1,0 +1,193 @@
+//! Admits writes that leave `min_free` on the disk, and prunes history to make them fit.
+//! See docs/design/098-space-corruption-and-idle-files.md.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_base::{Kind, PageSource};
+use maniac_log::{LockFile, Log};
+use parking_lot::Mutex;
+
+use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::pruner::{Pruner, Pruning};
+use crate::checkpoint::usage::DiskUsage;
+use crate::commit::encode::Payload;
+use crate::commit::transaction::{MEMORY_LIMIT, Transaction};
+use crate::error::StoreError;
+use crate::free_space::FreeSpace;
+use crate::lock::CHECKPOINT;
+use crate::manifests::manifest::Manifest;
+use crate::settings::Settings;
+use crate::store::Store;
+
+/// An upper bound for the headers, checksums and references of one stored page.
+const PAGE_OVERHEAD_BYTES: u64 = 64;
+/// A write of this size is announced to the other stores of the process.
+const LARGE_BYTES: u64 = 1 << 20;
+/// How long a write waits for a running checkpoint, which may free the space that it needs.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The device and the bytes of each large write that is in progress in this process.
+static CLAIMS: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
+
+/// Keeps other stores of this process from counting on the space of an admitted write, until it is
+/// dropped.
+pub struct SpaceClaim(Option<(u64, u64)>);
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        let Some(claim) = self.0 else { return };
+        let mut claims = CLAIMS.lock();
+        if let Some(index) = claims.iter().position(|other| *other == claim) {
+            claims.swap_remove(index);
+        }
+    }
+}
+
+/// Enforces `min_free` for a writer that must leave the last space to another program.
+pub struct SpaceGuard<'a> {
+    store: &'a Arc<Store>,
+    log: &'a Arc<Log>,
+}
+
+impl<'a> SpaceGuard<'a> {
+    pub(crate) fn new(store: &'a Arc<Store>) -> Self {
+        SpaceGuard { store, log: store.log() }
+    }
+
+    /// Checks that `bytes` of new pages fit into a spill file, the log and a checkpoint.
+    ///
+    /// # Errors
+    /// As for [`SpaceGuard::admit`].
+    pub fn check_copy(&self, bytes: u64) -> Result<(), StoreError> {
+        self.admit(2 * bytes + bytes.saturating_sub(MEMORY_LIMIT as u64)).map(drop)
+    }
+
+    /// Admits the log entry of a transaction and the next checkpoint. If only its changeset does
+    /// not fit, the payload is changed so that readers derive it.
+    ///
+    /// # Errors
+    /// As for [`SpaceGuard::admit`].
+    pub fn admit_commit(&self, transaction: &Transaction, payload: &mut Payload) -> Result<SpaceClaim, StoreError> {
+        let (pages, logged) =
+            (transaction.written().len(), self.store.epochs().borrow_current().index.read().page_images());
+        let checkpointed = (logged + pages).min(transaction.page_count() as usize);
+        let page_bytes = transaction.page_size() as u64 + PAGE_OVERHEAD_BYTES;
+        let admit =
+            |more: usize| self.admit_with(pages as u64 * page_bytes + more as u64, checkpointed as u64 * page_bytes);
+        match admit(payload.changeset.len()) {
+            Err(StoreError::LowSpace { .. }) if !payload.changeset.is_empty() => {
+                (payload.schema, payload.changeset, payload.derived) = (Vec::new(), Vec::new(), true);
+                admit(0)
+            }
+            admitted => admitted,
+        }
+    }
+
+    /// Admits a write of `bytes`, and prunes history if that makes it fit.
+    ///
+    /// # Errors
+    /// `LowSpace` if less than `min_free` would remain, and `Log` if a file operation fails.
+    pub fn admit(&self, bytes: u64) -> Result<SpaceClaim, StoreError> {
+        self.admit_with(bytes, 0)
+    }
+
+    /// `later_bytes` must also fit, but a background task writes them.
+    fn admit_with(&self, bytes: u64, later_bytes: u64) -> Result<SpaceClaim, StoreError> {
+        let (needed, mut space) = (bytes + later_bytes, self.measure()?);
+        let refuse = |FreeSpace { free, min_free }| {
+            tracing::debug!(needed, free, min_free, "a write does not fit");
+            Err(StoreError::LowSpace { path: self.log.path().to_owned(), min_free })
+        };
+        if space.shortfall(needed) > 0 {
+            let is_enough = self.reclaim(needed, LOCK_TIMEOUT)?;
+            space = self.measure()?;
+            // The writer's own snapshot keeps removed files allocated until it has committed.
+            if space.shortfall(needed) > 0 && !(is_enough && bytes <= space.borrowable()) {
+                return refuse(space);
+            }
+        }
+        if bytes < LARGE_BYTES {
+            return Ok(SpaceClaim(None));
+        }
+        let (device, _) =
+            self.log.disk().stat(self.log.path()).map_err(StoreError::io(self.log.path(), "look at"))?.identity;
+        let mut claims = CLAIMS.lock();
+        let claimed: u64 = claims.iter().filter(|claim| claim.0 == device).map(|claim| claim.1).sum();
+        if claimed > 0 && space.shortfall(claimed + needed) > 0 {
+            return refuse(space);
+        }
+        claims.push((device, needed));
+        Ok(SpaceClaim(Some((device, needed))))
+    }
+
+    /// Prunes history if less than `min_free` is free. It needs no commit, and does not wait for a
+    /// running checkpoint.
+    ///
+    /// # Errors
+    /// `Log` if a file operation fails. Some files may have been removed.
+    pub fn restore_min_free(&self) -> Result<(), StoreError> {
+        if !self.log.is_replica() && self.measure()?.shortfall(0) > 0 {
+            self.reclaim(0, Duration::ZERO)?;
+        }
+        Ok(())
+    }
+
+    fn measure(&self) -> Result<FreeSpace, StoreError> {
+        let limits = self.store.epochs().borrow_current().index.read().size_limits();
+        FreeSpace::measure(self.log, limits)
+    }
+
+    /// Returns true if the store's files have shrunk enough for a write of `bytes`.
+    fn reclaim(&self, bytes: u64, timeout: Duration) -> Result<bool, StoreError> {
+        let (disk, lock) = (self.log.disk(), LockFile::open(&**self.log.disk(), self.log.path())?);
+        let deadline_ns = disk.monotonic_ns() + timeout.as_nanos() as u64;
+        while !lock.try_lock(CHECKPOINT)? {
+            if disk.monotonic_ns() >= deadline_ns {
+                return Ok(false);
+            }
+            disk.sleep(POLL_INTERVAL);
+        }
+        let reclaimed = self.reclaim_locked(bytes);
+        lock.unlock(CHECKPOINT);
+        reclaimed.or_else(|error| if error.kind() == Kind::Full { Ok(false) } else { Err(error) })
+    }
+
+    fn reclaim_locked(&self, bytes: u64) -> Result<bool, StoreError> {
+        self.store.epochs().switch_if_outdated()?;
+        let usage = || DiskUsage::read(self.log, &Manifest::read_all(self.log)?);
+        let (space, before) = (self.measure()?, usage()?);
+        // History is not given up for a write that would not fit without it either.
+        let headroom = if space.shortfall(bytes) <= before.history_bytes() { bytes } else { 0 };
+        let total = |usage: &DiskUsage| usage.history_bytes() + usage.database_bytes();
+        let is_enough = |now: &DiskUsage, bytes| total(&before).saturating_sub(total(now)) >= space.shortfall(bytes);
+        let prune = || {
+            Pruner::new(self.store.epochs(), self.store.limits()).with_headroom(headroom).prune(Pruning::Thorough)?;
+            self.store.epochs().clear_past();
+            usage()
+        };
+        let mut now = prune()?;
+        if !is_enough(&now, headroom) && self.checkpoint(&now)? {
+            now = prune()?;
+        }
+        Ok(is_enough(&now, bytes))
+    }
+
+    /// Writes a checkpoint that allows the rest of the log to be pruned. Returns false if that rest
+    /// is small, or the checkpoint does not fit.
+    fn checkpoint(&self, usage: &DiskUsage) -> Result<bool, StoreError> {
+        let (checkpointer, newest) = (Checkpointer::new(self.store), Manifest::read_all(self.log)?.pop());
+        let rest = usage.log_bytes_from(newest.as_ref().map(|newest| newest.segment).unwrap_or_default());
+        if rest < self.store.limits().segment_bytes || checkpointer.pending_bytes()? > self.measure()?.borrowable() {
+            return Ok(false);
+        }
+        if newest.is_some_and(|newest| newest.version == self.store.head()) {
+            // A version has at most one checkpoint, and this one has not ended its segment.
+            Settings::new(self.store).append_noop()?;
+        }
+        let made = checkpointer.run_locked(Trigger::GarbageCollection)?;
+        self.store.checkpoint_scheduler().record_outcome(&**self.log.disk(), None);
+        Ok(made.is_some())
+    }
+}
