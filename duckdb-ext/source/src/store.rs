@@ -154,7 +154,7 @@ pub fn remote(location: &str, keyfile: Option<&str>) -> Result<Rows> {
 /// # Errors
 /// Fails if the store cannot be opened or read.
 pub fn follower(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows = maniac_follow::follower(&*open_store(location, keyfile)?).map_err(of_follower)?;
+    let rows = maniac_follow::follower(&open_store(location, keyfile)?).map_err(of_follower)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 

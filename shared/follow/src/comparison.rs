@@ -1,10 +1,10 @@
 //! Compares all pages of the database file with the branch.
 
 use maniac_base::PageNo;
-use maniac_connection::PageWriter;
 
 use crate::database_file::DatabaseFile;
 use crate::error::Result;
+use crate::recorder::Recorder;
 
 /// The size of one read.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -13,13 +13,9 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 pub type Progress<'a> = &'a dyn Fn(u64, u64) -> Result<()>;
 
 /// Writes the pages that differ. The caller must ensure that they are consistent, or repair them.
-pub fn compare(
-    database: &DatabaseFile,
-    page_size: usize,
-    writer: &mut PageWriter,
-    progress: Progress<'_>,
-) -> Result<()> {
+pub fn compare(database: &DatabaseFile, page_size: usize, writer: &mut Recorder, progress: Progress<'_>) -> Result<()> {
     let (total, mut chunk) = (database.file.stat()?.length, vec![0; CHUNK_BYTES]);
+    writer.begin_comparison(total)?;
     for offset in (0..total).step_by(CHUNK_BYTES) {
         progress(offset, total)?;
         let length = database.file.read(&mut chunk, offset)?;

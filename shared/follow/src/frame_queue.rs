@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 
-use maniac_connection::PageWriter;
-
 use crate::error::Result;
+use crate::recorder::Recorder;
 use crate::wal_file::Frames;
 
 /// Beyond this size, frames stay in the WAL.
@@ -55,7 +54,7 @@ impl FrameQueue {
     }
 
     /// Writes the oldest chunk, and commits the transactions that end in it.
-    pub fn apply_next(&mut self, writer: &mut PageWriter) -> Result<()> {
+    pub fn apply_next(&mut self, writer: &mut Recorder) -> Result<()> {
         let Some(frames) = self.chunks.pop_front() else { return Ok(()) };
         self.bytes -= frames.byte_count();
         for frame in frames.iter() {

@@ -13,14 +13,18 @@
 #![warn(missing_docs)]
 
 mod comparison;
+mod corruption;
 mod database_file;
 mod error;
 mod fingerprint;
 mod follower;
 mod frame_queue;
+mod page_links;
+mod recorder;
 mod relation;
 mod rollback_reader;
 mod status_file;
+mod structure;
 mod wal_file;
 mod wal_index;
 mod wal_reader;

@@ -1,9 +1,13 @@
 //! `maniac_follower`: the followed file and the state of its follower.
 
+use std::sync::Arc;
+
+use maniac_base::Kind;
 use maniac_disk::Open;
 use maniac_history::relations::{Field, Relation, Rows, Type};
 use maniac_store::Store;
 
+use crate::corruption;
 use crate::error::FollowError;
 use crate::follower::is_running;
 use crate::status_file::StatusFile;
@@ -15,26 +19,40 @@ const HEARTBEAT_TIMEOUT_MS: i64 = 15_000;
 pub const FOLLOWER: Relation = Relation {
     name: "maniac_follower",
     description: "Reports the plain SQLite file that the store follows, if any.",
-    columns: &[("file", Type::Text), ("state", Type::Text), ("journal_mode", Type::Text), ("last_error", Type::Text)],
+    columns: &[
+        ("file", Type::Text),
+        ("state", Type::Text),
+        ("journal_mode", Type::Text),
+        ("last_error", Type::Text),
+        ("corruption", Type::Text),
+    ],
 };
 
 /// Returns the row of `maniac_follower`, or none if the store follows no file.
 ///
 /// # Errors
 /// `Io` or `Store` if the store's files cannot be read.
-pub fn follower(store: &Store) -> Result<Rows, FollowError> {
+pub fn follower(store: &Arc<Store>) -> Result<Rows, FollowError> {
     let Some(file) = store.followed_file().path()? else { return Ok(Box::new(std::iter::empty())) };
     let status = StatusFile::open(store, Open::Read)?.read()?;
+    let corruption = corruption::describe(store, &file)?;
     let state = match &status.error {
         _ if !is_running(store)? => "stopped",
+        Some(error) if error.kind() == Kind::Full => "paused",
         Some(_) => "error",
         None if store.now_ms() - status.heartbeat_ms > HEARTBEAT_TIMEOUT_MS => "unresponsive",
         None if status.progress.0 < status.progress.1 => "comparing",
+        None if corruption.is_some() => "corrupt",
         None => "following",
     };
     let error = status.error.map(|error| error.to_string());
     let journal_mode = if status.is_wal { "wal" } else { "rollback" };
-    let row =
-        vec![Field::text(file.display().to_string()), Field::text(state), Field::text(journal_mode), error.into()];
+    let row = vec![
+        Field::text(file.display().to_string()),
+        Field::text(state),
+        Field::text(journal_mode),
+        error.into(),
+        corruption.into(),
+    ];
     Ok(Box::new(std::iter::once(Ok(row))))
 }

@@ -5,13 +5,13 @@
 
 use std::time::Instant;
 
-use maniac_connection::PageWriter;
 use maniac_disk::Stat;
 
 use crate::comparison::{Progress, compare};
 use crate::database_file::{DatabaseFile, DatabaseHeader};
 use crate::error::Result;
 use crate::frame_queue::Poll;
+use crate::recorder::Recorder;
 
 /// The pause after a comparison is this multiple of its duration.
 const PAUSE_FACTOR: u32 = 4;
@@ -33,7 +33,7 @@ impl RollbackReader {
     }
 
     /// Commits the file's state if it has changed. `is_awaited` skips the pause.
-    pub fn poll(&mut self, writer: &mut PageWriter, progress: Progress<'_>, is_awaited: bool) -> Result<Poll> {
+    pub fn poll(&mut self, writer: &mut Recorder, progress: Progress<'_>, is_awaited: bool) -> Result<Poll> {
         let stat = self.database.file.stat()?;
         let header = match self.database.header()? {
             _ if !self.database.file.is_in_place() => return Ok(Poll::Gap),
@@ -52,7 +52,7 @@ impl RollbackReader {
 
     fn record(
         &mut self,
-        writer: &mut PageWriter,
+        writer: &mut Recorder,
         progress: Progress<'_>,
         stat: Stat,
         header: DatabaseHeader,

@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use maniac_connection::PageWriter;
 use maniac_disk::Stat;
 
 use crate::comparison::{Progress, compare};
 use crate::database_file::{AppFile, DatabaseFile};
 use crate::error::Result;
 use crate::frame_queue::{FrameQueue, Poll};
+use crate::recorder::Recorder;
 use crate::wal_file::{Frame, FrameHeader, Frames, Salt, WalFile};
 use crate::wal_index::{Hold, IndexHeader, WalIndex};
 
@@ -88,7 +88,7 @@ impl WalReader {
     pub fn open(
         database: DatabaseFile,
         page_size: usize,
-        writer: &mut PageWriter,
+        writer: &mut Recorder,
         progress: Progress<'_>,
     ) -> Result<WalReader> {
         database.lock_shared()?;
@@ -116,7 +116,7 @@ impl WalReader {
 
     /// Compares a database that the application has open. Checkpoints may tear the pages that are
     /// read from the file, but the frames that they copy stay in the WAL, and replace those pages.
-    fn compare_in_use(&mut self, writer: &mut PageWriter, progress: Progress<'_>) -> Result<()> {
+    fn compare_in_use(&mut self, writer: &mut Recorder, progress: Progress<'_>) -> Result<()> {
         let before = if self.try_join()? { self.locked_header()? } else { None };
         let before = before.ok_or_else(|| self.database.busy(CHANGING))?;
         self.is_rewritten()?;
@@ -130,7 +130,7 @@ impl WalReader {
         if self.has_foreign_changes()? {
             return Err(self.database.busy(CHANGING));
         }
-        Ok(writer.commit_comparison(page_count.map_or(file_pages, Ok)?, true)?)
+        writer.commit_comparison(page_count.map_or(file_pages, Ok)?, true)
     }
 
     /// Writes frames over the file's pages. Returns the database's page count, if there are any.
@@ -138,7 +138,7 @@ impl WalReader {
         &mut self,
         salt: Salt,
         Range { start, end }: Range<u32>,
-        writer: &mut PageWriter,
+        writer: &mut Recorder,
         progress: Progress<'_>,
     ) -> Result<Option<u32>> {
         self.position = Position { salt, frames: start.saturating_sub(1), ..Position::default() };

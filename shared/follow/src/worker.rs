@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use maniac_connection::PageWriter;
 use maniac_store::{Store, Task, TaskLock};
 
 use crate::comparison::Progress;
 use crate::database_file::DatabaseFile;
 use crate::error::{FollowError, Result};
 use crate::frame_queue::{FrameQueue, Poll};
+use crate::recorder::Recorder;
 use crate::rollback_reader::RollbackReader;
 use crate::status_file::StatusFile;
 use crate::wal_reader::WalReader;
@@ -41,7 +41,7 @@ enum Reader {
 struct Session {
     reader: Reader,
     queue: FrameQueue,
-    writer: PageWriter,
+    writer: Recorder,
     files_examined: Instant,
     /// A request that is answered when the queue has been applied up to a position.
     pending: Option<(u64, u64)>,
@@ -60,7 +60,7 @@ impl Session {
             return Err(FollowError::refused(path, reason));
         }
         let file_page_size = header.map(|header| header.page_size);
-        let (header, mut writer) = (header.filter(|header| header.is_wal), PageWriter::new(store)?);
+        let (header, mut writer) = (header.filter(|header| header.is_wal), Recorder::new(store)?);
         status.set_wal(header.is_some())?;
         let reader = match header {
             Some(header) => Reader::Wal(Box::new(WalReader::open(database, header.page_size, &mut writer, progress)?)),
@@ -166,6 +166,7 @@ impl Worker {
             Some(session) => session,
             None => self.session.insert(Session::open(&self.store, &self.path, status, &progress)?),
         };
+        session.writer.maintain()?;
         let is_awaited = request != self.answered && session.pending.is_none();
         let polled = session.poll(&progress, is_awaited);
         if !matches!(polled, Ok(Poll::Current | Poll::Deferred)) {

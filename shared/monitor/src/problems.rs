@@ -88,12 +88,16 @@ pub fn store_problems(status: &StoreStatus) -> Vec<Problem> {
     let file = text(&status.follower["file"]);
     match text(&status.follower["state"]) {
         "error" => add("follower", text(&status.follower["last_error"]), "Correct the cause. The follower retries."),
+        "paused" => add("follower", text(&status.follower["last_error"]), "Free disk space. The follower resumes."),
         "stopped" => add("follower", &format!("no process is following {file}"), "Run `maniac follow` on the file."),
         "unresponsive" => {
             let summary = format!("the process that follows {file} is suspended or blocked");
             add("follower", &summary, "Resume or restart that process, and check its disk.");
         }
         _ => {}
+    }
+    if let Some(corruption) = status.follower["corruption"].as_str() {
+        add("follower", corruption, "Restore or repair the file, and then remove the tag of its last sound version.");
     }
     if status.has_leader() == Some(false) {
         let summary = match status.cluster.iter().any(|node| node["is_local"] == 1) {

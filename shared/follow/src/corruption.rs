@@ -1,0 +1,177 @@
+//! Detects corruption in a followed file, reports it, and keeps the last sound version.
+//!
+//! The file `CORRUPT` exists while the head is corrupt. A tag keeps the version before the
+//! corruption, until a user removes it. Either of them makes the store unhealthy.
+
+use std::borrow::Cow;
+use std::io::ErrorKind::NotFound;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use maniac_base::{BranchId, PageError, PageNo, PageSource, Version};
+use maniac_connection::ConnectionError;
+use maniac_disk::{read_whole, replace_whole};
+use maniac_sqlite_format::FormatError;
+use maniac_store::{Snapshot, Store, StoreError, Transaction};
+
+use crate::error::{FollowError, Result};
+use crate::structure::Structure;
+
+const NAME: &str = "CORRUPT";
+const MAX_BYTES: u64 = 4096;
+const TAG_PREFIX: &str = "last-sound-";
+/// A corrupt file can only be checked in full. The pause after that is this multiple of its time.
+const PAUSE_FACTOR: u32 = 100;
+
+/// The condition of the main branch's head.
+enum Condition {
+    Unknown,
+    Sound(Structure),
+    Corrupt { checked: Option<Version>, next_check: Instant },
+}
+
+/// Checks each version of one recorder.
+pub struct CorruptionMonitor(Condition);
+
+impl CorruptionMonitor {
+    pub fn new(store: &Store) -> Result<CorruptionMonitor> {
+        Ok(CorruptionMonitor(match read_reason(store)? {
+            Some(_) => Condition::Corrupt { checked: None, next_check: Instant::now() },
+            None => Condition::Unknown,
+        }))
+    }
+
+    /// Checks a transaction that is about to be committed with `page_count` pages. The tag and the
+    /// report precede the commit, so that neither a crash nor pruning can come between them.
+    pub fn check(&mut self, transaction: &Transaction, page_count: u32) -> Result<()> {
+        let (base, pages) = (transaction.base(), Resized { transaction, page_count });
+        let is_settled = match &mut self.0 {
+            Condition::Unknown => false,
+            Condition::Sound(structure) => structure.advance(base, &pages, transaction.written()).is_ok(),
+            Condition::Corrupt { .. } => true,
+        };
+        if is_settled {
+            return Ok(());
+        }
+        let was_sound = matches!(self.0, Condition::Sound(_));
+        self.0 = match check_all(&pages)? {
+            Ok(structure) => {
+                if was_sound {
+                    tracing::warn!("a sound version had to be checked in full");
+                }
+                Condition::Sound(structure)
+            }
+            Err(reason) => {
+                if was_sound || base.page_count() > 0 && check_all(base)?.is_ok() {
+                    keep(base)?;
+                }
+                write_reason(base.store(), Some(&reason))?;
+                tracing::error!(store = %base.store().path().display(), reason, "the followed file is corrupt");
+                Condition::Corrupt { checked: None, next_check: Instant::now() }
+            }
+        };
+        base.release();
+        Ok(())
+    }
+
+    /// Checks the head again if it was corrupt, has changed, and the pause has passed.
+    pub fn look_for_repair(&mut self, head: &Snapshot) -> Result<()> {
+        let Condition::Corrupt { checked, next_check } = self.0 else { return Ok(()) };
+        let start = Instant::now();
+        if checked == Some(head.version()) || start < next_check {
+            return Ok(());
+        }
+        self.0 = match check_all(head)? {
+            Ok(structure) => write_reason(head.store(), None).map(|()| Condition::Sound(structure))?,
+            Err(_) => {
+                Condition::Corrupt { checked: Some(head.version()), next_check: start + start.elapsed() * PAUSE_FACTOR }
+            }
+        };
+        head.release();
+        Ok(())
+    }
+}
+
+/// Returns a message if `file` is corrupt, or if a user has yet to decide about its corruption.
+pub fn describe(store: &Arc<Store>, file: &Path) -> Result<Option<String>> {
+    let tags = store.refs().tags()?.into_iter().filter(|tag| tag.name == tag_name(tag.version));
+    let advice = tags.max_by_key(|tag| tag.version).map(|tag| {
+        format!(
+            "The tag {0} keeps the last sound version: get it with `maniac export --at {0}`, and release it with \
+             SELECT maniac_untag('{0}')",
+            tag.name
+        )
+    });
+    let file = file.display();
+    Ok(match (read_reason(store)?, advice) {
+        (Some(reason), Some(advice)) => Some(format!("{file} is corrupt ({reason}). {advice}")),
+        (Some(reason), None) => Some(format!(
+            "{file} is corrupt ({reason}), and no tag keeps a sound version. Restore it, or repair it with .recover in \
+             sqlite3"
+        )),
+        (None, advice) => advice.map(|advice| format!("{file} was corrupt, and may have lost rows. {advice}")),
+    })
+}
+
+fn tag_name(version: Version) -> String {
+    format!("{TAG_PREFIX}{version}")
+}
+
+fn keep(head: &Snapshot) -> Result<()> {
+    match head.store().refs().create_tag(&tag_name(head.version()), BranchId::MAIN, None) {
+        Ok(_) | Err(StoreError::TagExists { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The inner error describes corruption. A page that the store cannot supply is the outer one.
+fn check_all(pages: &dyn PageSource) -> Result<std::result::Result<Structure, String>> {
+    match Structure::read(pages) {
+        Err(FormatError::Page(error)) => Err(ConnectionError::from(error).into()),
+        checked => Ok(checked.map_err(|error| error.to_string())),
+    }
+}
+
+fn read_reason(store: &Store) -> Result<Option<String>> {
+    let path = store.path().join(NAME);
+    match read_whole(&**store.disk(), &path, MAX_BYTES) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == NotFound => Ok(None),
+        Err(error) => Err(FollowError::io(&path, "read")(error)),
+    }
+}
+
+/// The file needs no sync, because each recorder begins with a full check.
+fn write_reason(store: &Store, reason: Option<&str>) -> Result<()> {
+    let (disk, path) = (&**store.disk(), store.path().join(NAME));
+    let written = match reason {
+        Some(reason) => replace_whole(disk, &path, |file| file.write_all_at(reason.as_bytes(), 0)),
+        None => disk.remove(&path),
+    };
+    written.map_err(FollowError::io(&path, "write"))
+}
+
+/// A transaction with the size that its commit will give it.
+struct Resized<'t> {
+    transaction: &'t Transaction,
+    page_count: u32,
+}
+
+impl PageSource for Resized<'_> {
+    fn page_size(&self) -> usize {
+        self.transaction.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.page_count
+    }
+
+    fn page(&self, no: PageNo) -> std::result::Result<Cow<'_, [u8]>, PageError> {
+        if no.0 > self.transaction.page_count() {
+            Ok(vec![0; self.page_size()].into())
+        } else {
+            self.transaction.page(no)
+        }
+    }
+}

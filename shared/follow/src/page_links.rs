@@ -1,0 +1,114 @@
+//! Validates one page of a database, and lists the pages to which it refers.
+//!
+//! No SQL is parsed: only the root page is taken from a row of `sqlite_schema`.
+
+use maniac_base::PageNo;
+use maniac_sqlite_format::{Cell, Database, FieldReader, FormatError, PageKind, TreePage, full_payload};
+
+/// The position of `rootpage` in a row of `sqlite_schema`.
+const ROOT_PAGE_FIELD: usize = 3;
+
+/// The content that a reference expects of a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Schema,
+    /// The root of a table or an index.
+    Root,
+    Table,
+    Index,
+    /// An overflow page, with the number of pages that follow it in its chain.
+    Overflow(u32),
+    FreeTrunk,
+    FreeLeaf,
+}
+
+/// A reference to a page.
+pub type Link = (PageNo, Role);
+
+/// Returns the references of a page, after validating it.
+pub fn checked_links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
+    read(db, link, check_record)
+}
+
+/// Returns the references of a page that has been validated before.
+pub fn links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
+    read(db, link, |_| Ok(()))
+}
+
+fn read(
+    db: &Database<'_>,
+    (no, role): Link,
+    check: impl Fn(&[u8]) -> Result<(), &'static str>,
+) -> Result<Vec<Link>, FormatError> {
+    let number = |word: &[u8; 4]| PageNo(u32::from_be_bytes(*word));
+    let trunk = |no: PageNo| (no.0 != 0).then_some((no, Role::FreeTrunk));
+    match role {
+        Role::FreeLeaf | Role::Overflow(0) => Ok(Vec::new()),
+        Role::Overflow(rest) => Ok(vec![(number(&db.page(no, no, 0)?.as_chunks().0[0]), Role::Overflow(rest - 1))]),
+        Role::FreeTrunk => {
+            let page = db.page(no, no, 0)?;
+            let words = page[..db.header().usable].as_chunks().0;
+            let leaves = words[2..].get(..u32::from_be_bytes(words[1]) as usize);
+            let leaves = leaves.ok_or_else(|| FormatError::malformed(no, 4, "a freelist page has too many entries"))?;
+            Ok(leaves.iter().map(|leaf| (number(leaf), Role::FreeLeaf)).chain(trunk(number(&words[0]))).collect())
+        }
+        Role::Schema | Role::Root | Role::Table | Role::Index => {
+            let mut links = tree_links(db, &db.tree_page(no, no, 0)?, role, check)?;
+            links.extend(trunk(PageNo(db.header().freelist_trunk)).filter(|_| no.0 == 1));
+            Ok(links)
+        }
+    }
+}
+
+fn tree_links(
+    db: &Database<'_>,
+    page: &TreePage<'_>,
+    role: Role,
+    check: impl Fn(&[u8]) -> Result<(), &'static str>,
+) -> Result<Vec<Link>, FormatError> {
+    let child_role = match (role, page.kind().is_table()) {
+        (Role::Schema, true) => Role::Schema,
+        (Role::Root | Role::Table, true) => Role::Table,
+        (Role::Root | Role::Index, false) => Role::Index,
+        _ => return Err(FormatError::malformed(page.no(), 0, "the page belongs to another kind of b-tree")),
+    };
+    let mut links = page.children().map(|child| Ok((child?, child_role))).collect::<Result<Vec<_>, FormatError>>()?;
+    if page.kind() == PageKind::InteriorTable {
+        return Ok(links);
+    }
+    let mut last_rowid = None;
+    for index in 0..page.cell_count() {
+        let cell = page.cell(index)?;
+        let malformed = |what| FormatError::malformed(cell.page, cell.offset, what);
+        if page.kind().is_table() && last_rowid.replace(cell.rowid) >= Some(cell.rowid) {
+            return Err(malformed("the rowids are out of order"));
+        }
+        match cell.overflow {
+            Some(first) => links.push((first, Role::Overflow(overflow_pages(db, &cell) - 1))),
+            None => check(cell.local).map_err(malformed)?,
+        }
+        if role == Role::Schema {
+            links.extend(root_page(&full_payload(db, &cell)?).map_err(malformed)?.map(|root| (root, Role::Root)));
+        }
+    }
+    Ok(links)
+}
+
+fn overflow_pages(db: &Database<'_>, cell: &Cell<'_>) -> u32 {
+    (cell.len - cell.local.len()).div_ceil(db.header().usable - 4) as u32
+}
+
+fn check_record(payload: &[u8]) -> Result<(), &'static str> {
+    let mut fields = FieldReader::new(payload)?;
+    while fields.next_field()?.is_some() {}
+    Ok(())
+}
+
+fn root_page(payload: &[u8]) -> Result<Option<PageNo>, &'static str> {
+    let mut fields = FieldReader::new(payload)?;
+    for _ in 0..ROOT_PAGE_FIELD {
+        fields.next_field()?;
+    }
+    let root = fields.next_field()?.and_then(|(serial, bytes)| u32::try_from(serial.integer(bytes)?).ok());
+    Ok(root.filter(|root| *root != 0).map(PageNo))
+}

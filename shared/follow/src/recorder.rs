@@ -1,0 +1,122 @@
+//! Commits a followed file's pages, within the free space and with a check of their structure.
+//! See docs/design/098-space-corruption-and-idle-files.md.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use maniac_base::{PageNo, PageSource};
+use maniac_connection::PageWriter;
+use maniac_store::Store;
+
+use crate::corruption::CorruptionMonitor;
+use crate::error::Result;
+
+/// A spill file grows by this much between two checks of the free space.
+const SPILL_STEP_BYTES: u64 = 1 << 20;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The follower's only way to write to its store.
+///
+/// Its methods fail as those of [`PageWriter`] do, and with the kind `Full` before a write would
+/// leave less than `min_free`. After an error, the recorder must be dropped. Corruption in the file
+/// is no error: the version is recorded, and `maniac_follower` reports it.
+pub struct Recorder {
+    store: Arc<Store>,
+    writer: PageWriter,
+    monitor: CorruptionMonitor,
+    /// The size up to which the pending transaction's spill file has been admitted.
+    admitted_spill_bytes: u64,
+    last_maintenance: Instant,
+}
+
+impl Recorder {
+    /// Takes the write lock of the main branch.
+    pub fn new(store: &Arc<Store>) -> Result<Recorder> {
+        // An attempt may fail before it writes anything, and must still give space back.
+        restore_min_free(store);
+        let (writer, monitor) = (PageWriter::new(store)?, CorruptionMonitor::new(store)?);
+        Ok(Recorder {
+            store: store.clone(),
+            writer,
+            monitor,
+            admitted_spill_bytes: 0,
+            last_maintenance: Instant::now(),
+        })
+    }
+
+    /// Checks, before a comparison reads a file of `file_bytes`, that the part by which it exceeds
+    /// the branch fits on the disk.
+    pub fn begin_comparison(&self, file_bytes: u64) -> Result<()> {
+        let base = self.writer.pending().base();
+        match file_bytes.saturating_sub(u64::from(base.page_count()) * base.page_size() as u64) {
+            0 => Ok(()),
+            growth => Ok(self.store.space_guard().check_copy(growth)?),
+        }
+    }
+
+    /// Replaces a page in the pending transaction.
+    pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<()> {
+        self.writer.write(no, page)?;
+        self.admit_spill()
+    }
+
+    /// Like [`Recorder::write`], but uses no memory for a page that is unchanged.
+    pub fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<()> {
+        self.writer.write_if_changed(no, page)?;
+        self.admit_spill()
+    }
+
+    /// Commits one transaction of the file, after which it has `page_count` pages.
+    pub fn commit(&mut self, page_count: u32) -> Result<()> {
+        self.prepare_commit(page_count)?;
+        Ok(self.writer.commit(page_count)?)
+    }
+
+    /// Commits a comparison of all pages. A recorder must begin with one.
+    pub fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<()> {
+        self.prepare_commit(page_count)?;
+        self.writer.commit_comparison(page_count, is_resync)?;
+        self.monitor.look_for_repair(self.writer.pending().base())
+    }
+
+    /// Discards the pending pages.
+    pub fn rollback(&mut self) -> Result<()> {
+        self.admitted_spill_bytes = 0;
+        Ok(self.writer.rollback()?)
+    }
+
+    /// Prunes history if other programs have used up the disk, and notices a repair of the file.
+    /// The follower calls this every few seconds or more often, also while the file is idle.
+    pub fn maintain(&mut self) -> Result<()> {
+        if self.last_maintenance.elapsed() < MAINTENANCE_INTERVAL {
+            return Ok(());
+        }
+        self.last_maintenance = Instant::now();
+        restore_min_free(&self.store);
+        // A snapshot from before a checkpoint keeps pruned files allocated.
+        if self.writer.pending().is_empty() && !self.writer.pending().base().is_in_current_epoch() {
+            self.rollback()?;
+        }
+        self.monitor.look_for_repair(self.writer.pending().base())
+    }
+
+    fn prepare_commit(&mut self, page_count: u32) -> Result<()> {
+        self.admitted_spill_bytes = 0;
+        self.monitor.check(self.writer.pending(), page_count)
+    }
+
+    fn admit_spill(&mut self) -> Result<()> {
+        if self.writer.pending().spilled_bytes() > self.admitted_spill_bytes {
+            self.store.space_guard().admit(SPILL_STEP_BYTES)?;
+            self.admitted_spill_bytes += SPILL_STEP_BYTES;
+        }
+        Ok(())
+    }
+}
+
+/// If this fails, the next write reports the cause.
+fn restore_min_free(store: &Arc<Store>) {
+    if let Err(error) = store.space_guard().restore_min_free() {
+        tracing::warn!(%error, "cannot prune the history");
+    }
+}

@@ -1,0 +1,134 @@
+//! Checks the structure of a database, at a cost that follows the size of each change.
+//!
+//! The b-trees, the overflow chains and the freelist form one tree below page 1. The database
+//! is sound if each page of that tree is valid in its role and has one parent.
+//!
+//! A change *opens* the pages whose references differ, and their ancestors. Their other children
+//! become *loose*. A walk from page 1 then adopts each loose subtree without reading it.
+
+use maniac_base::{PageNo, PageSource};
+use maniac_sqlite_format::{Database, FormatError};
+
+use crate::page_links::{Link, Role, checked_links, links};
+
+const FIRST: PageNo = PageNo(1);
+const NO_PARENT: PageNo = PageNo(0);
+/// The parent of a loose page. SQLite has no page with this number.
+const LOOSE: PageNo = PageNo(u32::MAX);
+/// The offset of the number of free pages in the header.
+const FREELIST_COUNT_OFFSET: usize = 36;
+
+type Result<T> = std::result::Result<T, FormatError>;
+
+#[derive(Clone, Copy)]
+struct Node {
+    parent: PageNo,
+    role: Role,
+}
+
+/// The parent and the role of each page of a sound database, in 12 bytes a page.
+#[derive(Default)]
+pub struct Structure {
+    /// Indexed by page number. A page to which nothing refers has no node.
+    nodes: Vec<Option<Node>>,
+    free_pages: u32,
+    /// The pages that have become loose during the current change.
+    loose: Vec<PageNo>,
+}
+
+impl Structure {
+    /// Checks a whole database. `Malformed` means that it is corrupt.
+    pub fn read(pages: &dyn PageSource) -> Result<Structure> {
+        let mut structure = Structure::default();
+        if let Some(db) = Database::open(pages)? {
+            structure.walk(&db, &db)?;
+        }
+        Ok(structure)
+    }
+
+    /// Moves from `old` to `new`, which differ at most in their sizes and in the `written` pages.
+    /// After an error, the structure is undefined.
+    pub fn advance(
+        &mut self,
+        old: &dyn PageSource,
+        new: &dyn PageSource,
+        written: impl Iterator<Item = PageNo>,
+    ) -> Result<()> {
+        let databases = Database::open(old)?.zip(Database::open(new)?);
+        let Some((old, new)) = databases.filter(|(old, new)| old.header().usable == new.header().usable) else {
+            return Structure::read(new).map(|structure| *self = structure);
+        };
+        self.loosen(FIRST, NO_PARENT);
+        for no in written.chain((new.page_count()..old.page_count()).map(|before| PageNo(before + 1))) {
+            let Some(Node { role, .. }) = self.node(no) else { continue };
+            // A page that is invalid in its old role may have been freed or reused.
+            if no.0 > new.page_count() || checked_links(&new, (no, role)).ok() != Some(links(&old, (no, role))?) {
+                self.open_path(&old, no)?;
+            }
+        }
+        self.walk(&old, &new)
+    }
+
+    fn node(&self, no: PageNo) -> Option<Node> {
+        self.nodes.get(no.0 as usize).copied().flatten()
+    }
+
+    fn set(&mut self, no: PageNo, node: Option<Node>) {
+        let free = |node: Option<Node>| {
+            u32::from(node.is_some_and(|node| matches!(node.role, Role::FreeTrunk | Role::FreeLeaf)))
+        };
+        self.free_pages = self.free_pages + free(node) - free(self.node(no));
+        self.nodes[no.0 as usize] = node;
+    }
+
+    fn loosen(&mut self, no: PageNo, parent: PageNo) {
+        if let Some(node) = self.node(no).filter(|node| node.parent == parent) {
+            self.set(no, Some(Node { parent: LOOSE, ..node }));
+            self.loose.push(no);
+        }
+    }
+
+    /// Opens a page and its ancestors, up to a loose one. Fails without one, because the page is
+    /// then in use.
+    fn open_path(&mut self, old: &Database<'_>, no: PageNo) -> Result<()> {
+        let (mut path, mut next) = (Vec::new(), no);
+        while next != LOOSE {
+            let node = self.node(next).filter(|_| path.len() < self.nodes.len());
+            let node = node.ok_or_else(|| FormatError::malformed(no, 0, "the page is used twice"))?;
+            path.push((next, node.role));
+            next = node.parent;
+        }
+        for (no, role) in path {
+            self.set(no, None);
+            links(old, (no, role))?.into_iter().for_each(|(child, _)| self.loosen(child, no));
+        }
+        Ok(())
+    }
+
+    /// Adopts or checks all pages that `new` uses, and forgets those that stay loose.
+    fn walk(&mut self, old: &Database<'_>, new: &Database<'_>) -> Result<()> {
+        self.nodes.resize(self.nodes.len().max(new.page_count() as usize + 1), None);
+        let mut pending: Vec<(PageNo, Link)> = vec![(NO_PARENT, (FIRST, Role::Schema))];
+        while let Some((parent, (no, role))) = pending.pop() {
+            if no.0 == 0 || no.0 > new.page_count() {
+                return Err(FormatError::malformed(parent, 0, "refers to a page outside the database"));
+            }
+            let known = self.node(no);
+            if known.is_none_or(|node| (node.parent, node.role) != (LOOSE, role)) {
+                known.map_or(Ok(()), |_| self.open_path(old, no))?;
+                // In reverse, so that a b-tree is read in key order.
+                pending.extend(checked_links(new, (no, role))?.into_iter().rev().map(|link| (no, link)));
+            }
+            self.set(no, Some(Node { parent, role }));
+        }
+        while let Some(no) = self.loose.pop() {
+            if self.node(no).is_some_and(|node| node.parent == LOOSE) {
+                self.open_path(old, no)?;
+            }
+        }
+        match self.free_pages == new.header().freelist_count {
+            true => Ok(()),
+            false => Err(FormatError::malformed(FIRST, FREELIST_COUNT_OFFSET, "the freelist has another length")),
+        }
+    }
+}
