@@ -1,4 +1,4 @@
-//! Runs one upload thread for each open store that has a bucket.
+//! Uploads each open store that has a bucket, in a thread that exists while the store has work.
 //!
 //! The `Task::Upload` file lock lets one process upload at a time. In a cluster the leader uploads,
 //! and the other nodes read its progress from the bucket.
@@ -6,7 +6,7 @@
 //! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -24,9 +24,8 @@ use crate::lock::{lock, lock_task};
 use crate::upload::garbage::BucketGarbage;
 use crate::upload::uploader::{GRACE_MS, Uploader};
 use crate::upload::verify::Verification;
+use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
-/// The interval at which an idle thread checks for new commits.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The bounds of the exponential backoff after a failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -52,6 +51,8 @@ struct Upload {
     draining: AtomicUsize,
     /// The newest version that this process knows to be in the bucket.
     confirmed: Mutex<Version>,
+    /// The head of the store when the thread last looked for work.
+    seen: AtomicU64,
     /// Set by a waiting caller, to make the thread skip its next pause.
     urgent: Mutex<bool>,
     wakeup: Condvar,
@@ -169,6 +170,7 @@ fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploader, replaces
         lacks_root: AtomicBool::new(false),
         draining: AtomicUsize::new(0),
         confirmed: Mutex::new(store.upload_state().progress().map_or(Version(0), |shipped| shipped.version)),
+        seen: AtomicU64::new(0),
         urgent: Mutex::new(false),
         wakeup: Condvar::new(),
     });
@@ -235,6 +237,7 @@ pub fn wait(
         if let Some(upload) = running(store) {
             *upload.urgent.lock() = true;
             upload.wakeup.notify_all();
+            watcher::wake(upload);
         }
         store.wait_until(Some(POLL_INTERVAL / 4), || {
             store.upload_state().progress().is_ok_and(|now| now.version > shipped.version)
@@ -355,6 +358,82 @@ fn not_uploaded<T>(store: &Store, wanted: Version, reason: String) -> Result<T, 
     Err(RemoteError::NotUploaded { url, remote_version, wanted, reason })
 }
 
+/// An upload whose store is closed has work too: its thread must unregister it.
+impl Watched for Upload {
+    fn has_urgent_work(&self) -> bool {
+        self.store.upgrade().is_none_or(|store| store.head().0 != self.seen.load(Acquire))
+    }
+
+    fn has_work(&self) -> bool {
+        let (Some(store), Some(mut uploader)) = (self.store.upgrade(), self.uploader.try_lock()) else { return true };
+        let state = store.upload_state();
+        *self.urgent.lock()
+            || !self.is_registered()
+            || state.remote().ok().flatten().as_ref() != Some(&self.remote)
+            || state.progress().ok().is_none_or(|progress| self.is_due(&store, &uploader, &progress))
+            || uploader.has_compaction_due(&store)
+    }
+
+    fn run(self: Arc<Self>) {
+        let mut pause = MIN_BACKOFF;
+        while let Some(store) = self.store.upgrade() {
+            if store.check_process().is_err() || !self.is_registered() {
+                break;
+            }
+            // The directory may be moved back.
+            if !store.is_in_place() {
+                drop(store);
+                self.sleep(POLL_INTERVAL);
+                continue;
+            }
+            if store.upload_state().remote().is_ok_and(|remote| remote.as_ref() != Some(&self.remote)) {
+                // Another process has changed the store's bucket setting.
+                RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
+                if let Err(error) = resume(&store) {
+                    tracing::warn!(%error, "cannot start uploads with the new setting");
+                }
+                break;
+            }
+            self.seen.store(store.head().0, Release);
+            let (sent, interval) = {
+                let mut uploader = self.uploader.lock();
+                let sent = self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered());
+                if sent.is_ok()
+                    && let Err(error) = self.compact(&store, &mut uploader)
+                {
+                    tracing::warn!(%error, "cannot compact the log in the bucket; the next upload retries");
+                }
+                (sent, uploader.bucket().interval())
+            };
+            // A full disk allows no commit, so no checkpoint would prune what has been uploaded.
+            if matches!(sent, Ok(true))
+                && let Err(error) = store.space_guard().restore_min_free()
+            {
+                tracing::warn!(%error, "cannot prune the uploaded history");
+            }
+            drop(store);
+            match sent {
+                Ok(true) => {
+                    pause = MIN_BACKOFF;
+                    self.sleep(interval);
+                }
+                Ok(false) if !self.has_work() && watcher::park(self.clone()) => return,
+                Ok(false) => self.sleep(POLL_INTERVAL),
+                Err(error) => {
+                    tracing::warn!(%error, backoff = ?pause, "upload failed");
+                    // Jitter keeps clients that failed together from retrying together.
+                    let jittered = pause
+                        .mul_f64(0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64 / 1000.0);
+                    self.bucket.disk().sleep(jittered.min(URGENT_BACKOFF));
+                    self.sleep(jittered.saturating_sub(URGENT_BACKOFF));
+                    pause = (pause * 2).min(MAX_BACKOFF);
+                }
+            }
+        }
+        RUNNING.lock().retain(|upload| !Arc::ptr_eq(upload, &self));
+    }
+}
+
 impl Upload {
     /// Sends until the bucket has `head`.
     fn drain(&self, store: &Arc<Store>, head: Version) -> Result<(), RemoteError> {
@@ -385,57 +464,6 @@ impl Upload {
                 }
             }
         }
-    }
-
-    fn run(&self) {
-        let mut pause = MIN_BACKOFF;
-        while let Some(store) = self.store.upgrade() {
-            if store.check_process().is_err() || !self.is_registered() {
-                break;
-            }
-            // The directory may be moved back.
-            if !store.is_in_place() {
-                drop(store);
-                self.sleep(POLL_INTERVAL);
-                continue;
-            }
-            if store.upload_state().remote().is_ok_and(|remote| remote.as_ref() != Some(&self.remote)) {
-                // Another process has changed the store's bucket setting.
-                RUNNING.lock().retain(|upload| !std::ptr::eq(&**upload, self));
-                if let Err(error) = resume(&store) {
-                    tracing::warn!(%error, "cannot start uploads with the new setting");
-                }
-                break;
-            }
-            let (sent, interval) = {
-                let mut uploader = self.uploader.lock();
-                let sent = self.send(&store, &mut uploader, is_uploader(&store), &|| self.is_registered());
-                if sent.is_ok()
-                    && let Err(error) = self.compact(&store, &mut uploader)
-                {
-                    tracing::warn!(%error, "cannot compact the log in the bucket; the next upload retries");
-                }
-                (sent, uploader.bucket().interval())
-            };
-            drop(store);
-            match sent {
-                Ok(true) => {
-                    pause = MIN_BACKOFF;
-                    self.sleep(interval);
-                }
-                Ok(false) => self.sleep(POLL_INTERVAL),
-                Err(error) => {
-                    tracing::warn!(%error, backoff = ?pause, "upload failed");
-                    // Jitter keeps clients that failed together from retrying together.
-                    let jittered = pause
-                        .mul_f64(0.5 + self.bucket.disk().random().map_or(0, |random| random % 500) as f64 / 1000.0);
-                    self.bucket.disk().sleep(jittered.min(URGENT_BACKOFF));
-                    self.sleep(jittered.saturating_sub(URGENT_BACKOFF));
-                    pause = (pause * 2).min(MAX_BACKOFF);
-                }
-            }
-        }
-        RUNNING.lock().retain(|upload| !std::ptr::eq(&**upload, self));
     }
 
     /// Replaces the pieces of one segment with its compressed file, unless another process is uploading.
@@ -474,6 +502,11 @@ impl Upload {
         *urgent = false;
     }
 
+    fn is_due(&self, store: &Store, uploader: &Uploader, progress: &UploadProgress) -> bool {
+        !progress.refused
+            && (store.head() > progress.version || self.failed.load(Acquire) || uploader.has_checkpoint_due(store))
+    }
+
     /// Uploads new commits unless another process is uploading, and saves the progress for all
     /// processes. Unless it `writes`, it only observes the leader's uploads. Returns false if idle.
     fn send(
@@ -484,9 +517,7 @@ impl Upload {
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
         let before = store.upload_state().progress()?;
-        let nothing =
-            store.head() <= before.version && !self.failed.load(Acquire) && !uploader.has_checkpoint_due(store);
-        if nothing || before.refused {
+        if !self.is_due(store, uploader, &before) {
             return Ok(false);
         }
         let (requests, bytes) = uploader.bucket().totals();

@@ -10,4 +10,5 @@ mod plan;
 pub mod rebase;
 pub mod uploader;
 pub mod verify;
+mod watcher;
 mod writer;

@@ -1,0 +1,80 @@
+//! Watches all idle uploads of the process with one thread, and wakes those that have work.
+//!
+//! The watcher makes no request, so a bucket that does not answer delays only its own store.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use maniac_disk::Disk;
+use maniac_disk::os::Os;
+use parking_lot::Mutex;
+
+/// The interval at which an idle upload is checked for new commits.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of uploads whose files are also read in each interval, in rotation.
+const FULL_CHECKS: usize = 8;
+
+/// A task that has a thread only while it has work.
+pub trait Watched: Send + Sync {
+    /// Returns true if the task has work that cannot wait. This makes no system call.
+    fn has_urgent_work(&self) -> bool;
+    /// Returns true if the task has any work. This may read local files.
+    fn has_work(&self) -> bool;
+    /// Works until the task ends, or has been passed to [`park`].
+    fn run(self: Arc<Self>);
+}
+
+struct Parked {
+    tasks: VecDeque<Arc<dyn Watched>>,
+    /// The fork count of the process that runs the watcher, while it runs.
+    watcher: Option<u64>,
+}
+
+static PARKED: Mutex<Parked> = Mutex::new(Parked { tasks: VecDeque::new(), watcher: None });
+
+/// Hands a task to the watcher. Returns false if the watcher cannot be started, in which case the
+/// task must keep its thread.
+pub fn park(task: Arc<dyn Watched>) -> bool {
+    let mut parked = PARKED.lock();
+    if parked.watcher != Some(Os.forks()) {
+        // A forked child must neither run nor close the tasks of its parent.
+        std::mem::forget(std::mem::take(&mut parked.tasks));
+        if Os.spawn("maniac-watch", Box::new(watch)).is_err() {
+            return false;
+        }
+        parked.watcher = Some(Os.forks());
+    }
+    parked.tasks.push_back(task);
+    true
+}
+
+/// Gives a task a thread if it is parked.
+pub fn wake(task: Arc<dyn Watched>) {
+    let mut parked = PARKED.lock();
+    let Some(index) = parked.tasks.iter().position(|other| Arc::ptr_eq(other, &task)) else { return };
+    match Os.spawn("maniac-upload", Box::new(move || task.run())) {
+        Ok(()) => drop(parked.tasks.remove(index)),
+        Err(error) => tracing::warn!(%error, "cannot start the upload thread; retrying"),
+    }
+}
+
+/// Returns when no task is parked.
+fn watch() {
+    loop {
+        Os.sleep(POLL_INTERVAL);
+        let mut parked = PARKED.lock();
+        let tasks = parked.tasks.clone();
+        if tasks.is_empty() {
+            parked.watcher = None;
+            return;
+        }
+        parked.tasks.rotate_left(FULL_CHECKS.min(tasks.len()));
+        drop(parked);
+        for (index, task) in tasks.into_iter().enumerate() {
+            if task.has_urgent_work() || index < FULL_CHECKS && task.has_work() {
+                wake(task);
+            }
+        }
+    }
+}
