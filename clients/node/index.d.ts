@@ -16,7 +16,8 @@ export interface StoreOptions {
  * Opens a store, and creates it if its name ends in `.maniac`. Throws the reason of a failure.
  *
  * `Database` is the class of better-sqlite3, or `DatabaseSync` of node:sqlite; a process can use
- * only one of them. `path` may also be a plain file that has been followed. Options that are not
+ * only one of them. `path` may also be a plain file that has been followed. The connection then
+ * sees the file's later commits, or its statements throw. Options that are not
  * Maniac's go to the constructor.
  */
 export function connect<Connection, Options>(

@@ -21,13 +21,14 @@ function connect(Database, name, { branch, at, keyfile, ...options } = {}) {
     load(loader)
     loaders.set(Database, loader)
   }
-  if (fs.statSync(name, { throwIfNoEntry: false })?.isFile()) {
-    return connectToFollowed(Database, name, { branch, at, keyfile, ...options })
+  const follow = fs.statSync(name, { throwIfNoEntry: false })?.isFile() ? path.resolve(name) : null
+  if (follow) {
+    name = storeBeside(name)
   }
   if (!/\.maniac\/*$/.test(name) && !fs.existsSync(path.join(name, 'log'))) {
     throw new Error(`maniac: input: ${name} is not a store, and the name of a new one must end in .maniac`)
   }
-  const given = Object.entries({ quiet: 1, branch, at: at instanceof Date ? at.toISOString() : at, keyfile })
+  const given = Object.entries({ quiet: 1, branch, at: at instanceof Date ? at.toISOString() : at, keyfile, follow })
   const query = given.filter(([, value]) => value != null).map(([key, value]) => `${key}=${escape(value)}`)
   try {
     return new Database(`${path.resolve(name)}?${query.join('&')}`, options)
@@ -39,19 +40,12 @@ function connect(Database, name, { branch, at, keyfile, ...options } = {}) {
   }
 }
 
-// Opens the store beside a plain file, after it has recorded the file's newest commits.
-function connectToFollowed(Database, file, options) {
+function storeBeside(file) {
   const store = `${fs.realpathSync(file)}.maniac`
   if (!fs.existsSync(store)) {
     throw new Error(`maniac: not found: ${file} has no store beside it: create one with \`maniac follow ${file}\``)
   }
-  const follower = connect(Database, store, { keyfile: options.keyfile })
-  try {
-    follower.prepare('SELECT maniac_follow(?)').get(file)
-  } finally {
-    follower.close()
-  }
-  return connect(Database, store, options)
+  return store
 }
 
 const escape = (value) => encodeURIComponent(String(value))

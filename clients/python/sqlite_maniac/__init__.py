@@ -111,8 +111,11 @@ def uri(
     """Returns the URI of a store, for `ATTACH` or another driver. The arguments are those of `connect`."""
     version = at.isoformat() if isinstance(at, datetime.datetime) else at
     given = {"vfs": "maniac", "quiet": 1, "branch": branch, "at": version, "keyfile": keyfile, "mode": mode}
+    store = _store_of(path)
+    if store != os.fspath(path) and (os.path.isfile(path) or os.path.exists(os.path.join(store, "SOURCE"))):
+        given["follow"] = os.fsencode(os.path.abspath(path))
     query = urllib.parse.urlencode({k: v for k, v in given.items() if v is not None}, quote_via=urllib.parse.quote)
-    return f"file:{urllib.parse.quote(os.fsencode(_store_of(path)), safe='')}?{query}"
+    return f"file:{urllib.parse.quote(os.fsencode(store), safe='')}?{query}"
 
 
 def connect(
@@ -127,8 +130,9 @@ def connect(
 ) -> sqlite3.Connection:
     """Opens a store, and creates it if it does not exist.
 
-    `path` is a store's directory, or a plain file that has been followed, whose newest commits
-    are recorded first. `branch` defaults to `main`, and `at` opens an earlier version read-only.
+    `path` is a store's directory, or a plain file that has been followed. The connection then
+    sees the file's later commits, and its statements fail while they cannot be recorded.
+    `branch` defaults to `main`, and `at` opens an earlier version read-only.
     `keyfile` has the key of an encrypted store. `mode` is `ro`, `rw` (do not create) or `rwc`. Other
     options go to `sqlite3.connect`. Raises `sqlite3.OperationalError` with the reason of a failure.
 
@@ -138,9 +142,6 @@ def connect(
     """
     _choose_factory(path, analytics, options)
     with _opening():
-        if os.path.isfile(path) and _store_of(path) != os.fspath(path):
-            with contextlib.closing(sqlite3.connect(uri(path, keyfile=keyfile), uri=True)) as store:
-                store.execute("SELECT maniac_follow(?)", [os.fspath(path)]).fetchall()
         connection = sqlite3.connect(uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options)
     return _with_mirror(connection, path, analytics, at, keyfile)
 

@@ -45,7 +45,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Refers to the store in a directory.
+    /// Refers to the store in a directory, or to the store beside a plain file that has been
+    /// followed. A connection to such a file sees its later commits, or its statements fail.
     pub fn new(path: impl Into<PathBuf>) -> Database {
         Database { path: path.into(), keyfile: None }
     }
@@ -56,7 +57,7 @@ impl Database {
         Database { keyfile, ..self }
     }
 
-    /// Returns the store's directory.
+    /// Returns the store's directory, or the followed file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -91,9 +92,21 @@ impl Database {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
         let encode = |text: &OsStr| percent_encode(text.as_encoded_bytes(), ESCAPED).to_string();
         let keyfile = self.keyfile.as_deref().map(Path::as_os_str);
-        let parameters = [("branch", branch.map(OsStr::new)), ("at", at.map(OsStr::new)), ("keyfile", keyfile)];
+        let beside = self.store_beside();
+        let follow = beside.as_ref().map(|_| self.path.as_os_str());
+        let parameters =
+            [("branch", branch.map(OsStr::new)), ("at", at.map(OsStr::new)), ("keyfile", keyfile), ("follow", follow)];
         let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", encode(value?))));
-        format!("file:{}?vfs=maniac&quiet=1{}", encode(self.path.as_ref()), query.collect::<String>())
+        format!(
+            "file:{}?vfs=maniac&quiet=1{}",
+            encode(beside.as_ref().unwrap_or(&self.path).as_ref()),
+            query.collect::<String>()
+        )
+    }
+
+    fn store_beside(&self) -> Option<PathBuf> {
+        let file = self.path.is_file().then(|| self.path.canonicalize().ok())??;
+        Some(file.with_added_extension("maniac")).filter(|store| store.is_dir())
     }
 
     fn connect(&self, uri: String, mode: OpenFlags) -> Result<Branch> {

@@ -142,7 +142,9 @@ pub static ABOUT: Function<Instance> = Function {
     columns: &columns::<{ relations::STORE.columns.len() }>(&relations::STORE, &[]),
     is_long: |_, _| false,
     start: |instance, args| {
-        read(instance, args, |store, branch| relations::store(store, branch, store.branch_head(branch)?))
+        let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
+        let source = LocalSource::open(&location, &branch, keyfile.as_deref())?;
+        source.read(|store, branch| relations::store(store, branch, store.branch_head(branch)?)).map(rows)
     },
 };
 
@@ -198,7 +200,7 @@ fn rows(rows: maniac_source::Rows) -> Rows {
 
 /// Opens the branch that a call names.
 fn source_of(instance: &Instance, args: &Args) -> Result<LocalSource> {
-    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
+    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve_current(instance, args)?;
     LocalSource::open(&location, &branch, keyfile.as_deref())
 }
 

@@ -26,7 +26,7 @@ pub static SCAN: ScanFunction<Instance> = ScanFunction {
 };
 
 fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
-    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve(instance, args)?;
+    let StoreArgs { location, branch, keyfile } = StoreArgs::resolve_current(instance, args)?;
     let name = args.text_at(1, "the table to read")?;
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
     instance.keep_open(&source);
@@ -34,6 +34,8 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let version = at.map_or_else(|| source.head(), Ok)?;
     let tables = source.tables(version)?;
     let Some(table) = tables.iter().find(|table| table.name.eq_ignore_ascii_case(&name)).cloned() else {
+        let wanted = name.clone();
+        source.check_readable(version, Arc::new(move |table| table.eq_ignore_ascii_case(&wanted)))?;
         let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
         return Err(Error::with_kind(

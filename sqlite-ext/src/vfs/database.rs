@@ -10,6 +10,7 @@ use maniac_history::Stream;
 use maniac_store::{Durability, OpenOptions, QueueTicket, Store, VersionRef};
 use rusqlite::ffi;
 
+use super::freshness::Freshness;
 use super::uri::{self, Request};
 use crate::background_thread::BackgroundThread;
 use crate::conflict_report::Conflict;
@@ -64,8 +65,10 @@ pub struct Database {
     last_upload_poll: Instant,
     /// True if SQLite shares this file with a second connection, which may want another branch.
     pub is_shared: bool,
-    /// The follower that `maniac_follow` has started on this connection.
+    /// The follower that `maniac_follow` or `follow=` has started on this connection.
     pub follower: Option<FileFollower>,
+    /// Set if transactions must not begin while that follower is behind.
+    freshness: Option<Freshness>,
     /// The thread that `maniac_sync` has started on this connection.
     pub background_sync: Option<BackgroundThread>,
     /// True if the connection sees no later commits, as with `at=`.
@@ -97,6 +100,7 @@ impl Database {
             tracing::warn!(%error, "cannot start the uploader");
             warn(&format!("cannot upload {}: {error}", store.path().display()));
         }
+        let following = request.follow.as_deref().map(|file| Freshness::follow(&store, file)).transpose()?;
         if request.at.is_some() || request.has_no_locks {
             store.cluster_node().wait_for_pending()?;
         }
@@ -110,6 +114,7 @@ impl Database {
         };
         let at = request.at.clone().map(|at| store.refs().resolve(branch, at)).transpose()?;
         let at = at.or(request.has_no_locks.then(|| store.branch_head(branch)).transpose()?);
+        let (follower, freshness) = following.filter(|_| branch == BranchId::MAIN && at.is_none()).unzip();
         let target = Target { branch, at, read_only: request.read_only };
         let connection = maniac_connection::Database::open(&PROCESS, Arc::new(StoreCommitter), store, target);
         let bucket = url.map(|_| request.clone());
@@ -120,7 +125,8 @@ impl Database {
             bucket,
             last_upload_poll: Instant::now(),
             is_shared: false,
-            follower: None,
+            follower,
+            freshness,
             background_sync: None,
             is_at_fixed_version: at.is_some(),
             router: None,
@@ -263,6 +269,11 @@ impl Database {
                 return Err(VfsError::new(Kind::Unavailable, message));
             }
             *self = again;
+        }
+        if let (Some(freshness), Some(follower)) = (&mut self.freshness, &self.follower)
+            && self.connection.level() == Level::Unlocked
+        {
+            freshness.renew(self.connection.store(), follower)?;
         }
         Ok(self.connection.lock(level, connection.map(ConnectionId))?)
     }

@@ -16,6 +16,7 @@
 
 mod database;
 mod file;
+mod freshness;
 mod journal;
 mod names;
 mod open;

@@ -30,18 +30,21 @@ pub struct Request {
     pub key: KeyChoice,
     /// The directory for the local replica, if the path is the URL of a bucket.
     pub cache_dir: Option<String>,
+    /// The plain file with which the connection stays current.
+    pub follow: Option<PathBuf>,
     /// Applies only if the store is created.
     pub compression: Option<Compression>,
 }
 
 /// Parameters of a store, and those that SQLite itself knows.
-const PARAMETERS: [&str; 14] = [
+const PARAMETERS: [&str; 15] = [
     "branch",
     "at",
     "keyfile",
     "cache_dir",
     "compression",
     "compression_level",
+    "follow",
     "quiet",
     "mode",
     "vfs",
@@ -113,6 +116,7 @@ impl Request {
             create,
             key,
             cache_dir: parameter("cache_dir"),
+            follow: parameter("follow").map(PathBuf::from),
             compression,
         })
     }
