@@ -85,6 +85,7 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         let kind = match error.kind() {
             io::ErrorKind::BrokenPipe => "broken pipe",
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "full",
             io::ErrorKind::NotFound => "not found",
             _ => "unavailable",
         };

@@ -14,6 +14,7 @@ mod publish;
 mod restore;
 mod service;
 mod signals;
+mod supervisor;
 mod sync;
 mod transfer;
 

@@ -1,9 +1,8 @@
 //! The subcommands that keep stores open until a signal: `follow` and `serve`.
 
 use std::collections::HashSet;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::{fs, thread};
 
 use maniac_http::ListenOptions;
 use serde::Deserialize;
@@ -15,10 +14,8 @@ use crate::failure::{Failure, Result, at_path};
 use crate::maintenance::{describe, problems};
 use crate::monitoring::{DashboardConfig, ServedStore, location, start_server};
 use crate::signals;
+use crate::supervisor::{CHECK_INTERVAL, RETRY_DELAY, Supervised, supervise};
 use crate::transfer::options_text;
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -43,6 +40,9 @@ pub struct Service {
     pub replaces: bool,
     #[serde(skip)]
     pub creates_cluster: bool,
+    /// True if the start fails unless the file can be recorded at once.
+    #[serde(skip)]
+    pub runs_once: bool,
 }
 
 pub fn follow(context: &Context, args: Follow) -> Result {
@@ -54,14 +54,19 @@ pub fn follow(context: &Context, args: Follow) -> Result {
         remote,
         remote_options: options,
         replaces: replace,
+        runs_once: once,
         ..Service::default()
     };
     if !once {
         return service.run(context);
     }
     let session = service.start(context)?;
-    if !describe(&session, &service.directory())?.remote.is_null() {
+    let status = describe(&session, &service.directory())?;
+    if !status.remote.is_null() {
         session.wait_for_upload()?;
+    }
+    if let Some(corruption) = status.follower["corruption"].as_str() {
+        return Err(Failure::new("problem", corruption));
     }
     let version = session.value("SELECT maniac_head()", [])?;
     context
@@ -85,19 +90,62 @@ pub fn serve(context: &Context, args: &Serve) -> Result {
         .iter()
         .zip(contexts)
         .map(|(service, context)| {
-            (service, ServedStore::new(context.database(&service.directory()), service.cluster.is_some()), context)
+            let store = ServedStore::new(context.database(&service.directory()), service.cluster.is_some());
+            Served { service, store, context, session: None, logged: Vec::new() }
         })
         .collect();
-    let stores = served.iter().map(|(_, store, _)| store.clone()).collect();
+    let stores = served.iter().map(|served| served.store.clone()).collect();
     let server = dashboard.map(|options| start_server(&options, stores)).transpose()?;
     if let Some(server) = &server {
         log(context, "info", "dashboard", &format!("listening at {}", server.url()));
     }
-    thread::scope(|scope| {
-        let threads =
-            served.iter().map(|(service, store, context)| scope.spawn(|| service.run_with_retries(context, store)));
-        threads.collect::<Vec<_>>().into_iter().try_for_each(|thread| thread.join().expect("a service has panicked"))
-    })
+    supervise(served)
+}
+
+/// One database of `maniac serve`.
+struct Served<'a> {
+    service: &'a Service,
+    store: ServedStore,
+    context: Context,
+    /// It stays open after a failed start, so that a file is followed while its bucket is unusable.
+    session: Option<Session>,
+    /// The current problems, which have been logged.
+    logged: Vec<String>,
+}
+
+impl Supervised for Served<'_> {
+    fn start(&mut self) -> Result {
+        let session = match &self.session {
+            Some(session) => session,
+            None => self.session.insert(self.service.open(&self.context)?),
+        };
+        self.service.configure(session)?;
+        self.store.set_failure(None);
+        self.logged = self.service.announce(&self.context, session)?;
+        release_cache(session)
+    }
+
+    fn check(&mut self) -> Result {
+        self.session.iter().try_for_each(|session| self.service.check(&self.context, session, &mut self.logged))
+    }
+
+    fn report(&mut self, failure: Failure) {
+        self.service.log_problems(&self.context, vec![format!("{failure}; retrying")], &mut self.logged);
+        self.store.set_failure(Some(failure));
+    }
+
+    fn close(&mut self) {
+        self.session = None;
+    }
+
+    fn finish(self) -> Result {
+        if self.session.is_some() { self.service.record_last_commits(&self.context) } else { Ok(()) }
+    }
+}
+
+/// Frees the page cache that SQLite preallocates, which is much of an idle database's memory.
+fn release_cache(session: &Session) -> Result {
+    session.records("PRAGMA shrink_memory", []).map(drop)
 }
 
 fn read_config(path: &Path) -> Result<(Vec<Service>, Option<ListenOptions>)> {
@@ -143,9 +191,18 @@ impl Service {
         self.store.clone().or(self.file.as_deref().map(default_store)).unwrap_or_default()
     }
 
-    /// Runs until a signal. Fails if the store cannot be started.
+    /// Runs until a signal. Fails if the store cannot be started, unless a file waits for space.
     pub fn run(&self, context: &Context) -> Result {
-        let session = self.start(context)?;
+        let mut logged = Vec::new();
+        let session = loop {
+            match self.start(context) {
+                Err(failure) if failure.kind == "full" && self.file.is_some() => {
+                    self.log_problems(context, vec![format!("{failure}; retrying")], &mut logged);
+                    signals::sleep(RETRY_DELAY)?;
+                }
+                started => break started?,
+            }
+        };
         match self.watch(context, &session) {
             _ if signals::check().is_err() => self.record_last_commits(context),
             outcome => outcome,
@@ -156,37 +213,6 @@ impl Service {
     fn record_last_commits(&self, context: &Context) -> Result {
         let Some(file) = &self.file else { return Ok(()) };
         Ok(context.database(&self.directory()).branch("main")?.follow(file).map(drop)?)
-    }
-
-    /// Runs until a signal, and logs failures. A file is followed even while its bucket is unusable.
-    fn run_with_retries(&self, context: &Context, served: &ServedStore) -> Result {
-        let (mut session, mut logged) = (None, String::new());
-        loop {
-            let mut attempt = || -> Result {
-                let opened = match &session {
-                    Some(opened) => opened,
-                    None => session.insert(self.open(context)?),
-                };
-                self.configure(opened)?;
-                logged.clear();
-                served.set_failure(None);
-                let outcome = self.watch(context, opened);
-                if signals::check().is_ok() {
-                    session = None;
-                }
-                outcome
-            };
-            let failure = attempt().err();
-            let message = failure.as_ref().map(Failure::to_string).unwrap_or_default();
-            served.set_failure(failure);
-            if signals::check().is_ok() && message != logged {
-                self.log(context, "error", &format!("{message}; retrying"));
-            }
-            logged = message;
-            if signals::sleep(RETRY_DELAY).is_err() {
-                return if session.is_some() { self.record_last_commits(context) } else { Ok(()) };
-            }
-        }
     }
 
     fn start(&self, context: &Context) -> Result<Session> {
@@ -218,7 +244,7 @@ impl Service {
     fn configure(&self, session: &Session) -> Result {
         if let Some(file) = &self.file {
             let sql = if self.replaces { "SELECT maniac_follow(?, 'replace')" } else { "SELECT maniac_follow(?)" };
-            session.value(sql, [utf8(file)?])?;
+            session.value(sql, [utf8(file)?]).map(drop).or_else(|failure| self.tolerate(session, failure))?;
         }
         if let Some(node) = options_text(self.cluster.as_ref()) {
             let sql =
@@ -234,28 +260,56 @@ impl Service {
         Ok(())
     }
 
-    /// Logs problems when they begin and end. Returns after a signal, or if the store is gone.
+    /// Returns a failure of `maniac_follow`, unless the follower keeps trying and may overcome it.
+    fn tolerate(&self, session: &Session, failure: Failure) -> Result {
+        let is_running = || session.value("SELECT state != 'stopped' FROM maniac_follower", []).is_ok_and(|is| is == 1);
+        let may_pass = ["busy", "full"].contains(&failure.kind.as_str());
+        if may_pass && !self.runs_once && is_running() { Ok(()) } else { Err(failure) }
+    }
+
+    /// Returns after a signal, or if the store is gone.
     fn watch(&self, context: &Context, session: &Session) -> Result {
+        let mut logged = self.announce(context, session)?;
+        loop {
+            signals::sleep(CHECK_INTERVAL)?;
+            self.check(context, session, &mut logged)?;
+        }
+    }
+
+    /// Logs the start, or the error that keeps the follower from starting. Returns the latter.
+    fn announce(&self, context: &Context, session: &Session) -> Result<Vec<String>> {
+        if self.file.is_some()
+            && let Some(error) = session.value("SELECT max(last_error) FROM maniac_follower", [])?.as_str()
+        {
+            self.log(context, "error", error);
+            return Ok(vec![error.to_owned()]);
+        }
         let version = session.value("SELECT maniac_head()", [])?;
         let what = self.file.as_ref().map_or("running".to_owned(), |file| format!("following {}", file.display()));
         self.log(context, "info", &format!("{what} at version {version}"));
-        let mut known = Vec::new();
-        loop {
-            signals::sleep(CHECK_INTERVAL)?;
-            let status = describe(session, &self.directory())?;
-            if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
-                return Err(Failure::new("not found", "the store was deleted, or has stopped following its file"));
-            }
-            let current = problems(&status);
-            current
-                .iter()
-                .filter(|problem| !known.contains(*problem))
-                .for_each(|problem| self.log(context, "error", problem));
-            if current.is_empty() && !known.is_empty() {
-                self.log(context, "info", "recovered");
-            }
-            known = current;
+        Ok(Vec::new())
+    }
+
+    /// Logs the store's problems, and fails if it is gone.
+    fn check(&self, context: &Context, session: &Session, logged: &mut Vec<String>) -> Result {
+        let status = describe(session, &self.directory())?;
+        if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
+            return Err(Failure::new("not found", "the store was deleted, or has stopped following its file"));
         }
+        self.log_problems(context, problems(&status), logged);
+        release_cache(session)
+    }
+
+    /// Logs problems when they begin and end.
+    fn log_problems(&self, context: &Context, current: Vec<String>, logged: &mut Vec<String>) {
+        current
+            .iter()
+            .filter(|problem| !logged.contains(problem))
+            .for_each(|problem| self.log(context, "error", problem));
+        if current.is_empty() && !logged.is_empty() {
+            self.log(context, "info", "recovered");
+        }
+        *logged = current;
     }
 
     fn log(&self, context: &Context, level: &str, message: &str) {

@@ -3,7 +3,7 @@
 //! The command then closes its stores in order. A second signal ends the process at once, which is
 //! as safe for a store as a crash.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,8 @@ const REPEAT_DELAY: Duration = Duration::from_millis(500);
 
 static FIRST_SIGNAL: OnceLock<Instant> = OnceLock::new();
 static CONNECTIONS: Mutex<Vec<InterruptHandle>> = Mutex::new(Vec::new());
+/// Wakes the sleeping threads. It belongs to the mutex of `CONNECTIONS`.
+static SIGNALLED: Condvar = Condvar::new();
 
 #[allow(clippy::disallowed_methods, reason = "the command owns its process")]
 pub fn install() -> Result {
@@ -29,6 +31,7 @@ pub fn install() -> Result {
         thread::spawn(|| {
             loop {
                 CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(InterruptHandle::interrupt);
+                SIGNALLED.notify_all();
                 thread::sleep(POLL_INTERVAL);
             }
         });
@@ -48,9 +51,7 @@ pub fn check() -> Result {
 
 /// Sleeps, and fails as soon as a signal arrives.
 pub fn sleep(duration: Duration) -> Result {
-    let deadline = Instant::now() + duration;
-    while check().is_ok() && Instant::now() < deadline {
-        thread::sleep(POLL_INTERVAL * 2);
-    }
+    let connections = CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    drop(SIGNALLED.wait_timeout_while(connections, duration, |_| check().is_ok()));
     check()
 }
