@@ -34,6 +34,7 @@ mod failed_commits;
 mod file_controls;
 mod follow;
 mod followed_files;
+mod follower_health;
 mod history_batches;
 mod host_features;
 mod iceberg;
