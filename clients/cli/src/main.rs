@@ -15,6 +15,7 @@ mod publish;
 mod restore;
 mod service;
 mod signals;
+mod supervisor;
 mod sync;
 mod transfer;
 

@@ -11,11 +11,13 @@
 
 #![warn(missing_docs)]
 
+mod corruption;
 mod error;
 mod files;
 mod fingerprint;
 mod follower;
 mod location;
+mod page_links;
 mod poll;
 mod recorder;
 mod relation;
@@ -23,6 +25,7 @@ mod rollback;
 mod scheduler;
 mod session;
 mod status_file;
+mod structure;
 mod wal;
 mod worker;
 

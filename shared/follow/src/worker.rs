@@ -107,8 +107,9 @@ impl Job for Worker {
             let stat = self.events.database_stat();
             let is_checked = self.check_store()? && self.check_file().is_ok();
             let is_unchanged = is_checked && self.events.is_empty() && self.events.database_stat() == stat;
-            let is_awaited = self.reporter.status.last_request()? != self.reporter.answered;
-            Ok(is_unchanged && !is_awaited && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
+            let is_due = self.reporter.status.last_request()? != self.reporter.answered
+                || self.recorder.as_ref().is_some_and(Recorder::is_maintenance_due);
+            Ok(is_unchanged && !is_due && !self.session.as_ref().map_or(Ok(true), Session::has_work)?)
         };
         !is_idle().unwrap_or(false)
     }
@@ -228,8 +229,8 @@ impl Worker {
             let session = self.session.insert(Session::open(&self.store, &mut self.events, self.recorded.take())?);
             self.reporter.status.set_wal(session.is_wal())?;
             self.reporter.status.set_progress(0, session.file_bytes)?;
-            self.recorder = None;
-            self.recorder = Some(Recorder::new(&self.store)?);
+            let recorder = self.recorder.take().map_or_else(|| Recorder::new(&self.store), Ok)?;
+            self.recorder.insert(recorder).begin_comparison(session.file_bytes)?;
         } else if checks_file {
             self.check_file()?;
         }
@@ -237,6 +238,7 @@ impl Worker {
         if let Some(stat) = self.events.database_stat().filter(|_| is_new || checks_file) {
             recorder.set_access(&self.location.path, stat.access)?;
         }
+        recorder.maintain()?;
         let (start, was_comparing) = (Instant::now(), session.compared_bytes().is_some());
         let poll = session.poll(&mut self.events, recorder);
         match session.compared_bytes() {
