@@ -9,6 +9,7 @@ import shutil
 import struct
 import subprocess
 import sys
+import tempfile
 
 from following import *
 
@@ -250,6 +251,13 @@ def a_private_directory():
     for name in "home/copy.db", "copy.db":
         maniac("export", "home/app.db", name)
     assert [mode(name) for name in ("bucket", "outside", "copy.db", "home/copy.db")] == [0o700, 0o700, 0o600, 0o644]
+    os.umask(0o077)
+    with tempfile.TemporaryDirectory(dir="/tmp") as target:
+        for directory_mode, file_mode in (0o700, 0o644), (0o755, 0o600):
+            os.chmod(target, directory_mode)
+            for command in "restore", "export":
+                maniac(command, BUCKET, name := f"{target}/{command}{directory_mode}.db")
+                assert mode(name) == file_mode, name
 
 
 def root_keeps_the_owner():

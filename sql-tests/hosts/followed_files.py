@@ -615,6 +615,15 @@ def a_standby_takes_over():
         eventually(lambda: value(store(), "SELECT count(*) FROM t") == 1)
 
 
+def a_replaced_directory():
+    os.mkdir("data")
+    create(name="data/app.db").close()
+    with Service("follow", "data/app.db") as follower:
+        with follower.suspended():
+            subprocess.run("mv data old && cp -a old data", shell=True, check=True)
+        assert follower.process.wait() == 4
+
+
 def a_deleted_store():
     db = create()
     with Service() as follower:

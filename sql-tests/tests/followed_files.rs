@@ -85,7 +85,7 @@ fn a_stale_store_is_unhealthy() {
 
 #[test]
 fn a_file_has_several_paths() {
-    run_cases("followed_files.py", &["a_write_without_an_event", "another_mount_point"]);
+    run_cases("followed_files.py", &["a_write_without_an_event", "another_mount_point", "a_replaced_directory"]);
 }
 
 #[test]

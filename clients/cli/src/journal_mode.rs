@@ -23,7 +23,10 @@ pub fn enable_wal(file: &Path) -> Result {
     match header.strip_prefix(b"SQLite format 3\0") {
         Some([_, _, 2, 2, _]) => return Ok(()),
         Some([.., 1..=u8::MAX]) => {
-            return failure("input", "its pages have reserved bytes, as for checksums. Set the mode in the application");
+            return failure(
+                "input",
+                "its pages have reserved bytes, as for checksums. Set the mode in the application",
+            );
         }
         _ if path.with_added_extension("lock").is_dir() => {
             return failure("input", "its application locks it with a .lock directory, and cannot share a WAL");

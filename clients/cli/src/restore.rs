@@ -1,6 +1,7 @@
 //! `maniac restore`, which makes a store or a plain file from a bucket or a backup.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use maniac_disk::Disk;
@@ -56,6 +57,8 @@ fn restore_file(context: &Context, args: &Restore) -> Result<Value> {
     }
     let parent = args.target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let staging = tempfile::Builder::new().prefix(".maniac-restore-").tempdir_in(parent).map_err(at_path(parent))?;
+    // The mode of an export depends on its directories, and this one must not count.
+    fs::set_permissions(&staging, Permissions::from_mode(0o711)).map_err(at_path(parent))?;
     let (file, store) = (staging.path().join("file"), staging.path().join("store"));
     let (source, at) = match is_url(&args.source) {
         true => restore_store(context, args, &store).map(|_| (context.database(&store), None))?,

@@ -296,7 +296,14 @@ impl Service {
     /// Logs the store's problems, and fails if it is gone.
     fn check(&self, context: &Context, session: &Session, logged: &mut Vec<String>) -> Result {
         let status = describe(session, &self.directory())?;
-        if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
+        if let Some(file) = self.file.as_ref().filter(|_| status.follower["state"] == "stopped") {
+            // A standby takes over at once. A follower that has ended starts again, or names the reason.
+            session
+                .value("SELECT maniac_follow(?)", [utf8(file)?])
+                .map(drop)
+                .or_else(|failure| self.tolerate(session, failure))?;
+            return Ok(());
+        } else if self.file.is_some() && status.follower.is_null() && status.failure.is_none() {
             return Err(Failure::new("not found", "the store was deleted, or has stopped following its file"));
         }
         self.log_problems(context, problems(&status), logged);

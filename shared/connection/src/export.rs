@@ -4,7 +4,7 @@ use std::path::Path;
 
 use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_disk::Access;
-use maniac_disk::os::{NewFile, limit_by_directories};
+use maniac_disk::os::{NewFile, blocked_bits, limit_by_directories};
 use maniac_store::{Snapshot, StoreError};
 
 use crate::error::ConnectionError;
@@ -68,7 +68,11 @@ fn access_for(snapshot: &Snapshot, path: &Path) -> Result<Access, ConnectionErro
     // An intact version can be exported even if the newest one is corrupt.
     let first = (main.page_count() > 0).then(|| main.page(PageNo(1)).ok()).flatten();
     Ok(match first.filter(|page| page_one::is_plain(page)).and_then(|page| file_attributes::access(&page)) {
-        Some(access) => store.followed_file().path()?.map_or(access, |file| limit_by_directories(access, &file, path)),
+        Some((access, blocked)) => match store.followed_file().path()?.filter(|file| store.disk().stat(file).is_ok()) {
+            Some(file) => limit_by_directories(access, &file, path),
+            // The mode must exclude the users whom only the original directories have excluded.
+            None => Access { mode: access.mode & !(blocked & !blocked_bits(access, path)), ..access },
+        },
         None => store.permissions().access()?.private(),
     })
 }

@@ -4,7 +4,8 @@
 //!
 //! | offset | bytes | big-endian |
 //! |---|---|---|
-//! | 72 | 4, 4, 4 | the file's owner, group and mode |
+//! | 72 | 4, 4 | the file's owner and group |
+//! | 80 | 2, 2 | the bits of the mode that the file's directories block, and the mode |
 //! | 84 | 4 | the change counter for which they are valid |
 //! | 88 | 1 | flags: 1 bytes 72 to 87 are these fields and not a label, 2 the file has a WAL |
 
@@ -20,16 +21,17 @@ const FLAGS: usize = LABEL.end;
 const HAS_ACCESS: u8 = 1;
 const HAS_WAL: u8 = 2;
 
-/// Returns the file's access, unless another writer than the follower has committed this version.
-pub fn access(page: &[u8]) -> Option<Access> {
+/// Returns the file's access and its blocked bits, unless another writer than the follower has
+/// committed this version.
+pub fn access(page: &[u8]) -> Option<(Access, u32)> {
     let [user, group, mode, counter] = [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
     let is_valid = page[FLAGS] & HAS_ACCESS != 0 && counter == u32_at(page, CHANGE_COUNTER);
-    is_valid.then_some(Access { user, group, mode: mode & 0o777 })
+    is_valid.then_some((Access { user, group, mode: mode & 0o777 }, mode >> 16))
 }
 
 /// Records the file's access in a page that has its final change counter.
-pub fn set_access(page: &mut [u8], Access { user, group, mode }: Access) {
-    let fields = [user, group, mode, u32_at(page, CHANGE_COUNTER)].map(u32::to_be_bytes);
+pub fn set_access(page: &mut [u8], (Access { user, group, mode }, blocked): (Access, u32)) {
+    let fields = [user, group, blocked << 16 | mode, u32_at(page, CHANGE_COUNTER)].map(u32::to_be_bytes);
     page[LABEL].copy_from_slice(fields.as_flattened());
     page[FLAGS] |= HAS_ACCESS;
 }

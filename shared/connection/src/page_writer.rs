@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_disk::Access;
+use maniac_disk::os::blocked_bits;
 use maniac_store::{Commit, Durability, Store, Transaction, WriteLock};
 
 use crate::capture::{Capture, Captured, Captures};
@@ -26,8 +27,8 @@ pub struct PageWriter {
     source_cookie: u32,
     /// The branch's schema cookie minus the source's.
     cookie_offset: u32,
-    /// The owner and the mode of the source, which each commit records.
-    access: Option<Access>,
+    /// The access of the source and its blocked bits, which each commit records.
+    access: Option<(Access, u32)>,
     /// The bytes at the end of each page that are no part of its content.
     checksum_bytes: usize,
     /// True if the branch has a state of the source, and no page has been written since.
@@ -60,12 +61,13 @@ impl PageWriter {
     /// cannot read it. Call this before the first page, and whenever `access` may have changed.
     ///
     /// Directly after a commit, a change becomes a version of its own. Otherwise it is part of the
-    /// next commit. A call without a change costs nothing.
+    /// next commit.
     ///
     /// # Errors
     /// `Store` if the store's mode cannot be changed, or as [`Store::commit`] fails.
     pub fn set_access(&mut self, file: &Path, access: Access) -> Result<(), ConnectionError> {
-        if self.access.replace(access) == Some(access) {
+        let recorded = (access, blocked_bits(access, file));
+        if self.access.replace(recorded) == Some(recorded) {
             return Ok(());
         }
         self.transaction.base().store().permissions().restrict_to(file, access)?;

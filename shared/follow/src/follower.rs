@@ -74,6 +74,11 @@ impl FileFollower {
     /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
     pub fn start(store: &Arc<Store>, file: &Path, replaces: bool) -> Result<FileFollower, FollowError> {
         check_format(file)?;
+        if !store.is_in_place() {
+            let message =
+                format!("{} was moved, replaced or deleted while it was open: open it again", store.path().display());
+            return Err(FollowError::Reported { kind: Kind::NotFound, message });
+        }
         let (location, status) = (Location::of(file)?, StatusFile::open(store, Open::Create)?);
         let (path, is_running) = (location.path.clone(), is_running(store)?);
         let refuse = |reason: &str| Err(FollowError::refused(file, format!("{} {reason}", store.path().display())));

@@ -38,7 +38,7 @@ pub use new_file::NewFile;
 pub use notify::{Change, ChangeQueue, Interest, WatchId};
 pub use paths::{cache_directory, copy_permissions, lock_whole_file, path_from_bytes, read_user_file};
 pub use permissions::{
-    access_for_copy, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
+    access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories, process_access, restrict,
 };
 pub use process::{
     at_exit, duplicate_stderr, find_symbol, host_id, is_main_thread, lower_thread_priority, peek, process_start_time,

@@ -56,6 +56,11 @@ pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Acces
     directories.fold(access, |access, directory| access.inside(access_of(&directory)))
 }
 
+/// Returns the bits of `access` that the directories of `path` keep users from using.
+pub fn blocked_bits(access: Access, path: &Path) -> u32 {
+    access.mode & !limit_by_directories(access, path, Path::new("/")).mode_for(access.group)
+}
+
 /// Returns true if a user who cannot read the source has permissions on the path.
 ///
 /// # Errors

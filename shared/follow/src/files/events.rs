@@ -36,6 +36,8 @@ pub struct FileEvents {
     subscription: Option<(Subscription, (u64, u64))>,
     queue: VecDeque<Event>,
     stats: ByRole<Option<Stat>>,
+    /// The time before `stats` was read, in milliseconds since the Unix epoch.
+    verified_ms: i64,
     /// The files that have had an event since `stats` was read.
     touched: ByRole<bool>,
     /// Whether the kernel has reported the newest change. It is `None` before the first change.
@@ -53,6 +55,7 @@ impl FileEvents {
             subscription: None,
             queue: VecDeque::new(),
             stats: ByRole::default(),
+            verified_ms: 0,
             touched: ByRole::default(),
             is_reported: None,
             ends_with_write: false,
@@ -77,13 +80,16 @@ impl FileEvents {
     pub fn restart(&mut self) {
         self.stop();
         self.subscribe();
-        self.stats = self.read_stats();
+        (self.verified_ms, self.stats) = (Os.now_ms(), self.read_stats());
         self.touched = ByRole::default();
         if let Some((subscription, _)) = &self.subscription {
             subscription.start();
         } else {
             for role in Role::ALL.into_iter().skip(1).filter(|role| self.stats[*role as usize].is_some()) {
                 let file = AppFile::open(&self.paths[Role::Database as usize], role).ok().flatten();
+                // Only an open file keeps its inode from being reused.
+                let identity = self.stats[role as usize].map(|stat| stat.identity);
+                let file = file.filter(|file| file.stat().ok().map(|stat| stat.identity) == identity);
                 self.queue.push_back(Event::Created(role, file.map(Box::new)));
             }
         }
@@ -143,7 +149,7 @@ impl FileEvents {
 
     /// Like [`FileEvents::refresh`], but does not rely on the kernel's events.
     pub fn verify(&mut self) {
-        let new = self.read_stats();
+        let (old_ms, new) = (std::mem::replace(&mut self.verified_ms, Os.now_ms()), self.read_stats());
         let (old, earlier) = (std::mem::replace(&mut self.stats, new), std::mem::take(&mut self.touched));
         self.receive();
         let is_silent = |events: &FileEvents, role: Role| {
@@ -162,10 +168,17 @@ impl FileEvents {
                 self.queue.push_back(Event::Lost);
             }
         }
-        // SQLite also changes the metadata of a log when it opens it as root.
-        let logs = [Role::Wal, Role::Journal].into_iter();
-        let logs: Vec<Role> = logs.filter(|role| self.is_reported != Some(true) && is_silent(self, *role)).collect();
+        // The files are not examined at one instant, so any log may have been written before and after
+        // the database. Its own change time counts only without events, because opening it as root
+        // changes that too.
         let database = is_silent(self, Role::Database).then_some(Role::Database);
+        let is_written = |role: &Role| {
+            let was_recent = |stat: Stat| self.is_polled() && !time_to_next_tick(&stat, old_ms).is_zero();
+            let is_changed =
+                database.is_some() || is_silent(self, *role) || old[*role as usize].is_some_and(was_recent);
+            self.is_reported != Some(true) && new[*role as usize].is_some() && is_changed
+        };
+        let logs: Vec<Role> = [Role::Wal, Role::Journal].into_iter().filter(is_written).collect();
         if database.is_some() || !logs.is_empty() {
             self.queue.extend(logs.iter().chain(&database).chain(&logs).copied().map(Event::Written));
             (self.is_reported, self.last_change) = (Some(false), Instant::now());
