@@ -173,7 +173,7 @@ impl WalCursor {
         if let Some(header) = header {
             self.files.evidence.commits = Some(header.commits);
             self.position.last_page.take_if(|_| header.backfilled == header.frames);
-            self.allow_restart(events, &header, if queue.len() == 0 { MAX_CHECKPOINT_WAIT } else { Duration::ZERO })?;
+            self.allow_restart(events, &header, if queue.len() == 0 { MAX_CHECKPOINT_WAIT } else { SPIN_TIME })?;
         }
         Ok(Some(Poll::Current))
     }
@@ -314,21 +314,17 @@ impl WalCursor {
             }
         }
         // The recovery after a torn header needs all of the read locks 1 to 4 in old releases.
-        events.refresh();
-        match index
-            .header()?
-            .filter(|now| end_of(now) == end_of(header) && (now.is_torn || now.backfilled == now.frames))
-        {
-            None => Ok(index.release(Hold::Checkpoints)?),
-            Some(now) => {
-                index.keep(Hold::Checkpoints)?;
-                // The events precede this header, so they concern frames that have been read.
-                if !self.files.absorb(events, self.format.page_size)? && self.trusted_header()?.is_some() {
-                    self.position.last_page.take_if(|_| now.backfilled == now.frames);
-                    self.files.evidence.exposure = Exposure::Written;
-                }
-                Ok(())
-            }
+        let is_safe =
+            |now: &IndexHeader| end_of(now) == end_of(header) && (now.is_torn || now.backfilled == now.frames);
+        let Some(safe) = index.header()?.filter(is_safe) else { return Ok(index.release(Hold::Checkpoints)?) };
+        index.keep(Hold::Checkpoints)?;
+        self.position.last_page.take_if(|_| safe.backfilled == safe.frames);
+        // The events so far concern frames that have been read, unless another checkpoint has run.
+        let is_unchanged =
+            |now: IndexHeader| end_of(&now) == end_of(header) || now.follows(header) && now.attempted == 0;
+        if !self.refresh(events)? && self.trusted_header()?.is_some_and(is_unchanged) {
+            self.files.evidence.exposure = Exposure::Written;
         }
+        Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use maniac_disk::os::LockMode;
 
 use crate::error::Result;
-use crate::files::app_file::AppFile;
+use crate::files::app_file::{AppFile, u32_at};
 use crate::wal::log_file::{Salt, checksum};
 
 /// The offsets of fields, which have the machine's byte order. The file starts with two copies of
@@ -53,6 +53,13 @@ pub struct IndexHeader {
     pub is_torn: bool,
     /// For each read lock, the number of frames to which its holders limit checkpoints.
     marks: [u32; 5],
+}
+
+impl IndexHeader {
+    /// Returns true if the WAL has restarted exactly once, which increments the salt's first half.
+    pub fn follows(&self, earlier: &IndexHeader) -> bool {
+        u32_at(&self.salt, 0) == u32_at(&earlier.salt, 0).wrapping_add(1)
+    }
 }
 
 /// The lock that protects unread frames.
