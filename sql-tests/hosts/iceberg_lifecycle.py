@@ -131,9 +131,8 @@ def errors():
     db, run, reader = start()
     refused(run, "CALL maniac_attach('shop.maniac', schema := 'native', iceberg := true)", "give lake :=")
     refused(run, ATTACH.format(", iceberg := false"), "iceberg := true, not false")
-    for name, option, text in ("secret", "ENCRYPTED", "is encrypted"), ("named", "METADATA_CATALOG 'm'", "METADATA_CATALOG"):
-        run(f"ATTACH 'ducklake:{name}.ducklake' AS {name} (DATA_PATH '{name}', {option})")
-        refused(run, f"CALL maniac_attach('shop.maniac', lake := '{name}', schema := 's', iceberg := true)", text)
+    run("ATTACH 'ducklake:secret.ducklake' AS secret (DATA_PATH 'secret', ENCRYPTED)")
+    refused(run, "CALL maniac_attach('shop.maniac', lake := 'secret', schema := 's', iceberg := true)", "is encrypted")
     assert "iceberg = true" in run("FROM maniac_config('shop')")[0][0]
     # Scheduled maintenance publishes, reports its failure while batches continue, and recovers.
     run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 second')")

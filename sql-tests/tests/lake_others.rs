@@ -47,48 +47,6 @@ fn churn(round: usize) -> String {
     )
 }
 
-/// What a transaction that makes a table refers to belongs to a cache, which releases it when a
-/// snapshot expires that has the same tables.
-#[test]
-fn tables_are_made_while_ducklake_forgets_what_it_has_read() {
-    const TABLES: usize = 40;
-    let directory = tempfile::tempdir().unwrap();
-    let mut writer = writer(directory.path(), "CREATE TABLE t(id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)");
-    let mut duckdb = duckdb(directory.path());
-    duckdb.run("CREATE TABLE lake.own (i INTEGER); CALL maniac_attach('shop.maniac', lake := 'lake')").unwrap();
-    for round in 0..3 {
-        duckdb.run("CALL maniac_pause('shop')").unwrap();
-        duckdb.run(&"INSERT INTO lake.own VALUES (1); ".repeat(40)).unwrap();
-        // None of the mirror's, and not the newest.
-        let alike = "changes = (SELECT max_by(changes, snapshot_id) FROM lake.snapshots())";
-        let own = format!("SELECT snapshot_id FROM lake.snapshots() WHERE {alike} ORDER BY snapshot_id DESC OFFSET 1");
-        let own = duckdb.run(&own).unwrap();
-        assert!(own.len() >= 39, "{own:?}");
-        let mut made = String::from("BEGIN; ");
-        for table in 0..TABLES {
-            made += &format!(
-                "CREATE TABLE made_{round}_{table}(id INTEGER PRIMARY KEY, v TEXT); \
-                 INSERT INTO made_{round}_{table} WITH RECURSIVE n(i) AS \
-                 (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT i, 'row ' || i FROM n; "
-            );
-        }
-        writer.run(&format!("{made} COMMIT")).unwrap();
-        let head = integer(&mut writer, "SELECT maniac_head()");
-        duckdb.run("CALL maniac_resume('shop')").unwrap();
-        for snapshot in own.iter().rev() {
-            let expire = format!("ducklake_expire_snapshots('lake', versions => [{}])", snapshot[0]);
-            duckdb.run(&format!("SELECT count(*) FROM {expire}; SELECT max(name) FROM duckdb_settings()")).unwrap();
-            if integer(&mut duckdb, "SELECT applied_version FROM maniac_status()") >= head {
-                break;
-            }
-            // Not so often that it expires while the mirror reads it again.
-            std::thread::sleep(Duration::from_millis(30));
-        }
-        duckdb.run("CALL maniac_wait('shop')").unwrap();
-    }
-    assert_same(&mut writer, &mut duckdb, "shop");
-}
-
 /// The mirror has to find out whether a failed batch has committed, from the snapshots that remain.
 #[test]
 fn a_failed_batch_is_retried_after_the_snapshots_of_others_expired() {

@@ -46,6 +46,7 @@ mod lake_direct;
 mod lake_fencing;
 mod lake_flushes;
 mod lake_maintenance;
+mod lake_options;
 mod lake_others;
 mod late_keys;
 mod live_copies;

@@ -14,6 +14,7 @@ use std::{mem, ptr, thread};
 use libduckdb_sys as ffi;
 
 use super::activity::{Activity, ActivityGuard};
+use super::ddl_guard::{DdlGuard, GuardSlot};
 use super::error::{database_error, internal_error};
 use super::exit;
 use super::handles::{Handle, HandleRegistry};
@@ -47,6 +48,7 @@ pub struct Session {
     numbers: RefCell<Vec<i64>>,
     /// The statements that `run_recurring` has cached, with their run counts.
     plans: RefCell<HashMap<String, (Statement, u32)>>,
+    guard: GuardSlot<Session>,
     pub(super) references: Option<References>,
     pub(super) activity: Arc<Activity>,
 }
@@ -66,6 +68,7 @@ impl Session {
             handles,
             numbers: RefCell::default(),
             plans: RefCell::default(),
+            guard: GuardSlot::new(),
             references: None,
             activity: Arc::default(),
         }
@@ -97,7 +100,8 @@ impl Session {
             match error.database_cause() == Some(&DatabaseCause::ConfigurationLocked) {
                 true => Error::input(format!(
                     "the mirror must change {name} on its own connection: before you set lock_configuration, run \
-                 SET allowed_configs = ['ducklake_default_data_inlining_row_limit', 'ducklake_max_retry_count']"
+                 SET allowed_configs = ['ducklake_default_data_inlining_row_limit', 'ducklake_max_retry_count', \
+                 'default_order']"
                 )),
                 false => error,
             }
@@ -164,7 +168,7 @@ impl Session {
     /// Returns DuckDB's error.
     pub fn run_recurring(&self, sql: impl AsSql) -> Result<u64> {
         let sql = sql.as_sql();
-        refuse_at_exit(sql)?;
+        refuse_at_exit(sql).and_then(|()| self.guard.check(sql))?;
         let kept = self.plans.borrow_mut().remove_entry(sql);
         let (text, (statement, runs)) = match kept {
             Some(kept) => kept,
@@ -226,7 +230,21 @@ impl Session {
         self.run("BEGIN")?;
         let outcome = work().and_then(|value| self.run("COMMIT").map(|_| value));
         // ROLLBACK fails if the transaction has already ended, which is harmless.
-        outcome.inspect_err(|_| drop(self.run("ROLLBACK")))
+        let outcome = outcome.inspect_err(|_| drop(self.run("ROLLBACK")));
+        self.release_guard().and(outcome)
+    }
+
+    /// Has `guard` check each DDL statement, until [`Session::release_guard`].
+    pub fn guard_ddl(&self, guard: Box<dyn DdlGuard<Session>>) {
+        drop(self.guard.replace(Some(guard)));
+    }
+
+    /// Drops the guard of a transaction that has ended.
+    ///
+    /// # Errors
+    /// Fails with the cause `SchemaReloaded` if the guard has aborted the transaction.
+    pub fn release_guard(&self) -> Result<()> {
+        self.guard.replace(None)
     }
 
     /// Prepares a query for repeated execution.
@@ -247,7 +265,7 @@ impl Session {
     }
 
     fn execute(&self, sql: impl AsSql) -> Result<ResultGuard> {
-        self.start(sql)?.finish(sql.as_sql())
+        self.guard.around(self, sql.as_sql(), || self.start(sql)?.finish(sql.as_sql()))
     }
 
     /// Starts a statement. DuckDB's workers may begin to run it at once.
@@ -267,6 +285,7 @@ impl Session {
     }
 
     fn prepare(&self, sql: &str) -> Result<Statement> {
+        self.guard.check(sql)?;
         let text = CString::new(sql).map_err(|_| failed(sql, "a statement holds a NUL byte"))?;
         let mut statement = Statement(ptr::null_mut());
         // SAFETY: the connection is open and the text ends with NUL. Dropping `statement` destroys

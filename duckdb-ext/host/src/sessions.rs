@@ -207,6 +207,11 @@ impl Lease {
         }
     }
 
+    /// Returns the pool of this connection.
+    pub fn pool(&self) -> Weak<Sessions> {
+        self.sessions.clone()
+    }
+
     /// Borrows another connection from the same pool, if one is free.
     pub fn another(&self) -> Option<Lease> {
         self.sessions.upgrade()?.lease().ok()

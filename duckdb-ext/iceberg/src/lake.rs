@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_sink::{Connection, Target, catalog_database};
+use maniac_sink::{Connection, Target};
 
 use crate::row::query;
 use crate::schema::{Field, Type};
@@ -68,12 +68,7 @@ pub fn prepare_lake(Connection { session, target, .. }: &Connection) -> Result<(
 impl Lake {
     pub fn find(session: &Session, target: &Target) -> Result<Lake> {
         let name = &target.catalog;
-        let catalog = catalog_database(session, target).ok_or_else(|| {
-            Error::input(format!(
-                "publishing to Iceberg reads the catalog of {name}: attach the lake without METADATA_CATALOG and \
-                 METADATA_SCHEMA"
-            ))
-        })?;
+        let catalog = target.metadata();
         let statement = sql!(
             "SELECT schema_name, schema_id, right(schema_uuid::VARCHAR, 8) AS tag, \
                (SELECT data_path FROM ducklake_settings({})) AS data_path, path, path_is_relative::BOOLEAN AS relative, \

@@ -98,6 +98,8 @@ pub enum DatabaseCause {
     ConfigurationLocked,
     /// A DuckLake catalog has no table for the inlined rows or deletions that were to be read.
     MissingInlinedTable,
+    /// A transaction was rolled back because DuckLake reloaded its schema. It can be repeated at once.
+    SchemaReloaded,
     /// A table, schema or other catalog entry does not exist.
     MissingObject,
     /// An expression refers to this column, which does not exist.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Locators, Owner, Target};
+use super::{Locators, Owner, SchemaPin, Target};
 use maniac_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::source::{Identity, Source};
@@ -29,13 +29,14 @@ impl Connection {
     /// # Errors
     /// Fails if a transaction is already open or the database is unusable.
     pub fn begin(&self) -> Result<()> {
-        self.session.run_recurring("BEGIN").map(drop)
+        self.session.run_recurring("BEGIN").map(|_| SchemaPin::install(&self.session, &self.target))
     }
 
     /// Commits or rolls back the transaction.
     ///
     /// # Errors
-    /// Fails only if a commit fails. Its outcome is then unknown.
+    /// Fails if a commit fails, whose outcome is then unknown. Fails with the cause `SchemaReloaded`
+    /// if the transaction had to be rolled back.
     pub fn end(&self, commit: bool) -> Result<()> {
         let ended = if commit { self.session.run_recurring("COMMIT").map(drop) } else { Ok(()) };
         if !commit || ended.is_err() {
@@ -43,6 +44,6 @@ impl Connection {
             drop(self.session.run("ROLLBACK"));
             self.locators.clear();
         }
-        ended
+        self.session.release_guard().and(ended)
     }
 }

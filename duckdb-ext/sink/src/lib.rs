@@ -26,10 +26,12 @@
 #![warn(missing_docs)]
 
 mod capabilities;
+mod catalog_location;
 mod connection;
 pub mod copy_cost;
 pub mod delta;
 mod ducklake;
+mod faults;
 mod forking;
 mod key_filter;
 mod locator;
@@ -41,6 +43,7 @@ mod owner;
 mod plain_keys;
 mod ranges;
 mod rows_job;
+mod schema_pin;
 pub mod state;
 mod target;
 pub mod tiered;
@@ -49,10 +52,10 @@ pub mod upsert;
 mod wal;
 
 pub use capabilities::{Capabilities, Costs};
+pub use catalog_location::CatalogLocation;
 pub use connection::Connection;
 pub use ducklake::{
-    CatalogFiles, Pins, applied_time, applied_version, catalog_database, history, own_snapshot_filter,
-    snapshot_at_version,
+    CatalogFiles, Pins, applied_time, applied_version, history, own_snapshot_filter, snapshot_at_version,
 };
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
@@ -62,6 +65,7 @@ pub use open::open;
 pub use owner::{Owner, is_alive, is_remote, new_owner};
 pub use ranges::Ranges;
 pub use rows_job::RowsJob;
+pub use schema_pin::SchemaPin;
 pub use target::Target;
 pub use tiered::PROBE;
 pub use traits::{

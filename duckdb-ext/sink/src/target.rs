@@ -1,5 +1,6 @@
 //! Locates a mirror, and builds its qualified names and DDL statements.
 
+use crate::catalog_location::CatalogLocation;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
@@ -16,6 +17,8 @@ pub struct Target {
     pub lake: bool,
     /// True if the rows reach a lake: the target is a lake or a hot tier.
     pub has_lake: bool,
+    /// The location of a lake's catalog.
+    pub location: Option<CatalogLocation>,
 }
 
 impl Target {
@@ -74,13 +77,17 @@ impl Target {
         if *readonly {
             return Err(Error::input(format!("{catalog} is attached read only, and a mirror has to write to it")));
         }
-        Ok(Target::of_database_type(kind, catalog.clone(), schema.to_string()))
+        Target::of_database_type(session, kind, catalog.clone(), schema.to_string())
     }
 
     /// Returns an untiered target in a database whose type in `duckdb_databases()` is `kind`.
-    pub fn of_database_type(kind: &str, catalog: String, schema: String) -> Target {
+    ///
+    /// # Errors
+    /// Fails if a lake's catalog cannot be located.
+    pub fn of_database_type(session: &Session, kind: &str, catalog: String, schema: String) -> Result<Target> {
         let lake = kind == "ducklake";
-        Target { catalog, schema, lake, has_lake: lake }
+        let location = lake.then(|| CatalogLocation::resolve(session, &catalog)).transpose()?;
+        Ok(Target { catalog, schema, lake, has_lake: lake, location })
     }
 
     /// Returns true if every transaction leaves a snapshot.
@@ -131,9 +138,12 @@ impl Target {
         sql!("{}.main.{name}", ident(&self.catalog))
     }
 
-    /// Returns the default name under which DuckLake attaches the lake's catalog.
-    pub fn metadata_database(&self) -> String {
-        format!("__ducklake_metadata_{}", self.catalog)
+    /// Returns the qualified name of the schema that contains the tables of the lake's catalog.
+    ///
+    /// # Panics
+    /// If the target is not a lake.
+    pub fn metadata(&self) -> Sql {
+        self.location.as_ref().expect("a lake has a catalog").prefix()
     }
 
     /// Returns the path of the database or of the lake's catalog, or `None` if it is in memory.

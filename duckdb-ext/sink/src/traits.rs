@@ -130,10 +130,6 @@ pub trait SchemaWriter: Send {
     /// and no partial updates.
     fn is_composite(&self, table: &str) -> bool;
 
-    /// Keeps the target's cached schema alive until the transaction ends. Call this before and
-    /// after any DDL statement that does not go through this trait.
-    fn pin_schema(&mut self) {}
-
     /// Executes one step of a schema change.
     fn alter(&mut self, step: &Step) -> Result<()>;
 

@@ -15,14 +15,13 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Locates the log. Returns `None` for an in-memory database, and for a catalog that is
-    /// attached under a custom name.
+    /// Locates the log. Returns `None` for an in-memory database.
     ///
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn find(Connection { session, target, .. }: &Connection) -> Result<Option<Wal>> {
-        let database = if target.lake { target.metadata_database() } else { target.catalog.clone() };
-        let statement = sql!("CHECKPOINT {}", ident(&database));
+        let database = target.location.as_ref().map_or(&target.catalog, |location| &location.catalog);
+        let statement = sql!("CHECKPOINT {}", ident(database));
         let path = target.file(session)?.filter(|_| session.bind(&statement).is_ok());
         Ok(path.map(|path| Wal { statement, file: format!("{path}.wal").into() }))
     }

@@ -99,6 +99,7 @@ pub fn register_all(session: &Session, instance: &Arc<Instance>) -> Result<()> {
     QUERIES.iter().try_for_each(|function| register_query(session, function, instance))?;
     register_constant(session, &VERSION)?;
     register_lookup(session, &time_travel::AT, instance)?;
+    register_lookup(session, &time_travel::AT_OR_BEFORE, instance)?;
     register_number(session, &AVERAGE)?;
     register_range_check(session)?;
     register_texts(session)?;
@@ -119,6 +120,11 @@ fn describe_all() -> Vec<FunctionInfo> {
     let scalars = [
         scalar(VERSION.name, VERSION.description, Vec::new()),
         scalar(time_travel::AT.name, time_travel::AT.description, time_travel::AT.parameters.map(String::from).into()),
+        scalar(
+            time_travel::AT_OR_BEFORE.name,
+            time_travel::AT_OR_BEFORE.description,
+            time_travel::AT_OR_BEFORE.parameters.map(String::from).into(),
+        ),
     ];
     tables.chain(scans).chain(queries).chain(scalars).filter(|function| !function.name.starts_with('_')).collect()
 }

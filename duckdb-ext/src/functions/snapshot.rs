@@ -49,7 +49,7 @@ pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result
         "SELECT snapshot_id::VARCHAR, ({info}->>'version')::VARCHAR, {info}->>'time_ms' FROM {} \
          WHERE {} AND TRY_CAST(({info}->>'version') AS BIGINT) <= {version} \
          ORDER BY snapshot_id DESC LIMIT 1",
-        history(&session, &mirror.target),
+        history(&mirror.target),
         own_snapshot_filter(&mirror.target, &identity, info),
     ))?;
     let number = |text: &Option<String>| text.as_ref().and_then(|text| text.parse::<i64>().ok());
@@ -58,7 +58,7 @@ pub fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result
             maniac_base::Kind::NotFound,
             format!(
                 "no snapshot of {} shows version {version} or an earlier one of mirror {}: it was not mirrored yet, or its \
-             snapshots have expired",
+             snapshots have expired. Use maniac_query_at",
                 mirror.target.catalog, mirror.name
             ),
         ));

@@ -7,7 +7,7 @@ use maniac_base::Version;
 use super::snapshot::snapshot_of;
 use crate::instance::Instance;
 use maniac_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
-use maniac_mirror::PastQuery;
+use maniac_mirror::{Mirror, PastQuery};
 use maniac_model::error::{Error, Result};
 
 pub static QUERY_AT: QueryFunction<Instance> = QueryFunction {
@@ -24,18 +24,51 @@ pub static QUERY_AT: QueryFunction<Instance> = QueryFunction {
 /// Its result is meant for DuckLake's `AT (VERSION => ...)`.
 pub static AT: LookupFunction<Instance> = LookupFunction {
     name: "maniac_at",
-    description: "Returns the DuckLake snapshot for a version, time or tag.",
+    description: "Returns the DuckLake snapshot that shows exactly a version, time or tag, or fails.",
     parameters: ["mirror", "at"],
-    find: |instance, name, version_ref| {
+    find: exact_snapshot,
+};
+
+pub static AT_OR_BEFORE: LookupFunction<Instance> = LookupFunction {
+    name: "maniac_at_or_before",
+    description: "Returns the newest DuckLake snapshot at or before a version, time or tag.",
+    parameters: ["mirror", "at"],
+    find: |instance, name, at| {
         let mirror = instance.mirror(name)?;
-        // The lake may still have versions that the store has pruned.
-        let version = match version_ref.parse() {
-            Ok(version) if Version(version) <= mirror.source.head()? => Version(version),
-            _ => mirror.source.resolve(version_ref)?,
-        };
-        snapshot_of(instance, &mirror, version.0 as i64).map(|(snapshot, _)| snapshot)
+        snapshot_of(instance, &mirror, resolve(&mirror, at)?.0 as i64).map(|(snapshot, _)| snapshot)
     },
 };
+
+/// A past number is not resolved, because the lake may have versions that the store has pruned.
+fn resolve(mirror: &Mirror, at: &str) -> Result<Version> {
+    match at.parse() {
+        Ok(version) if Version(version) <= mirror.source.head()? => Ok(Version(version)),
+        _ => mirror.source.resolve(at),
+    }
+}
+
+fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64> {
+    let mirror = instance.mirror(name)?;
+    let version = resolve(&mirror, at)?;
+    let (snapshot, applied) = snapshot_of(instance, &mirror, version.0 as i64)?;
+    let applied = Version(applied as u64);
+    // The versions in between may belong to other branches. Pruned history proves nothing.
+    let is_exact = applied == version
+        || match mirror.source.pending(applied, 1) {
+            Ok((0, _)) => true,
+            Ok((_, Some(_))) => {
+                let next = mirror.source.commits(applied, Arc::new(|_| false))?.next(&mut |_, _, _| false)?;
+                next.is_none_or(|commit| commit.version > version)
+            }
+            _ => false,
+        };
+    is_exact.then_some(snapshot).ok_or_else(|| {
+        Error::not_found(format!(
+            "no snapshot of mirror {name} shows exactly version {version}, and the one before it shows version \
+             {applied}: use maniac_query_at for the exact version, or maniac_at_or_before for that snapshot"
+        ))
+    })
+}
 
 fn query_at(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;

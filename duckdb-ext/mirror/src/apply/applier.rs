@@ -11,7 +11,7 @@ use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Committed, Connection, MaintenanceSettings, Prepared, Sink, applied_version, state};
+use maniac_sink::{Committed, Connection, MaintenanceSettings, Prepared, SchemaPin, Sink, applied_version, state};
 use maniac_views::{MaterializedView, Refreshes};
 
 use crate::apply::context::Context;
@@ -150,13 +150,15 @@ impl Applier {
 
     /// Runs `work` in a transaction on a draft of the state, which becomes the state on commit.
     /// Also returns the discarded state: the previous one on success, and the draft on failure.
-    fn try_commit<T>(&mut self, work: impl FnOnce(&mut Context) -> Result<T>) -> (Result<T>, MirrorState) {
+    fn try_commit<T>(&mut self, mut work: impl FnMut(&mut Context) -> Result<T>) -> (Result<T>, MirrorState) {
         self.transactions += 1;
         let Context { source, sink, options, state, rejects, source_views } = self.context();
-        let mut draft = state.clone();
-        let outcome = in_transaction(sink, |sink| {
-            work(&mut Context { source, sink, options, state: &mut draft, rejects, source_views })
+        let mut draft = None;
+        let outcome = SchemaPin::retry(|| {
+            let state = draft.insert(state.clone());
+            in_transaction(sink, |sink| work(&mut Context { source, sink, options, state, rejects, source_views }))
         });
+        let mut draft = draft.expect("the transaction has been attempted");
         if outcome.is_ok() {
             std::mem::swap(state, &mut draft);
         }
@@ -171,8 +173,8 @@ impl Applier {
         has_view_failed
     }
 
-    /// Runs `work`, which must not compute views, in one transaction without retries.
-    pub(crate) fn transaction<T>(&mut self, work: impl FnOnce(&mut Context) -> Result<T>) -> Result<T> {
+    /// Runs `work`, which must not compute views, in one transaction.
+    pub(crate) fn transaction<T>(&mut self, work: impl FnMut(&mut Context) -> Result<T>) -> Result<T> {
         let (outcome, discarded) = self.try_commit(work);
         // The commit may have succeeded, so the views that it made stale must remain stale.
         outcome.inspect_err(|_| self.state.views = discarded.views)

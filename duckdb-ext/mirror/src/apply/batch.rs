@@ -135,7 +135,6 @@ pub fn write(
                 }
             }
             outcome => {
-                cx.sink.pin_schema();
                 let has_valid_rows = needs_reload || outcome != Outcome::Diverged;
                 cx.sink.drop_table(&cx.state.tables[index].name, has_valid_rows)?;
                 match outcome {

@@ -68,10 +68,8 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
     let changed = changed.filter(|_| exists);
     cx.sink.choose_view_storage(table.has_floats())?;
     if changed.is_none() {
-        cx.sink.pin_schema();
         rename_keys(cx, &table, name)?;
         create_or_alter(cx, &table, kept)?;
-        cx.sink.pin_schema();
     }
     let Connection { session, target, .. } = cx.sink.connection();
     let (now, history) = (target.table(&table.name), target.table(name));
@@ -126,7 +124,6 @@ pub fn record(cx: &mut Context, index: usize, at: Version, changed: Option<&[&[V
     // The value that kept a column VARCHAR may have been overwritten just now.
     if changed.is_none() && !has_versions {
         create_or_alter(cx, &table, kept)?;
-        cx.sink.pin_schema();
     }
     cx.sink.choose_view_storage(false)
 }
@@ -282,7 +279,6 @@ fn create_or_alter(cx: &Context, table: &MirrorTable, history: &History) -> Resu
 /// Copies a history from another mirror. `earlier` has its key columns and the version of an
 /// earlier copy; then only the keys that have changed since are copied.
 pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
-    cx.sink.pin_schema();
     cx.sink.choose_view_storage(true)?;
     let Connection { session, target, .. } = cx.sink.connection();
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
@@ -307,6 +303,5 @@ pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Op
         }
     };
     statements.iter().try_for_each(|statement| session.run(statement).map(drop))?;
-    cx.sink.pin_schema();
     cx.sink.choose_view_storage(false)
 }

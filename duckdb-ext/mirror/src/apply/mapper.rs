@@ -63,10 +63,8 @@ impl Mapper {
 
     /// Writes everything except the evolutions, in the current transaction.
     pub fn write(&self, sink: &mut dyn Sink) -> Result<()> {
-        sink.pin_schema();
         let stopped = serde_json::to_string(&*self.0).map_err(Error::source)?;
         state::write_config(sink.session(), sink.target(), &self.0.config.to_text(), &stopped)?;
-        sink.pin_schema();
         Ok(())
     }
 

@@ -32,7 +32,6 @@ pub fn apply_config(
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
     cx.sink.check_owner()?;
-    cx.sink.pin_schema();
     let stored = cx.state.tables.clone();
     let former = std::mem::replace(cx.state.mapper.config_mut(), config).tables;
     let (mut to_load, sources) = (Vec::new(), cx.selected_tables(cx.state.version)?);

@@ -28,7 +28,6 @@ pub fn find_drift(cx: &mut Context) -> Result<Drift> {
 /// Repairs drift between two batches. Returns the number of recreated tables.
 pub fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
     cx.sink.check_owner()?;
-    cx.sink.pin_schema();
     let mut repaired = recreate_internal_tables(cx, drift.metadata, drift.rejects)?;
     let stored = if drift.metadata { Tables::default() } else { cx.state.tables.clone() };
     repaired += reload_tables(cx, &drift.tables, &|_, _| {})?;
@@ -63,7 +62,6 @@ fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress
     let has_drifted = |index: &usize| drifted.contains(&cx.state.tables[*index].source);
     let indexes: Vec<usize> = (0..cx.state.tables.len()).filter(has_drifted).collect();
     for index in &indexes {
-        cx.sink.pin_schema();
         let name = cx.state.tables[*index].name.clone();
         tracing::warn!(table = name, "the table has drifted from its source");
         cx.sink.drop_table(&name, false)?;
@@ -89,6 +87,5 @@ pub fn recreate_internal_tables(cx: &mut Context, metadata: bool, rejects: bool)
         Rejects::create(session, target)?;
         renewed += 1;
     }
-    cx.sink.pin_schema();
     Ok(renewed)
 }

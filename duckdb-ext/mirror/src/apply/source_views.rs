@@ -11,7 +11,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Selection};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_model::translate::{Relation, relation_of, translate};
-use maniac_sink::{Connection, Sink, Target};
+use maniac_sink::{Connection, SchemaPin, Sink, Target};
 use maniac_sqlite_format::Schema;
 
 use crate::apply::state::MirrorState;
@@ -249,12 +249,12 @@ fn drop_statement(target: &Target, name: &str) -> Sql {
 
 /// Runs statements in their own transaction, and logs a failure.
 fn commit_ddl(sink: &mut dyn Sink, version: Version, change: &str, statements: &[Sql]) -> Result<()> {
-    let outcome = in_transaction(sink, |sink| {
-        sink.check_owner()?;
-        sink.pin_schema();
-        statements.iter().try_for_each(|statement| sink.session().run(statement).map(drop))?;
-        sink.pin_schema();
-        sink.set_commit_message(change, Some(version))
+    let outcome = SchemaPin::retry(|| {
+        in_transaction(sink, |sink| {
+            sink.check_owner()?;
+            statements.iter().try_for_each(|statement| sink.session().run(statement).map(drop))?;
+            sink.set_commit_message(change, Some(version))
+        })
     });
     outcome.inspect_err(|error| tracing::warn!(kind = ?error.kind(), change, "cannot change a view"))?;
     sink.committed_views();

@@ -7,6 +7,5 @@ use maniac_sink::Sink;
 pub fn in_transaction<T>(sink: &mut dyn Sink, work: impl FnOnce(&mut dyn Sink) -> Result<T>) -> Result<T> {
     sink.begin()?;
     let outcome = work(sink);
-    let ended = sink.end(outcome.is_ok());
-    outcome.and_then(|value| ended.map(|()| value))
+    sink.end(outcome.is_ok()).and(outcome)
 }

@@ -179,8 +179,9 @@ impl Bootstrap<'_> {
     /// Runs the initial load, and takes the lake's lock only for its commit.
     fn load(&self, applier: &mut Applier, load: &InitialLoad) -> Result<Vec<LoadedTable>> {
         let mut guard = None;
-        let outcome =
-            applier.transaction(|cx| load.run(cx, self.progress).inspect(|_| guard = self.lake_lock.map(Mutex::lock)));
+        let outcome = applier.transaction(|cx| {
+            load.run(cx, self.progress).inspect(|_| guard = guard.take().or_else(|| self.lake_lock.map(Mutex::lock)))
+        });
         let loaded = match outcome {
             // Only the commit has failed. A SQLite catalog rejects a transaction that began before
             // another client's commit. The retry holds the lock, so no other mirror interferes.
@@ -203,7 +204,6 @@ impl InitialLoad<'_> {
         if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
             reload::reject_empty_selection(cx, at)?;
         }
-        cx.sink.pin_schema();
         let Connection { session, target, .. } = cx.sink.connection();
         if self.schema_exists {
             session.with_lakes_paused(|session| check_names_free(session, target, &tables))?;

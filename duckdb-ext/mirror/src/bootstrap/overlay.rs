@@ -57,7 +57,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
     let forked = applier.transaction(|cx| {
         let Connection { session, target, owner, .. } = cx.sink.connection();
         state::check_owner(session, target, owner)?;
-        let forked = tables.into_iter().map(|table| {
+        let forked = tables.iter().cloned().map(|table| {
             let fork = cx.sink.forking()?.fork(&table, reader, &pin)?;
             Ok((table, fork))
         });

@@ -102,7 +102,7 @@ impl Predecessor {
         let mut found = Vec::new();
         for row in rows {
             let Ok([Some(catalog), Some(kind)]) = <[_; 2]>::try_from(row) else { continue };
-            let target = Target::of_database_type(&kind, catalog, target.schema.clone());
+            let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
             if (&state.store, state.branch_id) == (&of.store, of.branch_id) {
                 let version = applied_version(session, &target, of, &state)?.unwrap_or(state.version);

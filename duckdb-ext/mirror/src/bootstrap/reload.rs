@@ -120,7 +120,6 @@ pub fn replace_tables(
 ) -> Result<Vec<LoadedTable>> {
     let (at, before, mapper) = (cx.source.head()?, cx.state.tables.clone(), cx.state.mapper.clone());
     tracing::info!(version = at.0, "reloading all tables");
-    cx.sink.pin_schema();
     let Connection { session, target, .. } = cx.sink.connection();
     cx.source_views.clear(session, target)?;
     cx.state.views.clear(&mut *cx.sink)?;

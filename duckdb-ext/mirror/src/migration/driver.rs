@@ -304,7 +304,6 @@ impl Migration {
     ) -> Result<()> {
         applier.reconfigure(&|_, _| true, |cx, _| {
             cx.sink.check_owner()?;
-            cx.sink.pin_schema();
             work(cx)?;
             cx.state.mapper.write_evolution(cx.sink.connection(), evolution)?;
             state::persist_watermark(cx.sink.connection(), cx.state.version, false)?;

@@ -34,7 +34,6 @@ pub fn copy_in_background(cx: &mut Context, index: usize) -> Result<bool> {
         _ => {
             let mapping = cx.state.mapper.mapping_of(&table);
             let copy = Evolution { is_copy: true, mapping, ..new_evolution(cx, &table, Duration::ZERO) };
-            cx.sink.pin_schema();
             cx.state.mapper.write_evolution(cx.sink.connection(), &copy).map(|()| true)
         }
     }
@@ -57,7 +56,6 @@ pub fn end_for_renamed_tables(cx: &mut Context, changes: &[TableChange]) -> Resu
             Stage::Kept => Stage::Done,
             _ => continue,
         };
-        cx.sink.pin_schema();
         drop_shadow(cx, before)?;
         cx.state.mapper.write_evolution(cx.sink.connection(), &Evolution { stage, ..evolution })?;
     }

@@ -100,7 +100,6 @@ impl Shadow {
     }
 
     fn create_table(&self, cx: &mut Context) -> Result<()> {
-        cx.sink.pin_schema();
         cx.sink.drop_table(&self.table.name, true)?;
         cx.sink.create_table(&self.table, &cx.source.scan(self.version, &self.table.source)?)
     }

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use maniac_host::sessions::Lease;
 use maniac_host::sessions::Sessions;
 use maniac_host::{Session, columns};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Names, STATE_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_sink::SchemaPin;
 use maniac_sink::{Target, state};
 use parking_lot::Mutex;
 
@@ -111,11 +113,12 @@ impl CombinedViews {
         outcomes.into_iter().collect()
     }
 
-    fn replace(&mut self, session: &Session, key: &str, name: &str, query: &Sql) -> Result<()> {
+    fn replace(&mut self, session: &Lease, key: &str, name: &str, query: &Sql) -> Result<()> {
         let view = self.target.table(name);
         // A user's view is not replaced.
         let replace = if self.views.contains_key(key) { "OR REPLACE" } else { "" };
         let created = session.in_transaction(|| {
+            SchemaPin::install(session, &self.target);
             session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
             session.run(&sql!("COMMENT ON VIEW {view} IS '{MARK}'"))
         });

@@ -335,8 +335,7 @@ impl TenantSet {
                 TenantMirror::Attached(mirror) if !tenant.is_released => mirror.table_changes(),
                 _ => return None,
             };
-            let target =
-                Target { schema: tenant.mirror_name.clone(), catalog: self.target.catalog.clone(), ..self.target };
+            let target = self.target.with_schema(&tenant.mirror_name);
             Some(Member { tenant: name.clone(), target, revision: (tenant.attempt, table_changes) })
         };
         inner.tenants.iter().filter_map(member).collect()

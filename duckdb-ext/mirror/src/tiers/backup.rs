@@ -48,9 +48,7 @@ fn write_backup(cx: &mut Context, hot: &Target) -> Result<bool> {
             history::copy_from(cx, hot, &history, keys.map(|keys| (keys, since)))?;
         }
     }
-    cx.sink.pin_schema();
     state::write_document(cx.sink.connection(), BACKUP_TABLE, &current)?;
-    cx.sink.pin_schema();
     cx.set_commit_message("hot tier backed up").map(|()| true)
 }
 

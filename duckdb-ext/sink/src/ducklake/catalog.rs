@@ -3,31 +3,19 @@
 use std::collections::BTreeMap;
 
 use super::column_stats::ColumnStats;
-use crate::{Connection, Target};
+use crate::{CatalogLocation, Connection, Target};
 use maniac_host::{Session, TextRow};
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorColumn, STATE_TABLE, Tables};
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// Direct writes have been verified only for this catalog format and this DuckDB version.
 pub const FORMAT: &str = "1.0";
 const DUCKDB: &str = "v1.5.";
 
-/// The database and schema that contain the catalog's tables.
-pub struct CatalogLocation {
-    pub catalog: String,
-    pub schema: String,
-}
-
-impl CatalogLocation {
-    pub fn table(&self, name: &'static str) -> Sql {
-        sql!("{}.{}.{name}", ident(&self.catalog), ident(&self.schema))
-    }
-
-    /// Returns the query for the catalog's format version.
-    fn format(&self) -> Sql {
-        sql!("SELECT value FROM {} WHERE key = 'version' AND scope IS NULL", self.table("ducklake_metadata"))
-    }
+/// Returns the query for the catalog's format version.
+fn format_query(location: &CatalogLocation) -> Sql {
+    sql!("SELECT value FROM {} WHERE key = 'version' AND scope IS NULL", location.table("ducklake_metadata"))
 }
 
 /// The catalog's counters and statistics at one snapshot.
@@ -55,7 +43,7 @@ pub struct InlinedTable {
 }
 
 /// Returns the catalog's location, or the reason why it does not support direct writes. It must be
-/// in a DuckDB file, have the known format, and be attached under its default name.
+/// in a DuckDB file, and have the known format.
 pub fn find(Connection { session, target, .. }: &Connection) -> std::result::Result<CatalogLocation, String> {
     let asked = |sql: &Sql| session.value(sql).map(Option::unwrap_or_default).map_err(|error| error.to_string());
     let lake = literal(&target.catalog);
@@ -67,11 +55,12 @@ pub fn find(Connection { session, target, .. }: &Connection) -> std::result::Res
     if !duckdb.starts_with(DUCKDB) {
         return Err(format!("DuckDB is {duckdb}, not {DUCKDB}x"));
     }
-    let location = CatalogLocation { catalog: target.metadata_database(), schema: "main".to_string() };
-    // DuckDB does not list the catalog, so the only way to verify its location is to query it.
-    let format = asked(&sql!("SELECT ({})", location.format())).map_err(|_| {
-        "the catalog is attached under another name than DuckLake's own, or is in a schema of its own".to_string()
-    })?;
+    let location = target.location.clone().ok_or("the target is not a lake")?;
+    // DuckLake also reports that type for a file that DuckDB has recognized as SQLite's.
+    if asked(&sql!("SELECT typeof(snapshot_time) FROM {} LIMIT 1", location.table("ducklake_snapshot")))? == "VARCHAR" {
+        return Err("the catalog is in sqlite, not in a DuckDB file".into());
+    }
+    let format = asked(&format_query(&location))?;
     match format == FORMAT {
         true => Ok(location),
         false => Err(format!("the catalog has version {format}, not {FORMAT}")),
@@ -115,7 +104,7 @@ pub fn inspect(
     ))?;
     let [newest] = newest.as_slice() else { return Ok(Inspection::Superseded) };
     // A lake that was detached and attached again may have been migrated meanwhile.
-    if connection.session.value(&sql!("SELECT ({})", location.format()))?.as_deref() != Some(FORMAT) {
+    if connection.session.value(&sql!("SELECT ({})", format_query(location)))?.as_deref() != Some(FORMAT) {
         return Ok(Inspection::Unsupported);
     }
     let [Some(schema_version), Some(next_catalog), Some(next_file)] = numbers(newest)[..] else {
@@ -149,7 +138,7 @@ pub fn newest(session: &Session, target: &Target, location: &CatalogLocation, ba
         location.table("ducklake_schema"),
         literal(STATE_TABLE),
         literal(&target.schema),
-        location.format(),
+        format_query(location),
     ))?;
     let numbers = rows.iter().flatten().map(|text| text.as_ref()?.parse().ok()).collect::<Option<Vec<i64>>>();
     Ok(numbers.and_then(|numbers| numbers.try_into().ok()))

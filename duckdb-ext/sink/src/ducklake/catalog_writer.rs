@@ -25,11 +25,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::catalog::{self, CatalogLocation, CatalogState, InlinedTable, Inspection, ObservedInsert};
+use super::catalog::{self, CatalogState, InlinedTable, Inspection, ObservedInsert};
 use super::column_stats::is_bounded;
 use super::ducklake_1_5::Faults;
 use super::inlining::{INLINED_BYTES, changes_need_files};
 use super::watermark::AUTHOR;
+use crate::CatalogLocation;
 use crate::netting::{Net, NetTable};
 use crate::rows_job::fitted;
 use crate::{Batch, Connection};

@@ -4,7 +4,6 @@
 //! leaves an unreferenced copy. The `clean` step later deletes the original.
 
 use super::connection::LakeConnection;
-use super::files::require_catalog;
 use crate::Connection;
 use crate::tiered::DataFile;
 use maniac_model::error::{Error, Result};
@@ -17,7 +16,7 @@ const DELETION_ID_OFFSET: i64 = 1 << 62;
 
 pub fn move_file(lake: &mut LakeConnection, table: &str, file: &DataFile, directory: &str) -> Result<()> {
     let Connection { session, target, .. } = &lake.connection;
-    let (catalog, id) = (require_catalog(session, target)?, file.id);
+    let (catalog, id) = (target.metadata(), file.id);
     let name = file.path.rsplit('/').next().unwrap_or_default();
     let old = session.value(&sql!(
         "SELECT data_file FROM ducklake_list_files({}, {}, schema => {}) WHERE ends_with(data_file, {})",

@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 
-use super::watermark::metadata;
 use crate::Target;
 use crate::tiered::DataFile;
 use maniac_host::{Session, TextRow};
-use maniac_model::error::{Error, Result};
+use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Pairs, Tables};
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
@@ -25,7 +24,7 @@ impl CatalogFiles {
     /// table's time column.
     ///
     /// # Errors
-    /// Fails if the lake was attached with `METADATA_CATALOG`, or if a query fails.
+    /// Fails if a query fails.
     pub fn read(
         session: &Session,
         target: &Target,
@@ -33,7 +32,7 @@ impl CatalogFiles {
         age_by: &Pairs,
         from_id: i64,
     ) -> Result<CatalogFiles> {
-        let catalog = require_catalog(session, target)?;
+        let catalog = target.metadata();
         let ours = sql!(
             "(SELECT table_id, table_name FROM {catalog}.ducklake_table AS t JOIN {catalog}.ducklake_schema AS s USING (schema_id) \
              WHERE t.end_snapshot IS NULL AND s.end_snapshot IS NULL AND lower(s.schema_name) = lower({}))",
@@ -89,16 +88,6 @@ impl CatalogFiles {
         let written = rows.iter().filter_map(|row| Some((row[0].clone()?, number(row, 1)? as u64))).collect();
         Ok(CatalogFiles { files, written, next_id })
     }
-}
-
-/// Returns the database that contains the catalog's tables, or an input error.
-pub fn require_catalog(session: &Session, target: &Target) -> Result<Sql> {
-    metadata(session, target).ok_or_else(|| {
-        Error::input(format!(
-            "a tiered mirror reads the catalog of {}: attach the lake without METADATA_CATALOG",
-            target.catalog
-        ))
-    })
 }
 
 fn key_of(table: &MirrorTable) -> Option<&str> {

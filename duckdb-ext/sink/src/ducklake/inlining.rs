@@ -5,12 +5,13 @@ use maniac_base::Version;
 use super::ducklake_1_5::{
     Faults, has_placeholder, is_rounded, placeholder_conditions, rounded_columns, rounded_conditions,
 };
+use crate::Target;
 use crate::netting::{Net, NetTable};
 use maniac_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::Source;
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// The most rows or deletions to inline at once. Up to this limit, inlining costs no more than a
 /// file, and queries read fewer files.
@@ -18,8 +19,9 @@ const INLINED_ROWS: usize = 200;
 /// The most bytes to inline at once. DuckLake takes half a second per megabyte of inlined blobs.
 pub const INLINED_BYTES: usize = 1 << 20;
 
-/// The session's inlining setting. Options of the lake, schema or table take precedence over it.
+/// The session's inlining setting.
 pub struct Inlining {
+    target: Target,
     is_on: bool,
     is_allowed: bool,
     /// False if the session may have another setting than `is_on`.
@@ -27,8 +29,8 @@ pub struct Inlining {
 }
 
 impl Inlining {
-    pub fn new(session: &Session, is_allowed: bool) -> Result<Inlining> {
-        let mut inlining = Inlining { is_on: false, is_allowed, is_applied: false };
+    pub fn new(session: &Session, target: &Target, is_allowed: bool) -> Result<Inlining> {
+        let mut inlining = Inlining { target: target.clone(), is_on: false, is_allowed, is_applied: false };
         inlining.set(session, true)?;
         Ok(inlining)
     }
@@ -41,8 +43,33 @@ impl Inlining {
         let is_on = is_on && self.is_allowed;
         if self.is_on != is_on || !self.is_applied {
             let rows = if is_on { INLINED_ROWS } else { 0 };
+            self.is_applied = false;
             session.set("ducklake_default_data_inlining_row_limit", rows)?;
+            if self.is_allowed && !is_on {
+                self.override_options(session)?;
+            }
             (self.is_on, self.is_applied) = (is_on, true);
+        }
+        Ok(())
+    }
+
+    /// Options of the attachment, the lake, the schema and a table take precedence over the
+    /// session's setting, and would inline the values that inlining corrupts. They are set to 0 for
+    /// the mirror's tables. Only a plan shows an option of the attachment.
+    fn override_options(&self, session: &Session) -> Result<()> {
+        let (target, schema) = (&self.target, literal(&self.target.schema));
+        let plan = session.query(&sql!("EXPLAIN CREATE TABLE {} AS SELECT 1", target.table("_maniac_probe")))?;
+        let is_inlined = plan.iter().flatten().flatten().any(|text| text.contains("INLINE_DATA"));
+        let tables = session.query(&sql!(
+            "SELECT scope_entry[length({schema}) + 2:] FROM {}() WHERE option_name = 'data_inlining_row_limit' \
+             AND scope = 'TABLE' AND value <> '0' AND starts_with(lower(scope_entry), lower({schema}) || '.')",
+            target.function("options")
+        ))?;
+        let tables = tables.iter().flatten().flatten().map(|table| sql!(", table_name => {}", literal(table)));
+        for table in tables.chain(is_inlined.then(Sql::default)) {
+            tracing::warn!("setting data_inlining_row_limit to 0, because the lake's own limit would change a value");
+            let set = target.function("set_option");
+            session.run(&sql!("CALL {set}('data_inlining_row_limit', 0, schema => {schema}{table})"))?;
         }
         Ok(())
     }

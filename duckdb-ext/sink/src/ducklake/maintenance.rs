@@ -15,8 +15,8 @@ use super::cold::move_file;
 use super::compaction::{self, Compaction};
 use super::connection::LakeConnection;
 use super::ducklake_1_5::{
-    SchemaPin, altered, flush_drops, hold_for_flush, prepare_rewrite, read_versions, refresh_schema, touch_schema,
-    was_stale, with_retries,
+    altered, flush_drops, hold_for_flush, prepare_rewrite, read_versions, refresh_schema, touch_schema, was_stale,
+    with_retries,
 };
 use super::files::CatalogFiles;
 use super::pins::Pins;
@@ -382,7 +382,6 @@ impl Run<'_> {
         let (version, commit) = (self.version, !self.request.dry_run);
         let renews = drops && commit;
         let rows = with_retries(self.lake, |lake| {
-            let mut pin = SchemaPin::default();
             lake.connection.begin()?;
             let mut hold = None;
             let run = |sql: &Sql| {
@@ -396,7 +395,7 @@ impl Run<'_> {
             let outcome = rows.and_then(|rows| {
                 let rows: Vec<TextRow> = rows.into_iter().flatten().collect();
                 if renews {
-                    touch_schema(lake, &mut pin)?;
+                    touch_schema(lake)?;
                 }
                 if (!rows.is_empty() || renews) && commit {
                     lake.set_commit_message(&format!("{step}, at version {version}"), Some(version))?;
@@ -404,7 +403,7 @@ impl Run<'_> {
                 Ok(rows)
             });
             let ended = lake.connection.end(outcome.is_ok() && commit);
-            Ok((outcome?, ended))
+            Ok((if ended.is_ok() { outcome? } else { outcome.unwrap_or_default() }, ended))
         })?;
         for row in rows {
             let mut row = row.into_iter().map(Option::unwrap_or_default);
@@ -444,7 +443,7 @@ impl Run<'_> {
              row_number() OVER (PARTITION BY epoch(snapshot_time) // 60 ORDER BY snapshot_id DESC) - 1 AS newer \
              FROM {} WHERE snapshot_time <= now() - to_seconds({}) AND {own}) \
              WHERE ({old}) AND snapshot_id < (SELECT id FROM {}())",
-            watermark::history(session, target),
+            watermark::history(target),
             min.as_secs(),
             target.function("current_snapshot")
         ))?;

@@ -6,7 +6,7 @@
 
 use maniac_host::{Session, columns};
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Sql, sql};
 
 use crate::Target;
 
@@ -33,8 +33,8 @@ impl Pins<'_> {
 
     /// Returns the database that holds a lake's catalog, if that has a table of pins.
     pub fn find(session: &Session, target: &Target) -> Option<Sql> {
-        let catalog = target.metadata_database();
-        columns(session, &catalog, "", Pins::TABLE).map(|_| ident(&catalog))
+        let location = target.location.as_ref()?;
+        columns(session, &location.catalog, &location.schema, Pins::TABLE).map(|_| location.prefix())
     }
 
     fn table(&self) -> Sql {

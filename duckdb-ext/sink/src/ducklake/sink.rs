@@ -8,9 +8,7 @@ use maniac_base::Version;
 use super::catalog_writer::{CatalogWriter, Insertions, insertions};
 use super::compaction::{FILE_BYTES, has_layout, is_by_rowids, order_by};
 use super::connection::LakeConnection;
-use super::ducklake_1_5::{
-    Faults, FlushCheck, SchemaPin, may_round, refresh_schema, repair_misplaced_tables, was_stale,
-};
+use super::ducklake_1_5::{Faults, FlushCheck, may_round, refresh_schema, repair_misplaced_tables, was_stale};
 use super::inlining::{Inlining, changes_need_files, load_needs_files, rows_need_files};
 use super::maintenance::{self, MaintenanceState};
 use super::watermark::{self, Watermark};
@@ -41,7 +39,6 @@ pub struct DuckLakeSink {
     capabilities: Capabilities,
     inlining: Inlining,
     maintenance: MaintenanceState,
-    pin: SchemaPin,
     flushes: FlushCheck,
     shared: SharedTables,
     /// The value of `shared` to restore on rollback.
@@ -53,7 +50,7 @@ impl DuckLakeSink {
     /// Opens the sink. With a `link` it is a lake tier, which never inlines rows because its
     /// batches are few and large.
     pub fn new(connection: Connection, direct_writes: bool, link: Option<Arc<TierLink>>) -> Result<DuckLakeSink> {
-        let inlining = Inlining::new(&connection.session, link.is_none())?;
+        let inlining = Inlining::new(&connection.session, &connection.target, link.is_none())?;
         if link.is_some() && has_schema(&connection)? {
             set_tier_options(&connection)?;
         }
@@ -76,7 +73,6 @@ impl DuckLakeSink {
             },
             inlining,
             maintenance: MaintenanceState::new(link),
-            pin: SchemaPin::default(),
             flushes: FlushCheck::default(),
             shared,
             shared_before: SharedTables::default(),
@@ -99,14 +95,12 @@ impl DuckLakeSink {
         })
     }
 
-    /// Runs DDL with the schema pinned. Any rows that it copies for forks are written to files.
+    /// Runs DDL. Any rows that it copies for forks are written to files.
     fn change<T>(&mut self, change: impl FnOnce(&mut SharedTables, &Connection) -> Result<T>) -> Result<T> {
-        self.pin_schema();
         let (connection, inlines) = (&self.lake.connection, self.inlining.is_on());
         self.inlining.set(&connection.session, inlines && self.shared.forks.tables().is_empty())?;
         let changed = change(&mut self.shared, connection)?;
         self.inlining.set(&connection.session, inlines)?;
-        self.pin_schema();
         Ok(changed)
     }
 
@@ -188,10 +182,6 @@ impl SchemaWriter for DuckLakeSink {
         self.shared.is_overlay(table)
     }
 
-    fn pin_schema(&mut self) {
-        self.pin.hold(&self.lake);
-    }
-
     fn alter(&mut self, step: &Step) -> Result<()> {
         self.change(|shared, connection| shared.alter(connection, step))
     }
@@ -201,13 +191,11 @@ impl SchemaWriter for DuckLakeSink {
     }
 
     fn create_table(&mut self, table: &MirrorTable, _: &Arc<dyn TableScan>) -> Result<()> {
-        self.pin_schema();
         let Connection { session, target, .. } = &self.lake.connection;
         session.run(&target.create_table(table, &[]))?;
         for layout in table.projection.iter().flat_map(|projection| projection.lake_layout()) {
             session.run(&sql!("ALTER TABLE {} {layout}", target.table(&table.name)))?;
         }
-        self.pin_schema();
         Ok(())
     }
 }
@@ -284,7 +272,6 @@ impl Transactional for DuckLakeSink {
             }
             self.shared = std::mem::take(&mut self.shared_before);
         }
-        self.pin.release();
         self.flushes.ended(commit && ended.is_ok());
         ended
     }
@@ -294,11 +281,9 @@ impl Transactional for DuckLakeSink {
     }
 
     fn fence(&mut self, tables: &Tables) -> Result<()> {
-        self.pin_schema();
         let Connection { session, .. } = &self.lake.connection;
         session
             .with_writers_paused(|_| watermark::fence_tables(&self.lake.connection, tables, &self.shared.tables()))?;
-        self.pin_schema();
         Ok(())
     }
 

@@ -31,7 +31,7 @@ use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{STATE_TABLE, Tables};
 use maniac_model::source::Identity;
-use maniac_model::sql::{Sql, ident, literal, sql};
+use maniac_model::sql::{Sql, literal, sql};
 
 /// The author recorded in the mirror's snapshots.
 pub const AUTHOR: &str = "maniac";
@@ -166,7 +166,7 @@ pub fn applied_version(
          (max(TRY_CAST(({info}->>'version') AS BIGINT)) FILTER ({}))::VARCHAR \
          FROM {} WHERE snapshot_id > {since}",
         own_snapshot_filter(target, identity, info),
-        history(session, target),
+        history(target),
     ))?;
     let row = rows.into_iter().next().unwrap_or_default();
     let mut columns = row.into_iter().map(Option::unwrap_or_default);
@@ -187,7 +187,7 @@ pub fn applied_time(session: &Session, target: &Target, identity: &Identity, sta
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let newest = session.value(&sql!(
         "SELECT max(TRY_CAST(({info}->>'time_ms') AS BIGINT))::VARCHAR FROM {} WHERE snapshot_id > {since} AND {}",
-        history(session, target),
+        history(target),
         own_snapshot_filter(target, identity, info),
     ))?;
     Ok(newest.and_then(|time| time.parse().ok()).max(state.committed_ms))
@@ -203,8 +203,7 @@ pub fn snapshot_at_version(
     version: Version,
 ) -> Result<i64> {
     let marked = own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
-    let own =
-        session.value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {} WHERE {marked}", history(session, target)))?;
+    let own = session.value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {} WHERE {marked}", history(target)))?;
     let snapshots = [own.and_then(|own| own.parse().ok()), Some(current_snapshot(session, target)?)];
     state::check_owner(session, target, owner)?;
     for snapshot in snapshots.into_iter().flatten() {
@@ -219,29 +218,18 @@ pub fn snapshot_at_version(
 /// Returns a relation of the lake's snapshots with `snapshot_id`, `snapshot_time` and
 /// `commit_extra_info`.
 ///
-/// It reads the catalog's tables, unless the catalog is attached under a custom name. The fallback,
-/// `snapshots()`, always reads all snapshots, which takes four seconds for 300,000.
-pub fn history(session: &Session, target: &Target) -> Sql {
-    let Some(catalog) = metadata(session, target) else { return sql!("{}()", target.function("snapshots")) };
+/// It reads the catalog's tables, because `snapshots()` always reads all snapshots.
+pub fn history(target: &Target) -> Sql {
+    let catalog = target.metadata();
     sql!(
         "(SELECT snapshot_id, snapshot_time::TIMESTAMPTZ AS snapshot_time, commit_extra_info \
          FROM {catalog}.ducklake_snapshot LEFT JOIN {catalog}.ducklake_snapshot_changes USING (snapshot_id))"
     )
 }
 
-/// Returns the database that contains the catalog's tables, if they are readable. DuckDB does not
-/// list them, so this runs a probe query.
-pub fn metadata(session: &Session, target: &Target) -> Option<Sql> {
-    let catalog = ident(&target.metadata_database());
-    session
-        .query(&sql!("SELECT commit_extra_info FROM {catalog}.ducklake_snapshot_changes LIMIT 0"))
-        .ok()
-        .map(|_| catalog)
-}
-
 /// Returns the lake's newest snapshot if its `extra_info` equals `extra`.
 pub fn newest_with_extra_info(Connection { session, target, .. }: &Connection, extra: &str) -> Option<i64> {
-    let (changes, extra) = (sql!("{}.ducklake_snapshot_changes", metadata(session, target)?), literal(extra));
+    let (changes, extra) = (sql!("{}.ducklake_snapshot_changes", target.metadata()), literal(extra));
     let newest = session.value(&sql!(
         "SELECT snapshot_id::VARCHAR FROM {changes} WHERE snapshot_id = (SELECT max(snapshot_id) FROM {changes}) \
          AND commit_extra_info = {extra}"

@@ -95,11 +95,9 @@ pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
 pub fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
     let table = writer.connection().target.table(VIEWS_TABLE);
     if has_later_columns(&writer.connection().session, &writer.connection().target) == Some(false) {
-        writer.pin_schema();
         for column in LATER_COLUMNS {
             writer.connection().session.run(&sql!("ALTER TABLE {table} ADD COLUMN {column}"))?;
         }
-        writer.pin_schema();
     }
     let session = &writer.connection().session;
     session.run(&sql!("DELETE FROM {table}"))?;

@@ -107,10 +107,8 @@ impl MaterializedViews {
     /// Fails if the table of view definitions cannot be created.
     pub fn add(&mut self, writer: &mut dyn RowWriter, request: &ViewRequest<'_>, plan: ViewPlan) -> Result<()> {
         if !catalog::has_catalog(writer.connection()) {
-            writer.pin_schema();
             let Connection { session, target, .. } = writer.connection();
             catalog::create(session, target)?;
-            writer.pin_schema();
         }
         let known = self.list.iter().position(|view| view.is_named(request.name));
         let mut view = known.map_or_else(|| View::new(request.name), |index| self.list.remove(index));

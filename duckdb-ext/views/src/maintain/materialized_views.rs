@@ -112,7 +112,6 @@ impl MaterializedViews {
             return Ok(());
         }
         catalog::create(&writer.connection().session, &writer.connection().target)?;
-        writer.pin_schema();
         if *self.resolver.renames != Renames::default() {
             self.resolver.renames.write(writer)?;
         }

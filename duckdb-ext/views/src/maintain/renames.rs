@@ -24,8 +24,7 @@ impl Renames {
     }
 
     pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
-        writer.pin_schema();
-        state::write_document(writer.connection(), RENAMES_TABLE, self).map(|()| writer.pin_schema())
+        state::write_document(writer.connection(), RENAMES_TABLE, self)
     }
 
     /// Records a rename, and returns true if the map changed. `is_read` is true if a view reads the

@@ -233,7 +233,6 @@ impl View {
         if self.backing_table.is_empty() {
             return Ok(());
         }
-        writer.pin_schema();
         let steps = self.stored_steps.iter().rev().map(|step| (&step.name, &step.table));
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
             if is_table(writer.connection(), table) {
@@ -245,7 +244,6 @@ impl View {
                 session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
             }
         }
-        writer.pin_schema();
         (self.backing_table, self.stored_steps) = Default::default();
         Ok(())
     }
@@ -297,14 +295,12 @@ impl View {
                 plan.output(&self.name, target).unwrap_or_default()
             ))?;
         }
-        writer.pin_schema();
         Ok(())
     }
 
     /// Renames a live view. Hidden steps keep their names.
     pub fn rename(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<()> {
         let Some(plan) = &self.plan else { return Ok(()) };
-        writer.pin_schema();
         let Connection { session, target, .. } = writer.connection();
         let (backing_table, stores_rows) = (plan.backing_table(name, target), self.stores_rows());
         if let Some(step) = self.steps.first_mut().filter(|_| plan.graph.is_none()) {
@@ -322,7 +318,6 @@ impl View {
             session.run(&sql!("DROP VIEW {}", target.table(&self.name)))?;
             session.run(&sql!("CREATE VIEW {} AS {output}", target.table(name)))?;
         }
-        writer.pin_schema();
         (self.name, self.backing_table) = (name.to_string(), backing_table);
         Ok(())
     }

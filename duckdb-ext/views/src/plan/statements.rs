@@ -60,6 +60,11 @@ impl Statements<'_> {
                 sql!("CREATE TABLE {backing_table} ({})", aggregation.definition(target)),
                 sql!("INSERT INTO {backing_table} {query}{order}"),
             ],
+            // A lake must keep its schema cached during a DDL statement, so that statement is short.
+            _ if target.lake => vec![
+                sql!("CREATE TABLE {backing_table} AS FROM ({query}) LIMIT 0"),
+                sql!("INSERT INTO {backing_table} {query}{order}"),
+            ],
             _ => vec![sql!("CREATE TABLE {backing_table} AS {query}{order}")],
         };
         if let Some(output) = plan.output(self.name, target) {

@@ -88,7 +88,7 @@ impl Executor for Fixture {
 }
 
 fn target(lake: bool) -> Target {
-    Target { catalog: "db".into(), schema: "shop".into(), lake, has_lake: lake }
+    Target { catalog: "db".into(), schema: "shop".into(), lake, has_lake: lake, location: None }
 }
 
 #[test]

@@ -13,9 +13,9 @@
 use std::time::Duration;
 
 use crate::ducklake::connection::LakeConnection;
-use crate::ducklake::watermark;
+use maniac_base::Kind;
 use maniac_host::Hold;
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{Sql, literal, literals, sql};
 
@@ -53,13 +53,14 @@ pub fn with_retries<T>(
     outcome
 }
 
-/// Blocks DuckDB's workers, if a spare connection is available. Call it before each statement that
+/// Blocks DuckDB's workers. Call it before each statement that
 /// flushes inlined rows of several schema versions.
 pub fn hold_for_flush(lake: &LakeConnection, hold: &mut Option<Hold>) -> Result<()> {
     drop(hold.take_if(|hold| hold.remaining() < MAX_HOLD * 2 / 3));
     if hold.is_none() && lake.faults.unsafe_compactions {
-        let session = lake.connection.session.another();
-        *hold = session.map(|session| Hold::begin(Box::new(session), WORKER_TIMEOUT, MAX_HOLD)).transpose()?;
+        let busy = || Error::with_kind(Kind::Busy, "a flush needs a second connection, and all are in use");
+        *hold =
+            Some(Hold::begin(Box::new(lake.connection.session.another().ok_or_else(busy)?), WORKER_TIMEOUT, MAX_HOLD)?);
     }
     Ok(())
 }
@@ -68,9 +69,10 @@ pub fn hold_for_flush(lake: &LakeConnection, hold: &mut Option<Hold>) -> Result<
 /// skipped, because loading one reads all tables of the lake. A flush clears the cache.
 pub fn read_versions(lake: &LakeConnection, tables: &[String]) -> Result<()> {
     let (session, target) = (&lake.connection.session, &lake.connection.target);
-    let Some(catalog) = watermark::metadata(session, target).filter(|_| lake.faults.unsafe_compactions) else {
+    if !lake.faults.unsafe_compactions {
         return Ok(());
-    };
+    }
+    let catalog = target.metadata();
     let snapshots = session.query(&sql!(
         "WITH live AS (SELECT table_id FROM {catalog}.ducklake_table AS t JOIN {catalog}.ducklake_schema AS s \
          USING (schema_id) WHERE t.end_snapshot IS NULL AND lower(s.schema_name) = lower({}) \

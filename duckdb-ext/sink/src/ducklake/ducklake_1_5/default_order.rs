@@ -7,11 +7,11 @@ use maniac_base::Kind;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
 
-/// Fails if the global `default_order` is descending. The check is skipped under
-/// `lock_configuration`, where the session's own value cannot be reset.
+/// Fails if the global `default_order` is descending.
 pub fn check_default_order(session: &Session) -> Result<()> {
-    if session.run("RESET SESSION default_order").is_err() {
-        return Ok(());
+    if let Err(error) = session.run("RESET SESSION default_order") {
+        // This error says how to exempt the setting from `lock_configuration`.
+        return session.set("default_order", "'ASC'").and(Err(error));
     }
     let global = session.value("SELECT upper(current_setting('default_order'))");
     session.set("default_order", "'ASC'")?;

@@ -15,7 +15,7 @@ use maniac_base::Version;
 
 use super::{refresh_schema, repair_misplaced_tables, was_stale};
 use crate::ducklake::connection::LakeConnection;
-use crate::ducklake::watermark::{self, AUTHOR};
+use crate::ducklake::watermark::AUTHOR;
 use crate::{Connection, Drift};
 use maniac_model::error::Result;
 use maniac_model::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE, Tables};
@@ -86,7 +86,7 @@ impl FlushCheck {
 /// snapshot.
 fn flushed(Connection { session, target, .. }: &Connection, seen: Option<i64>) -> Result<(Vec<String>, Option<i64>)> {
     // The check is too expensive without access to the catalog's tables.
-    let Some(catalog) = watermark::metadata(session, target) else { return Ok((Vec::new(), None)) };
+    let catalog = target.metadata();
     let seen = seen.unwrap_or(-1);
     let rows = session.query(&sql!(
         "SELECT max(snapshot_id)::VARCHAR, string_agg(changes_made, ',') \

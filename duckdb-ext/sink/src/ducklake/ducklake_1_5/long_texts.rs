@@ -6,15 +6,12 @@
 //! therefore delete the statistics of such a column before inserting.
 
 use crate::Connection;
-use crate::ducklake::watermark;
 use maniac_model::error::Result;
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, literal, sql};
 
 /// Tracks the columns whose statistics have no bounds.
 #[derive(Default)]
 pub struct UnknownBounds {
-    /// The database that contains the catalog's tables.
-    catalog: Option<Sql>,
     /// A hash of those columns at the last check. Most are not text columns of this mirror and are
     /// never removed, so the hash avoids examining them again.
     seen: Option<String>,
@@ -24,8 +21,7 @@ impl UnknownBounds {
     /// Deletes the statistics of the mirror's unbounded text columns. Returns true if there were
     /// any.
     pub fn remove(&mut self, Connection { session, target, .. }: &Connection) -> Result<bool> {
-        self.catalog = self.catalog.take().or_else(|| watermark::metadata(session, target));
-        let Some(catalog) = &self.catalog else { return Ok(false) };
+        let catalog = target.metadata();
         let unknown = sql!("FROM {catalog}.ducklake_table_column_stats WHERE min_value IS NULL AND max_value IS NULL");
         let seen = session.value(&sql!("SELECT sum(hash(table_id * 65536 + column_id))::VARCHAR {unknown}"))?;
         if seen == self.seen {

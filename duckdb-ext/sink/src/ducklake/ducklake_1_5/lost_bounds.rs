@@ -9,7 +9,6 @@
 //! NULLs before a rewrite. The per-file statistics, which queries use for pruning, are kept.
 
 use crate::ducklake::connection::LakeConnection;
-use crate::ducklake::watermark;
 use maniac_model::error::Result;
 use maniac_model::sql::{literal, sql};
 
@@ -20,11 +19,7 @@ pub fn prepare_rewrite(lake: &LakeConnection, table: &str, dry_run: bool) -> Res
     if !lake.faults.loses_bounds {
         return Ok(true);
     }
-    let Some(catalog) = watermark::metadata(session, target) else {
-        let table = target.table(table);
-        let whole = sql!("SELECT count(*) FROM {table} WHERE COLUMNS(*) IS NOT NULL");
-        return Ok(session.value(&sql!("SELECT 'no NULL' FROM {table} HAVING count(*) = ({whole})"))?.is_some());
-    };
+    let catalog = target.metadata();
     if !dry_run {
         session.run(&sql!(
             "DELETE FROM {catalog}.ducklake_table_column_stats WHERE ifnull(contains_null::BOOLEAN, true) AND table_id IN \

@@ -40,7 +40,7 @@ pub fn repair_misplaced_tables(lake: &mut LakeConnection, since: i64) -> Result<
 
 fn try_repair(lake: &LakeConnection, since: i64) -> Result<bool> {
     let (session, target) = (&lake.connection.session, &lake.connection.target);
-    let Some(catalog) = watermark::metadata(session, target) else { return Ok(false) };
+    let catalog = target.metadata();
     let own = sql!(
         "(SELECT schema_id FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL \
          AND lower(schema_name) = lower({}))",

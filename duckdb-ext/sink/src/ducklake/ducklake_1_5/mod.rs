@@ -4,7 +4,7 @@
 //! github.com/duckdb/ducklake unless noted. Tests are in `sql-tests/`.
 //!
 //! Remove these when DuckDB 1.5 is no longer supported:
-//! - `schema_pin`: a transaction uses a freed schema (issue 1248, fixed by 9bf5e070).
+//! - `crate::schema_pin`: a transaction uses a freed schema (issue 1248, fixed by 9bf5e070).
 //! - `misplaced_tables`: the same bug puts a table into another schema.
 //! - `long_fractions`: an inlined DOUBLE is rounded twice (duckdb issue 22837, `slt/lake/doubles`).
 //! - `Faults::forgets_alterations`: a rename loses earlier alterations (issue 1332, fixed by pull
@@ -31,24 +31,21 @@
 
 mod compaction;
 mod default_order;
-mod faults;
 mod flush_check;
 mod long_fractions;
 mod long_texts;
 mod lost_bounds;
 mod misplaced_tables;
 mod placeholders;
-mod schema_pin;
 mod schema_refresh;
 
+pub use crate::faults::Faults;
 pub use compaction::{hold_for_flush, read_versions, with_retries};
 pub use default_order::check_default_order;
-pub use faults::Faults;
 pub use flush_check::FlushCheck;
 pub use long_fractions::{is_rounded, may_round, rounded_columns, rounded_conditions};
 pub use long_texts::UnknownBounds;
 pub use lost_bounds::prepare_rewrite;
 pub use misplaced_tables::repair_misplaced_tables;
 pub use placeholders::{has_placeholder, placeholder_conditions};
-pub use schema_pin::SchemaPin;
 pub use schema_refresh::{altered, flush_drops, refresh_schema, touch_schema, was_stale};

@@ -23,7 +23,7 @@ use std::collections::HashSet;
 
 use maniac_base::Version;
 
-use super::SchemaPin;
+use crate::SchemaPin;
 use crate::ducklake::connection::LakeConnection;
 use crate::ducklake::watermark;
 use maniac_model::error::{DatabaseCause, Error, Result};
@@ -49,12 +49,14 @@ pub fn refresh_schema(lake: &mut LakeConnection, version: Version) -> Result<()>
     if refresh_directly(lake, &description, version) {
         return Ok(());
     }
-    let mut pin = SchemaPin::default();
-    lake.transaction(|lake| {
-        lake.check_owner()?;
-        touch_schema(lake, &mut pin)?;
-        lake.set_commit_message(&description, Some(version))
-    })?;
+    let mut refresh = || {
+        lake.transaction(|lake| {
+            lake.check_owner()?;
+            touch_schema(lake)?;
+            lake.set_commit_message(&description, Some(version))
+        })
+    };
+    SchemaPin::retry(&mut refresh)?;
     if lake.applied.has_other_writers() {
         lake.direct.back_off();
     }
@@ -81,21 +83,20 @@ fn refresh_directly(lake: &mut LakeConnection, description: &str, version: Versi
 }
 
 /// Makes the current transaction increment the schema version.
-pub fn touch_schema(lake: &LakeConnection, pin: &mut SchemaPin) -> Result<()> {
-    pin.hold(lake);
+pub fn touch_schema(lake: &LakeConnection) -> Result<()> {
     // The state table has no comment, so this statement changes nothing.
     let table = lake.connection.target.table(STATE_TABLE);
     lake.connection.session.run(&sql!("COMMENT ON TABLE {table} IS NULL"))?;
-    pin.hold(lake);
     Ok(())
 }
 
 /// Returns the tables with more than one inlined data table. A flush drops the outdated ones.
 pub fn altered(lake: &LakeConnection) -> Result<HashSet<String>> {
     let (session, target) = (&lake.connection.session, &lake.connection.target);
-    let Some(catalog) = watermark::metadata(session, target).filter(|_| lake.faults.drops_read_tables) else {
+    if !lake.faults.drops_read_tables {
         return Ok(HashSet::new());
-    };
+    }
+    let catalog = target.metadata();
     let names = session.query(&sql!(
         "SELECT t.table_name FROM {catalog}.ducklake_table AS t JOIN {catalog}.ducklake_schema AS s USING (schema_id) \
          JOIN {catalog}.ducklake_inlined_data_tables AS i USING (table_id) \
@@ -112,7 +113,7 @@ pub fn flush_drops(lake: &LakeConnection, tables: &[String]) -> Result<bool> {
         return Ok(false);
     }
     let (session, target) = (&lake.connection.session, &lake.connection.target);
-    let Some(catalog) = watermark::metadata(session, target) else { return Ok(true) };
+    let catalog = target.metadata();
     let superseded = session.query(&sql!(
         "SELECT holder, (table_id IN (SELECT table_id FROM {catalog}.ducklake_table AS t \
          JOIN {catalog}.ducklake_schema AS s USING (schema_id) WHERE t.end_snapshot IS NULL AND t.table_name IN ({}) \

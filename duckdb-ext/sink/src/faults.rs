@@ -1,6 +1,6 @@
 //! The known DuckLake bugs of each DuckDB version.
 
-/// The first DuckDB version with the fixes listed in `mod.rs`.
+/// The first DuckDB version with the fixes listed in `ducklake/ducklake_1_5/mod.rs`.
 const FIXED_IN: (u32, u32) = (2, 0);
 
 /// The bugs that need workarounds. Unfixed bugs are assumed to affect every version.

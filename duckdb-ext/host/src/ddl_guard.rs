@@ -1,0 +1,106 @@
+//! Brackets each DDL statement of a transaction with a check, and aborts the transaction if it fails.
+
+use std::cell::{Cell, RefCell};
+
+use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
+
+/// The checks around a DDL statement on the session `S`. They return false if the transaction must
+/// be repeated, and fail if a statement of their own does.
+pub trait DdlGuard<S>: Send {
+    /// Prepares for the statement.
+    fn before(&mut self, session: &S) -> Result<bool>;
+    /// Verifies that the preparation has held.
+    fn after(&mut self, session: &S) -> Result<bool>;
+}
+
+/// The guard of a session's current transaction.
+pub(crate) struct GuardSlot<S> {
+    guard: RefCell<Option<Box<dyn DdlGuard<S>>>>,
+    /// Only a rollback is safe, even if the caller ignores the error.
+    is_aborted: Cell<bool>,
+}
+
+impl<S> GuardSlot<S> {
+    pub fn new() -> GuardSlot<S> {
+        GuardSlot { guard: RefCell::new(None), is_aborted: Cell::new(false) }
+    }
+
+    /// Replaces the guard. Fails if the previous one has aborted its transaction.
+    pub fn replace(&self, guard: Option<Box<dyn DdlGuard<S>>>) -> Result<()> {
+        let outcome = self.check("COMMIT");
+        self.is_aborted.set(false);
+        drop(self.guard.replace(guard));
+        outcome
+    }
+
+    /// Fails if the statement may not start.
+    pub fn check(&self, sql: &str) -> Result<()> {
+        if !self.is_aborted.get() || sql == "ROLLBACK" {
+            return Ok(());
+        }
+        Err(Error::Database {
+            class: ErrorClass::Transaction,
+            cause: Some(DatabaseCause::SchemaReloaded),
+            message: "DuckLake reloaded the lake's schema during a schema change, which was rolled back: try again"
+                .into(),
+            statement: "COMMIT".into(),
+        })
+    }
+
+    /// Calls `run`, which executes `sql`.
+    pub fn around<T>(&self, session: &S, sql: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.check(sql)?;
+        let Some(mut guard) = self.guard.borrow_mut().take_if(|_| is_ddl(sql)) else { return run() };
+        let guarded = || {
+            self.is_aborted.set(!guard.before(session)?);
+            let value = self.check(sql).and_then(|()| run())?;
+            let has_held = guard.after(session);
+            self.is_aborted.set(!matches!(has_held, Ok(true)));
+            has_held.and(self.check(sql)).map(|()| value)
+        };
+        let outcome = guarded();
+        self.guard.replace(Some(guard));
+        outcome
+    }
+}
+
+fn is_ddl(sql: &str) -> bool {
+    let mut words = sql.split_whitespace();
+    matches!(words.next(), Some("CREATE" | "ALTER" | "DROP" | "COMMENT"))
+        && !words.take(4).any(|word| matches!(word, "TEMP" | "TEMPORARY") || word.starts_with("temp."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Verdicts(bool, bool);
+
+    impl DdlGuard<()> for Verdicts {
+        fn before(&mut self, (): &()) -> Result<bool> {
+            Ok(self.0)
+        }
+
+        fn after(&mut self, (): &()) -> Result<bool> {
+            Ok(self.1)
+        }
+    }
+
+    #[test]
+    fn after_a_failed_check_only_a_rollback_runs() {
+        let statements = ["CREATE OR REPLACE TEMP TABLE t", "ALTER TABLE t", "INSERT", "COMMIT", "ROLLBACK"];
+        for (before, after, expected) in [(true, true, "01234"), (true, false, "014"), (false, true, "04")] {
+            let (slot, mut executed) = (GuardSlot::new(), String::new());
+            slot.replace(Some(Box::new(Verdicts(before, after)))).unwrap();
+            for (sql, digit) in statements.into_iter().zip('0'..) {
+                let run = || {
+                    executed.push(digit);
+                    Ok(())
+                };
+                assert_eq!(slot.around(&(), sql, run).is_ok(), before && after || "04".contains(digit));
+            }
+            assert_eq!((executed.as_str(), slot.replace(None).is_ok()), (expected, before && after));
+            assert!(slot.check("BEGIN").is_ok());
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Finds the tables of a lake's catalog. See docs/design/102-catalog-location-and-schema-pins.md.
+
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::{Sql, ident, literal, sql};
+
+use crate::faults::Faults;
+
+/// The database and the schema that contain a lake's catalog.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CatalogLocation {
+    /// The name under which DuckLake has attached the database.
+    pub catalog: String,
+    /// The name of the schema.
+    pub schema: String,
+    /// The bugs of the DuckLake that has attached it.
+    pub(crate) faults: Faults,
+}
+
+impl CatalogLocation {
+    /// Asks DuckLake for the location, and verifies it. The session must have no open transaction.
+    pub(crate) fn resolve(session: &Session, lake: &str) -> Result<CatalogLocation> {
+        let faults = Faults::of(&session.value("SELECT version()")?.unwrap_or_default());
+        let settings = sql!("FROM ducklake_settings({})", literal(lake));
+        // No function reports the location, but DuckLake puts it into the message for this time.
+        let probe = sql!("FROM {}.main.t AT (TIMESTAMP => {})", ident(lake), literal("<{METADATA_CATALOG}>"));
+        let named = session.bind(&probe).err().and_then(|error| parse_names(&error.to_string()));
+        let is_named = named.is_some();
+        let (catalog, schema) = match named {
+            Some(names) => names,
+            None => {
+                let is_postgres =
+                    session.value(&sql!("SELECT catalog_type {settings}"))?.as_deref() == Some("postgres");
+                (format!("__ducklake_metadata_{lake}"), if is_postgres { "public" } else { "main" }.to_owned())
+            }
+        };
+        let location = CatalogLocation { catalog, schema, faults };
+        let snapshot = session.value(&sql!("SELECT id::VARCHAR FROM {}.main.current_snapshot()", ident(lake)))?;
+        // The default location may belong to another lake, which has another data path.
+        let verified = session.value(&sql!(
+            "SELECT 'verified' FROM {} WHERE snapshot_id >= {} AND ({is_named} OR (SELECT data_path {settings}) IN \
+             (SELECT value FROM {} WHERE key = 'data_path')) LIMIT 1",
+            location.table("ducklake_snapshot"),
+            Sql::unchecked(snapshot.unwrap_or_default()),
+            location.table("ducklake_metadata"),
+        ));
+        match verified {
+            Ok(Some(_)) => Ok(location),
+            Err(error) if is_named => Err(error),
+            _ => Err(Error::input(format!(
+                "the catalog of the lake {lake} is not in {}, and a mirror must read it: attach the lake without \
+                 METADATA_CATALOG, METADATA_SCHEMA and OVERRIDE_DATA_PATH",
+                location.prefix()
+            ))),
+        }
+    }
+
+    /// Returns the qualified name of the schema.
+    pub fn prefix(&self) -> Sql {
+        sql!("{}.{}", ident(&self.catalog), ident(&self.schema))
+    }
+
+    /// Returns the qualified name of one of the catalog's tables.
+    pub fn table(&self, name: &'static str) -> Sql {
+        sql!("{}.{name}", self.prefix())
+    }
+}
+
+/// Returns the two identifiers of `"<"database"."schema">"`.
+fn parse_names(message: &str) -> Option<(String, String)> {
+    let quoted = message.split_once("\"<\"")?.1.replace("\"\"", "\0");
+    let mut parts = quoted.split('"').map(|part| part.replace('\0', "\""));
+    let [database, dot, schema, end] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
+    (dot == "." && end == ">").then_some((database, schema))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn quoted_names_are_parsed() {
+        let parse = super::parse_names;
+        assert_eq!(parse(r#"format: "<"a.b"."c ""d""">", expected"#), Some(("a.b".into(), "c \"d\"".into())));
+        assert_eq!(parse(r#"format: "<{METADATA_CATALOG}>", expected"#), None);
+    }
+}

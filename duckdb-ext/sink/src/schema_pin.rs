@@ -1,0 +1,96 @@
+//! Keeps DuckLake's cached schema alive during a transaction, or aborts the transaction.
+//!
+//! In DuckLake 1.5.5, a transaction that runs DDL refers to the cached schema without owning it
+//! (design note 024). A second connection therefore binds a statement, which holds the schema until
+//! that connection next runs a query.
+//!
+//! Each load of a schema has a new object id, and enters the cache once. If the id is the same
+//! before the pin and after a DDL statement, both connections have used that one load.
+
+use std::sync::Weak;
+
+use maniac_base::Kind;
+use maniac_host::sessions::{Lease, Sessions};
+use maniac_host::{DdlGuard, Session};
+use maniac_model::error::{DatabaseCause, Error, Result};
+use maniac_model::schema::STATE_TABLE;
+use maniac_model::sql::{Sql, literal, sql};
+
+use crate::target::Target;
+
+const MAX_ATTEMPTS: u32 = 20;
+
+/// Holds the schemas that the DDL statements of one transaction have used.
+pub struct SchemaPin {
+    target: Target,
+    pool: Weak<Sessions>,
+    holder: Option<Lease>,
+    /// The object id of the load that was pinned last.
+    pinned: Option<String>,
+}
+
+impl SchemaPin {
+    /// Guards the transaction that `session` has just begun, if the target needs that.
+    pub fn install(session: &Lease, target: &Target) {
+        if target.location.as_ref().is_some_and(|location| location.faults.frees_schemas) {
+            let pin = SchemaPin { target: target.clone(), pool: session.pool(), holder: None, pinned: None };
+            session.guard_ddl(Box::new(pin));
+        }
+    }
+
+    /// Repeats a transaction that its pin has aborted.
+    ///
+    /// # Errors
+    /// Returns the error of the last attempt.
+    pub fn retry<T>(mut transaction: impl FnMut() -> Result<T>) -> Result<T> {
+        for _ in 1..MAX_ATTEMPTS {
+            match transaction() {
+                Err(error) if error.database_cause() == Some(&DatabaseCause::SchemaReloaded) => {
+                    tracing::info!("repeating a transaction, because DuckLake has reloaded its schema");
+                }
+                outcome => return outcome,
+            }
+        }
+        transaction()
+    }
+
+    /// One schema is enough, because DuckLake loads all schemas together.
+    fn cached_id(&self, session: &Session) -> Result<Option<String>> {
+        let (lake, schema) = (literal(&self.target.catalog), literal(&self.target.schema));
+        session.value(&sql!(
+            "SELECT oid::VARCHAR FROM duckdb_schemas() WHERE database_name = {lake} \
+             AND lower(schema_name) IN ('main', lower({schema})) ORDER BY schema_name <> 'main'"
+        ))
+    }
+}
+
+impl DdlGuard<Session> for SchemaPin {
+    fn before(&mut self, session: &Session) -> Result<bool> {
+        let id = self.cached_id(session)?;
+        if id.is_some() && id == self.pinned {
+            return Ok(true);
+        }
+        let holder = self.holder.take().or_else(|| self.pool.upgrade()?.lease().ok());
+        let busy =
+            || Error::with_kind(Kind::Busy, "a schema change in a lake needs a second connection, and all are in use");
+        let holder = self.holder.insert(holder.ok_or_else(busy)?);
+        let snapshot =
+            session.value(&sql!("SELECT id::VARCHAR FROM {}()", self.target.function("current_snapshot")))?;
+        let (table, snapshot) = (self.target.table(STATE_TABLE), Sql::unchecked(snapshot.unwrap_or_default()));
+        // The schema is pinned even if it lacks the table. The snapshot itself may have expired.
+        let bound = holder.bind(&sql!("DESCRIBE FROM {table} AT (VERSION => {snapshot})"));
+        let is_pinned = bound.err().is_none_or(|error| error.database_cause() == Some(&DatabaseCause::MissingObject));
+        self.pinned = id.filter(|_| is_pinned);
+        Ok(self.pinned.is_some())
+    }
+
+    fn after(&mut self, session: &Session) -> Result<bool> {
+        Ok(self.cached_id(session)? == self.pinned)
+    }
+}
+
+impl Drop for SchemaPin {
+    fn drop(&mut self) {
+        self.holder.iter().for_each(|holder| drop(holder.run("SELECT 1")));
+    }
+}
