@@ -27,7 +27,7 @@ use maniac_model::sql::{Joined, Sql, ident, literals, sql};
 /// The target size of a base file.
 pub const FILE_BYTES: u64 = 256_000_000;
 /// The minimum number of small files for a merge.
-const MANY_FILES: usize = 8;
+pub const MANY_FILES: usize = 8;
 const STAGING_TABLE: &str = "temp.main._maniac_folded";
 
 /// A set of rows to be rewritten into one or a few files.
@@ -122,10 +122,15 @@ pub fn small(files: &[DataFile]) -> Vec<Compaction> {
 
 /// Plans merges of small files within each partition and tier, ignoring their keys.
 pub fn small_files(files: &[DataFile]) -> Vec<Compaction> {
+    small_runs(files.iter()).iter().map(|run| Compaction::of(run)).collect()
+}
+
+/// Returns the groups of small files that are worth merging, within each partition and tier.
+pub fn small_runs<'f>(files: impl Iterator<Item = &'f DataFile>) -> Vec<Vec<&'f DataFile>> {
     let group = |file: &DataFile| (file.is_cold(), file.partition.clone());
-    let mut files: Vec<&DataFile> = files.iter().collect();
+    let mut files: Vec<&DataFile> = files.collect();
     files.sort_by_cached_key(|file| (group(file), Reverse(file.bytes)));
-    files.chunk_by(|one, other| group(one) == group(other)).flat_map(runs).map(Compaction::of).collect()
+    files.chunk_by(|one, other| group(one) == group(other)).flat_map(runs).map(<[_]>::to_vec).collect()
 }
 
 /// Returns the minimum and maximum key, if every file has key statistics.
@@ -153,7 +158,7 @@ fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
 
 /// Finds runs of files that fit into one file. No file exceeds half of its run, so a row is
 /// rewritten only when the size of its file at least doubles.
-fn runs<'f>(files: &'f [&'f DataFile]) -> Vec<&'f [&'f DataFile]> {
+fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
     let (mut runs, mut start) = (Vec::new(), 0);
     while start < files.len() {
         let fitting = files[start..].iter().scan(0, |sum, file| {
@@ -189,10 +194,6 @@ impl Compaction {
     /// Returns the predicate that selects the rows. `name` is the qualified table name.
     fn condition(&self, rules: &TierRules, table: &MirrorTable, name: &Sql) -> Sql {
         let between = |(first, last): (i64, i64)| sql!("{} BETWEEN {first} AND {last}", table.key_list());
-        let is_in = |paths: &[String]| {
-            let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default());
-            sql!("parse_filename(filename) IN ({})", literals(names))
-        };
         match self {
             Compaction::Keys(keys, _) => between(*keys),
             Compaction::Files(paths, keys) => {
@@ -219,24 +220,36 @@ impl Compaction {
     ) -> Result<()> {
         let name = lake.connection.target.table(&table.name);
         let (condition, order) = (self.condition(rules, table, &name), order_by(rules, table));
-        lake.applied.invalidate_snapshot();
-        lake.prepare_inserts()?;
-        lake.transaction(|lake| {
-            lake.check_owner()?;
-            let session = &lake.connection.session;
-            session.run(&sql!("CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"))?;
-            let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;
-            let inserted = session.run(&sql!("INSERT INTO {name} FROM {STAGING_TABLE}{order}"))?;
-            session.run(&sql!("DROP TABLE {STAGING_TABLE}"))?;
-            if deleted != inserted {
-                return Err(Error::source(format!(
-                    "compaction of {} was rolled back: it deleted {deleted} rows but inserted {inserted}",
-                    table.name
-                )));
-            }
-            lake.set_commit_message(&format!("{} folded, at version {version}", table.name), Some(version))
-        })
+        reinsert(lake, &table.name, &condition, &order, version)
     }
+}
+
+/// Returns the predicate that selects the rows of these files.
+pub fn is_in(paths: &[String]) -> Sql {
+    let names = paths.iter().map(|path| path.rsplit('/').next().unwrap_or_default());
+    sql!("parse_filename(filename) IN ({})", literals(names))
+}
+
+/// Deletes the rows that match `condition` and inserts them again, in a new transaction. `order` is
+/// an ORDER BY clause with a leading space, or empty. Inlining must be off.
+pub fn reinsert(lake: &mut LakeConnection, table: &str, condition: &Sql, order: &Sql, version: Version) -> Result<()> {
+    let name = lake.connection.target.table(table);
+    lake.applied.invalidate_snapshot();
+    lake.prepare_inserts()?;
+    lake.transaction(|lake| {
+        lake.check_owner()?;
+        let session = &lake.connection.session;
+        session.run(&sql!("CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"))?;
+        let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;
+        let inserted = session.run(&sql!("INSERT INTO {name} FROM {STAGING_TABLE}{order}"))?;
+        session.run(&sql!("DROP TABLE {STAGING_TABLE}"))?;
+        if deleted != inserted {
+            return Err(Error::source(format!(
+                "compaction of {table} was rolled back: it deleted {deleted} rows but inserted {inserted}"
+            )));
+        }
+        lake.set_commit_message(&format!("{table} folded, at version {version}"), Some(version))
+    })
 }
 
 #[cfg(test)]

@@ -105,7 +105,8 @@ fn key_of(table: &MirrorTable) -> Option<&str> {
     table.key_is_rowid.then(|| table.output_columns()[table.output_key_index()].0)
 }
 
-fn number(row: &TextRow, index: usize) -> Option<i64> {
+/// Returns a column of a row as an integer.
+pub fn number(row: &TextRow, index: usize) -> Option<i64> {
     row[index].as_ref()?.parse().ok()
 }
 

@@ -18,9 +18,11 @@ use super::ducklake_1_5::{
     SchemaPin, altered, flush_drops, hold_for_flush, prepare_rewrite, read_versions, refresh_schema, touch_schema,
     was_stale, with_retries,
 };
+use super::expiry::Expiry;
 use super::files::CatalogFiles;
+use super::inlining::Inlining;
 use super::pins::Pins;
-use super::watermark;
+use super::table_files::{Rewrite, TableFiles};
 use crate::tiered::{DataFile, TierLink, TierRules};
 use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport};
 use maniac_host::TextRow;
@@ -29,21 +31,16 @@ use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABL
 use maniac_model::source::{Commit, now_ms};
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
-/// Snapshots older than this are thinned out to one per minute.
-const KEEP_ALL_FOR: Duration = Duration::from_secs(60 * 60);
+/// The most snapshots to expire in one statement, which lists them.
+const EXPIRED_TOGETHER: usize = 50_000;
 /// Unreferenced files are kept this long for queries that are still running.
 const GRACE: Duration = Duration::from_secs(10 * 60);
 /// The share of deleted rows at which a file is rewritten.
 const DELETED_SHARE: f64 = 0.25;
-/// This many files without deletions trigger a merge. This many files with deletions trigger a full
-/// rewrite of a small table.
-const MANY_FILES: u64 = 8;
 /// The most tables to flush in one transaction.
 const FLUSHED_TOGETHER: usize = 100;
 /// The metadata tables of every mirror.
 const OWN_TABLES: [&str; 3] = [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE];
-/// The size in bytes up to which a table may be rewritten in full.
-const SMALL_TABLE: u64 = 64 << 20;
 
 /// Tracks pending maintenance work.
 pub struct MaintenanceState {
@@ -51,13 +48,15 @@ pub struct MaintenanceState {
     pub is_due: bool,
     /// The mirror names of the tables that may have inlined rows or deletions.
     inlined: HashSet<String>,
+    /// The progress of thinning snapshots.
+    pub expiry: Expiry,
     /// Present if the lake belongs to a tiered mirror.
     pub link: Option<Arc<TierLink>>,
 }
 
 impl MaintenanceState {
     pub fn new(link: Option<Arc<TierLink>>) -> MaintenanceState {
-        MaintenanceState { is_due: true, inlined: HashSet::new(), link }
+        MaintenanceState { is_due: true, inlined: HashSet::new(), expiry: Expiry::default(), link }
     }
 
     /// Returns all steps if batches were applied, and otherwise only the time-based steps.
@@ -96,6 +95,7 @@ impl MaintenanceState {
 pub fn run(
     lake: &mut LakeConnection,
     maintenance: &mut MaintenanceState,
+    inlining: &mut Inlining,
     request: &MaintenanceRequest,
     keep: Duration,
     (tables, views): (&Tables, &[String]),
@@ -108,9 +108,20 @@ pub fn run(
         lake.persist_watermark(version, compacts)?;
     }
     let own = OWN_TABLES.iter().map(|table| table.to_string()).chain(views.iter().cloned()).collect();
-    let MaintenanceState { inlined, link, .. } = maintenance;
-    let mut run =
-        Run { lake, inlined, link: link.as_deref(), request, keep, tables, own, version, reports: Vec::new() };
+    let MaintenanceState { inlined, expiry, link, .. } = maintenance;
+    let mut run = Run {
+        lake,
+        inlining,
+        inlined,
+        expiry,
+        link: link.as_deref(),
+        request,
+        keep,
+        tables,
+        own,
+        version,
+        reports: Vec::new(),
+    };
     let outcome = run.steps();
     let reports = run.reports;
     for StepReport { step, name, count, unit } in reports.iter().filter(|_| !request.dry_run) {
@@ -131,6 +142,8 @@ pub fn run(
 struct Run<'r> {
     lake: &'r mut LakeConnection,
     inlined: &'r mut HashSet<String>,
+    inlining: &'r mut Inlining,
+    expiry: &'r mut Expiry,
     link: Option<&'r TierLink>,
     request: &'r MaintenanceRequest,
     keep: Duration,
@@ -237,9 +250,11 @@ impl Run<'_> {
             self.flush()?;
         }
         for (table, files) in self.compact_tiered(MaintenanceStep::Rewrite)? {
-            let whole = files.deletions >= MANY_FILES && files.bytes <= SMALL_TABLE;
-            if files.deletions > 0 && prepare_rewrite(self.lake, &table, self.request.dry_run)? {
-                let share = if whole { 0.0 } else { self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio) };
+            let Rewrite { threshold, by_name } =
+                files.rewrite(self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio));
+            if let Some(share) = threshold
+                && prepare_rewrite(self.lake, &table, self.request.dry_run)?
+            {
                 let sql = sql!(
                     "SELECT table_name::VARCHAR, files_processed::VARCHAR FROM \
                      ducklake_rewrite_data_files({}, {}, schema => {}, delete_threshold => {share})",
@@ -249,16 +264,31 @@ impl Run<'_> {
                 );
                 self.compact(MaintenanceStep::Rewrite, &[sql], "files", false)?;
             }
+            by_name.iter().try_for_each(|paths| self.rewrite_by_name(&table, paths))?;
         }
+        Ok(())
+    }
+
+    fn rewrite_by_name(&mut self, table: &str, paths: &[String]) -> Result<()> {
+        if !self.request.dry_run {
+            // An option of the lake may inline the rows in spite of the session's setting.
+            self.inlined.insert(table.to_string());
+            self.inlining.set(&self.lake.connection.session, false)?;
+            let outcome =
+                compaction::reinsert(self.lake, table, &compaction::is_in(paths), &Sql::default(), self.version);
+            outcome.and(self.inlining.set(&self.lake.connection.session, true))?;
+        }
+        let (step, name) = (MaintenanceStep::Rewrite, table.to_string());
+        self.reports.push(StepReport { step, name, count: paths.len() as u64, unit: "files" });
         Ok(())
     }
 
     fn merge(&mut self) -> Result<()> {
         for (table, files) in self.compact_tiered(MaintenanceStep::Merge)? {
-            if files.all - files.deletions.min(files.all) >= MANY_FILES {
+            if let Some(bytes) = files.merge_below() {
                 let sql = sql!(
                     "SELECT table_name::VARCHAR, files_processed::VARCHAR \
-                     FROM ducklake_merge_adjacent_files({}, {}, schema => {})",
+                     FROM ducklake_merge_adjacent_files({}, {}, schema => {}, max_file_size => {bytes})",
                     self.lake_name(),
                     literal(&table),
                     self.schema_name()
@@ -270,8 +300,8 @@ impl Run<'_> {
     }
 
     /// Runs targeted compaction on the tables that support it. Returns the remaining tables, which
-    /// DuckLake must compact, with their file counts.
-    fn compact_tiered(&mut self, step: MaintenanceStep) -> Result<Vec<(String, FileCounts)>> {
+    /// DuckLake must compact, with their files.
+    fn compact_tiered(&mut self, step: MaintenanceStep) -> Result<Vec<(String, TableFiles)>> {
         let mut catalog_files = self.link.map(|link| self.catalog_files(link)).transpose()?.unwrap_or_default();
         let mut left = Vec::new();
         for table in self.tables.iter() {
@@ -292,7 +322,11 @@ impl Run<'_> {
         }
         left.extend(self.own.iter().cloned());
         read_versions(self.lake, &left)?;
-        left.into_iter().map(|table| self.files_of(&table).map(|files| (table, files))).collect()
+        let mut files = TableFiles::read(&self.lake.connection)?;
+        Ok(left
+            .into_iter()
+            .filter_map(|table| files.remove(&table.to_ascii_lowercase()).map(|files| (table, files)))
+            .collect())
     }
 
     fn move_old(&mut self) -> Result<()> {
@@ -326,17 +360,22 @@ impl Run<'_> {
     }
 
     fn expire(&mut self) -> Result<()> {
-        let mut old = self.old_snapshots()?;
         let in_use = self.link.map(TierLink::snapshots_in_use).unwrap_or_default();
-        old.retain(|snapshot| !in_use.contains(snapshot));
-        if !old.is_empty() {
+        let (old, progress) =
+            self.expiry.plan(&self.lake.connection, self.keep, self.request.older_than, |id| in_use.contains(&id))?;
+        for part in old.chunks(EXPIRED_TOGETHER) {
             self.lake.connection.session.query(&sql!(
                 "SELECT snapshot_id::VARCHAR \
                  FROM ducklake_expire_snapshots({}, versions => [{}], dry_run => {})",
                 self.lake_name(),
-                old.iter().joined(", "),
+                part.iter().joined(", "),
                 self.request.dry_run
             ))?;
+        }
+        if !self.request.dry_run {
+            *self.expiry = progress;
+        }
+        if !old.is_empty() {
             self.report(MaintenanceStep::Expire, old.len(), "snapshots");
         }
         Ok(())
@@ -398,7 +437,9 @@ impl Run<'_> {
                 if renews {
                     touch_schema(lake, &mut pin)?;
                 }
-                if (!rows.is_empty() || renews) && commit {
+                // A flush of deletions alone returns no rows. Without a label its snapshot would
+                // never expire.
+                if commit {
                     lake.set_commit_message(&format!("{step}, at version {version}"), Some(version))?;
                 }
                 Ok(rows)
@@ -412,43 +453,6 @@ impl Run<'_> {
             self.reports.push(StepReport { step, name, count: count.parse().unwrap_or(0), unit });
         }
         Ok(())
-    }
-
-    fn files_of(&self, table: &str) -> Result<FileCounts> {
-        let rows = self.lake.connection.session.query(&sql!(
-            "SELECT count(*)::VARCHAR, count(delete_file)::VARCHAR, ifnull(sum(data_file_size_bytes), 0)::VARCHAR \
-             FROM ducklake_list_files({}, {}, schema => {})",
-            self.lake_name(),
-            literal(table),
-            self.schema_name()
-        ))?;
-        let row = rows.into_iter().next().unwrap_or_default();
-        let mut numbers = row.into_iter().map(|number| number.and_then(|number| number.parse().ok()).unwrap_or(0));
-        let mut next = || numbers.next().unwrap_or(0);
-        Ok(FileCounts { all: next(), deletions: next(), bytes: next() })
-    }
-
-    /// Returns the mirror's snapshots that may expire. The lake's newest snapshot never does.
-    fn old_snapshots(&self) -> Result<Vec<i64>> {
-        let Connection { session, target, branch, .. } = &self.lake.connection;
-        let own = watermark::own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
-        let keep = self.keep;
-        let (min, old) = match self.request.older_than {
-            Some(age) => (age, Sql::new("true")),
-            None => (keep.min(KEEP_ALL_FOR), sql!("newer > 0 OR age >= {}", keep.as_secs())),
-        };
-        // `newer` counts the mirror's later snapshots in the same minute. It is computed only for
-        // old snapshots, which are few.
-        let rows = session.query(&sql!(
-            "SELECT snapshot_id::VARCHAR FROM (SELECT snapshot_id, epoch(now()) - epoch(snapshot_time) AS age, \
-             row_number() OVER (PARTITION BY epoch(snapshot_time) // 60 ORDER BY snapshot_id DESC) - 1 AS newer \
-             FROM {} WHERE snapshot_time <= now() - to_seconds({}) AND {own}) \
-             WHERE ({old}) AND snapshot_id < (SELECT id FROM {}())",
-            watermark::history(session, target),
-            min.as_secs(),
-            target.function("current_snapshot")
-        ))?;
-        Ok(rows.into_iter().flatten().flatten().filter_map(|id| id.parse::<i64>().ok()).collect())
     }
 }
 
@@ -471,11 +475,4 @@ fn plan_compactions(
         (true, false) => Some(compaction::dirty_files(files, ratio)),
         (false, _) => Some(compaction::small_files(files)),
     }
-}
-
-struct FileCounts {
-    all: u64,
-    /// The number of files with deleted rows.
-    deletions: u64,
-    bytes: u64,
 }

@@ -6,6 +6,8 @@
 //!     inlining          chooses between inlined rows and files
 //!   maintenance         flush, rewrite, merge, move, expire, clean
 //!     compaction, cold  compact and move the files of a tiered mirror, listed by files
+//!     table_files       chooses the files of other tables to compact
+//!     expiry            chooses the snapshots that expire
 //!     pins              keeps the files that Iceberg snapshots need
 //!   connection          runs transactions and labels their snapshots
 //!   watermark           derives the applied version from those labels
@@ -19,11 +21,13 @@ mod column_stats;
 mod compaction;
 mod connection;
 mod ducklake_1_5;
+mod expiry;
 mod files;
 mod inlining;
 mod maintenance;
 mod pins;
 mod sink;
+mod table_files;
 mod watermark;
 
 pub use files::CatalogFiles;

@@ -366,6 +366,7 @@ impl Sink for DuckLakeSink {
 
     fn reload(&mut self, tables: &Tables) -> Result<()> {
         self.maintenance.track_all(tables);
+        self.maintenance.expiry = Default::default();
         self.shared.read(&self.lake.connection)
     }
 
@@ -451,7 +452,15 @@ impl Maintain for DuckLakeSink {
         for overlay in tables.iter().filter(|table| self.shared.is_overlay(&table.name)) {
             stored.take(&overlay.source);
         }
-        maintenance::run(&mut self.lake, &mut self.maintenance, request, keep, (&stored, &others), version)
+        maintenance::run(
+            &mut self.lake,
+            &mut self.maintenance,
+            &mut self.inlining,
+            request,
+            keep,
+            (&stored, &others),
+            version,
+        )
     }
 
     fn has_pending_watermark(&self) -> bool {

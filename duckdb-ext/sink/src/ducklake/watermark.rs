@@ -38,6 +38,8 @@ pub const AUTHOR: &str = "maniac";
 
 /// The interval at which batches refresh an open state row.
 const ROW_PERIOD: Duration = Duration::from_secs(30);
+/// A search for the mirror's newest snapshot begins with this many of the lake's.
+const RECENT_SNAPSHOTS: i64 = 100;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 enum RowState {
@@ -203,9 +205,16 @@ pub fn snapshot_at_version(
     version: Version,
 ) -> Result<i64> {
     let marked = own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)");
-    let own =
-        session.value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {} WHERE {marked}", history(session, target)))?;
-    let snapshots = [own.and_then(|own| own.parse().ok()), Some(current_snapshot(session, target)?)];
+    let (history, current) = (history(session, target), current_snapshot(session, target)?);
+    let newest_from = |first: i64| {
+        session
+            .value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {history} WHERE snapshot_id >= {first} AND {marked}"))
+    };
+    let own = match newest_from(current - RECENT_SNAPSHOTS)? {
+        None => newest_from(0)?,
+        own => own,
+    };
+    let snapshots = [own.and_then(|own| own.parse().ok()), Some(current)];
     state::check_owner(session, target, owner)?;
     for snapshot in snapshots.into_iter().flatten() {
         let query = sql!("SELECT version::VARCHAR FROM {} AT (VERSION => {snapshot})", target.table(STATE_TABLE));
@@ -279,7 +288,8 @@ pub fn fence_tables(Connection { session, target, .. }: &Connection, tables: &Ta
     Ok(())
 }
 
-fn current_snapshot(session: &Session, target: &Target) -> Result<i64> {
+/// Returns the snapshot that the session reads.
+pub fn current_snapshot(session: &Session, target: &Target) -> Result<i64> {
     let sql = sql!("SELECT id::VARCHAR FROM {}()", target.function("current_snapshot"));
     let id = session.value(&sql)?.and_then(|id| id.parse().ok());
     id.ok_or_else(|| Error::input(format!("the lake {} has no current snapshot", target.catalog)))

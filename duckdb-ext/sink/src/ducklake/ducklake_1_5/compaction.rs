@@ -17,7 +17,7 @@ use crate::ducklake::watermark;
 use maniac_host::Hold;
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
-use maniac_model::sql::{Sql, literal, literals, sql};
+use maniac_model::sql::{Joined, Sql, literal, literals, sql};
 
 /// The maximum number of attempts to commit a compaction.
 const ATTEMPTS: u32 = 3;
@@ -71,16 +71,24 @@ pub fn read_versions(lake: &LakeConnection, tables: &[String]) -> Result<()> {
     let Some(catalog) = watermark::metadata(session, target).filter(|_| lake.faults.unsafe_compactions) else {
         return Ok(());
     };
-    let snapshots = session.query(&sql!(
+    let versions = session.query(&sql!(
         "WITH live AS (SELECT table_id FROM {catalog}.ducklake_table AS t JOIN {catalog}.ducklake_schema AS s \
          USING (schema_id) WHERE t.end_snapshot IS NULL AND lower(s.schema_name) = lower({}) \
          AND t.table_name IN ({})) \
-         SELECT min(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE schema_version IN \
-         (SELECT schema_version FROM {catalog}.ducklake_schema_versions WHERE table_id IN (FROM live) \
-         UNION SELECT schema_version FROM {catalog}.ducklake_inlined_data_tables WHERE table_id IN (FROM live)) \
-         GROUP BY schema_version",
+         SELECT schema_version::VARCHAR FROM {catalog}.ducklake_schema_versions WHERE table_id IN (FROM live) \
+         UNION SELECT schema_version::VARCHAR FROM {catalog}.ducklake_inlined_data_tables WHERE table_id IN (FROM live)",
         literal(&target.schema),
         literals(tables)
+    ))?;
+    let versions: Vec<i64> = versions.into_iter().flatten().flatten().filter_map(|id| id.parse().ok()).collect();
+    if versions.is_empty() {
+        return Ok(());
+    }
+    // With constants the catalog's database skips the snapshots of all other versions.
+    let snapshots = session.query(&sql!(
+        "SELECT min(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE schema_version IN ({}) \
+         GROUP BY schema_version",
+        versions.iter().joined(", ")
     ))?;
     let state = target.table(STATE_TABLE);
     for snapshot in snapshots.into_iter().flatten().flatten().filter_map(|id| id.parse::<i64>().ok()) {

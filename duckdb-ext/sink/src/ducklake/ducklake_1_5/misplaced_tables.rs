@@ -51,7 +51,7 @@ fn try_repair(lake: &LakeConnection, since: i64) -> Result<bool> {
         "SELECT table_id::VARCHAR FROM {catalog}.ducklake_table AS t \
          JOIN {catalog}.ducklake_snapshot_changes AS made ON made.snapshot_id = t.begin_snapshot \
          WHERE (SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL) = '{FORMAT}' \
-         AND t.begin_snapshot > {since} AND t.end_snapshot IS NULL AND t.schema_id <> {own} AND {marked} \
+         AND made.snapshot_id > {since} AND t.end_snapshot IS NULL AND t.schema_id <> {own} AND {marked} \
          AND t.table_name NOT IN (SELECT table_name FROM {catalog}.ducklake_table \
          WHERE end_snapshot IS NULL AND schema_id = {own})"
     ))?;
