@@ -137,6 +137,7 @@ SUITES = {
     "tpc_views": with_ignored(sql("materialized_views::tpc")),
     "tier_times": sql("tier_times::", LONG, CASES=1),
     "tier_readers": sql("tier_readers::", ROUNDS=40),
+    "lake_ageing": sql("lake_ageing::random_", max_scale=4, SCALE=1),
     "lake_flushes": sql("lake_flushes::.*many_shapes", ROUNDS=5),
     "lakes": tests("slt", r".*\/lake\/", STRIDE=9),
 }

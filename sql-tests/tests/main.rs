@@ -42,6 +42,7 @@ mod iceberg;
 mod incremental_blobs;
 mod interrupts;
 mod kill_nine;
+mod lake_ageing;
 mod lake_direct;
 mod lake_fencing;
 mod lake_flushes;

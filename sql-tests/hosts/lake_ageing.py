@@ -1,0 +1,161 @@
+"""What a lake keeps follows the changes, and not the time. libfaketime moves the clock of DuckDB.
+
+MANIAC_SEED selects the changes and their times, and MANIAC_SCALE multiplies the age of the lake.
+"""
+
+import os
+import pathlib
+import random
+import sys
+
+from lake_catalog import DuckDB, open_store
+
+SEED, SCALE = (int(os.environ.get(name, 1)) for name in ("MANIAC_SEED", "MANIAC_SCALE"))
+MINUTE, HOUR, DAY, WEEK = 60, 3600, 86400, 604800
+rng = random.Random(SEED)
+
+
+def parquet_sizes():
+    return [path.stat().st_size for path in pathlib.Path("files").rglob("*.parquet")]
+
+
+class Lake:
+    """A mirror of tables with the given numbers of rows. It is maintained only on request."""
+
+    def __init__(self, **tables):
+        self.app, self.tables, self.age, self.past = open_store(), tables, 0, {}
+        for table, rows in tables.items():
+            self.app.executescript(
+                f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, n INTEGER, note TEXT); "
+                f"WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) "
+                f"INSERT INTO {table} SELECT i, 0, hex(randomblob(50)) FROM s"
+            )
+        self.wait(0)
+        os.environ.update(LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1", FAKETIME_TIMESTAMP_FILE="clock")
+        os.environ.update(FAKETIME_NO_CACHE="1", DONT_FAKE_MONOTONIC="1", NO_FAKE_STAT="1")
+        self.duck = DuckDB("lake.ducklake")
+        self.duck("SET threads = 1; CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)")
+        self.change("")
+
+    def wait(self, seconds):
+        self.age += round(seconds)
+        pathlib.Path("clock.new").write_text(f"+{self.age}\n")
+        os.rename("clock.new", "clock")
+
+    def digest(self, name):
+        sums = "SELECT count(*), CAST(sum(id * (n + unicode(note))) AS BIGINT) FROM "
+        return " UNION ALL ".join(sums + name.format(table) for table in self.tables)
+
+    def change(self, sql):
+        self.app.executescript(f"BEGIN; {sql}; COMMIT")
+        [(version,)] = self.app.execute("SELECT maniac_head()")
+        self.past[version] = self.app.execute(self.digest("{}")).fetchall()
+        self.duck("CALL maniac_wait('shop')")
+
+    def maintain(self, arguments=""):
+        return self.duck(f"CALL maniac_maintain('shop'{arguments})")
+
+    def snapshots(self, condition="true"):
+        return dict(self.duck(f"SELECT snapshot_id, epoch(snapshot_time) FROM lake.snapshots() WHERE {condition}"))
+
+    def files(self, table):
+        return {path for (path,) in self.duck(f"SELECT data_file FROM ducklake_list_files('lake', '{table}', schema => 'shop')")}
+
+    def check(self):
+        """The tables and their snapshots equal SQLite, and every snapshot of the mirror can expire."""
+        labelled = self.duck("SELECT snapshot_id, (commit_extra_info->>'version')::INT AS v FROM lake.snapshots() WHERE v > 0")
+        for snapshot, version in rng.sample(labelled, min(len(labelled), 40)):
+            assert self.duck(self.digest(f"lake.shop.{{}} AT (VERSION => {snapshot})")) == self.past[version], snapshot
+        for table in self.tables:
+            for query in "SELECT count(*) FROM {}", "SELECT * FROM {} WHERE n > 0 ORDER BY id":
+                assert self.duck(query.format(f"lake.shop.{table}")) == self.app.execute(query.format(table)).fetchall()
+        assert list(self.snapshots("commit_extra_info IS NULL")) == [0]
+        assert self.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
+
+
+def thinning():
+    """Exactly the documented snapshots stay, whenever maintenance runs."""
+    lake, made = Lake(t=10), {}
+    now = lambda: lake.duck("SELECT epoch(now())")[0][0]
+
+    def expected(time):
+        kept = {id for id, at in made.items() if time - at < WEEK}
+        for age, period in (10 * MINUTE, MINUTE), (6 * HOUR, HOUR):
+            old = sorted(id for id, at in made.items() if time - at >= age)
+            kept -= set(old) - set({made[id] // period: id for id in old}.values())
+        return kept
+
+    for pause in ([3 * MINUTE] * 6 + [2 * HOUR] * 6 + [2 * DAY] * 6) * SCALE:
+        for _ in range(5):
+            lake.wait(rng.uniform(0, 40))
+            lake.change("INSERT INTO t(n, note) VALUES (1, 'new')")
+        lake.wait(pause * rng.uniform(0.7, 1.3))
+        made |= lake.snapshots("author = 'maniac'")
+        before = now()
+        lake.maintain(", step := 'expire', dry_run := true")
+        lake.maintain(", step := 'expire'")
+        made |= (kept := lake.snapshots("author = 'maniac'"))
+        assert expected(now()) <= set(kept) <= expected(before), (kept, expected(before))
+    lake.check()
+
+
+def levelling():
+    """Snapshots, files and bytes stop growing once the lake is older than its retention."""
+    lake, weeks = Lake(hot=2000, queue=300), [[] for _ in range(4 * SCALE)]
+    for week, sizes in enumerate(weeks):
+        if week == 1:
+            lake.change("ALTER TABLE hot ADD COLUMN added TEXT")
+        for visit in range(6):
+            lake.wait((week + (visit + rng.uniform(0.1, 0.9)) / 6) * WEEK - lake.age)
+            # In the first round the queue has only deletions to flush.
+            for change in (
+                "DELETE FROM queue WHERE id < (SELECT min(id) + 60 FROM queue)",
+                "INSERT INTO queue(n, note) SELECT n, note FROM hot LIMIT 60",
+            ):
+                for sql in change, f"UPDATE hot SET n = n + 1 WHERE id = 1 OR id % 13 = {rng.randrange(13)}":
+                    lake.wait(rng.uniform(0, 50))
+                    lake.change(sql)
+                lake.maintain()
+            sizes.append((len(lake.snapshots()), len(parquet_sizes()), sum(parquet_sizes())))
+    means = [[sum(values) // len(values) for values in zip(*sizes)] for sizes in weeks]
+    print("snapshots, files and bytes by week:", means, file=sys.stderr)
+    # Steady growth would make the fourth week 2.3 times the second.
+    assert all(late < 1.5 * early for week in means[2:] for early, late in zip(means[1], week))
+    lake.check()
+    for step in "expire", "clean":
+        lake.wait(WEEK + HOUR)
+        lake.maintain(f", step := '{step}'")
+    [(needed,)] = lake.duck("SELECT sum(file_count + delete_file_count)::INT FROM lake.table_info()")
+    assert (len(lake.snapshots()), len(parquet_sizes())) == (2, needed)
+    lake.check()
+
+
+def check_large_file_stays(change, first=""):
+    lake = Lake(t=40_000)
+    large, before = lake.files("t"), sum(parquet_sizes())
+    lake.change(first)
+    for minute in range(18):
+        lake.change(change.format(minute + 2))
+        lake.maintain()
+        assert large <= lake.files("t") and len(lake.files("t")) <= 11, minute
+    assert sum(parquet_sizes()) < 1.2 * before
+    lake.change("DELETE FROM t WHERE id % 3 = 0")
+    lake.maintain()
+    assert not large & lake.files("t")
+    lake.check()
+
+
+def a_hot_row():
+    check_large_file_stays("UPDATE t SET n = n + 1 WHERE id = 1 OR id % 2000 = {}")
+
+
+def small_files_that_are_cleaner_than_the_large_one():
+    check_large_file_stays("UPDATE t SET n = n + 1 WHERE id = 1 OR id % 2000 = {}", "DELETE FROM t WHERE id > 33000")
+
+
+def appended_rows():
+    check_large_file_stays("INSERT INTO t(n, note) VALUES ({}, 'new')")
+
+
+print(f"MANIAC_SEED={SEED}", file=sys.stderr)
+globals()[sys.argv[2]]()

@@ -1,0 +1,19 @@
+//! What a lake keeps follows the changes, and not the time. The cases are in
+//! `hosts/lake_ageing.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn random_snapshots_are_thinned_as_documented() {
+    run_cases("lake_ageing.py", &["thinning"]);
+}
+
+#[test]
+fn random_lakes_level_off() {
+    run_cases("lake_ageing.py", &["levelling"]);
+}
+
+#[test]
+fn compaction_leaves_a_large_file_alone() {
+    run_cases("lake_ageing.py", &["a_hot_row", "small_files_that_are_cleaner_than_the_large_one", "appended_rows"]);
+}
