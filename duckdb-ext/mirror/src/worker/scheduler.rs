@@ -20,8 +20,6 @@ pub const LAKE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The batch interval is this multiple of the CPU time of the last batch.
 const INTERVAL_PER_CPU_TIME: u32 = 3;
 const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest batch interval that a mirror in a lake chooses.
-const MAX_LAKE_INTERVAL: Duration = Duration::from_secs(2);
 /// The retry delay doubles with each consecutive failure, including the first.
 const BASE_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -170,7 +168,7 @@ impl Scheduler {
 fn batch_interval(chosen: Option<Duration>, keeps_snapshots: bool, cpu_time: Duration) -> Duration {
     match chosen {
         Some(chosen) => chosen,
-        None if keeps_snapshots => (cpu_time * INTERVAL_PER_CPU_TIME).clamp(MAX_BATCH_INTERVAL, MAX_LAKE_INTERVAL),
+        None if keeps_snapshots => MAX_BATCH_INTERVAL,
         None => (cpu_time * INTERVAL_PER_CPU_TIME).clamp(MIN_BATCH_INTERVAL, MAX_BATCH_INTERVAL),
     }
 }
@@ -247,7 +245,7 @@ mod tests {
             [1, 16, 900].map(|cpu_time| batch_interval(chosen.map(ms), keeps_snapshots, ms(cpu_time)).as_millis())
         };
         assert_eq!(intervals(None, false), [20, 48, 100]);
-        assert_eq!(intervals(None, true), [100, 100, 2_000]);
+        assert_eq!(intervals(None, true), [100; 3]);
         assert_eq!(intervals(Some(0), false), [0; 3]);
         assert_eq!(intervals(Some(5_000), true), [5_000; 3]);
     }
