@@ -20,6 +20,7 @@
 //! maniac-bench remote   a store that is copied to an S3 server, and restored from it
 //! maniac-bench lazy     a store of ten gigabytes, opened while its pages are in the bucket
 //! maniac-bench lake     files and queries of a lake under updates, with and without maintenance
+//! maniac-bench lake_cost  what a lake costs as it ages, against the build in MANIAC_BASELINE
 //! maniac-bench tiers    bytes and requests to S3 of a tiered mirror's lake
 //! maniac-bench scan     a table read and copied into DuckDB, against sqlite_scanner
 //! maniac-bench analytics  queries of a mirror, against stock SQLite
@@ -138,6 +139,7 @@ fn main() -> ExitCode {
         Some("mixed") => mixed::run(),
         Some("hattrick") => rows(arguments.get(1)).and_then(hattrick::run),
         Some("lake") => lake::run(),
+        Some("lake_cost") => script("lake_cost.py"),
         Some("tiers") => tiers::run(),
         Some("remote") => remote::run(),
         Some("lazy") => remote::lazy(),
@@ -153,7 +155,7 @@ fn main() -> ExitCode {
         Some("schema") => schema::run(),
         Some("large") => rows(arguments.get(1)).and_then(large::run),
         _ => {
-            let names = "sqlite|shapes|speedtest1|follow|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
+            let names = "sqlite|shapes|speedtest1|follow|store|life|writers|capture|delay|backlog|sustained|mixed|hattrick|remote|lazy|cluster|lake|lake_cost|tiers|scan|analytics|branches|mappings|updates|keys|views|schema|pages|sizes|large";
             Err(format!("usage: maniac-bench {names} [rows]").into())
         }
     };
