@@ -47,6 +47,7 @@ mod lake_fencing;
 mod lake_flushes;
 mod lake_maintenance;
 mod lake_others;
+mod lake_waits;
 mod late_keys;
 mod live_copies;
 mod located_keys;

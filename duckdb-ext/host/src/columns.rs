@@ -7,8 +7,8 @@ use std::ptr;
 
 use libduckdb_sys as ffi;
 
-use super::Session;
 use super::vector::column_type_of;
+use super::{Session, calls};
 use maniac_model::schema::ColumnType;
 
 /// Returns the names and types of the columns as the session's transaction sees them, or `None` if
@@ -22,6 +22,7 @@ pub fn columns(
     let [catalog, schema, table] = [catalog, schema, table].map(|name| CString::new(name).ok());
     let (catalog, schema, table) = (catalog?, schema?, table?);
     let names = (catalog.as_c_str(), schema.as_c_str(), table.as_c_str());
+    let _call = calls::enter();
     let description = Description::new(session, names)?;
     let appender = Appender::new(session, names)?;
     let count = appender.column_count();

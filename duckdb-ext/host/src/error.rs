@@ -2,10 +2,11 @@
 //!
 //! The C API reports only a message when preparing a statement or running one of its tasks fails.
 
-use maniac_base::Kind;
+use maniac_base::{Kind, redact};
 use maniac_model::error::{DatabaseCause, Error, ErrorClass};
 
-/// Returns the classified error for a `message` of DuckDB about `statement`.
+/// Returns the classified error for a `message` of DuckDB about `statement`. Every message of
+/// DuckDB and its extensions enters here, and loses its passwords and keys.
 pub fn database_error(message: &str, statement: &str) -> Error {
     // The statement may have failed in one of our own functions, which has labelled the message.
     let own = message.split_once(" Error: ").and_then(|(prefix, detail)| Some((prefix, Kind::split_label(detail)?)));
@@ -13,12 +14,17 @@ pub fn database_error(message: &str, statement: &str) -> Error {
         Some((prefix, (kind, detail))) => (ErrorClass::Extension(kind), format!("{prefix} Error: {detail}")),
         None => (class(message), message.to_string()),
     };
-    Error::Database { class, cause: cause(&message), message, statement: statement.to_string() }
+    Error::Database { class, cause: cause(&message), message: redact(&message), statement: redact(statement) }
 }
 
 /// Returns the error for the extension's own misuse of DuckDB.
 pub(crate) fn internal_error(message: String, statement: &str) -> Error {
     Error::Database { class: ErrorClass::Internal, cause: None, message, statement: statement.to_string() }
+}
+
+/// Returns true if `postgres_query` has refused a database of another type.
+pub(crate) fn is_not_postgres(error: &Error) -> bool {
+    error.summary().contains("does not refer to a Postgres database")
 }
 
 fn class(message: &str) -> ErrorClass {

@@ -15,9 +15,9 @@ use libduckdb_sys as ffi;
 
 use super::activity::{Activity, ActivityGuard};
 use super::error::{database_error, internal_error};
-use super::exit;
 use super::handles::{Handle, HandleRegistry};
 use super::internals::References;
+use super::{calls, exit};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::sql::{AsSql, SqlPart, sql};
 
@@ -267,6 +267,7 @@ impl Session {
     }
 
     fn prepare(&self, sql: &str) -> Result<Statement> {
+        let _call = calls::enter();
         let text = CString::new(sql).map_err(|_| failed(sql, "a statement holds a NUL byte"))?;
         let mut statement = Statement(ptr::null_mut());
         // SAFETY: the connection is open and the text ends with NUL. Dropping `statement` destroys
@@ -311,6 +312,7 @@ struct Statement(ffi::duckdb_prepared_statement);
 
 impl Statement {
     fn start(&self, sql: &str) -> Result<Query> {
+        let _call = calls::enter();
         let mut query = Query(ptr::null_mut());
         // SAFETY: the statement is valid. Dropping `query` destroys the pending result, which
         // DuckDB allocates even if the call fails.
@@ -378,6 +380,7 @@ unsafe impl Send for Pending {}
 impl Pending {
     /// Runs the statement's tasks on this thread until it completes.
     pub fn finish(self, sql: &str) -> Result<ResultGuard> {
+        let _call = calls::enter();
         // SAFETY: the query is `self`'s, and the result is destroyed by its guard even when the
         // statement failed.
         unsafe {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 use maniac_host::sessions::Sessions;
-use maniac_host::{Activity, Args};
+use maniac_host::{Activity, Args, CatalogStatus, CatalogWatch};
 use maniac_iceberg::{Listing, Status};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
@@ -63,6 +63,8 @@ pub struct Mirror {
     pub source: Arc<dyn Source>,
     /// Serializes the work of this process's mirrors in one lake. `None` for native tables.
     pub lake_lock: Option<Arc<Mutex<()>>>,
+    /// Watches the catalog of the mirror's lake, if that may be in PostgreSQL.
+    catalog: Option<Arc<CatalogWatch>>,
     /// `None` unless the mirror is tiered.
     pub tier_role: Option<TierRole>,
     /// The arguments with which `maniac_resync` attaches it again.
@@ -105,6 +107,7 @@ impl Mirror {
         settings: BatchOptions,
         source: Arc<dyn Source>,
         lake_lock: Option<Arc<Mutex<()>>>,
+        catalog: Option<Arc<CatalogWatch>>,
         tier_role: Option<TierRole>,
     ) -> Mirror {
         let Identity { location, .. } = source.identity();
@@ -115,6 +118,7 @@ impl Mirror {
             settings: Mutex::new(settings),
             source,
             lake_lock,
+            catalog,
             tier_role,
             activity: OnceLock::new(),
             arguments: OnceLock::new(),
@@ -159,7 +163,15 @@ impl Mirror {
     pub fn report(&self) -> Report {
         let mut report = self.inner.lock().report.clone();
         self.listing.status().into_iter().for_each(|iceberg| report.include_iceberg(iceberg));
+        if self.target.lake {
+            report.include_catalog(self.catalog_status());
+        }
         report
+    }
+
+    /// Returns the findings about the catalog of the mirror's lake.
+    pub fn catalog_status(&self) -> CatalogStatus {
+        self.catalog.as_ref().map(|catalog| catalog.status()).unwrap_or_default()
     }
 
     /// Returns what the mirror or its lake tier has published to Iceberg, if it publishes.
@@ -178,6 +190,7 @@ impl Mirror {
         sessions: &Weak<Sessions>,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<ControlFlow<(), T>> {
+        self.catalog.iter().for_each(|catalog| catalog.assign_thread());
         let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
         let Some(sessions) = sessions.upgrade() else { return Ok(ControlFlow::Break(())) };
         let Some(_work) = sessions.work() else { return Ok(ControlFlow::Break(())) };
@@ -300,6 +313,13 @@ impl Mirror {
 
     /// Requests a stop, and waits for it. Also stops the lake tier.
     pub fn stop(&self) {
+        match &self.catalog {
+            Some(catalog) => catalog.without_long_statements(|| self.stop_workers()),
+            None => self.stop_workers(),
+        }
+    }
+
+    fn stop_workers(&self) {
         self.request_stop();
         let thread = self.inner.lock().thread.take();
         match thread {
@@ -360,12 +380,14 @@ impl Mirror {
                 // Wait for the outcome of the next attempt.
                 State::Error if report.may_have_recovered(since) => {}
                 State::Error => {
-                    return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
+                    let reason = self.catalog_status().problem.or_else(|| report.last_error.clone());
+                    return Err(refuse(reason.as_deref().unwrap_or("it failed")));
                 }
                 _ => {}
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() && inner.report.complete < version {
-                let report = &inner.report;
+                drop(inner);
+                let report = self.report();
                 let reason = report.last_error.as_ref().map_or(String::new(), |error| format!("; last error: {error}"));
                 return Err(Error::with_kind(
                     maniac_base::Kind::Busy,

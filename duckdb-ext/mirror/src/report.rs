@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Kind, Version};
+use maniac_host::CatalogStatus;
 use maniac_model::error::Error;
 use maniac_model::schema::{Lineage, Mappings};
 use maniac_model::source::now_ms;
@@ -103,6 +104,10 @@ pub struct Report {
     pub last_error: Option<String>,
     /// The kind of `last_error`.
     pub last_error_kind: Option<Kind>,
+    /// When `last_error` was set, or else when the mirror was attached.
+    last_error_at: Instant,
+    /// True while the lake's catalog is silent or locked.
+    is_catalog_failing: bool,
     /// The number of attempts to advance, including those that found no commits.
     attempts: u64,
     /// The number of the last attempt that failed.
@@ -152,6 +157,8 @@ impl Report {
             errors: 0,
             last_error: None,
             last_error_kind: None,
+            last_error_at: Instant::now(),
+            is_catalog_failing: false,
             retry: None,
             stuck: None,
             copying: None,
@@ -198,6 +205,21 @@ impl Report {
     pub(crate) fn set_last_error(&mut self, error: &Error) {
         self.last_error = Some(error.to_string());
         self.last_error_kind = Some(error.kind());
+        self.last_error_at = Instant::now();
+    }
+
+    /// Adds the findings about the lake's catalog, which a blocked worker cannot report itself.
+    pub(crate) fn include_catalog(&mut self, catalog: CatalogStatus) {
+        /// An error this soon after a disconnect is its consequence, and would hide the cause.
+        const CONSEQUENCE: Duration = Duration::from_secs(1);
+        self.errors += catalog.disconnects;
+        self.is_catalog_failing = catalog.problem.is_some();
+        let disconnect = catalog.last_disconnect.filter(|(at, _)| *at + CONSEQUENCE > self.last_error_at);
+        if let Some(message) = catalog.problem.or(disconnect.map(|(_, reason)| reason))
+            && !self.has_given_up()
+        {
+            (self.last_error_kind, self.last_error) = (Some(Kind::Unavailable), Some(message));
+        }
     }
 
     /// Adds the errors of publishing. An error that stops the mirror takes precedence.
@@ -229,6 +251,9 @@ impl Report {
         match (self.state, self.maintenance_retry_ms) {
             (State::Streaming | State::CatchingUp, Some(at_ms)) => (State::Error, Some(at_ms)),
             (State::Streaming | State::CatchingUp, None) if self.is_iceberg_failing => (State::Error, None),
+            (State::Copying | State::Streaming | State::CatchingUp, _) if self.is_catalog_failing => {
+                (State::Error, None)
+            }
             (state, _) => (state, self.retry.map(|retry| retry.at_ms)),
         }
     }

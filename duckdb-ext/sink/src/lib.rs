@@ -59,7 +59,7 @@ pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use locator::{Locators, ROW_FILTER};
 pub use maintenance::{MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport};
 pub use open::open;
-pub use owner::{Owner, is_alive, is_remote, new_owner};
+pub use owner::{Owner, is_alive, new_owner};
 pub use ranges::Ranges;
 pub use rows_job::RowsJob;
 pub use target::Target;

@@ -53,11 +53,6 @@ pub fn is_alive(owner: &Owner) -> bool {
         && process_start_time(owner.process) == Some(owner.started)
 }
 
-/// Returns true if the owner's host or boot id differs, so that it cannot be checked.
-pub fn is_remote(owner: &Owner) -> bool {
-    owner.host != host_id()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -119,7 +119,17 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
         return Err(Error::input(format!("{location} gives no name for the mirror: choose one with schema := '...'")));
     }
     let session = instance.sessions.lease()?;
-    let (target, link) = resolve_target(&session, args, &schema)?;
+    let unresolved = match args.text("lake").or_else(|| args.text("database")) {
+        Some(lake) => instance.catalogs.watch_unresolved(&instance.sessions, &session, &lake)?,
+        None => None,
+    };
+    let explain = |error| unresolved.iter().fold(error, |error, catalog| catalog.explain(error));
+    let (target, link) = resolve_target(&session, args, &schema).map_err(explain)?;
+    let lake = link.as_ref().map_or(&target, |link| &link.lake);
+    let catalog = match lake.lake {
+        true => instance.catalogs.watch(&instance.sessions, &session, &lake.catalog, &lake.metadata_database())?,
+        false => None,
+    };
     shared.map_or(Ok(()), |shared| shared.check_target(&target))?;
     let maintenance = MaintenanceChange {
         every: args.seconds("maintenance_interval", Duration::ZERO)?,
@@ -161,7 +171,7 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
     }
     let new = |target: &Target, settings, source, tier_role| {
         let lake_lock = target.lake.then(|| instance.sessions.lake(&target.catalog));
-        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, lake_lock, tier_role))
+        Arc::new(Mirror::new(schema.clone(), target.clone(), settings, source, lake_lock, catalog.clone(), tier_role))
     };
     let tier_role = link.map(|link| -> Result<TierRole> {
         let lake = new(&link.lake, lake_tier::SETTINGS, open()?, Some(TierRole::Lake(link.clone())));
@@ -176,6 +186,7 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
     let mut lake = mirror.tiers().map(|(link, lake)| (link, LakeTier::new(lake)));
     let attached = lake.as_mut().map_or(Ok(()), |(link, lake)| lake.attach(instance, link, &mut options, &progress));
     let attached = attached.and_then(|()| maniac_mirror::attach(session, &mirror, options, &progress));
+    let attached = attached.map_err(explain);
     let (pipeline, attached) = match &configured {
         Some(configured) => attached.map_err(|error| configured.locate(error))?,
         None => attached?,

@@ -125,7 +125,7 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         Field::optional(report.direct_writes.clone()),
         lake.as_ref().map_or(Field::Null, |(_, lake)| Field::Integer(lake.applied.0 as i64)),
         lake.as_ref().map_or(Field::Null, |(link, _)| Field::Integer(link.unflushed().0 as i64)),
-        Field::optional(back_pressure(mirror, state, pending)),
+        Field::optional(mirror.catalog_status().long_statement.or_else(|| back_pressure(mirror, state, pending))),
         mirror.iceberg().and_then(|iceberg| iceberg.version).map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
     ]
 }

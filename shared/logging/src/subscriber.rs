@@ -78,7 +78,7 @@ fn format_fields(record: impl FnOnce(&mut dyn Visit)) -> String {
             name => write!(fields, " {name}={value:?}"),
         };
     });
-    fields
+    maniac_base::redact(&fields)
 }
 
 fn format_line(event: &Event<'_>) -> String {

@@ -116,7 +116,7 @@ pub fn io(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> R
 
 /// Returns the text of a failed request, without passwords, signatures and tokens.
 pub fn reason(error: &object_store::Error) -> String {
-    without_secrets(&error.to_string())
+    maniac_base::redact(&without_secrets(&error.to_string()))
 }
 
 fn without_secrets(text: &str) -> String {

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Kind, Version};
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, renew};
 use maniac_model::source::SourceTable;
+use maniac_model::sql::Sql;
 use maniac_sink::state::{self, State};
 use maniac_sink::{
-    Connection, Drift, MaintenanceChange, Owner, Target, applied_time, applied_version, is_alive, is_remote, upsert,
+    Connection, Drift, MaintenanceChange, Owner, Target, applied_time, applied_version, is_alive, upsert,
 };
 use maniac_views::Functions;
 
@@ -23,9 +24,8 @@ use crate::load::expressions::form;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
-/// The applier presumes that an owner on another machine is dead once that owner has been
-/// compacting for this long.
-const MAX_COMPACTING_SECONDS: i64 = 10 * 60;
+/// How often a takeover from a compacting owner is tried while other clients commit first.
+const TAKEOVER_ATTEMPTS: u32 = 20;
 
 pub fn resume(
     applier: &mut Applier,
@@ -113,14 +113,38 @@ fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
         cx.state.views.set_functions(Arc::new(functions));
         cx.state.read_views(cx.sink.connection())?;
     }
+    match state.compacting {
+        Some(_) => claim_beside_compaction(applier, state)?,
+        None => claim(applier, state)?,
+    }
+    *applier.context().rejects = Rejects::open(applier.sink().session(), applier.sink().target())?;
+    Ok(())
+}
+
+fn claim(applier: &mut Applier, state: &State) -> Result<()> {
     applier.transaction(|cx| {
         let Connection { session, target, owner, .. } = cx.sink.connection();
         state::claim(session, target, owner, state, cx.options)?;
         cx.sink.fence(&cx.state.tables)?;
         cx.sink.set_commit_message("attached", None)
-    })?;
-    *applier.context().rejects = Rejects::open(applier.sink().session(), applier.sink().target())?;
-    Ok(())
+    })
+}
+
+/// Claims the mirror without DuckLake's retries, which could replay the update of a state row that
+/// the previous owner has meanwhile moved to another file.
+fn claim_beside_compaction(applier: &mut Applier, state: &State) -> Result<()> {
+    let retries = applier.sink().session().value("SELECT current_setting('ducklake_max_retry_count')::VARCHAR")?;
+    applier.sink().session().set("ducklake_max_retry_count", 0)?;
+    let mut attempts = TAKEOVER_ATTEMPTS;
+    let outcome = loop {
+        attempts -= 1;
+        match claim(applier, state) {
+            Err(error) if attempts > 0 && error.kind() == Kind::Busy => {}
+            outcome => break outcome,
+        }
+    };
+    applier.sink().session().set("ducklake_max_retry_count", Sql::unchecked(retries.unwrap_or_default()))?;
+    outcome
 }
 
 /// Compares the stored tables with the source and the sink, and reloads those that differ.
@@ -219,18 +243,14 @@ fn divergence(connection: &Connection, state: &State, version: Version) -> Resul
     Ok(Some((Version(0), format!("mirrors {which}"))))
 }
 
-/// Fails if a running local process owns the mirror, or if a remote one is compacting it.
+/// Fails if a running local process owns the mirror.
 fn check_other_owner(target: &Target, state: &State, owner: &Owner) -> Result<()> {
-    let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner) else { return Ok(()) };
-    let (schema, process) = (target.display_name(), other.process);
-    match state.compacting {
-        Some(seconds @ ..MAX_COMPACTING_SECONDS) if is_remote(&other) => Err(Error::input(format!(
-            "process {process} of another machine has been compacting {schema} for {seconds} s, and it can't be taken over \
-             meanwhile: try again, or detach it there"
-        ))),
-        _ if is_alive(&other) => Err(Error::input(format!(
-            "process {process} on this machine applies changes to {schema}: call maniac_detach there first, or end it"
-        ))),
-        _ => Ok(()),
-    }
+    let Some(other) = Owner::parse(&state.owner).filter(|other| other != owner && is_alive(other)) else {
+        return Ok(());
+    };
+    Err(Error::input(format!(
+        "process {} on this machine applies changes to {}: call maniac_detach there first, or end it",
+        other.process,
+        target.display_name()
+    )))
 }

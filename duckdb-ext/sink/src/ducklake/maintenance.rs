@@ -2,8 +2,9 @@
 //! the steps.
 //!
 //! Rewriting a table that has inlined rows corrupts its earlier snapshots (design note 026). A
-//! flush therefore precedes every rewrite. To keep another applier from writing in between, the
-//! state row is flagged as compacting, which blocks takeovers.
+//! flush therefore precedes every rewrite. Another applier may take over in between. So each
+//! compaction checks the owner in its transaction, and commits only if no other commit has
+//! intervened (design note 101).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use super::files::CatalogFiles;
 use super::pins::Pins;
 use super::watermark;
 use crate::tiered::{DataFile, TierLink, TierRules};
-use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport};
+use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport, state};
 use maniac_host::TextRow;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables};
@@ -330,6 +331,8 @@ impl Run<'_> {
         let in_use = self.link.map(TierLink::snapshots_in_use).unwrap_or_default();
         old.retain(|snapshot| !in_use.contains(snapshot));
         if !old.is_empty() {
+            // After a takeover, the list may name snapshots that the successor needs.
+            self.lake.check_owner()?;
             self.lake.connection.session.query(&sql!(
                 "SELECT snapshot_id::VARCHAR \
                  FROM ducklake_expire_snapshots({}, versions => [{}], dry_run => {})",
@@ -391,7 +394,9 @@ impl Run<'_> {
                 }
                 lake.connection.session.query(sql)
             };
-            let rows = statements.iter().map(run).collect::<Result<Vec<_>>>();
+            let Connection { session, target, owner, .. } = &lake.connection;
+            let owned = state::check_owner(session, target, owner);
+            let rows = owned.and_then(|()| statements.iter().map(run).collect::<Result<Vec<_>>>());
             drop(hold);
             let outcome = rows.and_then(|rows| {
                 let rows: Vec<TextRow> = rows.into_iter().flatten().collect();

@@ -15,6 +15,7 @@ mod permissions;
 mod process;
 mod reopen_guard;
 mod signal;
+mod socket_wait;
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions};
@@ -46,6 +47,7 @@ pub use process::{
 };
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;
+pub use socket_wait::{SocketWait, thread_id};
 
 /// The [`Disk`] of the real operating system.
 #[derive(Clone, Copy, Debug, Default)]

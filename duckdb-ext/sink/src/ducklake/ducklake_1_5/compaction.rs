@@ -28,14 +28,11 @@ const WORKER_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_HOLD: Duration = Duration::from_secs(3);
 
 /// Runs `compact`, and retries it if only its commit failed. `compact` returns its output and the
-/// result of ending its transaction.
+/// result of ending its transaction. Fencing relies on this in every version of DuckLake.
 pub fn with_retries<T>(
     lake: &mut LakeConnection,
     mut compact: impl FnMut(&LakeConnection) -> Result<(T, Result<()>)>,
 ) -> Result<T> {
-    if !lake.faults.unsafe_compactions {
-        return compact(lake).and_then(|(done, ended)| ended.map(|()| done));
-    }
     let session = &lake.connection.session;
     let retries = session.value("SELECT current_setting('ducklake_max_retry_count')::VARCHAR")?;
     session.set("ducklake_max_retry_count", 0)?;
