@@ -109,6 +109,8 @@ SUITES = {
     "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
     "routing": sql("routing::random_", max_scale=8, CASES=400),
+    "ageing": sql("ageing::", max_scale=4, DAYS=48),
+    "lake_takeovers": sql("lake_waits::random_", max_scale=8, CASES=4),
     "tenants": sql("tenants::random_", ROUNDS=8),
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),

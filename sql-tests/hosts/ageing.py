@@ -1,0 +1,160 @@
+"""Runs stores, buckets and tiers for weeks of an accelerated clock. Files and bytes must level off.
+
+The processes keep running while the clock advances in uneven steps. Retentions have their defaults.
+"""
+
+import os
+import random
+import sys
+
+
+def set_clock(seconds):
+    with open("clock.new", "w") as file:
+        file.write(f"+{seconds:.3f}\n")
+    os.replace("clock.new", "clock")
+
+
+if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
+    set_clock(0)
+    os.environ.update(
+        LD_PRELOAD="/usr/$LIB/faketime/libfaketimeMT.so.1",
+        FAKETIME_TIMESTAMP_FILE=os.path.abspath("clock"),
+        FAKETIME_NO_CACHE="1",
+        FAKETIME_FORCE_MONOTONIC_FIX="0",
+        DONT_FAKE_MONOTONIC="1",
+        NO_FAKE_STAT="1",
+    )
+    os.execv(sys.executable, [sys.executable, *sys.argv])
+
+import select
+
+from monitored import *
+
+HOUR, DAY = 3600, 86400
+DAYS = int(os.environ.get("MANIAC_DAYS", 48))
+rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
+BUCKET = f"file://{os.getcwd()}/bucket"
+
+
+def usage(*directories):
+    figures = {}
+    for directory in directories:
+        sizes = []
+        for path in pathlib.Path(directory).rglob("*"):
+            with contextlib.suppress(FileNotFoundError):
+                sizes += [path.stat().st_size] if path.is_file() else []
+        figures |= {f"{directory} files": len(sizes), f"{directory} bytes": sum(sizes)}
+    return figures
+
+
+def age(step, mean_hours):
+    """Calls `step`, and compares its figures in the second and the last quarter of the time."""
+    now, quarters = 0, [[], [], [], []]
+    while now < DAYS * DAY:
+        set_clock(now)
+        quarters[int(4 * now / DAYS / DAY)].append(step())
+        now += rng.uniform(0.5, 1.5) * mean_hours * HOUR
+    means = {name: [sum(row[name] for row in rows) // len(rows) for rows in quarters] for name in quarters[0][0]}
+    print(means)
+    # Without any removal, the ratio would be 7 to 3.
+    growing = [name for name, (_, second, _, last) in means.items() if not 0 < last <= 1.4 * second + 2]
+    assert not growing, growing
+
+
+def store_ages(db, history, directory, sync=lambda: None):
+    history.execute("SELECT maniac_remote(?)", [BUCKET]).fetchall()
+    db.executemany("REPLACE INTO t VALUES (?, randomblob(3000))", [[key] for key in range(200)])
+
+    def step():
+        for _ in range(rng.randrange(2, 12)):
+            db.execute("UPDATE t SET v = randomblob(3000) WHERE id % 50 = ?", [rng.randrange(50)])
+        sync()
+        value(history, "SELECT maniac_wait_remote()")
+        # Background threads get some real time for each step of the clock.
+        select.select([], [], [], 0.05)
+        return usage(directory, "bucket")
+
+    age(step, 5)
+    value(history, "SELECT maniac_restore(?, 'restored.maniac')", BUCKET)
+    assert contents(connect("restored.maniac?vfs=maniac"))[1] == contents(db)[1]
+    past = value(history, "SELECT strftime('%Y-%m-%dT%H:%M:%SZ', 'now', '-167 hours')")
+    value(history, "SELECT maniac_restore(?, 'past.maniac', ?)", BUCKET, past)
+    assert contents(connect("past.maniac?vfs=maniac")) == contents(connect(f"{directory}?vfs=maniac&at={past}"))
+
+
+def store_and_bucket():
+    db = connect("shop.maniac?vfs=maniac")
+    db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
+    store_ages(db, db, "shop.maniac")
+
+
+def followed_file():
+    db = create()
+    with Service():
+        store_ages(db, store(), STORE, catch_up)
+
+
+def cluster_node():
+    db = connect("node.maniac?vfs=maniac")
+    db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
+    db.close()
+    with Service("cluster", "create", "node.maniac", "--id", "1", "--listen", f"127.0.0.1:{free_port()}"):
+        db = connect("node.maniac?vfs=maniac")
+        store_ages(db, db, "node.maniac")
+
+
+def short_connections():
+    with contextlib.closing(shop()) as db:
+        value(db, "SELECT maniac_remote(?)", BUCKET)
+
+    def step():
+        with contextlib.closing(connect("shop.maniac?vfs=maniac")) as db:
+            db.execute("REPLACE INTO t VALUES (?, 0, randomblob(50000))", [rng.randrange(10)])
+        return usage("shop.maniac", "bucket")
+
+    age(step, 5)
+
+
+def tiers():
+    db = connect("shop.maniac?vfs=maniac")
+    db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, created TIMESTAMP, v TEXT)")
+    run = duckdb(f"SET threads = 1; {LAKE}")
+    run(
+        "CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '1 day', age_column := {t: 'created'}, "
+        f"cold_path := '{os.getcwd()}/cold', cold_after := '2 days')"
+    )
+
+    def step():
+        db.execute("BEGIN")
+        db.executemany("INSERT INTO t VALUES (NULL, datetime(), hex(randomblob(50)))", [[]] * 200)
+        db.execute("UPDATE t SET v = hex(randomblob(50)) WHERE id % 200 = ?", [rng.randrange(200)])
+        db.execute("DELETE FROM t WHERE created < datetime('now', '-5 days')")
+        db.execute("COMMIT")
+        run("CALL maniac_flush('shop'); CALL maniac_maintain('shop')")
+        counts = {
+            "snapshots": "SELECT count(*) FROM lake.snapshots()",
+            "hot rows": "SELECT sum(rows) FROM maniac_tiers('shop') WHERE tier IN ('hot', 'delta')",
+        }
+        return usage("files", "cold") | {name: int(run(sql)[0]) for name, sql in counts.items()}
+
+    age(step, 24)
+    for schema in "shop", "lake.shop":
+        assert run(f"SELECT v FROM {schema}.t ORDER BY id") == [v for v, in db.execute("SELECT v FROM t ORDER BY id")]
+
+
+def idle_tiers():
+    """Without a commit, rows cool by their key's age, follow a warm-up rule, and go cold at 30 days."""
+    db, run = shop(), duckdb(LAKE)
+    day = value(db, "SELECT datetime('now', '+3 days')")
+    run(
+        f"CALL maniac_attach('shop.maniac', lake := 'lake', hot_for := '1 day', cold_path := '{os.getcwd()}/cold', "
+        f"keep_hot := {{t: 'epoch(now()) - epoch(TIMESTAMP ''{day}'') BETWEEN 0 AND {DAY}'}})"
+    )
+    for days, expected in (0.9, "hot warm"), (1.3, "warm"), (3.4, "hot warm"), (4.1, "warm"), (29.7, "warm"), (30.2, "cold"):
+        set_clock(days * DAY)
+        run("CALL maniac_maintain('shop'); CALL maniac_flush('shop')")
+        found = run("SELECT tier FROM maniac_tiers('shop') WHERE rows > 0 ORDER BY tier")
+        assert found == expected.split() and run("SELECT v FROM shop.t") == ["one"], (days, found)
+
+
+run_case(globals())

@@ -1,0 +1,13 @@
+//! Weeks of operation under an accelerated clock. The cases are in `hosts/ageing.py`.
+
+use maniac_sql_tests::python::run_cases;
+
+#[test]
+fn stores_and_buckets_level_off() {
+    run_cases("ageing.py", &["store_and_bucket", "followed_file", "short_connections", "cluster_node"]);
+}
+
+#[test]
+fn tiers_level_off() {
+    run_cases("ageing.py", &["tiers", "idle_tiers"]);
+}
