@@ -42,7 +42,7 @@ def usage(*directories):
         sizes = []
         for path in pathlib.Path(directory).rglob("*"):
             with contextlib.suppress(FileNotFoundError):
-                sizes += [path.stat().st_size] if path.is_file() else []
+                sizes.append(path.stat().st_size)
         figures |= {f"{directory} files": len(sizes), f"{directory} bytes": sum(sizes)}
     return figures
 
@@ -62,7 +62,7 @@ def age(step, mean_hours):
 
 
 def store_ages(db, history, directory, sync=lambda: None):
-    history.execute("SELECT maniac_remote(?)", [BUCKET]).fetchall()
+    history.execute("SELECT maniac_remote(?, ?)", [BUCKET, '{"upload_interval": "20ms"}']).fetchall()
     db.executemany("REPLACE INTO t VALUES (?, randomblob(3000))", [[key] for key in range(200)])
 
     def step():
@@ -113,6 +113,17 @@ def short_connections():
         return usage("shop.maniac", "bucket")
 
     age(step, 5)
+
+
+def frequent_checkpoints():
+    db = shop()
+
+    def step():
+        db.executescript("UPDATE t SET v = randomblob(500); SELECT maniac_checkpoint()")
+        first = min(int(path.stem, 16) for path in pathlib.Path("shop.maniac/log").glob("*.wals"))
+        return usage("shop.maniac") | {"versions in the log": value(db, "SELECT maniac_head()") - first}
+
+    age(step, 8)
 
 
 def tiers():

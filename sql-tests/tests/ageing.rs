@@ -4,7 +4,10 @@ use maniac_sql_tests::python::run_cases;
 
 #[test]
 fn stores_and_buckets_level_off() {
-    run_cases("ageing.py", &["store_and_bucket", "followed_file", "short_connections", "cluster_node"]);
+    run_cases(
+        "ageing.py",
+        &["store_and_bucket", "followed_file", "short_connections", "cluster_node", "frequent_checkpoints"],
+    );
 }
 
 #[test]

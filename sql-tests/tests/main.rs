@@ -1,7 +1,7 @@
 //! The integration tests of this crate, linked into one binary.
 
-mod all_features;
 mod ageing;
+mod all_features;
 mod backups;
 mod bloated_tables;
 mod branches_differ;

@@ -368,7 +368,15 @@ impl Bucket {
     pub fn delete(&self, name: &str, should_continue: ShouldContinue<'_>) -> Result<(), RemoteError> {
         let (storage, path) = (self.storage(), self.path(name));
         match self.wait("removing from object storage", async move { storage.delete(&path).await }, should_continue)? {
-            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Ok(()) | Err(Error::NotFound { .. }) => {
+                // In a folder, each segment has a directory. Removing it fails unless it is empty.
+                let segment =
+                    name.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent.starts_with("log/"));
+                if let Some((folder, segment)) = self.folder().zip(segment) {
+                    drop(std::fs::remove_dir(folder.0.join(segment)));
+                }
+                Ok(())
+            }
             Err(error) => Err(self.failed("removing", name, &error)),
         }
     }

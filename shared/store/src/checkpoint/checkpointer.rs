@@ -205,11 +205,14 @@ impl<'a> Checkpointer<'a> {
         (index.size_limits().max_bytes_for(index.live_bytes()) / STEPS).max(self.store.limits().segment_bytes)
     }
 
-    /// Returns the size from which a checkpoint ends the active segment.
-    fn segment_bytes(&self, index: &Index, trigger: Trigger) -> u64 {
+    /// Returns the size from which a checkpoint ends the active segment, begun at `created_ms`.
+    fn segment_bytes(&self, index: &Index, trigger: Trigger, created_ms: i64) -> u64 {
         let limits = self.store.limits();
+        let step_ms = index.retention().step_ms(limits.age_ms);
         match (trigger, index.retention()) {
             _ if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) => 0,
+            // If checkpoints are more frequent than steps, none of them spans one.
+            (_, Retention::Time(1..)) if index.last_time_ms() >= created_ms.saturating_add_unsigned(step_ms) => 0,
             // Fewer, larger segments compress better and are listed faster.
             (Trigger::Automatic, Retention::Time(DAY_MS..)) => {
                 let step = self.size_step(index).min(self.free_bytes() / STEPS);
@@ -301,13 +304,14 @@ impl<'a> Checkpointer<'a> {
         // Use a private epoch that ends at this version, because the shared one keeps advancing.
         let epoch = Arc::new(Epoch::newest(self.log)?);
         epoch.read_to(version)?;
-        let position = {
+        let (position, created_ms) = {
             let cursor = epoch.cursor.lock();
-            (epoch.log_reader.segment(cursor.segment).first, cursor.offset)
+            let segment = epoch.log_reader.segment(cursor.segment);
+            ((segment.first, cursor.offset), segment.created_ms)
         };
         let (page_size, has_unknown, segment_bytes) = {
             let index = epoch.index.read();
-            (index.page_size(), index.has_unknown(), self.segment_bytes(&index, trigger))
+            (index.page_size(), index.has_unknown(), self.segment_bytes(&index, trigger, created_ms))
         };
         if page_size == 0 || has_unknown || self.is_inside_group(&epoch, version)? {
             return Ok(None);

@@ -174,12 +174,23 @@ impl<'a> Pruner<'a> {
         };
         let first = [Manifest::read(self.log, first)?];
         // The log before the first checkpoint is useless once its start is gone.
-        let is_base = self.expired(&first, 0)? > 0 || self.log.start()? > Version(0) || {
+        let is_base = self.log.start()? > Version(0) || self.has_expired(&first)? || {
             let usage = DiskUsage::read(self.log, &first)?;
             usage.history_bytes() > self.allowance(&usage)
         };
         let is_purgeable = is_base && self.uploaded(&first, false)? > 0;
         Ok(if is_purgeable { Version(first[0].segment.0.saturating_sub(1)) } else { Version(0) })
+    }
+
+    /// Returns true if the first checkpoint is at or before the start of the retention period.
+    fn has_expired(&self, first: &[Manifest; 1]) -> Result<bool, StoreError> {
+        let age_ms = self.epochs.last_time_ms().abs_diff(first[0].time_ms);
+        let expired = match self.epochs.retention()? {
+            // Only the later checkpoints can confirm that this time has passed.
+            Retention::Time(ms @ 1..) if age_ms >= ms => self.expired(&Manifest::read_all(self.log)?, 0)?,
+            _ => self.expired(first, 0)?,
+        };
+        Ok(expired > 0)
     }
 
     /// Removes the packs and segments that are not in `kept`.
