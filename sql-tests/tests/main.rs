@@ -1,5 +1,6 @@
 //! The integration tests of this crate, linked into one binary.
 
+mod ageing;
 mod all_features;
 mod backups;
 mod bloated_tables;
@@ -49,6 +50,7 @@ mod lake_flushes;
 mod lake_maintenance;
 mod lake_options;
 mod lake_others;
+mod lake_waits;
 mod late_keys;
 mod live_copies;
 mod located_keys;

@@ -2,8 +2,9 @@
 //! the steps.
 //!
 //! Rewriting a table that has inlined rows corrupts its earlier snapshots (design note 026). A
-//! flush therefore precedes every rewrite. To keep another applier from writing in between, the
-//! state row is flagged as compacting, which blocks takeovers.
+//! flush therefore precedes every rewrite. Another applier may take over in between. So each
+//! compaction checks the owner in its transaction, and commits only if no other commit has
+//! intervened (design note 101).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use super::inlining::Inlining;
 use super::pins::Pins;
 use super::table_files::{Rewrite, TableFiles};
 use crate::tiered::{DataFile, TierLink, TierRules};
-use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport};
+use crate::{Connection, MaintenanceRequest, MaintenanceStep, StepReport, state};
 use maniac_host::TextRow;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables};
@@ -364,6 +365,8 @@ impl Run<'_> {
         let (old, progress) =
             self.expiry.plan(&self.lake.connection, self.keep, self.request.older_than, |id| in_use.contains(&id))?;
         for part in old.chunks(EXPIRED_TOGETHER) {
+            // After a takeover, the list may name snapshots that the successor needs.
+            self.lake.check_owner()?;
             self.lake.connection.session.query(&sql!(
                 "SELECT snapshot_id::VARCHAR \
                  FROM ducklake_expire_snapshots({}, versions => [{}], dry_run => {})",
@@ -429,7 +432,9 @@ impl Run<'_> {
                 }
                 lake.connection.session.query(sql)
             };
-            let rows = statements.iter().map(run).collect::<Result<Vec<_>>>();
+            let Connection { session, target, owner, .. } = &lake.connection;
+            let owned = state::check_owner(session, target, owner);
+            let rows = owned.and_then(|()| statements.iter().map(run).collect::<Result<Vec<_>>>());
             drop(hold);
             let outcome = rows.and_then(|rows| {
                 let rows: Vec<TextRow> = rows.into_iter().flatten().collect();
