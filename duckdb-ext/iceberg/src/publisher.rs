@@ -114,17 +114,34 @@ impl Publisher {
         let lake = Lake::find(session, target)?;
         let records = Records { session, lake: &lake };
         let (head, tables) = in_transaction(connection, || records.read())?;
-        let state = Published { stale_hints: current(&tables).cloned().collect(), lake, head, tables };
+        let mut state = Published { stale_hints: current(&tables).cloned().collect(), lake, head, tables };
         state.list(connection, &self.listing);
         // The listing must precede the check, because a new owner's files are not orphans.
         let files = list_own_files(session, &state.lake)?;
         state::check_owner(session, target, owner)?;
-        in_transaction(connection, || Records { session, lake: &state.lake }.discard(files))?;
+        let records = Records { session, lake: &state.lake };
+        if state.lacks_files(&files) {
+            tracing::warn!("published files are missing; publishing all tables again");
+            in_transaction(connection, || records.remove().and_then(|()| records.create()))?;
+            (state.head, state.tables) = Default::default();
+        }
+        in_transaction(connection, || records.discard(files))?;
         Ok(state)
     }
 }
 
 impl Published {
+    /// Returns true if a current snapshot needs an own file that is not among `files`. A catalog
+    /// that was restored from a backup may refer to files that have been deleted since.
+    fn lacks_files(&self, files: &[String]) -> bool {
+        let files: BTreeSet<&str> = files.iter().map(String::as_str).collect();
+        self.tables.values().any(|table| {
+            let manifests = table.manifests.iter().map(|manifest| &manifest.file);
+            let needed = manifests.chain(table.entries().map(|entry| &entry.file)).chain(&table.history.metadata);
+            needed.map(Location::pin).any(|(path, is_own)| is_own && !files.contains(path))
+        })
+    }
+
     /// Returns the errors of the tables that failed. After `Err`, the state is unknown.
     fn publish(&mut self, connection: &Connection, publication: &Publication) -> Result<Vec<Error>> {
         let Connection { session, target, owner, .. } = connection;

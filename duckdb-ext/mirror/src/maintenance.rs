@@ -2,7 +2,7 @@
 
 use maniac_host::columns;
 use maniac_model::error::Result;
-use maniac_sink::{MaintenanceRequest, StepReport};
+use maniac_sink::{Continuity, MaintenanceRequest, StepReport};
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
@@ -12,12 +12,15 @@ use crate::tiers::backup;
 /// Maintains the mirrored tables, and the tables of views, histories, shadows and backups.
 pub fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
     applier.reconcile()?;
+    applier.connection().verify()?;
     let Context { sink, state, options, .. } = applier.context();
     let mut shadows: Vec<String> =
         state.mapper.evolutions().iter().filter(|one| !one.is_view).map(Evolution::shadow_name).collect();
     shadows.retain(|name| columns(sink.session(), &sink.target().catalog, &sink.target().schema, name).is_some());
-    let others =
-        [state.views.tables(), state.history_names(), shadows, backup::table_names(sink.connection())?].concat();
+    let histories = [state.history_names(), backup::table_names(sink.connection())?].concat();
+    sink.connection().with_continuity(|continuity| continuity.files().histories = histories.iter().cloned().collect());
+    let others = [state.views.tables(), histories, shadows].concat();
     let Some(sink) = sink.maintenance_mut() else { return Ok(Vec::new()) };
-    sink.maintain(request, options.maintenance.keep, (&state.tables, &others), state.version)
+    let outcome = sink.maintain(request, options.maintenance.keep, (&state.tables, &others), state.version);
+    outcome.inspect_err(|_| _ = applier.connection().with_continuity(Continuity::mark_in_doubt))
 }

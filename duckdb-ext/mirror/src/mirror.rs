@@ -72,6 +72,8 @@ pub struct Mirror {
     /// Schedules the worker, if it runs in a pool.
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
     pub(crate) listing: Arc<Listing>,
+    /// True if the mirror is in a lake whose catalog can go back at any time.
+    pub(crate) has_catalog_server: OnceLock<bool>,
     inner: Mutex<Inner>,
     changed: Condvar,
 }
@@ -120,6 +122,7 @@ impl Mirror {
             arguments: OnceLock::new(),
             waker: OnceLock::new(),
             listing: Arc::default(),
+            has_catalog_server: OnceLock::new(),
             inner: Mutex::new(Inner {
                 desired_state: DesiredState::Running,
                 urgent: Version(0),
@@ -333,12 +336,37 @@ impl Mirror {
         since
     }
 
+    /// Waits until the worker has compared its state with the catalog of its lake.
+    fn confirm_report(&self, deadline: Instant) -> Result<()> {
+        let is_attached = !matches!(self.health().state, State::Copying | State::Detached);
+        if self.has_catalog_server.get() != Some(&true) || !is_attached {
+            return Ok(());
+        }
+        let (sender, answer) = mpsc::channel();
+        self.submit(Box::new(move |pipeline| drop(sender.send(pipeline.lake_error.take()))))?;
+        let mut inner = self.inner.lock();
+        // Even a call that does not want to wait for commits needs the catalog's answer.
+        let deadline = deadline.max(Instant::now() + Duration::from_secs(1));
+        while inner.report.state != State::Detached {
+            if let Ok(error) = answer.try_recv() {
+                return error.map_or(Ok(()), Err);
+            }
+            if self.changed.wait_until(&mut inner, deadline).timed_out() {
+                let (name, lake) = (&self.name, &self.target.catalog);
+                let message = format!("mirror {name} has not yet checked the catalog of {lake}. Give it longer with timeout := ...");
+                return Err(Error::with_kind(maniac_base::Kind::Busy, message));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the mirror contains all commits of its branch up to `version`.
     ///
     /// # Errors
     /// Fails if the timeout passes, or if the mirror is paused, detached or failing persistently.
     pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
         let deadline = Instant::now() + timeout;
+        self.confirm_report(deadline)?;
         let since = self.expedite(version);
         let mut inner = self.inner.lock();
         loop {

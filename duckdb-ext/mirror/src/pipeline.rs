@@ -1,7 +1,7 @@
 //! Groups the parts of an attached mirror that its worker thread owns.
 
-use maniac_model::error::Result;
-use maniac_sink::{MaintenanceRequest, MaintenanceStep, StepReport, state};
+use maniac_model::error::{Error, Result};
+use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, StepReport, state};
 
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
@@ -17,13 +17,15 @@ pub struct Pipeline {
     pub applier: Applier,
     /// Changes mappings and view queries online.
     pub migration: Migration,
-    lake_tier: Option<LakeTier>,
-    iceberg: Option<IcebergExport>,
+    pub(crate) lake_tier: Option<LakeTier>,
+    pub(crate) iceberg: Option<IcebergExport>,
+    /// The error of the check of the lake that preceded the current command.
+    pub(crate) lake_error: Option<Error>,
 }
 
 impl Pipeline {
     pub(crate) fn new(applier: Applier, lake_tier: Option<LakeTier>, iceberg: Option<IcebergExport>) -> Pipeline {
-        Pipeline { applier, migration: Migration::default(), lake_tier, iceberg }
+        Pipeline { applier, migration: Migration::default(), lake_tier, iceberg, lake_error: None }
     }
 
     /// Runs maintenance on all of the mirror's tables, including views, histories and shadows.
@@ -105,6 +107,10 @@ impl Pipeline {
             cx.set_commit_message("detached")
         };
         let released = self.applier.reconcile().and_then(|()| self.applier.transaction(release));
+        // The next attach in this process must not find the schemas of lost commits cached.
+        let connection = self.applier.connection();
+        let restart = |continuity: &mut Continuity| continuity.discontinuity().map(|_| continuity.restart(&connection.session));
+        let released = connection.with_continuity(restart).flatten().unwrap_or(Ok(())).and(released);
         match &released {
             Ok(()) => tracing::info!(version = self.applier.version().0, "mirror detached"),
             Err(error) => tracing::warn!(kind = ?error.kind(), "could not release the mirror"),

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Locators, Owner, Target};
+use super::{Continuity, Locators, Owner, Target};
 use maniac_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::source::{Identity, Source};
+use parking_lot::Mutex;
 
 /// A mirror's DuckDB session, together with the identity under which it writes.
 pub struct Connection {
@@ -21,14 +22,30 @@ pub struct Connection {
     pub source: Arc<dyn Source>,
     /// The indexes through which this connection finds rows by key.
     pub locators: Locators,
+    /// Checks every commit to a lake. `None` for native tables.
+    pub continuity: Option<Mutex<Continuity>>,
 }
 
 impl Connection {
+    /// Calls `work` if the target is in a lake.
+    pub fn with_continuity<T>(&self, work: impl FnOnce(&mut Continuity) -> T) -> Option<T> {
+        self.continuity.as_ref().map(|continuity| work(&mut continuity.lock()))
+    }
+
+    /// Checks that a lake still has the mirror's commits. Call it between transactions.
+    ///
+    /// # Errors
+    /// Fails if it does not, or if it cannot be read.
+    pub fn verify(&self) -> Result<()> {
+        self.with_continuity(|continuity| continuity.verify(&self.session)).unwrap_or(Ok(()))
+    }
+
     /// Begins a transaction.
     ///
     /// # Errors
     /// Fails if a transaction is already open or the database is unusable.
     pub fn begin(&self) -> Result<()> {
+        self.with_continuity(|continuity| continuity.begin(&self.session)).transpose()?;
         self.session.run_recurring("BEGIN").map(drop)
     }
 
@@ -37,7 +54,9 @@ impl Connection {
     /// # Errors
     /// Fails only if a commit fails. Its outcome is then unknown.
     pub fn end(&self, commit: bool) -> Result<()> {
-        let ended = if commit { self.session.run_recurring("COMMIT").map(drop) } else { Ok(()) };
+        let run = || self.session.run_recurring("COMMIT").map(drop);
+        let checked = |continuity: &mut Continuity| continuity.commit(&self.session, run);
+        let ended = if commit { self.with_continuity(checked).unwrap_or_else(run) } else { Ok(()) };
         if !commit || ended.is_err() {
             // ROLLBACK fails if the transaction has already ended, which is harmless.
             drop(self.session.run("ROLLBACK"));

@@ -11,6 +11,7 @@
 //!
 //!   target, connection     the database and schema of a mirror, and its session
 //!   state, owner           the metadata tables: applied version, owning process, columns
+//!   continuity, lake_files prove that a lake still has the mirror's commits and files
 //!   netting                reduces a batch to one change per key
 //!   copy_cost              chooses between applying changes and reloading a table
 //!   upsert                 turns net changes into statements, using key_filter and rows_job
@@ -27,11 +28,13 @@
 
 mod capabilities;
 mod connection;
+mod continuity;
 pub mod copy_cost;
 pub mod delta;
 mod ducklake;
 mod forking;
 mod key_filter;
+mod lake_files;
 mod locator;
 mod maintenance;
 mod native;
@@ -50,12 +53,14 @@ mod wal;
 
 pub use capabilities::{Capabilities, Costs};
 pub use connection::Connection;
+pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
     CatalogFiles, Pins, applied_time, applied_version, catalog_database, history, own_snapshot_filter,
     snapshot_at_version,
 };
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
+pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
 pub use locator::{Locators, ROW_FILTER};
 pub use maintenance::{MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport};
 pub use open::open;

@@ -110,6 +110,29 @@ pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<State>)>
     }
 }
 
+/// Returns true if the mirror's schema has this table.
+///
+/// # Errors
+/// Fails if a lake's catalog cannot be read, which says nothing about the table.
+pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool> {
+    if !target.lake {
+        return Ok(columns(session, &target.catalog, &target.schema, table).is_some());
+    }
+    let lake = literal(&target.catalog);
+    let is_found = || columns(session, &target.catalog, &target.schema, table).is_some();
+    // The lookup reports no errors, so it is repeated between two that do.
+    let probe = || session.value(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({lake})"));
+    Ok(is_found() || probe().map(|_| is_found())? || probe().map(|_| false)?)
+}
+
+/// Returns true if the state table has exactly one row.
+///
+/// # Errors
+/// Fails if the table cannot be read.
+pub fn has_row(session: &Session, target: &Target) -> Result<bool> {
+    Ok(session.query(&sql!("SELECT owner FROM {}", target.table(STATE_TABLE)))?.len() == 1)
+}
+
 /// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history.
 ///
 /// # Errors
@@ -127,7 +150,7 @@ pub fn write_config(session: &Session, target: &Target, config: &str, stopped: &
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String, String)>> {
-    if columns(session, &target.catalog, &target.schema, CONFIG_TABLE).is_none() {
+    if !has_table(session, target, CONFIG_TABLE)? {
         return Ok(None);
     }
     let name = target.table(CONFIG_TABLE);
@@ -153,7 +176,7 @@ pub fn write_evolutions(session: &Session, target: &Target, evolutions: &str) ->
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn read_evolutions(session: &Session, target: &Target) -> Result<Option<String>> {
-    if columns(session, &target.catalog, &target.schema, EVOLUTIONS_TABLE).is_none() {
+    if !has_table(session, target, EVOLUTIONS_TABLE)? {
         return Ok(None);
     }
     session.value(&sql!("SELECT arg_max(evolutions, number) FROM {}", target.table(EVOLUTIONS_TABLE)))
@@ -183,7 +206,7 @@ pub fn read_document<T: serde::de::DeserializeOwned>(
     target: &Target,
     table: &str,
 ) -> Result<Option<T>> {
-    if columns(session, &target.catalog, &target.schema, table).is_none() {
+    if !has_table(session, target, table)? {
         return Ok(None);
     }
     let document = session.value(&sql!("SELECT document FROM {}", target.table(table)))?;

@@ -244,6 +244,11 @@ pub trait Sink: Transactional {
     /// of a transaction is unknown.
     fn invalidate(&mut self) {}
 
+    /// Discards everything that the sink knows about its target, which may have gone back.
+    fn reset(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns a lake snapshot that is not newer than the start of the last transaction, if known.
     fn base_snapshot(&self) -> Option<i64> {
         None
@@ -345,6 +350,9 @@ pub trait Tier {
     /// adopts the lake's column types. Returns the row count, or `None` if the table must be loaded
     /// from the source.
     fn load_from_lake(&mut self, table: &mut MirrorTable, source: &dyn Source, at: Version) -> Result<Option<u64>>;
+
+    /// Returns true if the lake has lost commits or files, and [`Sink::find_drift`] must run.
+    fn has_unchecked_loss(&self) -> bool;
 
     /// Returns true if `make_move` may have work to do for a mirror at `version`.
     fn has_move(&self, version: Version) -> bool;

@@ -11,7 +11,7 @@ use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::{Commit, Source};
 use maniac_sink::netting::net;
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Committed, Connection, MaintenanceSettings, Prepared, Sink, applied_version, state};
+use maniac_sink::{Committed, Connection, Continuity, MaintenanceSettings, Prepared, Sink, applied_version, state};
 use maniac_views::{MaterializedView, Refreshes};
 
 use crate::apply::context::Context;
@@ -78,6 +78,15 @@ impl Applier {
             restart: Backoff::default(),
             transactions: 0,
         }
+    }
+
+    /// Discards everything that was read from the sink or written to it.
+    pub(crate) fn reset(&mut self) -> Result<()> {
+        (self.state, self.rejects, self.source_views, self.refreshes) = Default::default();
+        (self.in_doubt, self.in_doubt_after) = (InDoubt::Nothing, None);
+        self.connection().locators.clear();
+        self.connection().session.forget_plans();
+        self.sink.reset()
     }
 
     /// Returns the source version that the mirror contains.
@@ -155,10 +164,15 @@ impl Applier {
         let Context { source, sink, options, state, rejects, source_views } = self.context();
         let mut draft = state.clone();
         let outcome = in_transaction(sink, |sink| {
-            work(&mut Context { source, sink, options, state: &mut draft, rejects, source_views })
+            let value = work(&mut Context { source, sink, options, state: &mut draft, rejects, source_views })?;
+            sink.connection().with_continuity(|continuity| continuity.files().histories.extend(draft.history_names()));
+            Ok(value)
         });
         if outcome.is_ok() {
             std::mem::swap(state, &mut draft);
+        }
+        if matches!(outcome, Err(Error::Database { .. })) {
+            self.connection().with_continuity(Continuity::mark_in_doubt);
         }
         (outcome, draft)
     }
@@ -268,6 +282,7 @@ impl Applier {
     /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
     pub(crate) fn reread_state(&mut self) -> Result<()> {
         self.sink.invalidate();
+        self.connection().verify()?;
         self.sink.connection().locators.clear();
         let connection @ Connection { session, target, owner, branch, .. } = self.sink.connection();
         let mut stored = state::read(session, target)?;
@@ -287,13 +302,16 @@ impl Applier {
         })?;
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
-            self.state.version = version;
+            // If one of these reads fails, the next call must repeat them all.
+            (self.state.version, self.in_doubt) = (version, InDoubt::Configuration);
             if let Some(mapper) = Mapper::read(session, target)? {
                 self.state.mapper = mapper;
             }
             self.state.read_tables(connection)?;
             self.state.apply_mappings(connection)?;
             self.state.read_views(connection)?;
+            self.source_views.invalidate();
+            self.sink.reload(&self.state.tables)?;
         }
         (self.in_doubt, self.in_doubt_after) = (InDoubt::Nothing, None);
         Ok(())

@@ -285,6 +285,7 @@ pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Op
     cx.sink.pin_schema();
     cx.sink.choose_view_storage(true)?;
     let Connection { session, target, .. } = cx.sink.connection();
+    cx.sink.connection().with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
     let shape = |of: &Target| columns(session, &of.catalog, &of.schema, &history.name);
     let statements = match earlier.filter(|_| shape(from) == shape(target)) {

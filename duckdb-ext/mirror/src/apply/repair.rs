@@ -75,7 +75,7 @@ fn reload_tables(cx: &mut Context, drifted: &HashSet<String>, progress: Progress
 /// Recreates internal tables and returns their number. The caller must refill the columns table.
 pub fn recreate_internal_tables(cx: &mut Context, metadata: bool, rejects: bool) -> Result<u64> {
     let Connection { session, target, .. } = cx.sink.connection();
-    let drop_table = |name: &str| session.run(&sql!("DROP TABLE {}", target.table(name)));
+    let drop_table = |name: &str| session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(name)));
     let mut renewed = 0;
     if metadata {
         tracing::warn!("recreating the mirror's metadata tables");

@@ -11,7 +11,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::Tables;
 use maniac_model::sql::{literal, sql};
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Connection, MaintenanceSettings, Target, new_owner, state};
+use maniac_sink::{Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target, catalog_database, new_owner, state};
 use parking_lot::Mutex;
 
 use crate::apply::applier::Applier;
@@ -21,8 +21,10 @@ use crate::apply::mapper::Mapper;
 use crate::apply::recovery::FailedMappings;
 use crate::apply::remap;
 use crate::apply::source_views::SourceViews;
+use crate::apply::state::MirrorState;
 use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::predecessor::Predecessor;
+use crate::bootstrap::salvage::Inspection;
 use crate::bootstrap::{inherit, reload, resume};
 use crate::iceberg::IcebergExport;
 use crate::load::rejects::Rejects;
@@ -46,9 +48,16 @@ pub fn attach(
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
     let (source, target) = (mirror.source.clone(), mirror.target.clone());
     let _span = tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
-    let (schema_exists, state) = session.with_lakes_paused(|session| state::find(session, &target))?;
+    let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    let catalog = target.lake.then(|| catalog_database(&session, &target)).flatten();
+    let mut continuity = catalog.map(|catalog| Continuity::open(&session, &target, catalog, &source.identity())).transpose()?;
+    mirror.has_catalog_server.get_or_init(|| continuity.as_ref().is_some_and(Continuity::is_on_server));
+    let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
+    drop(lake);
+    options.link.iter().filter(|_| !found.missing.is_empty()).for_each(|link| link.record_loss(true));
+    let (schema_exists, state) = (found.schema_exists, &found.state);
     let predecessor =
-        (state.is_none() && options.over.is_none()).then(|| Predecessor::find(&session, &target, &source.identity()));
+        (!found.has_mirror() && options.over.is_none()).then(|| Predecessor::find(&session, &target, &source.identity()));
     let predecessor = predecessor.transpose()?.flatten();
     if let Some(Predecessor { state, .. }) = &predecessor {
         if options.selection.is_all() {
@@ -73,6 +82,7 @@ pub fn attach(
         branch: source.identity(),
         source,
         locators: Default::default(),
+        continuity: continuity.map(Mutex::new),
     };
     let sink = maniac_sink::open(connection, direct_writes, options.batching.wants_low_lag(), options.link.clone())?;
     let maintenance = options.maintenance.of(MaintenanceSettings::default());
@@ -80,9 +90,9 @@ pub fn attach(
         Applier::new(sink, StoredOptions { selection: options.selection.clone(), on_mismatch, maintenance });
     let bootstrap = Bootstrap { lake_lock: mirror.lake_lock.as_deref(), is_lake_tier: lake_tier.is_some(), progress };
     let wants_iceberg = options.iceberg;
-    let loaded = match state {
-        Some(state) => bootstrap.reopen(&mut applier, &state, options)?,
-        None => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
+    let loaded = match found.has_mirror() {
+        true => bootstrap.reopen(&mut applier, &found, options)?,
+        false => bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?,
     };
     let cx = applier.context();
     cx.sink.reload(&cx.state.tables)?;
@@ -91,6 +101,57 @@ pub fn attach(
     let hot = lake_tier.as_ref().map(LakeTier::hot_target);
     let iceberg = IcebergExport::open(applier.connection(), wants_iceberg, hot, mirror.listing.clone())?;
     Ok((Pipeline::new(applier, lake_tier, iceberg), loaded))
+}
+
+/// Resumes a running mirror from what its lake has now. Of its `former` state, only the definitions
+/// of mappings and views are kept. The caller holds the lake's lock.
+pub fn reattach(pipeline: &mut Pipeline, mirror: &Mirror, former: &MirrorState, reason: Discontinuity) -> Result<()> {
+    let (link, publishes) = (mirror.lake_tier_link(), pipeline.iceberg.is_some());
+    let applier = &mut pipeline.applier;
+    let StoredOptions { selection, on_mismatch, maintenance } = applier.options();
+    let mut options = MirrorOptions {
+        selection: selection.clone(),
+        on_mismatch: Some(*on_mismatch),
+        maintenance: MaintenanceChange { every: Some(maintenance.every), keep: Some(maintenance.keep) },
+        direct_writes: None,
+        iceberg: Some(publishes),
+        batching: mirror.settings(),
+        config: Some(former.mapper.config().clone()),
+        over: None,
+        link: link.cloned(),
+        resync: false,
+    };
+    let connection @ Connection { session, target, owner, .. } = applier.connection();
+    let inspect = |continuity: &mut Continuity| {
+        continuity.restart(session)?;
+        let found = Inspection::run(session, target, Some(continuity), &options, true);
+        link.inspect(|link| link.record_loss(found.as_ref().is_ok_and(|found| !found.missing.is_empty())));
+        let found = found?;
+        // The catalog may have gone back to a time before this applier attached.
+        let is_owner = found.has_lost_state || found.state.as_ref().is_some_and(|state| state.owner == owner.token());
+        if is_owner || !continuity.has_successor(session)? { Ok(found) } else { Err(state::fenced(target)) }
+    };
+    let Some(found) = connection.with_continuity(inspect).transpose()? else { return Ok(()) };
+    options.resync = reason == Discontinuity::Spliced;
+    applier.reset()?;
+    let bootstrap = Bootstrap { lake_lock: None, is_lake_tier: link.is_some(), progress: &|_, _| () };
+    match found.has_mirror() {
+        true => bootstrap.reopen(applier, &found, options)?,
+        false => bootstrap.create(applier, found.schema_exists, None, options)?,
+    };
+    if !applier.state().views.has_same_definitions(&former.views) {
+        applier.change_views("views restored", "", |cx| cx.state.views.replace(&mut *cx.sink, &former.views))?;
+        let cx = applier.context();
+        cx.state.read_views(cx.sink.connection())?;
+    }
+    let cx = applier.context();
+    cx.sink.reload(&cx.state.tables)?;
+    reload::refresh_all_views(applier)?;
+    let hot = link.map(|link| &link.hot);
+    pipeline.iceberg = IcebergExport::open(applier.connection(), Some(publishes), hot, mirror.listing.clone())?;
+    (pipeline.lake_tier, pipeline.migration) = (link.cloned().map(LakeTier::new), Default::default());
+    mirror.update(|report| report.repaired += found.missing.len() as u64);
+    Ok(())
 }
 
 struct Bootstrap<'a> {
@@ -110,19 +171,20 @@ struct InitialLoad<'a> {
 }
 
 impl Bootstrap<'_> {
-    fn reopen(&self, applier: &mut Applier, state: &state::State, options: MirrorOptions) -> Result<Vec<LoadedTable>> {
+    fn reopen(&self, applier: &mut Applier, found: &Inspection, options: MirrorOptions) -> Result<Vec<LoadedTable>> {
         let _lake = self.lake_lock.map(Mutex::lock);
         let cx = applier.context();
         let Connection { session, target, .. } = cx.sink.connection();
         if options.iceberg == Some(true) && target.lake {
             prepare_lake(cx.sink.connection())?;
         }
-        cx.state.mapper = Mapper::read(session, target)?.unwrap_or_default();
-        if options.config.is_none() && options.link.is_none() {
+        let given = || options.config.clone().filter(|_| found.needs_rebuild()).map(Mapper::new);
+        cx.state.mapper = Mapper::read(session, target)?.or_else(given).unwrap_or_default();
+        if let Some(state) = found.state.as_ref().filter(|_| options.config.is_none() && options.link.is_none()) {
             inherit::check_not_superseded(&cx, state.version)?;
         }
         *cx.source_views = session.with_lakes_paused(|session| SourceViews::find(session, target))?;
-        let loaded = resume::resume(applier, state, options.maintenance, options.resync, self.progress)?;
+        let loaded = resume::resume(applier, found, options.maintenance, options.resync, self.progress)?;
         if !self.is_lake_tier {
             inherit::adopt_backup(applier, self.progress)?;
         }

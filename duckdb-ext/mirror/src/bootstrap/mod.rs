@@ -3,6 +3,7 @@
 //! ```text
 //!   attach ─┬─ no state row ── inherit (from a predecessor), overlay ── initial load
 //!           └─ state row ───── resume ── reload, if the mirror cannot continue
+//!                                 └───── salvage, if a lake has lost files
 //! ```
 
 pub mod attach;
@@ -11,4 +12,5 @@ pub mod overlay;
 pub mod predecessor;
 pub mod reload;
 mod resume;
+mod salvage;
 pub mod summary;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_model::config::Config;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mappings, renew};
+use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
 use maniac_sink::state::{self, State};
 use maniac_sink::{
@@ -18,6 +18,7 @@ use crate::apply::context::{Context, table_filter};
 use crate::apply::loader::Progress;
 use crate::apply::{remap, repair};
 use crate::bootstrap::reload;
+use crate::bootstrap::salvage::{self, Inspection};
 use crate::bootstrap::summary::count_rows;
 use crate::load::expressions::form;
 use crate::load::rejects::Rejects;
@@ -29,11 +30,12 @@ const MAX_COMPACTING_SECONDS: i64 = 10 * 60;
 
 pub fn resume(
     applier: &mut Applier,
-    state: &State,
+    found: &Inspection,
     maintenance: MaintenanceChange,
     resync: bool,
     progress: Progress,
 ) -> Result<Vec<LoadedTable>> {
+    let Some(state) = &found.state else { return salvage::rebuild(applier, found, progress) };
     let common = check_source(&mut applier.context(), state, resync)?;
     let is_unverifiable = {
         let Connection { session, target, branch, source, .. } = applier.connection();
@@ -50,6 +52,10 @@ pub fn resume(
     if has_new_selection && cx.selected_tables(cx.source.head()?)?.is_empty() {
         reload::reject_empty_selection(&cx, cx.source.head()?)?;
     }
+    if found.needs_rebuild() {
+        check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
+        return salvage::rebuild(applier, found, progress);
+    }
     take_ownership(applier, state)?;
     if resync {
         return reload::start_over(applier, common, progress);
@@ -59,7 +65,10 @@ pub fn resume(
         Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
         outcome => outcome?,
     }
-    let drift = repair::find_drift(&mut applier.context())?;
+    salvage::drop_derived_tables(applier, &found.missing)?;
+    let mut drift = repair::find_drift(&mut applier.context())?;
+    let unreadable = applier.state().tables.iter().filter(|table| found.missing.contains_key(&table.name));
+    drift.tables.extend(unreadable.map(|table| table.source.clone()));
     if drift.metadata || drift.rejects {
         let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
             repair::recreate_internal_tables(cx, true, true)?;
@@ -108,7 +117,7 @@ fn take_ownership(applier: &mut Applier, state: &State) -> Result<()> {
     let cx = applier.context();
     check_other_owner(cx.sink.target(), state, &cx.sink.connection().owner)?;
     cx.state.read_tables(cx.sink.connection())?;
-    if maniac_views::has_catalog(cx.sink.connection()) {
+    if state::has_table(cx.sink.session(), cx.sink.target(), VIEWS_TABLE)? {
         let functions = cx.sink.session().with_lakes_paused(Functions::read)?;
         cx.state.views.set_functions(Arc::new(functions));
         cx.state.read_views(cx.sink.connection())?;

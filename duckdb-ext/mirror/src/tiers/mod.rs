@@ -13,10 +13,13 @@ use crate::apply::context::Context;
 
 /// Returns true if the hot tier may have rows to move to or from the lake now.
 pub fn has_move(applier: &Applier) -> bool {
-    applier.sink().tier().is_some_and(|tier| tier.has_move(applier.version()))
+    applier.sink().tier().is_some_and(|tier| tier.has_unchecked_loss() || tier.has_move(applier.version()))
 }
 
 pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
+    if applier.sink().tier().is_some_and(|tier| tier.has_unchecked_loss()) {
+        applier.repair_drift()?;
+    }
     let Context { source, sink, state, .. } = applier.context();
     let moved = sink.tier_mut().map_or(Ok(()), |tier| tier.make_move(&state.tables, source, state.version));
     // A failed move may have committed.

@@ -3,6 +3,7 @@
 
 mod batch_reader;
 mod checkpoints;
+mod lake_watch;
 mod launch;
 mod pool;
 pub mod scheduler;

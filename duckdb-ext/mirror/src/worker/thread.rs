@@ -10,7 +10,7 @@ use maniac_host::busy;
 use maniac_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Commit, now_ms};
-use maniac_sink::Wal;
+use maniac_sink::{Continuity, Wal};
 use parking_lot::Mutex;
 
 use crate::apply::applier::Applier;
@@ -23,6 +23,7 @@ use crate::tiers;
 use crate::tiers::lake_tier::InventoryTrigger;
 use crate::worker::batch_reader::BatchReader;
 use crate::worker::checkpoints;
+use crate::worker::lake_watch::LakeWatch;
 use crate::worker::scheduler::{Action, LAKE_POLL_INTERVAL, PendingWork, Reaction, Scheduler};
 use crate::worker::turn::{Turn, Wakeup};
 
@@ -63,6 +64,7 @@ pub struct Worker {
     pipeline: Pipeline,
     scheduler: Scheduler,
     reader: BatchReader,
+    lake_watch: LakeWatch,
     wal: Option<Wal>,
     /// Set while the worker runs in a pool, where it ends its turn instead of sleeping.
     turn: Option<Turn>,
@@ -104,6 +106,7 @@ impl Worker {
             scheduler: Scheduler::new(interval, mirror.target.keeps_snapshots(), Instant::now()),
             pipeline,
             reader: BatchReader::default(),
+            lake_watch: LakeWatch::default(),
             wal,
             turn: None,
             is_paused: false,
@@ -164,6 +167,11 @@ impl Worker {
 
     fn run_command(&mut self) -> ActionResult {
         let Some(command) = self.mirror.next_command() else { return Ok(()) };
+        self.lake_watch.expire();
+        self.pipeline.lake_error = match self.check_lake() {
+            Err(Abort::Failed(error)) => Some(error),
+            _ => None,
+        };
         self.with_duckdb(|pipeline| {
             command(pipeline);
             Ok(())
@@ -195,6 +203,7 @@ impl Worker {
     /// Runs one action of the scheduler, and the background work between actions.
     fn step(&mut self) -> ActionResult {
         let mirror = &self.mirror.clone();
+        self.check_lake().inspect_err(|_| mirror.begin_attempt())?;
         self.sync_tiers()?;
         mirror.begin_attempt();
         let before = self.pipeline.applier.version();
@@ -228,7 +237,36 @@ impl Worker {
         Ok(())
     }
 
+    /// Checks the lake if that is due. Returns true if the mirror has resumed from another state.
+    fn check_lake(&mut self) -> ActionResult<bool> {
+        let Worker { mirror, sessions, pipeline, lake_watch, .. } = self;
+        let has_failed = pipeline.applier.connection().with_continuity(|continuity| continuity.has_failed());
+        if !has_failed.is_some_and(|has_failed| has_failed || lake_watch.is_due()) {
+            return Ok(false);
+        }
+        let has_resumed = mirror.with_duckdb(sessions, || lake_watch.check(pipeline, mirror))?;
+        let has_resumed = has_resumed.continue_value().ok_or(Abort::Shutdown)?;
+        if has_resumed {
+            self.reader = BatchReader::default();
+            self.scheduler.poll_at_once();
+            self.report_reload();
+            if !self.is_paused {
+                self.mirror.update(|report| report.record_success(State::CatchingUp));
+            }
+        }
+        Ok(has_resumed)
+    }
+
     fn handle_error(&mut self, error: &Error) -> ActionResult {
+        if matches!(error, Error::Database { .. }) {
+            self.pipeline.applier.connection().with_continuity(Continuity::mark_in_doubt);
+        }
+        // A catalog that has gone back can cause any error, even one that looks like a takeover.
+        self.lake_watch.expire();
+        let has_lost = self.pipeline.applier.connection().with_continuity(|continuity| continuity.discontinuity());
+        if (error.is_final() || has_lost.flatten().is_some()) && matches!(self.check_lake(), Ok(true)) {
+            return Ok(());
+        }
         let (mirror, failures) = (&self.mirror.clone(), self.mirror.health().failures + 1);
         let reaction = self.scheduler.on_error(error, failures, mirror.has_request());
         tracing::warn!(kind = ?error.kind(), failures, ?reaction, "the mirror could not advance");
@@ -464,6 +502,11 @@ impl Worker {
     fn reload(&mut self) -> ActionResult {
         tracing::info!("the source has pruned commits that the mirror has not applied");
         self.with_duckdb(|pipeline| reload::catch_up(&mut pipeline.applier))?;
+        self.report_reload();
+        Ok(())
+    }
+
+    fn report_reload(&self) {
         let applier = &self.pipeline.applier;
         report_views(&self.mirror, applier);
         let (version, tables) = (applier.version(), report_tables(applier));
@@ -473,7 +516,6 @@ impl Worker {
             report.applied = version;
             report.complete = report.complete.max(version);
         });
-        Ok(())
     }
 
     /// Runs scheduled maintenance. After a transient failure, batches continue until the next run.

@@ -42,7 +42,8 @@ impl LakeConnection {
 
     /// Labels the transaction's snapshot with a description and the resulting version.
     pub fn set_commit_message(&self, description: &str, version: Option<Version>) -> Result<()> {
-        let (message, extra) = self.commit_labels(description, version);
+        let (message, mut extra) = self.commit_labels(description, version);
+        self.connection.with_continuity(|continuity| extra.insert_str(extra.len() - 1, &continuity.mark_transaction()));
         let statement = sql!(
             "CALL {}('{AUTHOR}', {}, extra_info => {})",
             self.connection.target.function("set_commit_message"),

@@ -213,7 +213,10 @@ impl Run<'_> {
             )
         };
         let statements: Vec<Sql> = tables.iter().map(statement).collect();
-        match self.compact(MaintenanceStep::Flush, &statements, "rows", drops) {
+        self.lake.connection.with_continuity(|continuity| continuity.files().flushed = tables.to_vec());
+        let outcome = self.compact(MaintenanceStep::Flush, &statements, "rows", drops);
+        self.lake.connection.with_continuity(|continuity| continuity.files().flushed.clear());
+        match outcome {
             Err(error) if tables.len() > 1 && !was_stale(self.lake, &error) => {
                 tracing::debug!(kind = ?error.kind(), "flush failed; retrying table by table");
                 return tables.chunks(1).try_for_each(|table| self.flush_tables(table));

@@ -374,6 +374,13 @@ impl Sink for DuckLakeSink {
         self.lake.direct.invalidate();
     }
 
+    fn reset(&mut self) -> Result<()> {
+        self.invalidate();
+        (self.flushes, self.lake.unknown_bounds, self.shared) = Default::default();
+        self.maintenance.is_due = true;
+        self.shared.read(&self.lake.connection)
+    }
+
     fn base_snapshot(&self) -> Option<i64> {
         Some(self.lake.applied.base())
     }

@@ -113,6 +113,7 @@ impl Watermark {
             state::advance_open(connection, change, self.base)?;
             self.opens = true;
         }
+        connection.with_continuity(|continuity| continuity.files().writes_metadata = self.opens);
         Ok(())
     }
 
@@ -162,7 +163,8 @@ pub fn applied_version(
     let Some(since) = state.open_since else { return Ok(Some(state.version)) };
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let rows = session.query(&sql!(
-        "SELECT (count(*) = coalesce(max(snapshot_id) - {since}, 0))::VARCHAR, \
+        "SELECT (count(*) + ifnull(sum(TRY_CAST(({info}->>'skipped') AS BIGINT)) FILTER (({info}->>'store') IS NOT NULL), 0) \
+         = coalesce(max(snapshot_id) - {since}, 0))::VARCHAR, \
          (max(TRY_CAST(({info}->>'version') AS BIGINT)) FILTER ({}))::VARCHAR \
          FROM {} WHERE snapshot_id > {since}",
         own_snapshot_filter(target, identity, info),

@@ -32,6 +32,12 @@ pub struct TierLink {
 
 #[derive(Default)]
 struct Exchange {
+    /// The number of times that the lake has lost commits or files.
+    losses: u64,
+    /// Snapshots before this one may lack files.
+    first_readable: i64,
+    /// True if the lake has lost files since the last inventory.
+    has_lost_files: bool,
     inventory: Option<Arc<LakeInventory>>,
     /// Superseded inventories that another thread may still use.
     earlier: Vec<Weak<LakeInventory>>,
@@ -63,12 +69,28 @@ impl TierLink {
     /// Publishes an inventory, and marks the batches up to its version as flushed.
     pub fn publish(&self, inventory: LakeInventory) {
         let exchange = &mut *self.exchange.lock();
+        if std::mem::take(&mut exchange.has_lost_files) {
+            exchange.first_readable = inventory.snapshot;
+        }
         while let Some((_, rows, _)) = exchange.unflushed.pop_front_if(|(version, ..)| *version <= inventory.version) {
             exchange.unflushed_rows -= rows;
         }
         exchange.unrequested_rows = exchange.unrequested_rows.min(exchange.unflushed_rows);
         exchange.earlier.extend(exchange.inventory.replace(Arc::new(inventory)).as_ref().map(Arc::downgrade));
         exchange.earlier.retain(|earlier| earlier.strong_count() > 0);
+    }
+
+    /// Withdraws the inventory, and makes the hot tier check the snapshots that its views read.
+    pub fn record_loss(&self, has_lost_files: bool) {
+        let exchange = &mut *self.exchange.lock();
+        (exchange.inventory, exchange.losses) = (None, exchange.losses + 1);
+        exchange.has_lost_files |= has_lost_files;
+    }
+
+    /// Returns the number of recorded losses, and the first snapshot that has all of its files.
+    pub(crate) fn losses(&self) -> (u64, i64) {
+        let exchange = self.exchange.lock();
+        (exchange.losses, if exchange.has_lost_files { i64::MAX } else { exchange.first_readable })
     }
 
     pub(crate) fn pin(&self, snapshots: BTreeSet<i64>) {

@@ -32,8 +32,8 @@ pub struct TieredSink {
     /// The merged tables by mirror name. `before` is the value to restore on rollback.
     merged: Arc<BTreeMap<String, MergedTable>>,
     before: Arc<BTreeMap<String, MergedTable>>,
-    /// True once the pinned snapshots have been verified after attaching.
-    is_checked: bool,
+    /// The number of the lake's losses when the pinned snapshots were last found usable.
+    checked_at: Option<u64>,
     recent: RecentChanges,
     /// The last version of the current batch.
     at: Version,
@@ -56,7 +56,7 @@ impl TieredSink {
             link,
             merged: Arc::new(merged),
             before: Arc::default(),
-            is_checked: false,
+            checked_at: None,
             recent: RecentChanges::default(),
             at: Version(0),
             inventory: None,
@@ -413,20 +413,24 @@ impl Sink for TieredSink {
         self.native.build_indexes(&self.native_tables(tables), is_cancelled);
     }
 
-    /// The first call also reports the merged tables whose pinned snapshots are unusable.
+    /// After an attach or a loss in the lake, also reports the tables whose snapshots are unusable.
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
         let mut drift = self.native.find_drift(tables, version)?;
-        if !std::mem::replace(&mut self.is_checked, true) {
+        let (losses, first_readable) = self.link.losses();
+        if self.checked_at != Some(losses) {
+            self.inventory = None;
+            self.due.clear();
             for table in tables.iter() {
                 let Some(merged) = self.merged.get(&table.name).cloned() else { continue };
                 // Recreate the view, because the lake may now be attached under another name.
-                let is_sound = merged.has_valid_snapshot(self.connection(), &self.link.lake)
+                let is_sound = (merged.ranges.is_empty() || merged.snapshot >= first_readable) && merged.has_valid_snapshot(self.connection(), &self.link.lake)
                     && self.create_view(&table.name, Some(&table.source), merged).is_ok();
                 if !is_sound {
                     tracing::warn!(table = table.name, "the lake snapshot of a tiered table is unusable");
                     drift.tables.insert(table.source.clone());
                 }
             }
+            self.checked_at = drift.is_empty().then_some(losses);
         }
         Ok(drift)
     }
@@ -481,13 +485,21 @@ impl Tier for TieredSink {
         Ok(rows.and_then(|rows| rows.parse().ok()).or(Some(0)))
     }
 
+    fn has_unchecked_loss(&self) -> bool {
+        self.checked_at.unwrap_or(0) != self.link.losses().0
+    }
+
     fn has_move(&self, version: Version) -> bool {
-        !self.due.is_empty() || self.new_inventory(version).is_some()
+        !self.has_unchecked_loss() && (!self.due.is_empty() || self.new_inventory(version).is_some())
     }
 
     /// A table whose move fails is not retried until the next inventory.
     fn make_move(&mut self, tables: &Tables, source: &dyn Source, version: Version) -> Result<()> {
         self.recent.watch(tables, version);
+        // No rows may be fetched from a snapshot that the lake may have lost.
+        if self.has_unchecked_loss() {
+            return Ok(());
+        }
         if let Some(inventory) = self.new_inventory(version) {
             self.recent.forget_up_to(inventory.version);
             let may_merge = |lake: &LakeTable| lake.has_old() || self.link.tracker.is_some();

@@ -507,6 +507,23 @@ impl MaterializedViews {
         if self.list.is_empty() { Ok(()) } else { self.write(writer) }
     }
 
+    /// Returns true if both have the same names and queries.
+    pub fn has_same_definitions(&self, other: &MaterializedViews) -> bool {
+        let is_known = |view: &View| other.list.iter().any(|known| known.name == view.name && known.sql == view.sql);
+        self.list.len() == other.list.len() && self.list.iter().all(is_known)
+    }
+
+    /// Drops these views, and schedules a build of the `other` ones instead.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub fn replace(&mut self, writer: &mut dyn RowWriter, other: &MaterializedViews) -> Result<()> {
+        self.clear(writer)?;
+        *self = other.clone();
+        self.clear(writer)?;
+        self.write(writer)
+    }
+
     /// Returns true if any view has stopped.
     pub fn has_stopped(&self) -> bool {
         self.list.iter().any(|view| matches!(view.state, ViewState::Stopped(_)))

@@ -1,0 +1,148 @@
+//! Repairs a mirror in a lake that has lost files.
+//!
+//! Tables and views are computed again. Rows of histories and definitions exist nowhere else, so
+//! only a resync gives them up.
+
+use std::sync::Arc;
+
+use maniac_base::Kind;
+use maniac_host::sessions::Lease;
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE};
+use maniac_model::sql::sql;
+use maniac_sink::state::{self, State};
+use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target};
+use maniac_views::Functions;
+
+use crate::apply::applier::Applier;
+use crate::apply::loader::Progress;
+use crate::apply::repair;
+use crate::bootstrap::predecessor::Definition;
+use crate::bootstrap::reload;
+use crate::load::stats::LoadedTable;
+use crate::options::MirrorOptions;
+
+/// The condition in which a target is found.
+#[derive(Default)]
+pub struct Inspection {
+    pub schema_exists: bool,
+    pub state: Option<State>,
+    /// The mirror exists, but its state row cannot be read.
+    pub has_lost_state: bool,
+    /// The missing files of the tables that are yet to be repaired.
+    pub missing: MissingFiles,
+}
+
+impl Inspection {
+    /// Checks the files of a mirror in a lake, and reads the state row of any mirror. A mirror that
+    /// `is_running` knows the options in that row, and so can do without it.
+    pub fn run(
+        session: &Lease,
+        target: &Target,
+        continuity: Option<&mut Continuity>,
+        options: &MirrorOptions,
+        is_running: bool,
+    ) -> Result<Inspection> {
+        let mut found = Inspection::default();
+        if let Some(files) = continuity.map(Continuity::files) {
+            found.missing = files.restore(session, 0, is_running)?;
+            if !found.missing.is_empty() && !options.resync {
+                files.check_data_path()?;
+            }
+            let give_up = |missing: &mut MissingFiles, table: &str| match missing.remove(table) {
+                None => Ok(()),
+                // Without its mappings, the mirror would show the columns that they conceal.
+                Some(_) if table == CONFIG_TABLE && options.config.is_none() => {
+                    Err(lost(target, table, "resync := true and config := ..."))
+                }
+                Some(_) if !options.resync => Err(lost(target, table, "resync := true")),
+                Some(ids) => {
+                    files.abandon(session, &ids)?;
+                    session.run(&sql!("CREATE OR REPLACE TABLE {0} AS FROM {0}", target.table(table))).map(drop)
+                }
+            };
+            DEFINITION_TABLES.iter().try_for_each(|table| give_up(&mut found.missing, table))?;
+            if !found.missing.is_empty() {
+                for (_, history) in Definition::read(session, target, Default::default())?.histories(session, target) {
+                    give_up(&mut found.missing, &history.name)?;
+                }
+            }
+            // The current state row is usually inlined, and the files hold only its past.
+            found.missing.get(STATE_TABLE).map_or(Ok(()), |ids| files.abandon(session, ids))?;
+        }
+        match session.with_lakes_paused(|session| state::find(session, target)) {
+            Ok(read) => (found.schema_exists, found.state) = read,
+            Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => return Err(error),
+            Err(_) if options.resync || is_running => (found.schema_exists, found.has_lost_state) = (true, true),
+            Err(_) if found.missing.contains_key(STATE_TABLE) => return Err(lost(target, STATE_TABLE, "resync := true")),
+            Err(error) => return Err(error),
+        }
+        if options.resync && target.lake {
+            let mut absent = Vec::new();
+            for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
+                absent.extend((!state::has_table(session, target, table)?).then(|| (table.to_string(), Vec::new())));
+            }
+            // A schema with none of these tables is not a mirror's.
+            if absent.len() < 3 {
+                found.has_lost_state = found.state.is_none();
+                found.missing.extend(absent);
+            }
+        }
+        Ok(found)
+    }
+
+    pub fn has_mirror(&self) -> bool {
+        self.state.is_some() || self.has_lost_state
+    }
+
+    /// Returns true if the repair needs a reload of all tables.
+    pub fn needs_rebuild(&self) -> bool {
+        self.has_lost_state || [COLUMNS_TABLE, REJECTS_TABLE].iter().any(|table| self.missing.contains_key(*table))
+    }
+}
+
+fn lost(target: &Target, table: &str, options: &str) -> Error {
+    let message = format!(
+        "files of {}.{table} are missing, and the source does not have their rows: restore the files, or give up \
+         those rows by attaching the mirror with {options}",
+        target.display_name()
+    );
+    Error::with_kind(Kind::Corrupt, message)
+}
+
+/// Recreates the metadata tables and reloads all tables, in one transaction.
+pub fn rebuild(applier: &mut Applier, found: &Inspection, progress: Progress) -> Result<Vec<LoadedTable>> {
+    let cx = applier.context();
+    let connection @ Connection { session, .. } = cx.sink.connection();
+    let knows_tables = !found.missing.contains_key(COLUMNS_TABLE);
+    if knows_tables {
+        cx.state.read_tables(connection)?;
+    }
+    cx.state.views.set_functions(Arc::new(session.with_lakes_paused(Functions::read)?));
+    cx.state.read_views(connection)?;
+    cx.state.version = found.state.as_ref().map_or_else(|| cx.source.head(), |state| Ok(state.version))?;
+    let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed| {
+        cx.sink.pin_schema();
+        repair::recreate_internal_tables(cx, true, true)?;
+        if !knows_tables {
+            cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed, false)?;
+        }
+        reload::replace_tables(cx, None, failed, progress)
+    })?;
+    applier.committed_schema_change();
+    Ok(loaded)
+}
+
+/// Drops the auxiliary tables that lack files, such as those of views. They are computed again.
+pub fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles) -> Result<()> {
+    let views = applier.state().views.tables();
+    let is_derived = |table: &&String| views.contains(table) || table.starts_with("_maniac_") && *table != STATE_TABLE;
+    let tables: Vec<&String> = missing.keys().filter(is_derived).collect();
+    if tables.is_empty() {
+        return Ok(());
+    }
+    applier.change_views("tables with missing files dropped", "", |cx| {
+        cx.state.views.clear(&mut *cx.sink)?;
+        tables.iter().filter(|table| !views.contains(table)).try_for_each(|table| cx.sink.drop_table(table, false))
+    })
+}

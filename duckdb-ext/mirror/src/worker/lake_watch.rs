@@ -1,0 +1,68 @@
+//! Checks a mirror's lake between batches, and resumes from the lake's state after a loss.
+
+use std::time::{Duration, Instant};
+
+use maniac_base::Version;
+use maniac_model::error::Result;
+use maniac_sink::Discontinuity;
+
+use crate::apply::state::MirrorState;
+use crate::bootstrap::attach::reattach;
+use crate::mirror::Mirror;
+use crate::pipeline::Pipeline;
+
+/// The least time between two checks without a cause. An idle worker wakes a little less often.
+const PERIOD: Duration = Duration::from_secs(4);
+
+#[derive(Default)]
+pub struct LakeWatch {
+    /// The time of the last successful check, unless something has failed since.
+    checked: Option<Instant>,
+    /// The state before a repair that has not succeeded yet.
+    former: Option<MirrorState>,
+    /// After a repair, Iceberg is published as soon as the lake has this version again.
+    publish_at: Option<Version>,
+}
+
+impl LakeWatch {
+    /// Makes the next check due at once.
+    pub fn expire(&mut self) {
+        self.checked = None;
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.publish_at.is_some() || self.checked.is_none_or(|checked| checked.elapsed() >= PERIOD)
+    }
+
+    /// Checks the lake, and repairs the mirror if necessary. Returns true after a repair.
+    pub fn check(&mut self, pipeline: &mut Pipeline, mirror: &Mirror) -> Result<bool> {
+        self.expire();
+        let connection = pipeline.applier.connection();
+        // A pooled connection may have broken long ago, so one failure proves nothing.
+        let verified = connection.verify().or_else(|_| connection.verify());
+        let Some(reason) = connection.with_continuity(|continuity| continuity.discontinuity()).flatten() else {
+            verified?;
+            self.checked = Some(Instant::now());
+            if self.publish_at.take_if(|version| *version <= pipeline.applier.version()).is_some() {
+                // The status shows a failure, and the next maintenance retries.
+                drop(pipeline.publish_to_iceberg());
+            }
+            return Ok(false);
+        };
+        tracing::warn!(?reason, "resuming from the state of the lake");
+        mirror.update(|report| {
+            report.complete = Version(0);
+            if self.former.is_none() && reason != Discontinuity::Unproven {
+                report.record_error(&reason.error(&mirror.target));
+            }
+        });
+        let former = self.former.get_or_insert_with(|| pipeline.applier.state().clone());
+        if let Err(error) = reattach(pipeline, mirror, former, reason) {
+            pipeline.applier.connection().with_continuity(|continuity| continuity.interrupt(reason));
+            pipeline.applier.mark_in_doubt();
+            return Err(error);
+        }
+        self.publish_at = self.former.take().map(|former| former.version);
+        Ok(true)
+    }
+}

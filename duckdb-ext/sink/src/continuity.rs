@@ -1,0 +1,343 @@
+//! Proves that a mirror's transactions continue the lake's own state (design note 099).
+//!
+//! ```text
+//!   snapshots   ..  s        s+1  s+2       s+3
+//!                   anchor        own mark  newest: the next anchor
+//! ```
+//!
+//! A catalog on a server can go back, and other clients can then reuse the snapshot ids. So a check
+//! looks for the *anchor*, the newest snapshot of the previous check, by its id and its time. It
+//! looks for the mirror's last commit by a unique mark. It reads no snapshot before the anchor.
+//!
+//! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
+
+use maniac_base::Kind;
+use maniac_host::Session;
+use maniac_model::error::{Error, Result};
+use maniac_model::source::{Identity, now_ms};
+use maniac_model::sql::{Sql, literal, sql};
+
+use crate::Target;
+use crate::lake_files::{LakeFiles, number};
+
+/// The number of ids that are skipped after a set-back, beyond the highest one that the mirror has
+/// seen. It covers those that other clients have used since its last check.
+const ID_GAP: i64 = 100_000;
+
+/// The reason why a mirror must read its state from the lake again.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Discontinuity {
+    /// The lake was attached again, or the snapshots that would prove its state have expired.
+    Unproven,
+    /// The catalog has lost commits.
+    SetBack,
+    /// DuckLake has retried a commit on a catalog that had gone back, so the version is wrong.
+    Spliced,
+    /// The catalog lists files that do not exist.
+    MissingFiles,
+}
+
+impl Discontinuity {
+    /// Describes the event to the user.
+    pub fn error(self, target: &Target) -> Error {
+        let event = match self {
+            Discontinuity::Unproven => "no longer shows the mirror's last commit",
+            Discontinuity::SetBack | Discontinuity::Spliced => "has gone back to an earlier state",
+            Discontinuity::MissingFiles => "lists files that are missing",
+        };
+        let (lake, mirror) = (&target.catalog, target.display_name());
+        Error::with_kind(Kind::Unavailable, format!("the catalog of {lake} {event}: {mirror} repairs itself"))
+    }
+}
+
+/// A row of `ducklake_snapshot`.
+#[derive(Clone, Copy, Default)]
+struct Snapshot {
+    id: i64,
+    time_us: i64,
+    schema_version: i64,
+    next_catalog_id: i64,
+    next_file_id: i64,
+}
+
+/// The evidence that a lake still has a mirror's commits.
+///
+/// # Errors
+/// Methods fail if the catalog or the files cannot be accessed. Calling again is safe.
+pub struct Continuity {
+    files: LakeFiles,
+    is_on_server: bool,
+    /// DuckDB's id of the attached lake.
+    attachment: Option<String>,
+    /// The members of `extra_info` that name the mirror.
+    label: String,
+    attached_ms: i64,
+    anchor: Snapshot,
+    transactions: u64,
+    /// The start of the current transaction, in Unix milliseconds.
+    began_ms: i64,
+    /// True if the current transaction has a mark, and so may create a snapshot.
+    is_marked: bool,
+    /// The mark of a commit that no check has seen yet.
+    unseen_mark: Option<String>,
+    /// After a failure, the lowest id of a file that it may have cost.
+    in_doubt_from: Option<i64>,
+    discontinuity: Option<Discontinuity>,
+    /// True if the catalog may hand out ids again that processes have cached.
+    has_lost_ids: bool,
+}
+
+impl Continuity {
+    /// Starts at the lake's newest snapshot. `catalog` is the location of the catalog's tables.
+    pub fn open(session: &Session, target: &Target, catalog: Sql, branch: &Identity) -> Result<Continuity> {
+        let kind = session.value(&sql!("SELECT catalog_type FROM ducklake_settings({})", literal(&target.catalog)))?;
+        let schema = serde_json::Value::from(target.schema.as_str());
+        let mut continuity = Continuity {
+            files: LakeFiles::new(session, target, catalog)?,
+            is_on_server: kind.is_some_and(|kind| kind.starts_with("postgres")),
+            attachment: None,
+            label: format!("\"store\": \"{}\", \"branch_id\": {}, \"schema\": {schema}", branch.store, branch.branch_id),
+            attached_ms: now_ms(),
+            anchor: Snapshot::default(),
+            transactions: 0,
+            began_ms: 0,
+            is_marked: false,
+            unseen_mark: None,
+            in_doubt_from: None,
+            discontinuity: None,
+            has_lost_ids: false,
+        };
+        // This process may have used the lake before it went back.
+        continuity.anchor.id = continuity.last_committed(session)?.unwrap_or(0);
+        continuity.restart(session)?;
+        Ok(continuity)
+    }
+
+    /// Returns true if the catalog can go back, or lose the answer to a commit, at any time.
+    pub fn is_on_server(&self) -> bool {
+        self.is_on_server
+    }
+
+    /// Returns the mirror's files.
+    pub fn files(&mut self) -> &mut LakeFiles {
+        &mut self.files
+    }
+
+    /// Returns the reason why all commits fail until [`Continuity::restart`], if there is one.
+    pub fn discontinuity(&self) -> Option<Discontinuity> {
+        self.discontinuity
+    }
+
+    /// Returns true if something has failed since the last successful [`Continuity::verify`].
+    pub fn has_failed(&self) -> bool {
+        self.in_doubt_from.is_some() || self.discontinuity.is_some()
+    }
+
+    /// Makes all commits fail until [`Continuity::restart`].
+    pub fn interrupt(&mut self, reason: Discontinuity) {
+        self.discontinuity.get_or_insert(reason);
+    }
+
+    /// Records a failure, which may have been that of a connection to the catalog.
+    pub fn mark_in_doubt(&mut self) {
+        if self.is_on_server {
+            self.in_doubt_from.get_or_insert(self.anchor.next_file_id);
+        }
+    }
+
+    /// Accepts the lake's present state. The caller must then check its files and reread it.
+    pub fn restart(&mut self, session: &Session) -> Result<()> {
+        self.attachment = self.read_attachment(session)?;
+        if self.is_on_server {
+            if self.has_lost_ids || self.newest(session)?.id < self.anchor.id {
+                self.outdate_caches(session)?;
+            }
+            (self.anchor, self.has_lost_ids) = (self.newest(session)?, false);
+        }
+        (self.unseen_mark, self.in_doubt_from, self.discontinuity) = (None, None, None);
+        Ok(())
+    }
+
+    /// Fails unless the lake has all of the mirror's commits. After a failure, also checks their
+    /// files. Call it between transactions.
+    pub fn verify(&mut self, session: &Session) -> Result<()> {
+        self.check_commits(session)?;
+        let Some(first_file) = self.in_doubt_from else { return Ok(()) };
+        // A commit that is still under way cannot succeed once its snapshot id is taken. DuckLake
+        // also mistakes a broken connection for a table without inlined deletions, and believes
+        // that until the next snapshot.
+        let next = Snapshot { id: self.anchor.id + 1, ..self.anchor };
+        let added = session.in_transaction(|| self.add_snapshot(session, next, 0));
+        self.check_commits(session)?;
+        if self.anchor.id < next.id {
+            added?;
+        }
+        if !self.files.restore(session, first_file, false)?.is_empty() {
+            self.interrupt(Discontinuity::MissingFiles);
+        }
+        self.in_doubt_from = None;
+        self.outcome()
+    }
+
+    /// Returns true if an applier has written to the mirror that attached later than this one.
+    pub fn has_successor(&self, session: &Session) -> Result<bool> {
+        let later = sql!("(TRY_CAST(commit_extra_info AS JSON)->>'attached_ms')::BIGINT > {}", self.attached_ms);
+        Ok(!self.is_on_server || self.has_label(session, &self.label, &later)?)
+    }
+
+    pub(crate) fn begin(&mut self, session: &Session) -> Result<()> {
+        if self.in_doubt_from.is_some() {
+            self.verify(session)?;
+        }
+        (self.transactions, self.began_ms, self.is_marked) = (self.transactions + 1, now_ms(), false);
+        self.files.begin();
+        self.outcome()
+    }
+
+    /// Returns the members to add to the current transaction's `extra_info`.
+    pub(crate) fn mark_transaction(&mut self) -> String {
+        self.is_marked = true;
+        if self.is_on_server { self.mark() } else { String::new() }
+    }
+
+    fn mark(&self) -> String {
+        format!(", \"attached_ms\": {}, \"transaction\": \"{}\"", self.attached_ms, self.transactions)
+    }
+
+    /// Runs `commit` if the transaction continues the lake's state. The check comes last, because a
+    /// later failover breaks the transaction's own connection.
+    pub(crate) fn commit(&mut self, session: &Session, commit: impl FnOnce() -> Result<()>) -> Result<()> {
+        if !self.is_marked {
+            return commit();
+        }
+        self.check_commits(session)?;
+        if !self.is_on_server {
+            return commit();
+        }
+        self.files.save_new(session, self.began_ms)?;
+        let before = self.last_committed(session)?;
+        commit().inspect_err(|_| self.mark_in_doubt())?;
+        // A transaction without changes creates no snapshot.
+        self.unseen_mark = (self.last_committed(session).ok() != Some(before)).then(|| self.mark());
+        Ok(())
+    }
+
+    fn outcome(&self) -> Result<()> {
+        self.discontinuity.map_or(Ok(()), |reason| Err(reason.error(&self.files.target)))
+    }
+
+    fn check_commits(&mut self, session: &Session) -> Result<()> {
+        self.outcome()?;
+        if self.is_on_server {
+            self.discontinuity = self.advance_anchor(session)?;
+            self.has_lost_ids = self.discontinuity.is_some();
+        } else if self.read_attachment(session)?.is_some_and(|now| Some(now) != self.attachment) {
+            self.interrupt(Discontinuity::Unproven);
+        }
+        self.outcome()
+    }
+
+    fn advance_anchor(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
+        let (anchor, (snapshots, has_mark)) = (self.anchor, self.snapshots_from(session, self.anchor.id)?);
+        let found = snapshots.first().filter(|first| first.id == anchor.id);
+        let Some(newest) = snapshots.last().filter(|_| found.is_none_or(|found| found.time_us == anchor.time_us)) else {
+            let mark = self.unseen_mark.as_ref();
+            let is_spliced = mark.map_or(Ok(false), |mark| self.has_label(session, mark, &Sql::new("true")))?;
+            return Ok(Some(if is_spliced { Discontinuity::Spliced } else { Discontinuity::SetBack }));
+        };
+        if has_mark || found.is_some() && self.unseen_mark.is_none() {
+            (self.anchor, self.unseen_mark) = (*newest, None);
+            return Ok(None);
+        }
+        let has_gaps = newest.id - anchor.id >= snapshots.len() as i64;
+        Ok(Some(if has_gaps { Discontinuity::Unproven } else { Discontinuity::SetBack }))
+    }
+
+    /// Returns the snapshots from `first` on in order, and whether one has the unseen mark.
+    fn snapshots_from(&self, session: &Session, first: i64) -> Result<(Vec<Snapshot>, bool)> {
+        let (catalog, mark) = (&self.files.catalog, self.unseen_mark.as_deref().map_or(Sql::new("NULL"), literal));
+        let rows = session.query(&sql!(
+            "SELECT snapshot_id::VARCHAR, epoch_us(snapshot_time)::VARCHAR, schema_version::VARCHAR, \
+             next_catalog_id::VARCHAR, next_file_id::VARCHAR FROM {catalog}.ducklake_snapshot WHERE snapshot_id >= {first} \
+             UNION ALL SELECT NULL, NULL, NULL, NULL, NULL FROM {catalog}.ducklake_snapshot_changes \
+             WHERE snapshot_id > {first} AND instr(commit_extra_info, {mark}) > 0 AND instr(commit_extra_info, {}) > 0",
+            literal(&self.label)
+        ))?;
+        let snapshots = rows.iter().filter(|row| row[0].is_some()).map(|row| {
+            let [id, time_us, schema_version, next_catalog_id, next_file_id] = std::array::from_fn(|at| number(row, at));
+            Snapshot { id, time_us, schema_version, next_catalog_id, next_file_id }
+        });
+        let mut snapshots: Vec<Snapshot> = snapshots.collect();
+        snapshots.sort_by_key(|snapshot| snapshot.id);
+        let has_mark = snapshots.len() < rows.len();
+        Ok((snapshots, has_mark))
+    }
+
+    fn newest(&self, session: &Session) -> Result<Snapshot> {
+        let target = &self.files.target;
+        let id = session.query(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({})", literal(&target.catalog)))?;
+        let (mut snapshots, _) = self.snapshots_from(session, id.first().map_or(0, |row| number(row, 0)))?;
+        snapshots.pop().ok_or_else(|| Discontinuity::SetBack.error(target))
+    }
+
+    fn has_label(&self, session: &Session, text: &str, condition: &Sql) -> Result<bool> {
+        let found = session.value(&sql!(
+            "SELECT 'yes' FROM {}.ducklake_snapshot_changes WHERE instr(commit_extra_info, {}) > 0 AND {condition} LIMIT 1",
+            self.files.catalog,
+            literal(text)
+        ))?;
+        Ok(found.is_some())
+    }
+
+    /// Returns the last snapshot that this process has committed. It does not ask the catalog.
+    fn last_committed(&self, session: &Session) -> Result<Option<i64>> {
+        let lake = literal(&self.files.target.catalog);
+        let id = session.value(&sql!("SELECT id::VARCHAR FROM ducklake_last_committed_snapshot({lake})"))?;
+        Ok(id.and_then(|id| id.parse().ok()))
+    }
+
+    fn read_attachment(&self, session: &Session) -> Result<Option<String>> {
+        let lake = literal(&self.files.target.catalog);
+        session.value(&sql!("SELECT database_oid::VARCHAR FROM duckdb_databases() WHERE database_name = {lake}"))
+    }
+
+    /// Skips the ids that the lost commits used, because every DuckLake process caches schemas and
+    /// statistics by them. It also remembers tables of inlined deletions, so they must exist.
+    fn outdate_caches(&self, session: &Session) -> Result<()> {
+        session.query("SELECT NULL::VARCHAR FROM pg_clear_cache()")?;
+        let tables = self.files.table_ids(session)?;
+        let (catalog, now) = (&self.files.catalog, self.newest(session)?);
+        let skip = |of: fn(&Snapshot) -> i64| of(&now).max(of(&self.anchor)) + ID_GAP;
+        let next = Snapshot {
+            id: now.id + 1,
+            schema_version: skip(|snapshot| snapshot.schema_version),
+            next_catalog_id: skip(|snapshot| snapshot.next_catalog_id),
+            next_file_id: skip(|snapshot| snapshot.next_file_id),
+            ..now
+        };
+        session.in_transaction(|| {
+            // The first snapshot makes a concurrent commit conflict.
+            self.add_snapshot(session, next, 0)?;
+            let id = skip(|snapshot| snapshot.id);
+            self.add_snapshot(session, Snapshot { id, ..next }, id - next.id - 1)?;
+            let columns = "file_id BIGINT, row_id BIGINT, begin_snapshot BIGINT";
+            let create = |id| sql!("CREATE TABLE IF NOT EXISTS {catalog}.ducklake_inlined_delete_{id} ({columns})");
+            tables.iter().try_for_each(|id| session.run(&create(*id)).map(drop))
+        })
+    }
+
+    /// Adds a snapshot that changes nothing, after `skipped` unused ids. DuckLake needs a list of
+    /// changes, and no table has the id 0.
+    fn add_snapshot(&self, session: &Session, snapshot: Snapshot, skipped: i64) -> Result<()> {
+        let Snapshot { id, schema_version, next_catalog_id, next_file_id, time_us } = snapshot;
+        let (catalog, extra) = (&self.files.catalog, literal(&format!("{{{}, \"skipped\": {skipped}}}", self.label)));
+        // Times must rise with the ids, whatever this machine's clock says.
+        let time_us = time_us + 1 + skipped.signum();
+        session.run(&sql!(
+            "INSERT INTO {catalog}.ducklake_snapshot \
+             VALUES ({id}, make_timestamptz({time_us}), {schema_version}, {next_catalog_id}, {next_file_id})"
+        ))?;
+        let changes = sql!("{id}, 'altered_table:0', 'maniac', 'catalog checked after a failure', {extra}");
+        session.run(&sql!("INSERT INTO {catalog}.ducklake_snapshot_changes VALUES ({changes})")).map(drop)
+    }
+}

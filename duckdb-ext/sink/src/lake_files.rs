@@ -1,0 +1,231 @@
+//! Finds the files that a lake's catalog lists and its storage lacks, and restores them.
+//!
+//! If the answer to a commit is lost, DuckLake deletes the transaction's files although the catalog
+//! may list them. Tables can be loaded again, but histories and definitions cannot. So their new
+//! files are copied to the mirror's *spare file* before the commit (design note 099).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maniac_host::{Session, TextRow};
+use maniac_model::error::{Error, Result};
+use maniac_model::schema::{
+    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, OVERLAYS_TABLE, RENAMES_TABLE,
+    STATE_TABLE, VIEWS_TABLE,
+};
+use maniac_model::source::now_ms;
+use maniac_model::sql::{Joined, Sql, literal, literals, sql};
+
+use crate::Target;
+
+/// The metadata tables whose rows the source cannot supply.
+pub const DEFINITION_TABLES: [&str; 7] =
+    [CONFIG_TABLE, VIEWS_TABLE, EVOLUTIONS_TABLE, RENAMES_TABLE, BACKUP_TABLE, FORKS_TABLE, OVERLAYS_TABLE];
+/// DuckLake's search for orphaned files ignores this suffix.
+const SPARE_FILE: &str = "_maniac_spare.parq";
+
+/// The ids of unreadable data files, by the name of their table.
+pub type MissingFiles = BTreeMap<String, Vec<i64>>;
+
+/// The files of a mirror's schema.
+///
+/// # Errors
+/// Methods fail if the catalog or the storage cannot be accessed.
+pub struct LakeFiles {
+    pub(crate) target: Target,
+    pub(crate) catalog: Sql,
+    data_path: String,
+    /// The schema's directory, once it is known.
+    directory: Option<String>,
+    /// The history tables, whose new files are always saved.
+    pub histories: BTreeSet<String>,
+    /// The tables that are being flushed. Their new files are small, and saving them avoids a load.
+    pub(crate) flushed: Vec<String>,
+    /// False if the current transaction is known not to write metadata tables.
+    pub(crate) writes_metadata: bool,
+}
+
+impl LakeFiles {
+    pub(crate) fn new(session: &Session, target: &Target, catalog: Sql) -> Result<LakeFiles> {
+        let data_path = session.value(&sql!("SELECT data_path FROM ducklake_settings({})", literal(&target.catalog)))?;
+        Ok(LakeFiles {
+            target: target.clone(),
+            catalog,
+            data_path: data_path.unwrap_or_default(),
+            directory: None,
+            histories: BTreeSet::new(),
+            flushed: Vec::new(),
+            writes_metadata: true,
+        })
+    }
+
+    pub(crate) fn begin(&mut self) {
+        self.writes_metadata = true;
+    }
+
+    /// Returns a relation with the schema's `schema_id` and `directory`.
+    fn schema(&self) -> Sql {
+        sql!(
+            "(SELECT schema_id, {} AS directory FROM {}.ducklake_schema \
+             WHERE end_snapshot IS NULL AND lower(schema_name) = lower({}))",
+            path_in(&literal(&self.data_path)),
+            self.catalog,
+            literal(&self.target.schema)
+        )
+    }
+
+    /// Returns a relation with each table's `table_id`, `table_name` and `directory`.
+    fn tables(&self) -> Sql {
+        sql!(
+            "(SELECT table_id, table_name, {} AS directory FROM {}.ducklake_table JOIN {} AS s USING (schema_id) \
+             WHERE end_snapshot IS NULL)",
+            path_in(&Sql::new("s.directory")),
+            self.catalog,
+            self.schema()
+        )
+    }
+
+    pub(crate) fn table_ids(&self, session: &Session) -> Result<BTreeSet<i64>> {
+        let rows = session.query(&sql!("SELECT table_id::VARCHAR FROM {}", self.tables()))?;
+        Ok(rows.iter().map(|row| number(row, 0)).collect())
+    }
+
+    fn directory(&mut self, session: &Session) -> Result<Option<String>> {
+        if self.directory.is_none() {
+            self.directory = session.value(&sql!("SELECT directory FROM {}", self.schema()))?;
+        }
+        Ok(self.directory.clone())
+    }
+
+    /// Replaces the spare file, if files that need a copy were written since `since_ms`.
+    pub(crate) fn save_new(&mut self, session: &Session, since_ms: i64) -> Result<()> {
+        let Some(schema) = self.directory(session)? else { return Ok(()) };
+        let names: Vec<&String> = self.histories.iter().chain(&self.flushed).collect();
+        // The catalog does not list the tables that this transaction creates.
+        let mut directories: BTreeSet<String> = names.iter().map(|name| format!("{schema}{name}/")).collect();
+        if !names.is_empty() {
+            let known = sql!("SELECT directory FROM {} WHERE table_name IN ({})", self.tables(), literals(names));
+            directories.extend(texts(session, &known)?);
+        }
+        if self.writes_metadata && self.flushed.is_empty() {
+            let tables = DEFINITION_TABLES.iter().chain(&[STATE_TABLE, COLUMNS_TABLE]);
+            directories.extend(tables.map(|table| format!("{schema}{table}/")));
+        }
+        let (first, last) = (name_at(since_ms), name_at(now_ms()));
+        let common = first.bytes().zip(last.bytes()).take_while(|(one, other)| one == other).count();
+        let mut new = list(session, directories.iter().map(|directory| format!("{directory}{}", &first[..common])))?;
+        new.retain(|path| base_name(path) >= first.as_str());
+        if !new.is_empty() {
+            session.run(&sql!(
+                "COPY (SELECT parse_filename(filename) AS name, content FROM read_blob([{}])) TO {} \
+                 (FORMAT parquet, COMPRESSION uncompressed)",
+                literals(new),
+                literal(&format!("{schema}{SPARE_FILE}"))
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the current files whose ids are at least `first`, and restores missing ones from the
+    /// spare file. Returns those that are still missing. Cold storage is optional, because a mirror
+    /// keeps running while it is unavailable.
+    pub fn restore(&mut self, session: &Session, first: i64, includes_cold: bool) -> Result<MissingFiles> {
+        self.directory = None;
+        let live = |kind: &'static str| {
+            sql!(
+                "SELECT table_id, data_file_id, path, path_is_relative FROM {}.ducklake_{kind}_file \
+                 WHERE end_snapshot IS NULL AND {kind}_file_id >= {first}",
+                self.catalog
+            )
+        };
+        let rows = session.query(&sql!(
+            "WITH data AS ({}) SELECT table_name, {}, data_file_id::VARCHAR \
+             FROM (FROM data UNION ALL {} AND ({first} > 0 OR data_file_id IN (SELECT data_file_id FROM data))) \
+             JOIN {} USING (table_id) WHERE {includes_cold} OR path_is_relative::BOOLEAN",
+            live("data"),
+            path_in(&Sql::new("directory")),
+            live("delete"),
+            self.tables()
+        ))?;
+        let paths = || rows.iter().map(|row| row[1].as_deref().unwrap_or_default());
+        let directories: BTreeSet<&str> = paths().map(|path| &path[..path.len() - base_name(path).len()]).collect();
+        let listed = list(session, directories.into_iter().map(String::from))?;
+        let listed: BTreeSet<&str> = listed.iter().map(|path| base_name(path)).collect();
+        let mut missing = MissingFiles::new();
+        for (row, path) in rows.iter().zip(paths()).filter(|(_, path)| !listed.contains(base_name(path))) {
+            if !self.restore_file(session, path)? {
+                tracing::warn!(table = row[0], "a file of the lake is missing");
+                missing.entry(row[0].clone().unwrap_or_default()).or_default().push(number(row, 2));
+            }
+        }
+        Ok(missing)
+    }
+
+    fn restore_file(&mut self, session: &Session, path: &str) -> Result<bool> {
+        let spare = format!("{}{SPARE_FILE}", self.directory(session)?.unwrap_or_default());
+        if list(session, [spare.clone()].into_iter())?.is_empty() {
+            return Ok(false);
+        }
+        let copy = sql!("FROM read_parquet({}) WHERE name = {}", literal(&spare), literal(base_name(path)));
+        match session.value(&sql!("SELECT name {copy}")) {
+            Ok(Some(_)) => {}
+            Err(error) if error.is_transient() => return Err(error),
+            // A process that died while it wrote the spare file has not committed.
+            Ok(None) | Err(_) => return Ok(false),
+        }
+        let is_local = !path.contains("://");
+        if let Some(directory) = std::path::Path::new(path).parent().filter(|_| is_local && !path.starts_with('~')) {
+            std::fs::create_dir_all(directory).map_err(|error| Error::input(format!("{path}: {error}")))?;
+        }
+        tracing::warn!("restoring a file that DuckLake deleted after a commit");
+        session.run(&sql!("COPY (SELECT content {copy}) TO {} (FORMAT blob, USE_TMP_FILE {is_local})", literal(path)))?;
+        Ok(true)
+    }
+
+    /// Fails if the lake's local directory is absent. Its files are then probably elsewhere.
+    pub fn check_data_path(&self) -> Result<()> {
+        let (path, lake) = (&self.data_path, &self.target.catalog);
+        if path.contains(':') || path.starts_with('~') || std::path::Path::new(path).exists() {
+            return Ok(());
+        }
+        Err(Error::not_found(format!(
+            "{path}, the data path of {lake}, does not exist: mount it, or attach with resync := true if it is lost"
+        )))
+    }
+
+    /// Removes data files from the newest snapshot, so that the rest of their table can be read.
+    /// Its statistics are wrong until the caller replaces the table.
+    pub fn abandon(&self, session: &Session, files: &[i64]) -> Result<()> {
+        let (catalog, files) = (&self.catalog, files.iter().joined(", "));
+        let newest = sql!("(SELECT max(snapshot_id) FROM {catalog}.ducklake_snapshot)");
+        let end = sql!("UPDATE {catalog}.ducklake_data_file SET end_snapshot = {newest} WHERE data_file_id IN ({files})");
+        session.run(&end).map(drop)
+    }
+}
+
+/// Returns the expression that resolves a catalog row's path.
+fn path_in(parent: &Sql) -> Sql {
+    sql!("if(path_is_relative::BOOLEAN, {parent} || path, ifnull(path, {parent}))")
+}
+
+/// Returns the start of the name of a file written at a time. It has a UUIDv7 (RFC 9562, 5.7).
+fn name_at(time_ms: i64) -> String {
+    format!("ducklake-{:08x}-{:04x}", time_ms >> 16, time_ms & 0xffff)
+}
+
+fn base_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Lists the files whose paths begin with one of the prefixes, without those in subdirectories.
+fn list(session: &Session, prefixes: impl Iterator<Item = String>) -> Result<Vec<String>> {
+    let patterns: Vec<String> = prefixes.map(|prefix| prefix.replace(['[', '*', '\\'], "?") + "*").collect();
+    if patterns.is_empty() { Ok(Vec::new()) } else { texts(session, &sql!("FROM glob([{}])", literals(patterns))) }
+}
+
+fn texts(session: &Session, query: &Sql) -> Result<Vec<String>> {
+    Ok(session.query(query)?.into_iter().flatten().flatten().collect())
+}
+
+pub(crate) fn number(row: &TextRow, index: usize) -> i64 {
+    row[index].as_ref().and_then(|text| text.parse().ok()).unwrap_or(0)
+}

@@ -1,0 +1,255 @@
+"""A mirror repairs itself when connections to its catalog break, or the catalog goes back.
+
+After each fault a reader without the extension must see what SQLite has. MANIAC_SEED chooses the
+rows and the statements, and MANIAC_STRIDE=1 breaks the connection at every distinct statement.
+"""
+
+import random
+import re
+import zlib
+
+from lake_catalog import *
+
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
+TIERS = ", hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
+WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
+GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
+
+
+class Shop:
+    """A store, and its mirror with a plain table, a table with a history, and a view."""
+
+    def __init__(self, options=""):
+        self.server, self.db, self.random = Postgres(), open_store(), random.Random(SEED)
+        self.proxy, self.options, self.past, self.value = Proxy(self.server), options, {}, 0
+        for table in "t", "plain":
+            self.db.execute(f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, k INTEGER, v INTEGER, day DATE)")
+        self.write(300)
+        self.start()
+        self.duck("CALL maniac_map('shop', 't', history_table := 'past')")
+        self.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
+
+    def start(self, more=""):
+        self.duck = DuckDB(self.proxy.catalog, database="hot.db")
+        self.duck(ATTACH.format(self.options + more))
+
+    def write(self, rows=2):
+        """Commits inserts, an update and a deletion. Each new value lies outside the earlier bounds."""
+        self.db.execute("BEGIN")
+        for table in "t", "plain":
+            self.value += 1
+            new = [(self.random.randrange(5), self.value) for _ in range(rows)]
+            self.db.executemany(f"INSERT INTO {table}(k, v, day) VALUES (?, ?, '2020-01-01')", new)
+            self.db.execute(f"UPDATE {table} SET v = -{self.value} WHERE id = {self.random.randrange(300)}")
+            self.db.execute(f"DELETE FROM {table} WHERE id = {self.random.randrange(300)}")
+        self.db.execute("COMMIT")
+        version = self.db.execute("SELECT maniac_head()").fetchone()[0]
+        self.past[version] = self.db.execute("SELECT id, v FROM t ORDER BY id").fetchall()
+
+    def sync(self):
+        return self.duck("CALL maniac_flush('shop')" if self.options else WAIT)
+
+    def work(self):
+        """Runs a small batch, a large batch and maintenance, any of which may fail."""
+        for rows in 2, 250:
+            self.write(rows)
+            with contextlib.suppress(SqlError):
+                self.sync()
+        with contextlib.suppress(SqlError):
+            self.duck(MAINTAIN)
+
+    def compare(self, reader, schema, has_views=True):
+        for table in "t", "plain":
+            for condition in "true", f"v >= {self.value - 3}", f"v <= {3 - self.value}":
+                query = f"SELECT * FROM {{}}{table} WHERE {condition} ORDER BY id"
+                assert reader(query.format(schema)) == self.db.execute(query.format("")).fetchall(), query
+            query = f"SELECT count(*) FROM {{}}{table}"
+            assert reader(query.format(schema)) == self.db.execute(query.format("")).fetchall(), query
+        if has_views:
+            assert reader(f"FROM {schema}groups ORDER BY k") == self.db.execute(GROUPS).fetchall()
+        rows = reader(f"SELECT id, v, from_version, ifnull(to_version, 1000000) FROM {schema}past ORDER BY id")
+        for version, expected in self.past.items():
+            assert [row[:2] for row in rows if row[2] <= version < row[3]] == expected, f"history at {version}"
+        return True
+
+    def check_outside(self):
+        reader = DuckDB(self.server.catalog, maniac=False)
+        try:
+            return self.compare(reader, "lake.shop.", not self.options)
+        finally:
+            reader.kill()
+
+    def check(self):
+        """Once the mirror says that it is current, it must be right."""
+        eventually(self.sync, 45)
+        self.check_outside()
+        if self.options:
+            self.compare(self.duck, "shop.")
+
+    def check_iceberg(self):
+        for name, location in self.duck("CALL maniac_iceberg('shop')"):
+            metadata = json.loads(pathlib.Path(location.removeprefix("file://")).read_text())
+            summary = metadata["snapshots"][-1]["summary"]
+            rows = int(summary["total-records"]) - int(summary["total-position-deletes"])
+            assert [(rows,)] == self.duck(f"SELECT count(*) FROM shop.{name}"), name
+
+
+def sweep(shop, faults, stride, wanted=b""):
+    """Injects each fault at one in `stride` of the distinct statements that match `wanted`."""
+    stride, done, connection = int(os.environ.get("MANIAC_STRIDE", stride)), set(), threading.local()
+
+    def choose(statement):
+        # Statements differ by their words, and a COMMIT by what it commits.
+        words = re.findall(rb"[a-zA-Z_]{4,}", re.sub(rb"[0-9a-f-]{12,}", b"", statement))
+        shape = b" ".join(sorted(set(words))) or statement
+        if statement == b"COMMIT":
+            shape += b" " + getattr(connection, "last", b"")
+        connection.last = shape
+        for fault in faults if len(done) < limit and re.match(wanted, shape) else []:
+            if (fault, shape) not in done and (zlib.crc32(shape + fault.encode()) + SEED) % stride == 0:
+                done.add((fault, shape))
+                print(fault, "at", shape.decode(), file=sys.stderr)
+                return fault
+
+    while True:
+        before, limit = len(done), len(done) + shop.random.randint(1, 4)
+        shop.proxy.fault = choose
+        shop.work()
+        shop.proxy.fault = lambda statement: None
+        shop.check()
+        if len(done) == before:
+            return print(len(done), "faults")
+
+
+def cuts():
+    sweep(Shop(), ["cut", "cut answer"], 24)
+
+
+def lost_answers():
+    sweep(Shop(), ["cut answer"], 2, rb"COMMIT .*ducklake_data_file .*ducklake_snapshot_changes")
+
+
+def tier_cuts():
+    shop = Shop(TIERS)
+    sweep(shop, ["cut", "cut answer"], 6, rb"COMMIT .*INSERT")
+    shop.check_iceberg()
+
+
+def death_after_lost_answer():
+    """The catalog is unreachable from the lost answer until the process has died."""
+    shop = Shop()
+    for call, text in (WAIT, b"inserted_into_table"), (MAINTAIN, b"inline_flush"):
+        seen = []
+
+        def fault(statement):
+            if "lost" in seen:
+                return "cut"
+            if seen and statement == b"COMMIT":
+                seen.append("lost")
+                return "cut answer"
+            seen.extend(["written"] * (text in statement and b"ducklake_data_file VALUES" in statement))
+
+        shop.proxy.fault = fault
+        shop.write(250 if call == WAIT else 2)
+        with contextlib.suppress(SqlError):
+            shop.sync(), shop.duck(call)
+        assert "lost" in seen
+        shop.duck.kill()
+        shop.proxy.fault = lambda statement: None
+        shop.start()
+        shop.check()
+
+
+def set_backs():
+    shop = Shop()
+    # An idle mirror notices by itself. The lost commits change the schema and create catalog tables.
+    shop.server.back_up()
+    shop.db.execute("ALTER TABLE plain ADD COLUMN note TEXT")
+    shop.write(), shop.sync()
+    shop.duck("CALL maniac_view('shop', 'later', 'SELECT count(*) AS n FROM plain')")
+    shop.server.set_back()
+    eventually(lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%has gone back%'"))
+    eventually(shop.check_outside)
+    shop.compare(shop.duck, "lake.shop.")
+    assert shop.duck("FROM lake.shop.later") == shop.db.execute("SELECT count(*) FROM plain").fetchall()
+
+    # Another client reuses the snapshot ids before the next batch.
+    newest = lambda: int(shop.server.sql("SELECT max(snapshot_id) FROM ducklake_snapshot"))
+    shop.server.back_up()
+    shop.write(), shop.sync()
+    shop.proxy.fault = lambda statement: "cut"
+    last = newest()
+    shop.server.set_back()
+    other = DuckDB(shop.server.catalog, maniac=False)
+    while newest() < last:
+        other("CREATE OR REPLACE TABLE lake.theirs AS SELECT 1 AS one")
+    shop.write()
+    shop.proxy.fault = lambda statement: None
+    shop.check()
+    shop.compare(other, "lake.shop.")
+
+    # The standby names an earlier owner, and maintenance comes first.
+    shop.server.back_up()
+    shop.duck("CALL maniac_detach('shop');" + ATTACH.format(""))
+    shop.work()
+    shop.server.set_back()
+    shop.duck(MAINTAIN)
+    shop.check()
+
+
+def set_back_before_the_mirror():
+    server, db = Postgres(), open_store()
+    db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, secret); INSERT INTO t VALUES (1, 2)")
+    duck = DuckDB(server.catalog)
+    server.back_up()
+    duck(ATTACH.format("") + "; CALL maniac_map('shop', 't', exclude_columns := ['secret'])")
+    duck("CALL maniac_view('shop', 'n', 'SELECT count(*) AS n FROM t')")
+    server.set_back()
+    duck(WAIT)
+    assert DuckDB(server.catalog, maniac=False)("FROM lake.shop.t, lake.shop.n") == [(1, 1)]
+
+
+def tier_set_back():
+    shop = Shop(TIERS)
+    shop.sync()
+    shop.server.back_up()
+    shop.work()
+    shop.server.set_back()
+    eventually(lambda: shop.compare(shop.duck, "shop."))
+    eventually(shop.check_outside)
+    shop.write()
+    shop.check()
+    shop.check_iceberg()
+
+
+def lost_files():
+    """Tables are loaded again at an attach. Only a resync gives up the rows of a history."""
+    shop = Shop()
+
+    def lose(*tables):
+        shop.work()
+        shop.duck.kill()
+        for table in tables:
+            shutil.rmtree(f"files/shop/{table}")
+        pathlib.Path("files/shop/_maniac_spare.parq").unlink(missing_ok=True)
+
+    lose("plain", "_maniac_state", "_maniac_columns")
+    shop.start()
+    shop.check()
+    lose("")
+    try:
+        shop.start()
+        raise AssertionError("the loss was not reported")
+    except SqlError as error:
+        assert "are missing" in str(error) and "resync := true" in str(error), error
+    shop.duck(ATTACH.format(", resync := true"))
+    shop.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
+    shop.past.clear()
+    for harm in "DELETE FROM lake.shop._maniac_state", "DROP TABLE lake.shop._maniac_columns":
+        shop.duck(f"{harm}; CALL maniac_resync('shop')")
+    shop.write()
+    shop.check()
+
+
+globals()[sys.argv[2]]()

@@ -1,0 +1,185 @@
+"""Helpers for tests of a lake whose catalog is a real PostgreSQL behind a proxy that injects faults.
+
+The programs that import it take two arguments: the SQLite extension, and the name of a case.
+"""
+
+import atexit
+import contextlib
+import glob
+import json
+import os
+import pathlib
+import shutil
+import socket
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+
+TOOLS = pathlib.Path(__file__).resolve().parent.parent.parent / ".venv/tools"
+DIST = pathlib.Path(sys.argv[1]).parent
+
+
+def open_store(name="shop"):
+    loader = sqlite3.connect(":memory:")
+    loader.enable_load_extension(True)
+    loader.load_extension(sys.argv[1])
+    return sqlite3.connect(f"file:{name}.maniac?vfs=maniac", uri=True, isolation_level=None)
+
+
+def eventually(condition, seconds=90):
+    """Returns the first true result of `condition`. Its SQL errors and assertions count as false."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            result = condition()
+            assert result, "the condition stays false"
+            return result
+        except (SqlError, AssertionError):
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.5)
+
+
+def catalog_at(port):
+    return f"postgres:host=127.0.0.1 port={port} user=postgres dbname=lake sslmode=disable gssencmode=disable"
+
+
+class Postgres:
+    """A server with the database `lake`. It runs until this program ends."""
+
+    def __init__(self):
+        self.home = tempfile.mkdtemp()
+        os.chmod(self.home, 0o777)
+        atexit.register(shutil.rmtree, self.home)
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = free.getsockname()[1]
+        self.catalog = catalog_at(self.port)
+        self._run("initdb", "-N", "-Atrust", "-Upostgres", "-EUTF8", "data")
+        self._start()
+        atexit.register(self._stop)
+        self.sql("CREATE DATABASE lake", "postgres")
+
+    def _run(self, program, *arguments):
+        path = max(glob.glob(f"/usr/lib/postgresql/*/bin/{program}"), default=program)
+        user = "postgres" if os.getuid() == 0 else None
+        done = subprocess.run([path, *arguments], user=user, cwd=self.home, capture_output=True, text=True)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    def _client(self, program, *arguments):
+        return self._run(program, "-h127.0.0.1", f"-p{self.port}", "-Upostgres", *arguments)
+
+    def _start(self):
+        self._run("pg_ctl", "start", "-Ddata", "-llog", "-o", f"-F -h 127.0.0.1 -p {self.port} -k ''")
+
+    def _stop(self):
+        self._run("pg_ctl", "stop", "-mi", "-Ddata")
+
+    def sql(self, statement, database="lake"):
+        return self._client("psql", "-XAtc", statement, database)
+
+    def back_up(self):
+        """Makes a standby that gets no further commits."""
+        self._client("pg_basebackup", "-N", "-cfast", "-Xfetch", "--no-manifest", "-Dstandby")
+
+    def set_back(self):
+        """Fails over to the standby."""
+        self._stop()
+        shutil.rmtree(f"{self.home}/data")
+        os.rename(f"{self.home}/standby", f"{self.home}/data")
+        self._start()
+
+
+class Proxy:
+    """Relays connections to a server.
+
+    `fault` is called with the bytes of each statement, and returns what happens to its connection:
+
+    - None: nothing;
+    - "cut" or "silence": the server does not get the statement;
+    - "cut answer" or "silence answer": the server runs it, and the client gets no answer.
+
+    A silenced connection stays open on both sides until one of them closes it.
+    """
+
+    def __init__(self, server):
+        self.server, self.fault, self.bytes_read = server, lambda statement: None, 0
+        self._listener, self._lock = socket.create_server(("127.0.0.1", 0)), threading.Lock()
+        self.port = self._listener.getsockname()[1]
+        self.catalog = catalog_at(self.port)
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self):
+        while True:
+            threading.Thread(target=self._serve, args=[self._listener.accept()[0]], daemon=True).start()
+
+    def _serve(self, client):
+        with client, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.server.port)) as server:
+            for end in client, server:
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            faults = []
+            answers = threading.Thread(target=self._relay_answers, args=[server, client, faults], daemon=True)
+            answers.start()
+            with contextlib.suppress(OSError):
+                self._relay_requests(client, server, faults)
+            with contextlib.suppress(OSError):
+                server.shutdown(socket.SHUT_RDWR)
+            answers.join()
+
+    def _relay_requests(self, client, server, faults):
+        with client.makefile("rb") as stream:
+            # The startup message has no type byte.
+            size = 4
+            while len(head := stream.read(size)) == size:
+                body, size = stream.read(int.from_bytes(head[-4:], "big") - 4), 5
+                if head[:1] in b"QP" and not faults:
+                    with self._lock:
+                        faults.extend(filter(None, [self.fault(body.strip(b"\0"))]))
+                if faults == ["cut"]:
+                    return
+                if faults != ["silence"]:
+                    server.sendall(head + body)
+
+    def _relay_answers(self, server, client, faults):
+        with contextlib.suppress(OSError):
+            while (data := server.recv(1 << 16)) and faults != ["cut answer"]:
+                if not faults:
+                    self.bytes_read += len(data)
+                    client.sendall(data)
+        if not any(fault.startswith("silence") for fault in faults):
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
+
+
+class SqlError(Exception):
+    pass
+
+
+class DuckDB:
+    """A DuckDB process with the lake attached as `lake`. Calling it runs SQL, and returns tuples."""
+
+    def __init__(self, catalog, options="DATA_PATH 'files'", maniac=True, database=":memory:"):
+        command = [TOOLS / "duckdb", "-unsigned", "-init", "/dev/null", "-jsonlines", "-cmd", ".bail off", database]
+        self.process = subprocess.Popen(command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True)
+        atexit.register(self.kill)
+        for extension in [TOOLS / "postgres_scanner", TOOLS / "ducklake"] + [DIST / "maniac"] * maniac:
+            self(f"LOAD '{extension}.duckdb_extension'")
+        self(f"ATTACH 'ducklake:{catalog}' AS lake ({options})")
+
+    def __call__(self, sql):
+        print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
+        lines = []
+        while (line := self.process.stdout.readline()) != "@@\n":
+            if not line:
+                raise EOFError(f"DuckDB has ended at: {sql}\n{''.join(lines)}")
+            lines += [line] if line.strip() else []
+        if not all(line.startswith("{") for line in lines):
+            raise SqlError(f"{''.join(lines)}(in: {sql})")
+        return [json.loads(line, object_pairs_hook=lambda pairs: tuple(v for _, v in pairs)) for line in lines]
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
