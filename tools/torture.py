@@ -111,6 +111,7 @@ SUITES = {
     "routing": sql("routing::random_", max_scale=8, CASES=400),
     "tenants": sql("tenants::random_", ROUNDS=8),
     "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
+    "catalog_faults": sql("catalog_faults::random_", max_scale=1, ALL=1),
     "trino": Suite(".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4),
     "trino_rules": Suite(TRINO_RULES, ["tools/setup.sh trino"], {}, 1),
     "buckets": sql(BUCKETS, CASES=2),

@@ -1,16 +1,17 @@
 """A mirror repairs itself when connections to its catalog break, or the catalog goes back.
 
 After each fault a reader without the extension must see what SQLite has. MANIAC_SEED chooses the
-rows and the statements, and MANIAC_STRIDE=1 breaks the connection at every distinct statement.
+rows and the statements, and MANIAC_ALL=1 breaks the connection at every distinct statement.
 """
 
+import itertools
 import random
 import re
 import zlib
 
 from lake_catalog import *
 
-SEED = int(os.environ.get("MANIAC_SEED", 1))
+SEED, ALL = int(os.environ.get("MANIAC_SEED", 1)), "MANIAC_ALL" in os.environ
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
 TIERS = ", hot_for := '1 day', age_column := {plain: 'day'}, iceberg := true"
 WAIT, MAINTAIN = "CALL maniac_wait('shop')", "CALL maniac_maintain('shop')"
@@ -97,7 +98,7 @@ class Shop:
 
 def sweep(shop, faults, stride, wanted=b""):
     """Injects each fault at one in `stride` of the distinct statements that match `wanted`."""
-    stride, done, connection = int(os.environ.get("MANIAC_STRIDE", stride)), set(), threading.local()
+    stride, done, connection = 1 if ALL else stride, set(), threading.local()
 
     def choose(statement):
         # Statements differ by their words, and a COMMIT by what it commits.
@@ -112,18 +113,24 @@ def sweep(shop, faults, stride, wanted=b""):
                 print(fault, "at", shape.decode(), file=sys.stderr)
                 return fault
 
-    while True:
-        before, limit = len(done), len(done) + shop.random.randint(1, 4)
+    for _ in itertools.count() if ALL else range(4):
+        before, limit = len(done), len(done) + shop.random.randint(2, 6)
         shop.proxy.fault = choose
         shop.work()
         shop.proxy.fault = lambda statement: None
         shop.check()
         if len(done) == before:
-            return print(len(done), "faults")
+            break
+    print(len(done), "faults")
 
 
 def cuts():
-    sweep(Shop(), ["cut", "cut answer"], 24)
+    sweep(Shop(), ["cut", "cut answer"], 12)
+
+
+def silences():
+    os.environ["MANIAC_CATALOG_TIMEOUT"] = "3"
+    sweep(Shop(), ["silence", "silence answer"], 40)
 
 
 def lost_answers():
@@ -132,7 +139,7 @@ def lost_answers():
 
 def tier_cuts():
     shop = Shop(TIERS)
-    sweep(shop, ["cut", "cut answer"], 6, rb"COMMIT .*INSERT")
+    sweep(shop, ["cut", "cut answer"], 2, rb"COMMIT .*INSERT")
     shop.check_iceberg()
 
 

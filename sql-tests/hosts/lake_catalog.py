@@ -10,6 +10,7 @@ import json
 import os
 import pathlib
 import shutil
+import signal
 import socket
 import sqlite3
 import subprocess
@@ -20,6 +21,9 @@ import time
 
 TOOLS = pathlib.Path(__file__).resolve().parent.parent.parent / ".venv/tools"
 DIST = pathlib.Path(sys.argv[1]).parent
+
+# The servers must also stop if this program is terminated.
+signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 def open_store(name="shop"):

@@ -15,6 +15,7 @@ mod bucket_stalls;
 mod bucket_writers;
 mod buckets;
 mod c_client;
+mod catalog_faults;
 mod checkpoints;
 mod clones;
 mod cluster_faults;

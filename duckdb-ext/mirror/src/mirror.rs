@@ -353,7 +353,9 @@ impl Mirror {
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() {
                 let (name, lake) = (&self.name, &self.target.catalog);
-                let message = format!("mirror {name} has not yet checked the catalog of {lake}. Give it longer with timeout := ...");
+                let message = format!(
+                    "mirror {name} has not yet checked the catalog of {lake}. Give it longer with timeout := ..."
+                );
                 return Err(Error::with_kind(maniac_base::Kind::Busy, message));
             }
         }
@@ -366,7 +368,8 @@ impl Mirror {
     /// Fails if the timeout passes, or if the mirror is paused, detached or failing persistently.
     pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
         let deadline = Instant::now() + timeout;
-        self.confirm_report(deadline)?;
+        let retry = |error| if Instant::now() < deadline { self.confirm_report(deadline) } else { Err(error) };
+        self.confirm_report(deadline).or_else(retry)?;
         let since = self.expedite(version);
         let mut inner = self.inner.lock();
         loop {

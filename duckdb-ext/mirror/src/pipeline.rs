@@ -109,7 +109,8 @@ impl Pipeline {
         let released = self.applier.reconcile().and_then(|()| self.applier.transaction(release));
         // The next attach in this process must not find the schemas of lost commits cached.
         let connection = self.applier.connection();
-        let restart = |continuity: &mut Continuity| continuity.discontinuity().map(|_| continuity.restart(&connection.session));
+        let restart =
+            |continuity: &mut Continuity| continuity.discontinuity().map(|_| continuity.restart(&connection.session));
         let released = connection.with_continuity(restart).flatten().unwrap_or(Ok(())).and(released);
         match &released {
             Ok(()) => tracing::info!(version = self.applier.version().0, "mirror detached"),

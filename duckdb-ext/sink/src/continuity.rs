@@ -80,8 +80,8 @@ pub struct Continuity {
     is_marked: bool,
     /// The mark of a commit that no check has seen yet.
     unseen_mark: Option<String>,
-    /// After a failure, the lowest id of a file that it may have cost.
-    in_doubt_from: Option<i64>,
+    /// True after a failure, until the files have been checked.
+    is_in_doubt: bool,
     discontinuity: Option<Discontinuity>,
     /// True if the catalog may hand out ids again that processes have cached.
     has_lost_ids: bool,
@@ -96,14 +96,17 @@ impl Continuity {
             files: LakeFiles::new(session, target, catalog)?,
             is_on_server: kind.is_some_and(|kind| kind.starts_with("postgres")),
             attachment: None,
-            label: format!("\"store\": \"{}\", \"branch_id\": {}, \"schema\": {schema}", branch.store, branch.branch_id),
+            label: format!(
+                "\"store\": \"{}\", \"branch_id\": {}, \"schema\": {schema}",
+                branch.store, branch.branch_id
+            ),
             attached_ms: now_ms(),
             anchor: Snapshot::default(),
             transactions: 0,
             began_ms: 0,
             is_marked: false,
             unseen_mark: None,
-            in_doubt_from: None,
+            is_in_doubt: false,
             discontinuity: None,
             has_lost_ids: false,
         };
@@ -130,7 +133,7 @@ impl Continuity {
 
     /// Returns true if something has failed since the last successful [`Continuity::verify`].
     pub fn has_failed(&self) -> bool {
-        self.in_doubt_from.is_some() || self.discontinuity.is_some()
+        self.is_in_doubt || self.discontinuity.is_some()
     }
 
     /// Makes all commits fail until [`Continuity::restart`].
@@ -140,9 +143,7 @@ impl Continuity {
 
     /// Records a failure, which may have been that of a connection to the catalog.
     pub fn mark_in_doubt(&mut self) {
-        if self.is_on_server {
-            self.in_doubt_from.get_or_insert(self.anchor.next_file_id);
-        }
+        self.is_in_doubt = self.is_on_server;
     }
 
     /// Accepts the lake's present state. The caller must then check its files and reread it.
@@ -154,7 +155,7 @@ impl Continuity {
             }
             (self.anchor, self.has_lost_ids) = (self.newest(session)?, false);
         }
-        (self.unseen_mark, self.in_doubt_from, self.discontinuity) = (None, None, None);
+        (self.unseen_mark, self.is_in_doubt, self.discontinuity) = (None, false, None);
         Ok(())
     }
 
@@ -162,7 +163,9 @@ impl Continuity {
     /// files. Call it between transactions.
     pub fn verify(&mut self, session: &Session) -> Result<()> {
         self.check_commits(session)?;
-        let Some(first_file) = self.in_doubt_from else { return Ok(()) };
+        if !self.is_in_doubt {
+            return Ok(());
+        }
         // A commit that is still under way cannot succeed once its snapshot id is taken. DuckLake
         // also mistakes a broken connection for a table without inlined deletions, and believes
         // that until the next snapshot.
@@ -172,10 +175,14 @@ impl Continuity {
         if self.anchor.id < next.id {
             added?;
         }
-        if !self.files.restore(session, first_file, false)?.is_empty() {
+        self.check_files(session).map(|()| self.is_in_doubt = false)
+    }
+
+    /// Fails if files are missing that the loss of an answer to a commit may have cost.
+    pub fn check_files(&mut self, session: &Session) -> Result<()> {
+        if self.is_on_server && !self.files.restore(session, false)?.is_empty() {
             self.interrupt(Discontinuity::MissingFiles);
         }
-        self.in_doubt_from = None;
         self.outcome()
     }
 
@@ -186,7 +193,7 @@ impl Continuity {
     }
 
     pub(crate) fn begin(&mut self, session: &Session) -> Result<()> {
-        if self.in_doubt_from.is_some() {
+        if self.is_in_doubt {
             self.verify(session)?;
         }
         (self.transactions, self.began_ms, self.is_marked) = (self.transactions + 1, now_ms(), false);
@@ -240,7 +247,8 @@ impl Continuity {
     fn advance_anchor(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
         let (anchor, (snapshots, has_mark)) = (self.anchor, self.snapshots_from(session, self.anchor.id)?);
         let found = snapshots.first().filter(|first| first.id == anchor.id);
-        let Some(newest) = snapshots.last().filter(|_| found.is_none_or(|found| found.time_us == anchor.time_us)) else {
+        let Some(newest) = snapshots.last().filter(|_| found.is_none_or(|found| found.time_us == anchor.time_us))
+        else {
             let mark = self.unseen_mark.as_ref();
             let is_spliced = mark.map_or(Ok(false), |mark| self.has_label(session, mark, &Sql::new("true")))?;
             return Ok(Some(if is_spliced { Discontinuity::Spliced } else { Discontinuity::SetBack }));
@@ -264,7 +272,8 @@ impl Continuity {
             literal(&self.label)
         ))?;
         let snapshots = rows.iter().filter(|row| row[0].is_some()).map(|row| {
-            let [id, time_us, schema_version, next_catalog_id, next_file_id] = std::array::from_fn(|at| number(row, at));
+            let [id, time_us, schema_version, next_catalog_id, next_file_id] =
+                std::array::from_fn(|at| number(row, at));
             Snapshot { id, time_us, schema_version, next_catalog_id, next_file_id }
         });
         let mut snapshots: Vec<Snapshot> = snapshots.collect();
@@ -275,7 +284,8 @@ impl Continuity {
 
     fn newest(&self, session: &Session) -> Result<Snapshot> {
         let target = &self.files.target;
-        let id = session.query(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({})", literal(&target.catalog)))?;
+        let id =
+            session.query(&sql!("SELECT id::VARCHAR FROM ducklake_current_snapshot({})", literal(&target.catalog)))?;
         let (mut snapshots, _) = self.snapshots_from(session, id.first().map_or(0, |row| number(row, 0)))?;
         snapshots.pop().ok_or_else(|| Discontinuity::SetBack.error(target))
     }
@@ -322,7 +332,7 @@ impl Continuity {
             self.add_snapshot(session, Snapshot { id, ..next }, id - next.id - 1)?;
             let columns = "file_id BIGINT, row_id BIGINT, begin_snapshot BIGINT";
             let create = |id| sql!("CREATE TABLE IF NOT EXISTS {catalog}.ducklake_inlined_delete_{id} ({columns})");
-            tables.iter().try_for_each(|id| session.run(&create(*id)).map(drop))
+            tables.values().try_for_each(|id| session.run(&create(*id)).map(drop))
         })
     }
 

@@ -46,7 +46,8 @@ pub struct LakeFiles {
 
 impl LakeFiles {
     pub(crate) fn new(session: &Session, target: &Target, catalog: Sql) -> Result<LakeFiles> {
-        let data_path = session.value(&sql!("SELECT data_path FROM ducklake_settings({})", literal(&target.catalog)))?;
+        let data_path =
+            session.value(&sql!("SELECT data_path FROM ducklake_settings({})", literal(&target.catalog)))?;
         Ok(LakeFiles {
             target: target.clone(),
             catalog,
@@ -84,9 +85,10 @@ impl LakeFiles {
         )
     }
 
-    pub(crate) fn table_ids(&self, session: &Session) -> Result<BTreeSet<i64>> {
-        let rows = session.query(&sql!("SELECT table_id::VARCHAR FROM {}", self.tables()))?;
-        Ok(rows.iter().map(|row| number(row, 0)).collect())
+    /// Returns the ids of the schema's tables by name.
+    pub fn table_ids(&self, session: &Session) -> Result<BTreeMap<String, i64>> {
+        let rows = session.query(&sql!("SELECT table_name, table_id::VARCHAR FROM {}", self.tables()))?;
+        Ok(rows.iter().map(|row| (row[0].clone().unwrap_or_default(), number(row, 1))).collect())
     }
 
     fn directory(&mut self, session: &Session) -> Result<Option<String>> {
@@ -125,21 +127,20 @@ impl LakeFiles {
         Ok(())
     }
 
-    /// Checks the current files whose ids are at least `first`, and restores missing ones from the
-    /// spare file. Returns those that are still missing. Cold storage is optional, because a mirror
-    /// keeps running while it is unavailable.
-    pub fn restore(&mut self, session: &Session, first: i64, includes_cold: bool) -> Result<MissingFiles> {
+    /// Checks the current files, and restores missing ones from the spare file. Returns those that
+    /// are still missing. Cold storage is optional, because a mirror runs while it is unavailable.
+    pub fn restore(&mut self, session: &Session, includes_cold: bool) -> Result<MissingFiles> {
         self.directory = None;
         let live = |kind: &'static str| {
             sql!(
                 "SELECT table_id, data_file_id, path, path_is_relative FROM {}.ducklake_{kind}_file \
-                 WHERE end_snapshot IS NULL AND {kind}_file_id >= {first}",
+                 WHERE end_snapshot IS NULL",
                 self.catalog
             )
         };
         let rows = session.query(&sql!(
             "WITH data AS ({}) SELECT table_name, {}, data_file_id::VARCHAR \
-             FROM (FROM data UNION ALL {} AND ({first} > 0 OR data_file_id IN (SELECT data_file_id FROM data))) \
+             FROM (FROM data UNION ALL {} AND data_file_id IN (SELECT data_file_id FROM data)) \
              JOIN {} USING (table_id) WHERE {includes_cold} OR path_is_relative::BOOLEAN",
             live("data"),
             path_in(&Sql::new("directory")),
@@ -177,7 +178,8 @@ impl LakeFiles {
             std::fs::create_dir_all(directory).map_err(|error| Error::input(format!("{path}: {error}")))?;
         }
         tracing::warn!("restoring a file that DuckLake deleted after a commit");
-        session.run(&sql!("COPY (SELECT content {copy}) TO {} (FORMAT blob, USE_TMP_FILE {is_local})", literal(path)))?;
+        session
+            .run(&sql!("COPY (SELECT content {copy}) TO {} (FORMAT blob, USE_TMP_FILE {is_local})", literal(path)))?;
         Ok(true)
     }
 
@@ -197,7 +199,8 @@ impl LakeFiles {
     pub fn abandon(&self, session: &Session, files: &[i64]) -> Result<()> {
         let (catalog, files) = (&self.catalog, files.iter().joined(", "));
         let newest = sql!("(SELECT max(snapshot_id) FROM {catalog}.ducklake_snapshot)");
-        let end = sql!("UPDATE {catalog}.ducklake_data_file SET end_snapshot = {newest} WHERE data_file_id IN ({files})");
+        let end =
+            sql!("UPDATE {catalog}.ducklake_data_file SET end_snapshot = {newest} WHERE data_file_id IN ({files})");
         session.run(&end).map(drop)
     }
 }

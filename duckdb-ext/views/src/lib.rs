@@ -17,7 +17,6 @@ mod maintain;
 mod parse;
 mod plan;
 
-pub use maintain::catalog::has_catalog;
 pub use maintain::ddl::{MaterializedView, Readiness};
 pub use maintain::definitions::ViewDefinitions;
 pub use maintain::definitions::stored_view_names;

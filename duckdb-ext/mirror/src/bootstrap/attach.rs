@@ -11,7 +11,10 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::Tables;
 use maniac_model::sql::{literal, sql};
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target, catalog_database, new_owner, state};
+use maniac_sink::{
+    Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target, catalog_database, new_owner,
+    state,
+};
 use parking_lot::Mutex;
 
 use crate::apply::applier::Applier;
@@ -50,14 +53,15 @@ pub fn attach(
     let _span = tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
     let catalog = target.lake.then(|| catalog_database(&session, &target)).flatten();
-    let mut continuity = catalog.map(|catalog| Continuity::open(&session, &target, catalog, &source.identity())).transpose()?;
+    let mut continuity =
+        catalog.map(|catalog| Continuity::open(&session, &target, catalog, &source.identity())).transpose()?;
     mirror.has_catalog_server.get_or_init(|| continuity.as_ref().is_some_and(Continuity::is_on_server));
     let found = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
     options.link.iter().filter(|_| !found.missing.is_empty()).for_each(|link| link.record_loss(true));
     let (schema_exists, state) = (found.schema_exists, &found.state);
-    let predecessor =
-        (!found.has_mirror() && options.over.is_none()).then(|| Predecessor::find(&session, &target, &source.identity()));
+    let predecessor = (!found.has_mirror() && options.over.is_none())
+        .then(|| Predecessor::find(&session, &target, &source.identity()));
     let predecessor = predecessor.transpose()?.flatten();
     if let Some(Predecessor { state, .. }) = &predecessor {
         if options.selection.is_all() {

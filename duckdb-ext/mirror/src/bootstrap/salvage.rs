@@ -8,7 +8,7 @@ use std::sync::Arc;
 use maniac_base::Kind;
 use maniac_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE};
+use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE};
 use maniac_model::sql::sql;
 use maniac_sink::state::{self, State};
 use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target};
@@ -21,6 +21,9 @@ use crate::bootstrap::predecessor::Definition;
 use crate::bootstrap::reload;
 use crate::load::stats::LoadedTable;
 use crate::options::MirrorOptions;
+
+/// The table that holds the rows of a view has one of these before the view's name.
+const VIEW_PREFIXES: [&str; 4] = ["_maniac_view_", "_maniac_sums_", "_maniac_float_view_", "_maniac_float_sums_"];
 
 /// The condition in which a target is found.
 #[derive(Default)]
@@ -45,7 +48,7 @@ impl Inspection {
     ) -> Result<Inspection> {
         let mut found = Inspection::default();
         if let Some(files) = continuity.map(Continuity::files) {
-            found.missing = files.restore(session, 0, is_running)?;
+            found.missing = files.restore(session, is_running)?;
             if !found.missing.is_empty() && !options.resync {
                 files.check_data_path()?;
             }
@@ -61,6 +64,16 @@ impl Inspection {
                     session.run(&sql!("CREATE OR REPLACE TABLE {0} AS FROM {0}", target.table(table))).map(drop)
                 }
             };
+            if options.resync && found.missing.contains_key(VIEWS_TABLE) {
+                // A view without its definition would never change again.
+                for table in files.table_ids(session)?.keys() {
+                    let Some(view) = VIEW_PREFIXES.iter().find_map(|prefix| table.strip_prefix(prefix)) else {
+                        continue;
+                    };
+                    session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(view)))?;
+                    session.run(&sql!("DROP TABLE {}", target.table(table)))?;
+                }
+            }
             DEFINITION_TABLES.iter().try_for_each(|table| give_up(&mut found.missing, table))?;
             if !found.missing.is_empty() {
                 for (_, history) in Definition::read(session, target, Default::default())?.histories(session, target) {
@@ -74,7 +87,9 @@ impl Inspection {
             Ok(read) => (found.schema_exists, found.state) = read,
             Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => return Err(error),
             Err(_) if options.resync || is_running => (found.schema_exists, found.has_lost_state) = (true, true),
-            Err(_) if found.missing.contains_key(STATE_TABLE) => return Err(lost(target, STATE_TABLE, "resync := true")),
+            Err(_) if found.missing.contains_key(STATE_TABLE) => {
+                return Err(lost(target, STATE_TABLE, "resync := true"));
+            }
             Err(error) => return Err(error),
         }
         if options.resync && target.lake {

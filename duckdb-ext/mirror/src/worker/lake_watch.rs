@@ -13,11 +13,16 @@ use crate::pipeline::Pipeline;
 
 /// The least time between two checks without a cause. An idle worker wakes a little less often.
 const PERIOD: Duration = Duration::from_secs(4);
+/// Files are also checked without a cause, because other clients can lose answers too. The first
+/// check is early: the previous owner may still have been waiting for one during the attach.
+const FIRST_FILE_CHECK: Duration = Duration::from_secs(60);
+const FILE_PERIOD: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Default)]
 pub struct LakeWatch {
     /// The time of the last successful check, unless something has failed since.
     checked: Option<Instant>,
+    files_due: Option<Instant>,
     /// The state before a repair that has not succeeded yet.
     former: Option<MirrorState>,
     /// After a repair, Iceberg is published as soon as the lake has this version again.
@@ -34,21 +39,32 @@ impl LakeWatch {
         self.publish_at.is_some() || self.checked.is_none_or(|checked| checked.elapsed() >= PERIOD)
     }
 
-    /// Checks the lake, and repairs the mirror if necessary. Returns true after a repair.
-    pub fn check(&mut self, pipeline: &mut Pipeline, mirror: &Mirror) -> Result<bool> {
+    /// Checks the lake. Returns the reason for a repair, if one is needed.
+    pub fn check(&mut self, pipeline: &mut Pipeline) -> Result<Option<Discontinuity>> {
         self.expire();
-        let connection = pipeline.applier.connection();
+        let (connection, now) = (pipeline.applier.connection(), Instant::now());
         // A pooled connection may have broken long ago, so one failure proves nothing.
-        let verified = connection.verify().or_else(|_| connection.verify());
-        let Some(reason) = connection.with_continuity(|continuity| continuity.discontinuity()).flatten() else {
-            verified?;
-            self.checked = Some(Instant::now());
-            if self.publish_at.take_if(|version| *version <= pipeline.applier.version()).is_some() {
-                // The status shows a failure, and the next maintenance retries.
-                drop(pipeline.publish_to_iceberg());
-            }
-            return Ok(false);
-        };
+        let mut verified = connection.verify().or_else(|_| connection.verify());
+        if verified.is_ok() && *self.files_due.get_or_insert(now + FIRST_FILE_CHECK) <= now {
+            self.files_due = Some(now + FILE_PERIOD);
+            verified =
+                connection.with_continuity(|continuity| continuity.check_files(&connection.session)).unwrap_or(Ok(()));
+        }
+        if let Some(reason) = connection.with_continuity(|continuity| continuity.discontinuity()).flatten() {
+            return Ok(Some(reason));
+        }
+        verified?;
+        self.checked = Some(now);
+        if self.publish_at.take_if(|version| *version <= pipeline.applier.version()).is_some() {
+            // The status shows a failure, and the next maintenance retries.
+            drop(pipeline.publish_to_iceberg());
+        }
+        Ok(None)
+    }
+
+    /// Resumes from the lake's state. Like an attach, it pauses other mirrors at times, so the
+    /// caller must hold the lake's lock but not the sessions' work guard.
+    pub fn repair(&mut self, pipeline: &mut Pipeline, mirror: &Mirror, reason: Discontinuity) -> Result<()> {
         tracing::warn!(?reason, "resuming from the state of the lake");
         mirror.update(|report| {
             report.complete = Version(0);
@@ -63,6 +79,6 @@ impl LakeWatch {
             return Err(error);
         }
         self.publish_at = self.former.take().map(|former| former.version);
-        Ok(true)
+        Ok(())
     }
 }

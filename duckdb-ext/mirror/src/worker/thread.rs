@@ -244,17 +244,20 @@ impl Worker {
         if !has_failed.is_some_and(|has_failed| has_failed || lake_watch.is_due()) {
             return Ok(false);
         }
-        let has_resumed = mirror.with_duckdb(sessions, || lake_watch.check(pipeline, mirror))?;
-        let has_resumed = has_resumed.continue_value().ok_or(Abort::Shutdown)?;
-        if has_resumed {
-            self.reader = BatchReader::default();
-            self.scheduler.poll_at_once();
-            self.report_reload();
-            if !self.is_paused {
-                self.mirror.update(|report| report.record_success(State::CatchingUp));
-            }
+        let reason = mirror.with_duckdb(sessions, || lake_watch.check(pipeline))?;
+        let Some(reason) = reason.continue_value().ok_or(Abort::Shutdown)? else { return Ok(false) };
+        {
+            let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+            let _open = sessions.upgrade().zip(busy()).ok_or(Abort::Shutdown)?;
+            lake_watch.repair(pipeline, mirror, reason)?;
         }
-        Ok(has_resumed)
+        self.reader = BatchReader::default();
+        self.scheduler.poll_at_once();
+        self.report_reload();
+        if !self.is_paused {
+            self.mirror.update(|report| report.record_success(State::CatchingUp));
+        }
+        Ok(true)
     }
 
     fn handle_error(&mut self, error: &Error) -> ActionResult {

@@ -423,7 +423,8 @@ impl Sink for TieredSink {
             for table in tables.iter() {
                 let Some(merged) = self.merged.get(&table.name).cloned() else { continue };
                 // Recreate the view, because the lake may now be attached under another name.
-                let is_sound = (merged.ranges.is_empty() || merged.snapshot >= first_readable) && merged.has_valid_snapshot(self.connection(), &self.link.lake)
+                let is_sound = (merged.ranges.is_empty() || merged.snapshot >= first_readable)
+                    && merged.has_valid_snapshot(self.connection(), &self.link.lake)
                     && self.create_view(&table.name, Some(&table.source), merged).is_ok();
                 if !is_sound {
                     tracing::warn!(table = table.name, "the lake snapshot of a tiered table is unusable");

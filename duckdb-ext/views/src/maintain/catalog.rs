@@ -7,7 +7,7 @@ use maniac_host::{Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};
-use maniac_sink::{Connection, RowWriter, Target};
+use maniac_sink::{Connection, RowWriter, Target, state};
 
 /// A row of the table of definitions.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -62,9 +62,11 @@ fn has_later_columns(session: &Session, target: &Target) -> Option<bool> {
 
 /// Returns the stored views in dependency order.
 pub fn read(session: &Session, target: &Target) -> Result<Vec<StoredView>> {
+    if !state::has_table(session, target, VIEWS_TABLE)? {
+        return Ok(Vec::new());
+    }
     let later = match has_later_columns(session, target) {
-        None => return Ok(Vec::new()),
-        Some(true) => "is_deferred::VARCHAR, version::VARCHAR, steps",
+        None | Some(true) => "is_deferred::VARCHAR, version::VARCHAR, steps",
         // Any view with a refresh interval may have been stale.
         Some(false) => "'false', CASE WHEN refresh_s > 0 THEN '0' END, NULL::VARCHAR",
     };

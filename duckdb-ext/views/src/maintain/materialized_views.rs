@@ -520,6 +520,10 @@ impl MaterializedViews {
     pub fn replace(&mut self, writer: &mut dyn RowWriter, other: &MaterializedViews) -> Result<()> {
         self.clear(writer)?;
         *self = other.clone();
+        if !catalog::has_catalog(writer.connection()) {
+            writer.pin_schema();
+            self.create_catalog(writer)?;
+        }
         self.clear(writer)?;
         self.write(writer)
     }
