@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use std::any::Any;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
 use std::marker::PhantomData;
@@ -42,6 +42,7 @@ const RUNS_PER_PLAN: u32 = 100;
 /// exiting.
 pub struct Session {
     connection: ffi::duckdb_connection,
+    is_leaked: Cell<bool>,
     handles: Arc<HandleRegistry>,
     /// The handle numbers that `register_reusable` recycles.
     numbers: RefCell<Vec<i64>>,
@@ -56,6 +57,11 @@ pub struct Session {
 unsafe impl Send for Session {}
 
 impl Session {
+    /// Keeps the connection open when the session is dropped.
+    pub fn leak_connection(&self) {
+        self.is_leaked.set(true);
+    }
+
     /// Wraps a connection.
     ///
     /// # Safety
@@ -63,6 +69,7 @@ impl Session {
     pub unsafe fn adopt(connection: ffi::duckdb_connection, handles: Arc<HandleRegistry>) -> Session {
         Session {
             connection,
+            is_leaked: Cell::new(false),
             handles,
             numbers: RefCell::default(),
             plans: RefCell::default(),
@@ -356,8 +363,10 @@ unsafe fn reason(message: *const c_char) -> String {
 impl Drop for Session {
     fn drop(&mut self) {
         self.activity.end();
-        // SAFETY: the session owns the connection.
-        unsafe { ffi::duckdb_disconnect(&mut self.connection) }
+        if !self.is_leaked.get() {
+            // SAFETY: the session owns the connection.
+            unsafe { ffi::duckdb_disconnect(&mut self.connection) }
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Continuity, Locators, Owner, Target};
 use maniac_host::sessions::Lease;
-use maniac_model::error::Result;
+use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::source::{Identity, Source};
 use parking_lot::Mutex;
 
@@ -59,7 +59,12 @@ impl Connection {
         let ended = if commit { self.with_continuity(checked).unwrap_or_else(run) } else { Ok(()) };
         if !commit || ended.is_err() {
             // ROLLBACK fails if the transaction has already ended, which is harmless.
-            drop(self.session.run("ROLLBACK"));
+            let rolled_back = self.session.run("ROLLBACK");
+            let is_stuck = rolled_back.is_err_and(|error| error.database_cause() == Some(&DatabaseCause::Invalidated));
+            // Closing the connection would roll back again, and that failure aborts the process.
+            if is_stuck && self.with_continuity(|continuity| continuity.is_on_server()) == Some(true) {
+                self.session.leak_connection();
+            }
             self.locators.clear();
         }
         ended

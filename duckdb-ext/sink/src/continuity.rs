@@ -236,7 +236,13 @@ impl Continuity {
     fn check_commits(&mut self, session: &Session) -> Result<()> {
         self.outcome()?;
         if self.is_on_server {
-            self.discontinuity = self.advance_anchor(session)?;
+            self.discontinuity = self.advance_anchor(session).map_err(|error| match self.read_attachment(session) {
+                Ok(None) => {
+                    let lake = &self.files.target.catalog;
+                    Error::input(format!("{lake} is detached: attach it again, and the mirror resumes"))
+                }
+                _ => error,
+            })?;
             self.has_lost_ids = self.discontinuity.is_some();
         } else if self.read_attachment(session)?.is_some_and(|now| Some(now) != self.attachment) {
             self.interrupt(Discontinuity::Unproven);
