@@ -126,9 +126,9 @@ pub fn attach_with(instance: &Arc<Instance>, args: &Args, shared: Option<&Shared
     let explain = |error| unresolved.iter().fold(error, |error, catalog| catalog.explain(error));
     let (target, link) = resolve_target(&session, args, &schema).map_err(explain)?;
     let lake = link.as_ref().map_or(&target, |link| &link.lake);
-    let catalog = match lake.lake {
-        true => instance.catalogs.watch(&instance.sessions, &session, &lake.catalog, &lake.metadata_database())?,
-        false => None,
+    let catalog = match &lake.location {
+        Some(location) => instance.catalogs.watch(&instance.sessions, &session, &lake.catalog, &location.catalog)?,
+        None => None,
     };
     shared.map_or(Ok(()), |shared| shared.check_target(&target))?;
     let maintenance = MaintenanceChange {

@@ -281,6 +281,7 @@ fn create_or_alter(cx: &Context, table: &MirrorTable, history: &History) -> Resu
 pub fn copy_from(cx: &mut Context, from: &Target, history: &History, earlier: Option<(Sql, u64)>) -> Result<()> {
     cx.sink.choose_view_storage(true)?;
     let Connection { session, target, .. } = cx.sink.connection();
+    cx.sink.connection().with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
     let (original, copy) = (from.table(&history.name), target.table(&history.name));
     let shape = |of: &Target| columns(session, &of.catalog, &of.schema, &history.name);
     let statements = match earlier.filter(|_| shape(from) == shape(target)) {

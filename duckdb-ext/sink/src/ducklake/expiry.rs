@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::files::{number};
+use super::files::number;
 use super::watermark::{current_snapshot, history, own_snapshot_filter};
 use crate::Connection;
 use maniac_host::TextRow;

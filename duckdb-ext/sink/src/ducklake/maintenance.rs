@@ -227,7 +227,10 @@ impl Run<'_> {
             )
         };
         let statements: Vec<Sql> = tables.iter().map(statement).collect();
-        match self.compact(MaintenanceStep::Flush, &statements, "rows", drops) {
+        self.lake.connection.with_continuity(|continuity| continuity.files().flushed = tables.to_vec());
+        let outcome = self.compact(MaintenanceStep::Flush, &statements, "rows", drops);
+        self.lake.connection.with_continuity(|continuity| continuity.files().flushed.clear());
+        match outcome {
             Err(error) if tables.len() > 1 && !was_stale(self.lake, &error) => {
                 tracing::debug!(kind = ?error.kind(), "flush failed; retrying table by table");
                 return tables.chunks(1).try_for_each(|table| self.flush_tables(table));
@@ -253,9 +256,8 @@ impl Run<'_> {
         for (table, files) in self.compact_tiered(MaintenanceStep::Rewrite)? {
             let Rewrite { threshold, by_name } =
                 files.rewrite(self.link.map_or(DELETED_SHARE, |link| link.rules.dirty_ratio));
-            if let Some(share) = threshold
-                && prepare_rewrite(self.lake, &table, self.request.dry_run)?
-            {
+            if let Some(share) = threshold {
+                prepare_rewrite(self.lake, &table, self.request.dry_run)?;
                 let sql = sql!(
                     "SELECT table_name::VARCHAR, files_processed::VARCHAR FROM \
                      ducklake_rewrite_data_files({}, {}, schema => {}, delete_threshold => {share})",

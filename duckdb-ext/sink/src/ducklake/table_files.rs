@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use super::compaction::{MANY_FILES, small_runs};
-use super::files::{number};
+use super::files::number;
 use crate::Connection;
 use crate::tiered::DataFile;
 use maniac_model::error::Result;

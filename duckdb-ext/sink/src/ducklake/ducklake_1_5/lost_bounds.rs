@@ -12,12 +12,11 @@ use crate::ducklake::connection::LakeConnection;
 use maniac_model::error::Result;
 use maniac_model::sql::{literal, sql};
 
-/// Returns true if the table can be rewritten safely. Deletes the endangered statistics unless
-/// `dry_run` is set.
-pub fn prepare_rewrite(lake: &LakeConnection, table: &str, dry_run: bool) -> Result<bool> {
+/// Deletes the endangered statistics, unless `dry_run` is set.
+pub fn prepare_rewrite(lake: &LakeConnection, table: &str, dry_run: bool) -> Result<()> {
     let (session, target) = (&lake.connection.session, &lake.connection.target);
     if !lake.faults.loses_bounds {
-        return Ok(true);
+        return Ok(());
     }
     let catalog = target.metadata();
     if !dry_run {
@@ -29,5 +28,5 @@ pub fn prepare_rewrite(lake: &LakeConnection, table: &str, dry_run: bool) -> Res
             literal(table)
         ))?;
     }
-    Ok(true)
+    Ok(())
 }
