@@ -21,14 +21,12 @@ GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
 class Shop:
     """A store, and its mirror with a plain table, a table with a history, and a view."""
 
-    def __init__(self, options="", inlines=True):
+    def __init__(self, options=""):
         self.server, self.db, self.random = Postgres(), open_store(), random.Random(SEED)
         self.proxy, self.options, self.past, self.value = Proxy(self.server), options, {}, 0
         for table in "t", "plain":
             self.db.execute(f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, k INTEGER, v INTEGER, day DATE)")
         self.write(300)
-        if not inlines:
-            DuckDB(self.server.catalog, maniac=False)("CALL lake.set_option('data_inlining_row_limit', 0)")
         self.start()
         self.duck("CALL maniac_map('shop', 't', history_table := 'past')")
         self.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
@@ -109,9 +107,6 @@ def sweep(shop, faults, stride, wanted=b""):
         if statement == b"COMMIT":
             shape += b" " + getattr(connection, "last", b"")
         connection.last = shape
-        # DuckLake 1.5.5 does not survive these failures (design note 099). `file_cuts` has no such reads.
-        if statement.startswith(b"COPY (SELECT") and re.search(rb"ducklake_inlined_(data|delete)_\d", statement):
-            return None
         for fault in faults if len(done) < limit and re.match(wanted, shape) else []:
             if (fault, shape) not in done and (zlib.crc32(shape + fault.encode()) + SEED) % stride == 0:
                 done.add((fault, shape))
@@ -130,11 +125,7 @@ def sweep(shop, faults, stride, wanted=b""):
 
 
 def cuts():
-    sweep(Shop(), ["cut", "cut answer"], 12)
-
-
-def file_cuts():
-    shop = Shop(inlines=False)
+    shop = Shop()
     sweep(shop, ["cut", "cut answer"], 12)
     assert shop.server.sql("SELECT count(*) FROM ducklake_inlined_data_tables") == "0"
 
@@ -157,7 +148,7 @@ def tier_cuts():
 def death_after_lost_answer():
     """The catalog is unreachable from the lost answer until the process has died."""
     shop = Shop()
-    for call, text in (WAIT, b"inserted_into_table"), (MAINTAIN, b"inline_flush"):
+    for call, text in (WAIT, b"inserted_into_table"), (MAINTAIN, b"settled at"):
         seen = []
 
         def fault(statement):

@@ -6,7 +6,7 @@ const PROGRAM: &str = "catalog_faults.py";
 
 #[test]
 fn random_statements_are_cut() {
-    run_cases(PROGRAM, &["cuts", "file_cuts"]);
+    run_cases(PROGRAM, &["cuts"]);
 }
 
 #[test]

@@ -13,6 +13,8 @@ pub struct CatalogLocation {
     pub catalog: String,
     /// The name of the schema.
     pub schema: String,
+    /// True if the database is in PostgreSQL.
+    pub is_postgres: bool,
     /// The bugs of the DuckLake that has attached it.
     pub(crate) faults: Faults,
 }
@@ -26,15 +28,10 @@ impl CatalogLocation {
         let probe = sql!("FROM {}.main.t AT (TIMESTAMP => {})", ident(lake), literal("<{METADATA_CATALOG}>"));
         let named = session.bind(&probe).err().and_then(|error| parse_names(&error.to_string()));
         let is_named = named.is_some();
-        let (catalog, schema) = match named {
-            Some(names) => names,
-            None => {
-                let is_postgres =
-                    session.value(&sql!("SELECT catalog_type {settings}"))?.as_deref() == Some("postgres");
-                (format!("__ducklake_metadata_{lake}"), if is_postgres { "public" } else { "main" }.to_owned())
-            }
-        };
-        let location = CatalogLocation { catalog, schema, faults };
+        let is_postgres = session.value(&sql!("SELECT catalog_type {settings}"))?.as_deref() == Some("postgres");
+        let default_schema = if is_postgres { "public" } else { "main" };
+        let (catalog, schema) = named.unwrap_or_else(|| (format!("__ducklake_metadata_{lake}"), default_schema.into()));
+        let location = CatalogLocation { catalog, schema, is_postgres, faults };
         let snapshot = session.value(&sql!("SELECT id::VARCHAR FROM {}.main.current_snapshot()", ident(lake)))?;
         // The default location may belong to another lake, which has another data path.
         let verified = session.value(&sql!(

@@ -1,5 +1,7 @@
 //! Locates a mirror, and builds its qualified names and DDL statements.
 
+use std::time::Duration;
+
 use crate::catalog_location::CatalogLocation;
 use maniac_host::Session;
 use maniac_model::error::{Error, Result};
@@ -90,9 +92,15 @@ impl Target {
         Ok(Target { catalog, schema, lake, has_lake: lake, location })
     }
 
-    /// Returns true if every transaction leaves a snapshot.
-    pub fn keeps_snapshots(&self) -> bool {
-        self.lake
+    /// Returns true if a lake may keep rows in its catalog. With PostgreSQL, DuckLake 1.5.5 can then
+    /// invalidate the host's database (design note 099).
+    pub fn inlines_rows(&self) -> bool {
+        self.location.as_ref().is_some_and(|location| !location.is_postgres)
+    }
+
+    /// Returns the default batch interval of a lake, where every batch leaves a snapshot or files.
+    pub fn batch_interval(&self) -> Option<Duration> {
+        self.lake.then(|| Duration::from_millis(if self.inlines_rows() { 100 } else { 2000 }))
     }
 
     /// Returns true if a mapping may partition its table.

@@ -103,7 +103,7 @@ impl Worker {
         Ok(Worker {
             sessions: Arc::downgrade(sessions),
             mirror: mirror.clone(),
-            scheduler: Scheduler::new(interval, mirror.target.keeps_snapshots(), Instant::now()),
+            scheduler: Scheduler::new(interval, mirror.target.batch_interval(), Instant::now()),
             pipeline,
             reader: BatchReader::default(),
             lake_watch: LakeWatch::default(),

@@ -50,9 +50,10 @@ impl DuckLakeSink {
     /// Opens the sink. With a `link` it is a lake tier, which never inlines rows because its
     /// batches are few and large.
     pub fn new(connection: Connection, direct_writes: bool, link: Option<Arc<TierLink>>) -> Result<DuckLakeSink> {
-        let inlining = Inlining::new(&connection.session, &connection.target, link.is_none())?;
-        if link.is_some() && has_schema(&connection)? {
-            set_tier_options(&connection)?;
+        let inlines = link.is_none() && connection.target.inlines_rows();
+        let inlining = Inlining::new(&connection.session, &connection.target, inlines)?;
+        if !inlines && has_schema(&connection)? {
+            set_file_options(&connection, link.is_some())?;
         }
         let (direct, direct_writes) = CatalogWriter::new(&connection, direct_writes && link.is_none());
         let faults = Faults::of(&connection.session.value("SELECT version()")?.unwrap_or_default());
@@ -384,8 +385,8 @@ impl Sink for DuckLakeSink {
             if let Err(error) = set_default_option(&self.lake.connection, "parquet_version", "2") {
                 tracing::warn!(kind = ?error.kind(), "could not set parquet_version");
             }
-            if self.is_tiered() {
-                set_tier_options(&self.lake.connection)?;
+            if self.is_tiered() || !target.inlines_rows() {
+                set_file_options(&self.lake.connection, self.is_tiered())?;
             }
             Ok(true)
         })
@@ -490,12 +491,16 @@ fn set_default_option(
     Ok(())
 }
 
-fn set_tier_options(connection: &Connection) -> Result<()> {
+/// Sets the options of a schema whose rows are all in files.
+fn set_file_options(connection: &Connection, is_tier: bool) -> Result<()> {
     // With a nonzero limit, every schema version of a table gets an inlined data table, even if
     // unused. Any flush drops the outdated ones, which can permanently break queries on the
     // snapshots that the hot tier's views read (design note 035).
     let (schema, set) = (literal(&connection.target.schema), connection.target.function("set_option"));
     connection.session.run(&sql!("CALL {set}('data_inlining_row_limit', 0, schema => {schema})"))?;
+    if !is_tier {
+        return Ok(());
+    }
     set_default_option(connection, "parquet_compression", "'zstd'")?;
     set_default_option(connection, "target_file_size", &sql!("'{FILE_BYTES}B'"))
 }
