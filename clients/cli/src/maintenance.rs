@@ -42,7 +42,7 @@ pub fn status(context: &Context, args: &Store) -> Result {
         format!("Version:    {} on main", field("store", "version")),
         format!(
             "Size:       {}, of which history {}",
-            megabytes(&["log_bytes", "pack_bytes"]),
+            megabytes(&["history_bytes", "pack_bytes"]),
             megabytes(&["history_bytes"])
         ),
         format!("History:    from version {oldest} at {since}; the retention is {}", field("store", "retention")),

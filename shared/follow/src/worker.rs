@@ -39,6 +39,8 @@ struct Reporter {
     status: StatusFile,
     /// The newest request that has been answered.
     answered: u64,
+    /// The newest request when the current session began.
+    attempted: u64,
     /// A request, and the number of polls after which it is served.
     pending: Option<(u64, usize)>,
     /// The time of the first failure since the follower was last current.
@@ -121,7 +123,7 @@ impl Worker {
             store,
             events: FileEvents::new(&location.path, &status.path, waker),
             location,
-            reporter: Reporter { status, answered: 0, pending: None, stale_since: None, message: None },
+            reporter: Reporter { status, answered: 0, attempted: 0, pending: None, stale_since: None, message: None },
             session: None,
             recorder: None,
             recorded: None,
@@ -148,6 +150,9 @@ impl Worker {
         if let Some(delay) = self.comparison_delay(is_awaited) {
             return Ok(Next::After(delay.min(CHECK_INTERVAL)));
         }
+        if self.session.is_none() {
+            self.reporter.attempted = request;
+        }
         let busy = |worker: &Worker, reason| FollowError::Busy { path: worker.location.path.clone(), reason };
         match self.poll(is_check_due || is_awaited) {
             Ok(Poll::Unproven(reason)) if self.backlog() == 0 => self.report(&busy(self, reason), request),
@@ -156,7 +161,8 @@ impl Worker {
                 tracing::info!(file = %self.location.path.display(), reason, "the file must be compared again");
                 self.close_session();
                 self.reporter.status.set_progress(0, 1)?;
-                self.report(&busy(self, reason), request)
+                // A request fails only after a comparison of its own.
+                self.report(&busy(self, reason), self.reporter.attempted.max(self.reporter.answered))
             }
             Err(Stop::Error(error)) => {
                 self.close_session();
@@ -285,7 +291,7 @@ impl Worker {
         Ok(match poll {
             _ if poll != Poll::Current || backlog > 0 || request != reporter.answered => Next::After(Duration::ZERO),
             _ if self.events.is_polled() => Next::After(interval.min(MAX_POLL_INTERVAL)),
-            _ if idle_time >= IDLE_TIMEOUT => Next::Idle,
+            _ if idle_time >= IDLE_TIMEOUT || !self.events.has_changed() => Next::Idle,
             _ if self.session.as_ref().is_some_and(Session::is_wal) => Next::After(interval),
             _ => Next::After(CHECK_INTERVAL),
         })

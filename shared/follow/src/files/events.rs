@@ -130,6 +130,11 @@ impl FileEvents {
         self.ends_with_write
     }
 
+    /// Returns false until a file changes for the first time.
+    pub fn has_changed(&self) -> bool {
+        self.is_reported.is_some()
+    }
+
     pub fn idle_time(&self) -> Duration {
         self.last_change.elapsed()
     }

@@ -67,6 +67,8 @@ pub struct WalCursor {
     position: Position,
     /// The index's header at the last poll.
     last_header: Option<IndexHeader>,
+    /// The largest size of the database that has been seen.
+    max_page_count: u32,
     /// No frame and no page has been read, so the cursor may start anywhere.
     is_new: bool,
 }
@@ -74,7 +76,15 @@ pub struct WalCursor {
 impl WalCursor {
     pub fn new(database: DatabaseFile, format: DatabaseHeader) -> WalCursor {
         let (files, position) = Default::default();
-        WalCursor { database, format, files, position, last_header: None, is_new: true }
+        WalCursor {
+            database,
+            format,
+            files,
+            position,
+            last_header: None,
+            max_page_count: format.page_count.unwrap_or(0),
+            is_new: true,
+        }
     }
 
     /// Returns true if something has changed that raises no file event.
@@ -90,7 +100,10 @@ impl WalCursor {
         // Events are taken only when these have been applied, so that the watcher's limit holds.
         if events.is_empty() {
             events.refresh();
-            self.files.evidence.is_closing &= !events.is_empty() || events.idle_time() < CLOCK_TICK;
+            // SQLite keeps a database open while its process has other connections to it.
+            if events.is_empty() && events.idle_time() >= CLOCK_TICK {
+                self.files.evidence.closing = 0;
+            }
         }
         loop {
             self.files.absorb(events, self.format.page_size)?;
@@ -188,10 +201,12 @@ impl WalCursor {
     fn read_chunk(&mut self, end: End, queue: &mut FrameQueue) -> Attempt<()> {
         let frames = self.wal().read(self.position.end.frames, end)?.ok_or(Stop::Gap(MISSED))?;
         // A checkpoint applies the same limit, which allows for the unused page of the lock bytes.
-        let max_pages = self.database.stored_pages(self.format.page_size)?.saturating_add(end.frames);
-        let max_pages = max_pages.saturating_add((1 << 16) / self.format.page_size as u32);
+        // A later checkpoint may already have shrunk the file.
+        self.max_page_count = self.max_page_count.max(self.database.stored_pages(self.format.page_size)?);
+        let max_pages = self.max_page_count.saturating_add(end.frames + (1 << 16) / self.format.page_size as u32);
         require(frames.iter().all(|frame| frame.commit_size() <= Some(max_pages)), INCOMPLETE)?;
         let last = frames.iter().next_back().expect("a chunk has a frame");
+        self.max_page_count = self.max_page_count.max(last.commit_size().unwrap_or(0));
         self.position.end.frames += frames.len();
         self.position.last_frame = Some(last.header());
         self.position.last_page = Some((last.page_no().0, last.page()[..self.format.usable_size].to_vec()));

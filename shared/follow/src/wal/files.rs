@@ -46,8 +46,8 @@ pub struct Evidence {
     pub has_unexplained_write: bool,
     /// The index has been reset or extended.
     pub is_index_written: bool,
-    /// SQLite closes a WAL just before its database, and `cp` does not.
-    pub is_closing: bool,
+    /// The connections that have closed the WAL, and not yet the database. `cp` closes no WAL.
+    pub closing: u32,
     is_wal_written: bool,
     ends_with_database_write: bool,
 }
@@ -94,9 +94,10 @@ impl WalFiles {
                 Event::Removed(Role::Wal) => self.presence = Presence::Removed,
                 Event::Removed(Role::Index) => self.is_index_final = true,
                 Event::Written(role) => self.note_write(role)?,
-                Event::Closed(Role::Wal) => self.evidence.is_closing = true,
+                Event::Closed(Role::Wal) => self.evidence.closing = self.evidence.closing.saturating_add(1),
                 Event::Closed(Role::Database) => {
-                    require(std::mem::take(&mut self.evidence.is_closing) || !follows_write, REWRITTEN)?;
+                    require(self.evidence.closing > 0 || !follows_write, REWRITTEN)?;
+                    self.evidence.closing = self.evidence.closing.saturating_sub(1);
                 }
                 Event::Lost => return Err(Stop::Gap(MISSED)),
                 Event::Created(..) | Event::Removed(_) | Event::Closed(_) => {}

@@ -132,13 +132,15 @@ impl WalIndex {
         Ok(self.file.other_lock(CHECKPOINT_LOCK)?.is_some())
     }
 
-    /// Prevents a restart, by the read lock that limits checkpoints least, unless that lock is
-    /// briefly unavailable.
+    /// Prevents a restart, by the read lock that limits checkpoints least. While a restart has
+    /// that lock, it prevents the next one.
     pub fn prevent_restart(&mut self, header: &IndexHeader) -> Result<()> {
         let best = (1..header.marks.len()).max_by_key(|slot| header.marks[*slot]).expect("four read locks");
         let is_held = matches!(self.hold, Hold::Restart(slot) if header.marks[slot] == header.marks[best]);
         if !is_held && self.try_take(Hold::Restart(best))? {
             self.keep(Hold::Restart(best))?;
+        } else if self.hold == Hold::Nothing && self.try_take(Hold::Checkpoints)? {
+            self.keep(Hold::Checkpoints)?;
         }
         Ok(())
     }
