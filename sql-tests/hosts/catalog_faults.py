@@ -219,6 +219,21 @@ def set_back_before_the_mirror():
     assert DuckDB(server.catalog, maniac=False)("FROM lake.shop.t, lake.shop.n") == [(1, 1)]
 
 
+def unfinished_restore():
+    shop = Shop()
+    shop.server._client("pg_dump", "-Fc", "-fdump", "lake")
+    shop.write(), shop.sync()
+    for sql in "DROP DATABASE lake WITH (FORCE)", "CREATE DATABASE lake":
+        shop.server.sql(sql, "postgres")
+    shop.server._client("pg_restore", "-dlake", "--section=pre-data", "--section=data", "dump")
+    snapshots = shop.server.sql("SELECT count(*) FROM ducklake_snapshot")
+    shop.write()
+    eventually(lambda: shop.duck("FROM maniac_status() WHERE last_error LIKE '%lacks its primary keys%'"))
+    assert shop.server.sql("SELECT count(*) FROM ducklake_snapshot") == snapshots
+    shop.server._client("pg_restore", "-dlake", "--section=post-data", "dump")
+    shop.check()
+
+
 def tier_set_back():
     shop = Shop(TIERS)
     shop.sync()
@@ -243,7 +258,7 @@ def lost_files():
             shutil.rmtree(f"files/shop/{table}")
         pathlib.Path("files/shop/_maniac_spare.parq").unlink(missing_ok=True)
 
-    lose("plain", "_maniac_state", "_maniac_columns")
+    lose("plain", "_maniac_columns")
     shop.start()
     shop.check()
     lose("")

@@ -104,7 +104,7 @@ def detach_attach_and_exit():
     shop.converges()
     shop.proxy.set_open(False)
     shop.write()
-    shop.refuses("CALL maniac_wait('shop', timeout := '1 second')", "version")
+    shop.refuses("CALL maniac_wait('shop', timeout := '1 second')", "catalog")
     shop.duck.process.stdin.close()
     assert shop.duck.process.wait(90) >= 0
 

@@ -389,7 +389,9 @@ impl Mirror {
     pub fn wait(&self, version: Version, timeout: Duration) -> Result<Report> {
         let deadline = Instant::now() + timeout;
         let retry = |error| if Instant::now() < deadline { self.confirm_report(deadline) } else { Err(error) };
-        self.confirm_report(deadline).or_else(retry)?;
+        self.confirm_report(deadline)
+            .or_else(retry)
+            .map_err(|error| self.catalog.iter().fold(error, |error, catalog| catalog.explain(error)))?;
         let since = self.expedite(version);
         let mut inner = self.inner.lock();
         loop {

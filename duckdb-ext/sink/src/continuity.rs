@@ -90,11 +90,10 @@ pub struct Continuity {
 impl Continuity {
     /// Starts at the lake's newest snapshot. `catalog` is the location of the catalog's tables.
     pub fn open(session: &Session, target: &Target, catalog: Sql, branch: &Identity) -> Result<Continuity> {
-        let kind = session.value(&sql!("SELECT catalog_type FROM ducklake_settings({})", literal(&target.catalog)))?;
         let schema = serde_json::Value::from(target.schema.as_str());
         let mut continuity = Continuity {
             files: LakeFiles::new(session, target, catalog)?,
-            is_on_server: kind.is_some_and(|kind| kind.starts_with("postgres")),
+            is_on_server: target.location.as_ref().is_some_and(|location| location.is_postgres),
             attachment: None,
             label: format!(
                 "\"store\": \"{}\", \"branch_id\": {}, \"schema\": {schema}",
@@ -150,6 +149,7 @@ impl Continuity {
     pub fn restart(&mut self, session: &Session) -> Result<()> {
         self.attachment = self.read_attachment(session)?;
         if self.is_on_server {
+            self.check_restored(session)?;
             if self.has_lost_ids || self.newest(session)?.id < self.anchor.id {
                 self.outdate_caches(session)?;
             }
@@ -166,6 +166,7 @@ impl Continuity {
         if !self.is_in_doubt {
             return Ok(());
         }
+        self.check_restored(session)?;
         // A commit that is still under way cannot succeed once its snapshot id is taken. DuckLake
         // also mistakes a broken connection for a table without inlined deletions, and believes
         // that until the next snapshot.
@@ -227,6 +228,24 @@ impl Continuity {
         // A transaction without changes creates no snapshot.
         self.unseen_mark = (self.last_committed(session).ok() != Some(before)).then(|| self.mark());
         Ok(())
+    }
+
+    /// Fails while a dump of the catalog is being restored, which adds primary keys after all rows.
+    fn check_restored(&self, session: &Session) -> Result<()> {
+        let Some(location) = &self.files.target.location else { return Ok(()) };
+        let query = sql!(
+            "SELECT (count(*) = 3)::text FROM pg_index JOIN pg_class c ON c.oid = indrelid \
+             JOIN pg_namespace n ON n.oid = relnamespace WHERE indisprimary AND nspname = {} \
+             AND relname IN ('ducklake_data_file', 'ducklake_snapshot', 'ducklake_snapshot_changes')",
+            literal(&location.schema)
+        );
+        let has_keys =
+            session.value(&sql!("FROM postgres_query({}, {})", literal(&location.catalog), literal(query.as_str())))?;
+        let message = format!(
+            "the catalog of {} lacks its primary keys: the mirror waits until its restore has finished",
+            self.files.target.catalog
+        );
+        if has_keys.as_deref() == Some("true") { Ok(()) } else { Err(Error::with_kind(Kind::Unavailable, message)) }
     }
 
     fn outcome(&self) -> Result<()> {
@@ -318,11 +337,10 @@ impl Continuity {
     }
 
     /// Skips the ids that the lost commits used, because every DuckLake process caches schemas and
-    /// statistics by them. It also remembers tables of inlined deletions, so they must exist.
+    /// statistics by them.
     fn outdate_caches(&self, session: &Session) -> Result<()> {
         session.query("SELECT NULL::VARCHAR FROM pg_clear_cache()")?;
-        let tables = self.files.table_ids(session)?;
-        let (catalog, now) = (&self.files.catalog, self.newest(session)?);
+        let now = self.newest(session)?;
         let skip = |of: fn(&Snapshot) -> i64| of(&now).max(of(&self.anchor)) + ID_GAP;
         let next = Snapshot {
             id: now.id + 1,
@@ -335,10 +353,7 @@ impl Continuity {
             // The first snapshot makes a concurrent commit conflict.
             self.add_snapshot(session, next, 0)?;
             let id = skip(|snapshot| snapshot.id);
-            self.add_snapshot(session, Snapshot { id, ..next }, id - next.id - 1)?;
-            let columns = "file_id BIGINT, row_id BIGINT, begin_snapshot BIGINT";
-            let create = |id| sql!("CREATE TABLE IF NOT EXISTS {catalog}.ducklake_inlined_delete_{id} ({columns})");
-            tables.values().try_for_each(|id| session.run(&create(*id)).map(drop))
+            self.add_snapshot(session, Snapshot { id, ..next }, id - next.id - 1)
         })
     }
 

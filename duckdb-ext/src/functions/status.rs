@@ -55,6 +55,9 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(Box::new(mirrors.into_iter().map(|mirror| Ok(row(&mirror)))))
 }
 
+/// A commit that has waited this long beyond the batch interval is reported.
+const MAX_OVERDUE: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// The cap on `lag_transactions`, which bounds the cost of counting.
 const MAX_COUNTED_LAG: usize = 10_000;
 
@@ -125,16 +128,22 @@ pub fn row(mirror: &Mirror) -> Vec<Field> {
         Field::optional(report.direct_writes.clone()),
         lake.as_ref().map_or(Field::Null, |(_, lake)| Field::Integer(lake.applied.0 as i64)),
         lake.as_ref().map_or(Field::Null, |(link, _)| Field::Integer(link.unflushed().0 as i64)),
-        Field::optional(mirror.catalog_status().long_statement.or_else(|| back_pressure(mirror, state, pending))),
+        Field::optional(
+            mirror.catalog_status().long_statement.or_else(|| back_pressure(mirror, state, pending, lag_ms)),
+        ),
         mirror.iceberg().and_then(|iceberg| iceberg.version).map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
     ]
 }
 
 /// Describes the backlog, if there is one. Writers are never blocked, because the backlog stays in
 /// the store's log.
-fn back_pressure(mirror: &Mirror, state: State, pending: usize) -> Option<String> {
+fn back_pressure(mirror: &Mirror, state: State, pending: usize, lag_ms: i64) -> Option<String> {
     if state != State::Paused && pending > 2 * mirror.settings().batch_size {
         return Some("more than two batches wait for the mirror".to_string());
+    }
+    let due = mirror.settings().batch_timeout.unwrap_or_default() + MAX_OVERDUE;
+    if state != State::Paused && lag_ms as u128 > due.as_millis() {
+        return Some("a commit is overdue: the mirror is busy, or waits for its storage".to_string());
     }
     let (link, _) = mirror.tiers()?;
     let (rows, since) = link.unflushed();

@@ -32,6 +32,8 @@ struct Snapshot {
     id: i64,
     time_ms: i64,
     is_own: bool,
+    /// It may end a maintenance, and then has far fewer files than the batches after it.
+    is_compacted: bool,
 }
 
 /// The progress of thinning. Resetting it is safe, and only makes the next run read more.
@@ -60,7 +62,9 @@ impl Expiry {
             let mut postponed = None;
             let snapshots = read(connection, *cursor, *age)?;
             for period in snapshots.chunk_by(|one, other| one.time_ms / period_ms == other.time_ms / period_ms) {
-                let superseded = period.iter().rev().filter(|old| old.is_own).skip(1).map(|old| old.id);
+                let own = period.iter().filter(|old| old.is_own);
+                let kept = own.clone().max_by_key(|old| old.is_compacted).map(|old| old.id);
+                let superseded = own.map(|old| old.id).filter(|id| Some(*id) != kept);
                 postponed = postponed.or(superseded.clone().filter(|id| in_use(*id)).min());
                 expired.extend(superseded);
                 // The last period is incomplete, so the next run reads it again.
@@ -81,13 +85,16 @@ fn read(Connection { session, target, branch, .. }: &Connection, first: i64, age
         session.value(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE {is_old}"))?;
     let Some(last) = last.and_then(|last| last.parse::<i64>().ok()) else { return Ok(Vec::new()) };
     let rows = session.query(&sql!(
-        "SELECT snapshot_id::VARCHAR, epoch_ms(snapshot_time)::VARCHAR, ({})::VARCHAR FROM {} \
-         WHERE {is_old} AND snapshot_id <= {last} ORDER BY snapshot_id",
+        "SELECT snapshot_id::VARCHAR, epoch_ms(snapshot_time)::VARCHAR, ({})::VARCHAR, \
+         contains(commit_message, ': settled at version ')::VARCHAR FROM {} WHERE {is_old} \
+         AND snapshot_id <= {last} ORDER BY snapshot_id",
         own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)"),
         history(target)
     ))?;
     let snapshot = |row: &TextRow| {
-        Some(Snapshot { id: number(row, 0)?, time_ms: number(row, 1)?, is_own: row[2].as_deref() == Some("true") })
+        let [is_own, is_settled] = [2, 3].map(|column| row[column].as_deref() == Some("true"));
+        let is_compacted = is_settled && !target.inlines_rows();
+        Some(Snapshot { id: number(row, 0)?, time_ms: number(row, 1)?, is_own, is_compacted })
     };
     Ok(rows.iter().filter_map(snapshot).collect())
 }

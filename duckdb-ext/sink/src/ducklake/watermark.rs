@@ -227,14 +227,14 @@ pub fn snapshot_at_version(
     Err(state::fenced(target))
 }
 
-/// Returns a relation of the lake's snapshots with `snapshot_id`, `snapshot_time` and
-/// `commit_extra_info`.
+/// Returns a relation of the lake's snapshots with `snapshot_id`, `snapshot_time`,
+/// `commit_message` and `commit_extra_info`.
 ///
 /// It reads the catalog's tables, because `snapshots()` always reads all snapshots.
 pub fn history(target: &Target) -> Sql {
     let catalog = target.metadata();
     sql!(
-        "(SELECT snapshot_id, snapshot_time::TIMESTAMPTZ AS snapshot_time, commit_extra_info \
+        "(SELECT snapshot_id, snapshot_time::TIMESTAMPTZ AS snapshot_time, commit_message, commit_extra_info \
          FROM {catalog}.ducklake_snapshot LEFT JOIN {catalog}.ducklake_snapshot_changes USING (snapshot_id))"
     )
 }
