@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use maniac_disk::os::LockMode;
 
-use crate::error::Result;
+use crate::error::{FollowError, Result};
 use crate::files::app_file::{AppFile, Role};
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::{CLOCK_TICK, FileEvents};
@@ -100,7 +100,7 @@ impl WalCursor {
         // Events are taken only when these have been applied, so that the watcher's limit holds.
         if events.is_empty() {
             events.refresh();
-            // SQLite keeps a database open while its process has other connections to it.
+            // A read-only connection closes its database without an event.
             if events.is_empty() && events.idle_time() >= CLOCK_TICK {
                 self.files.evidence.closing = 0;
             }
@@ -168,7 +168,7 @@ impl WalCursor {
         require(!has_invalid_commit || is_in_doubt || is_abandoned, INVALID_COMMIT)?;
         self.check_database_writes(header, end, has_finished_write)?;
         self.continue_at(end, header)?;
-        if self.position.end != end || is_in_doubt {
+        if self.position.end != end {
             (self.files.evidence.exposure, self.files.evidence.commits) = (Exposure::Overwritten, None);
         }
         while self.position.end != end {
@@ -179,13 +179,14 @@ impl WalCursor {
             self.read_chunk(end, queue)?;
         }
         if is_in_doubt {
+            self.files.evidence.exposure = self.files.evidence.exposure.max(Exposure::Written);
             return Ok(Some(Poll::Unproven(INVALID_COMMIT)));
         }
         self.position.is_recovered = header.is_none();
         self.files.evidence.exposure = self.files.evidence.recent_exposure;
         if let Some(header) = header {
             self.files.evidence.commits = Some(header.commits);
-            self.position.last_page.take_if(|_| header.backfilled == header.frames);
+            self.verify_checkpoint(&header)?;
             self.allow_restart(events, &header, if queue.len() == 0 { MAX_CHECKPOINT_WAIT } else { SPIN_TIME })?;
         }
         Ok(Some(Poll::Current))
@@ -251,6 +252,18 @@ impl WalCursor {
         Ok(stored == *page)
     }
 
+    /// Fails if the file was overwritten after a complete checkpoint of the frames that were read.
+    fn verify_checkpoint(&mut self, header: &IndexHeader) -> Attempt<()> {
+        if header.backfilled == header.frames {
+            // A later commit, in this WAL or the next, may have changed the page again.
+            let is_newest =
+                |index: &WalIndex| Ok::<_, FollowError>(index.header()? == Some(*header) && index.is_in_use()?);
+            require(self.is_checkpointed()? || !self.files.index.as_ref().map_or(Ok(false), is_newest)?, REWRITTEN)?;
+            self.position.last_page = None;
+        }
+        Ok(())
+    }
+
     fn may_be_checkpointing(&self) -> Result<bool> {
         let has_lock = self.files.index.as_ref().map_or(Ok(false), WalIndex::is_checkpoint_running)?;
         Ok(self.files.presence == Presence::Present && (has_lock || self.database.lock()? == Some(LockMode::Exclusive)))
@@ -264,12 +277,12 @@ impl WalCursor {
         has_finished_write: bool,
     ) -> Attempt<()> {
         let (old, evidence) = (std::mem::replace(&mut self.last_header, header), &mut self.files.evidence);
-        let is_explained = match header {
-            Some(_) => {
-                header.map(backfill_of) != old.map(backfill_of) || std::mem::take(&mut evidence.is_index_written)
-            }
-            None => true,
-        };
+        // A checkpoint whose process was killed has written pages, and has left no new state.
+        let is_explained = header.is_none_or(|header| {
+            Some(backfill_of(header)) != old.map(backfill_of)
+                || header.attempted > header.backfilled
+                || std::mem::take(&mut evidence.is_index_written)
+        });
         let has_frames = end.frames > 0 || self.position.end.frames > 0 || self.is_new;
         evidence.has_unexplained_write &= !(is_explained && has_frames);
         self.position.checkpoints +=
@@ -333,7 +346,7 @@ impl WalCursor {
             |now: &IndexHeader| end_of(now) == end_of(header) && (now.is_torn || now.backfilled == now.frames);
         let Some(safe) = index.header()?.filter(is_safe) else { return Ok(index.release(Hold::Checkpoints)?) };
         index.keep(Hold::Checkpoints)?;
-        self.position.last_page.take_if(|_| safe.backfilled == safe.frames);
+        self.verify_checkpoint(&safe)?;
         // The events so far concern frames that have been read, unless another checkpoint has run.
         let is_unchanged =
             |now: IndexHeader| end_of(&now) == end_of(header) || now.follows(header) && now.attempted == 0;

@@ -13,7 +13,7 @@ pub const MISSED: &str = "the application keeps restarting or deleting its WAL b
 
 /// The worst that may have happened to an unread frame. SQLite overwrites a frame only after a
 /// checkpoint, so losing one takes a write to the WAL, one to the database, and another to the WAL.
-#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposure {
     #[default]
     NoFrame,
@@ -46,7 +46,7 @@ pub struct Evidence {
     pub has_unexplained_write: bool,
     /// The index has been reset or extended.
     pub is_index_written: bool,
-    /// The connections that have closed the WAL, and not yet the database. `cp` closes no WAL.
+    /// The processes that have closed the index, and not yet the database. `cp` closes no index.
     pub closing: u32,
     is_wal_written: bool,
     ends_with_database_write: bool,
@@ -94,7 +94,7 @@ impl WalFiles {
                 Event::Removed(Role::Wal) => self.presence = Presence::Removed,
                 Event::Removed(Role::Index) => self.is_index_final = true,
                 Event::Written(role) => self.note_write(role)?,
-                Event::Closed(Role::Wal) => self.evidence.closing = self.evidence.closing.saturating_add(1),
+                Event::Closed(Role::Index) => self.evidence.closing = self.evidence.closing.saturating_add(1),
                 Event::Closed(Role::Database) => {
                     require(self.evidence.closing > 0 || !follows_write, REWRITTEN)?;
                     self.evidence.closing = self.evidence.closing.saturating_sub(1);
