@@ -261,13 +261,14 @@ def lost_files():
     lose("plain", "_maniac_columns")
     shop.start()
     shop.check()
+    pathlib.Path("mirror.toml").write_text(shop.duck("FROM maniac_config('shop')")[0][0])
     lose("")
     try:
         shop.start()
         raise AssertionError("the loss was not reported")
     except SqlError as error:
         assert "are missing" in str(error) and "resync := true" in str(error), error
-    shop.duck(ATTACH.format(", resync := true"))
+    shop.duck(ATTACH.format(", resync := true, config := 'mirror.toml'"))
     shop.duck(f"CALL maniac_view('shop', 'groups', '{GROUPS}')")
     shop.past.clear()
     for harm in "DELETE FROM lake.shop._maniac_state", "DROP TABLE lake.shop._maniac_columns":

@@ -76,11 +76,14 @@ impl Inspection {
             }
             DEFINITION_TABLES.iter().try_for_each(|table| give_up(&mut found.missing, table))?;
             if !found.missing.is_empty() {
-                for (_, history) in Definition::read(session, target, Default::default())?.histories(session, target) {
+                // If the stored mappings are lost, only the given ones name the histories.
+                let stored = Definition::read(session, target, Default::default())?.mappings;
+                let mappings = stored.iter().chain(options.config.iter().flat_map(|config| config.tables.iter()));
+                for history in mappings.filter_map(|(_, mapping)| mapping.history().ok()?) {
                     give_up(&mut found.missing, &history.name)?;
                 }
             }
-            // The current state row is usually inlined, and the files hold only its past.
+            // The current state row may be inlined, and the files then hold only its past.
             found.missing.get(STATE_TABLE).map_or(Ok(()), |ids| files.abandon(session, ids))?;
         }
         match session.with_lakes_paused(|session| state::find(session, target)) {
