@@ -3,7 +3,6 @@
 //! user who writes meanwhile.
 
 use std::path::Path;
-use std::time::Duration;
 
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
