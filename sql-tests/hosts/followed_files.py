@@ -192,6 +192,25 @@ def a_commit_whose_fsync_failed():
         assert store().execute("SELECT v FROM t").fetchall() == [("committed",)]
 
 
+def a_reset_index_without_events():
+    """The commit counter starts again at 0, and then seems to account for every commit."""
+    create().executescript("CREATE TABLE missed(v)").connection.close()
+    reader = subprocess.Popen(["sqlite3", "app.db"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    print("SELECT count(*) FROM t;", file=reader.stdin, flush=True)
+    reader.stdout.readline()
+    with Service(prefix=WITHOUT_INOTIFY) as follower:
+        assert "maniac: info:" in follower.first_line or any("maniac: info:" in line for line in follower.process.stderr)
+        catch_up()
+        with follower.suspended():
+            reader.kill()
+            reader.wait()
+            script = "PRAGMA locking_mode = EXCLUSIVE; INSERT INTO missed VALUES (1); PRAGMA wal_checkpoint(TRUNCATE)"
+            elsewhere(f"c = db(); c.executescript('{script}'); os._exit(0)").check_returncode()
+            db = connect()
+            db.execute("INSERT INTO t VALUES (1, 'read')")
+        assert_equal_to_file()
+
+
 def spills_and_savepoints():
     db = create("cache_size = 20")
     with Service():

@@ -5,8 +5,10 @@ versions must be states that the application has committed, in their order. A fo
 is current must have the last one. MANIAC_SEED selects the operations.
 """
 
+import bisect
 import collections
 import concurrent.futures
+import itertools
 import random
 import threading
 
@@ -14,7 +16,6 @@ from following import *
 from twin_application import digest
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
-WITHOUT_INOTIFY = ["unshare", "-r", "sh", "-c", 'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"', "-"]
 RUNS = 40 * int(os.environ.get("MANIAC_SCALE", 1))
 
 
@@ -34,10 +35,12 @@ def run(number, modes, directory, states="", before_exit=lambda mode: None):
 class DisturbedFollower:
     def __init__(self, prefix):
         self.command = [*prefix, MANIAC, "follow", "app.db"]
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", "../stalls.so", ROOT / "sql-tests/hosts/stalls.c"], check=True)
+        self.environments = itertools.cycle([os.environ | {"LD_PRELOAD": "../stalls.so"}, os.environ])
         self.start()
 
     def start(self):
-        self.process = subprocess.Popen(self.command, stderr=subprocess.DEVNULL)
+        self.process = subprocess.Popen(self.command, stderr=subprocess.DEVNULL, env=next(self.environments))
 
     def stop(self):
         self.process.kill()
@@ -59,10 +62,11 @@ def check(modes, prefix=()):
     for directory in "oracle", "alone", "followed":
         os.mkdir(directory)
     os.chdir("followed")
-    dice, states = random.Random(SEED), []
+    dice, states, run_ends = random.Random(SEED), [], []
 
     def twins(number, before_exit=lambda mode: None):
         states.extend(line.split()[1] for line in run(number, modes, "../oracle", "states") if line.startswith("state"))
+        run_ends.append(len(states))
         expected = run(number, modes, "../alone")
         return lambda: [pair for pair in zip(expected, run(number, modes, ".", "", before_exit), strict=True) if pair[0] != pair[1]]
 
@@ -97,9 +101,10 @@ def check(modes, prefix=()):
 
     log, position = store().execute("SELECT version, kind FROM maniac_log").fetchall(), 0
     for version, kind in log:
+        name = f"version {version} ({kind}, after state {position} of run {bisect.bisect(run_ends, position)})"
         with contextlib.closing(connect(f"{STORE}?vfs=maniac&at={version}")) as db:
-            assert value(db, "PRAGMA integrity_check") == "ok", f"version {version} is corrupt"
-            assert (state := digest(db)) in states[position:], f"version {version} was never committed"
+            assert value(db, "PRAGMA integrity_check") == "ok", f"{name} is corrupt"
+            assert (state := digest(db)) in states[position:], f"{name} was never committed"
         position = states.index(state, position)
     counts = collections.Counter(kind for _, kind in log)
     print(len(set(states)), "states,", dict(counts))

@@ -17,6 +17,7 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
 MANIAC = DIST / "bin/maniac"
 STORE = "app.db.maniac"
+WITHOUT_INOTIFY = ["unshare", "-r", "sh", "-c", 'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"', "-"]
 
 _loader = sqlite3.connect(":memory:")
 _loader.enable_load_extension(True)
@@ -102,10 +103,10 @@ def maniac_json(*arguments, code=0):
 class Service:
     """A `maniac` process that runs until the end of a with block, and must then exit cleanly."""
 
-    def __init__(self, *arguments):
-        self.process = subprocess.Popen([MANIAC, *(arguments or ["follow", "app.db"])], stderr=subprocess.PIPE, text=True)
+    def __init__(self, *arguments, prefix=()):
+        self.process = subprocess.Popen([*prefix, MANIAC, *(arguments or ["follow", "app.db"])], stderr=subprocess.PIPE, text=True)
         self.first_line = self.process.stderr.readline()
-        assert self.first_line.startswith("maniac: info:") or arguments[:1] == ("serve",), self.first_line
+        assert self.first_line.startswith("maniac: info:") or prefix or arguments[:1] == ("serve",), self.first_line
 
     def __enter__(self):
         return self

@@ -38,6 +38,7 @@ fn a_gap_is_one_marked_version() {
             "overlapping_writers",
             "a_recovery_that_takes_commits_back",
             "a_standby_takes_over",
+            "a_reset_index_without_events",
         ],
     );
 }

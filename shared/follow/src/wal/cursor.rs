@@ -154,6 +154,7 @@ impl WalCursor {
         let header = self.locked_header()?;
         // A writer updates the index after its last event.
         self.files.evidence.recent_exposure = if header.is_some() { Exposure::Written } else { Exposure::NoFrame };
+        self.files.evidence.recent_commits = header.map(|header| header.commits);
         let Recovery { end, has_invalid_commit } = match &header {
             Some(header) => Recovery { end: end_of(header), has_invalid_commit: false },
             None => self.recover()?,
@@ -185,7 +186,7 @@ impl WalCursor {
         self.position.is_recovered = header.is_none();
         self.files.evidence.exposure = self.files.evidence.recent_exposure;
         if let Some(header) = header {
-            self.files.evidence.commits = Some(header.commits);
+            self.files.evidence.commits = self.files.evidence.recent_commits;
             self.verify_checkpoint(&header)?;
             self.allow_restart(events, &header, if queue.len() == 0 { MAX_CHECKPOINT_WAIT } else { SPIN_TIME })?;
         }

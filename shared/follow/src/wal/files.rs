@@ -42,6 +42,8 @@ pub struct Evidence {
     pub recent_exposure: Exposure,
     /// The index's commit counter when all frames were last read, unless it may have been reset.
     pub commits: Option<u32>,
+    /// The counter when the current attempt began, unless it may have been reset.
+    pub recent_commits: Option<u32>,
     /// The database has been written, and no checkpoint is known to have done that.
     pub has_unexplained_write: bool,
     /// The index has been reset or extended.
@@ -103,6 +105,10 @@ impl WalFiles {
                 Event::Created(..) | Event::Removed(_) | Event::Closed(_) => {}
             }
         }
+        // The first connection resets the index and its counter, and only an event shows that.
+        if events.is_polled() {
+            (self.evidence.commits, self.evidence.recent_commits) = (None, None);
+        }
         Ok(has_other_files)
     }
 
@@ -121,7 +127,9 @@ impl WalFiles {
             }
             Role::Index => {
                 evidence.is_index_written = true;
-                evidence.commits.take_if(|commits| evidence.is_wal_written || *commits > 0);
+                for commits in [&mut evidence.commits, &mut evidence.recent_commits] {
+                    commits.take_if(|commits| evidence.is_wal_written || *commits > 0);
+                }
             }
             Role::Journal => {}
         }

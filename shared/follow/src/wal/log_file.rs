@@ -150,7 +150,17 @@ impl WalFile {
 
     /// Finds the committed frames by their checksums. The frames before `known` are not checked.
     pub fn recover(&self, known: End) -> Result<Recovery> {
-        let header = self.file.read_array::<HEADER>(0)?.unwrap_or_default();
+        loop {
+            let header = self.file.read_array(0)?;
+            let recovery = self.recover_generation(header.unwrap_or_default(), known)?;
+            // A restart during the search hides commits that are already in the database file.
+            if self.file.read_array(0)? == header {
+                return Ok(recovery);
+            }
+        }
+    }
+
+    fn recover_generation(&self, header: [u8; HEADER], known: End) -> Result<Recovery> {
         let salt = header[16..24].try_into().expect("eight bytes");
         let word = if header[3] & 1 == 1 { u32::from_be_bytes } else { u32::from_le_bytes };
         let stored = |bytes: &[u8], at| [u32_at(bytes, at), u32_at(bytes, at + 4)];

@@ -1,0 +1,20 @@
+/* Preloaded into a follower: stalls it before a random few of its reads and metadata calls. A signal
+ * mostly finds a follower asleep, whereas races need a pause between two calls of one poll. */
+#define _GNU_SOURCE
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static void stall(void) {
+    if (random() % 25 == 0) usleep(250 << random() % 7);
+}
+
+ssize_t pread64(int file, void *buffer, size_t length, off64_t offset) {
+    stall();
+    return syscall(SYS_pread64, file, buffer, length, offset);
+}
+
+int statx(int directory, const char *path, int flags, unsigned mask, void *result) {
+    stall();
+    return syscall(SYS_statx, directory, path, flags, mask, result);
+}
