@@ -5,7 +5,7 @@
 SHELL        := /bin/sh
 TARGET       := $(or $(CARGO_TARGET_DIR),target)
 PYTHON       := .venv/bin/python
-WORKSPACES   := Cargo.toml clients/Cargo.toml oracle/Cargo.toml torture/Cargo.toml
+WORKSPACES   := Cargo.toml clients/Cargo.toml sql-tests/torture/Cargo.toml
 PROTO        := shared/raft/src/transport
 PORTABLE     := $(shell uname -m)-unknown-linux-gnu
 ZIGBUILD     := PATH="$(CURDIR)/.venv/bin:$$PATH" cargo zigbuild --locked --release --target $(PORTABLE).2.28
@@ -33,7 +33,7 @@ setup-%:
 # so it is compiled once for both.
 build: setup-build ## build both extensions, the command and the C library into dist/, optimised and with assertions
 	cargo build --locked --workspace --lib --example header
-	cargo build --locked --manifest-path clients/Cargo.toml
+	cargo build --locked --manifest-path clients/Cargo.toml --workspace --bin maniac
 	@tools/dist.sh $(TARGET)/debug dist
 	@$(TARGET)/debug/examples/header dist/maniac.h
 

@@ -63,7 +63,7 @@ def missing_sources(page):
 
 
 def named_tests(page):
-    """The files that a page names from the top, such as `torture/tests/past.rs`."""
+    """The files that a page names from the top, such as `sql-tests/torture/tests/past.rs`."""
     return [path for _, line in prose(page) for path in re.findall(r"`([\w.-]+/[\w./-]+)`", line)]
 
 

@@ -28,7 +28,7 @@ fn sqlite_in(store: &str, tools: &Tools, directory: &Path, sql: &str) {
 fn compile(tools: &Tools, directory: &Path) {
     let mut compiler = Command::new("cc");
     compiler.args(["-std=c99", "-Wall", "-Wextra", "-Werror", "-pedantic", "-o", "follow"]).current_dir(directory);
-    compiler.arg(workspace_root().join("c-api/examples/follow.c"));
+    compiler.arg(workspace_root().join("clients/c/examples/follow.c"));
     compiler.arg("-I").arg(&tools.dist).arg("-L").arg(&tools.dist).arg("-lmaniac_client");
     output(&mut compiler);
 }

@@ -109,6 +109,7 @@ fn read_identity(cert: &Path, key: &Path) -> Result<(Arc<ServerConfig>, Certific
     let own =
         chain.first().cloned().ok_or_else(|| unusable("tls_cert", cert, "it has no certificate in PEM format"))?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable("tls_key", key, error))?;
+    #[expect(deprecated, reason = "the provider with post-quantum key exchange would add a second C library")]
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private))

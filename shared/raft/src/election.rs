@@ -37,8 +37,10 @@ pub async fn vote<R: AsyncRuntime>(
     raft: &Raft<TypeConfig<R>, StateMachine<R>>,
     mut request: VoteRequest<TypeConfig<R>>,
 ) -> Result<VoteResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {
-    let leader = raft.metrics().borrow_watched().current_leader;
-    request.leadership_transfer |= leader == Some(request.vote.leader_id.voted_for);
+    let current = raft.metrics().borrow_watched().vote.leader_id;
+    if current.voted_for == request.vote.leader_id.voted_for {
+        request.leadership_transfer_from = Some(openraft::Vote::new_committed(current.term, current.voted_for));
+    }
     raft.vote(request).await
 }
 

@@ -30,8 +30,7 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = EntryCopy;
-    type NodeId = u64;
-    type Node = Address;
+    type Membership = Members;
 
     fn blank() -> Payload {
         // openraft starts every payload from a blank one, so build it only once.
@@ -63,6 +62,8 @@ impl<R: AsyncRuntime> RaftTypeConfig for TypeConfig<R> {
     type R = Version;
     type NodeId = u64;
     type Node = Address;
+    type Membership = Members;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, Address>;
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;

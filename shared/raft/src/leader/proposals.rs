@@ -200,7 +200,10 @@ async fn submit<R: AsyncRuntime>(node: Arc<Node>, raft: Raft<TypeConfig<R>, Stat
         if count == 0 {
             continue;
         }
-        let Ok(mut outcomes) = raft.client_write_many(repeat_n(Payload::blank().0, count)).await else { return };
+        let Ok(mut outcomes) = raft.client_write_many(repeat_n(Payload::blank().0, count), Default::default()).await
+        else {
+            return;
+        };
         let node = node.clone();
         drop(R::spawn(async move {
             if let Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) = outcomes.next().await {

@@ -8,9 +8,7 @@ use maniac_base::{Term, Version};
 use maniac_log::{Durability, EntryCopy, EntryKind, Keys, LogError, LogPoint};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::raft::{
-    self, AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-};
+use openraft::raft::{self, AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
 use openraft::storage::SnapshotMeta;
 use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft_rt_tokio::TokioRuntime as Runtime;
@@ -57,8 +55,8 @@ pub fn fuzz_messages(bytes: &[u8]) {
         let _ = T::decode(bytes).map(validate);
     }
     read(bytes, AppendRequest::validate);
-    read(bytes, AppendResponse::validate);
-    read(bytes, VoteRequest::validate);
+    read(bytes, |response: AppendResponse| response.validate(None, None));
+    read(bytes, |request: VoteRequest| request.validate(Some(1)));
     read(bytes, VoteResponse::validate);
     read(bytes, TransferRequest::validate);
     read(bytes, SnapshotHeader::validate);
@@ -214,11 +212,11 @@ impl AppendRequest {
 }
 
 impl AppendResponse {
-    pub fn new(result: &StreamAppendResult<Config>) -> AppendResponse {
+    pub fn new(result: &AppendResult<Config>) -> AppendResponse {
         match result {
             Ok(_) => AppendResponse::default(),
-            Err(StreamAppendError::Conflict(_)) => AppendResponse { conflict: true, ..AppendResponse::default() },
-            Err(StreamAppendError::HigherVote(vote)) => {
+            Err(AppendError::Conflict { .. }) => AppendResponse { conflict: true, ..AppendResponse::default() },
+            Err(AppendError::HigherVote(vote)) => {
                 AppendResponse { higher: Some(Vote::new(vote)), ..AppendResponse::default() }
             }
         }
@@ -232,26 +230,38 @@ impl AppendResponse {
         Ok(self.received.map(Point::validate).transpose()?.as_ref().map(point::<Runtime>))
     }
 
-    pub fn validate(self) -> Result<AppendEntriesResponse<Config>, Status> {
-        Ok(match self {
-            AppendResponse { higher: Some(vote), .. } => AppendEntriesResponse::HigherVote(Vote::validate(Some(vote))?),
-            AppendResponse { conflict: true, .. } => AppendEntriesResponse::Conflict,
-            _ => AppendEntriesResponse::Success,
-        })
+    /// Converts the response to a batch, whose entries follow `previous` and end with `last`.
+    pub fn validate(
+        self,
+        previous: Option<LogId<Runtime>>,
+        last: Option<LogId<Runtime>>,
+    ) -> Result<AppendResult<Config>, Status> {
+        match (self.higher, self.conflict, previous) {
+            (Some(vote), ..) => Ok(Err(AppendError::HigherVote(Vote::validate(Some(vote))?))),
+            (_, true, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (_, true, None) => {
+                Err(Status::invalid_argument("the follower reported a conflict at the start of the log"))
+            }
+            (_, false, _) => Ok(Ok(last)),
+        }
     }
 }
 
 impl VoteRequest {
     pub fn new(request: &raft::VoteRequest<Config>) -> VoteRequest {
         let last = request.last_log_id.as_ref().map(Point::new);
-        VoteRequest { vote: Some(Vote::new(&request.vote)), last, transfer: request.leadership_transfer }
+        VoteRequest { vote: Some(Vote::new(&request.vote)), last, transfer: request.leadership_transfer_from.is_some() }
     }
 
-    pub fn validate(self) -> Result<raft::VoteRequest<Config>, Status> {
+    /// Converts the request for a voter that follows `leader`. A transfer is authorized by the one
+    /// leader of the preceding term, so it does not end the lease of any other term.
+    pub fn validate(self, leader: Option<u64>) -> Result<raft::VoteRequest<Config>, Status> {
+        let vote = Vote::validate(self.vote)?;
+        let predecessor = vote.leader_id.term.checked_sub(1).zip(leader).filter(|_| self.transfer);
         Ok(raft::VoteRequest {
-            vote: Vote::validate(self.vote)?,
+            vote,
             last_log_id: self.last.map(Point::validate).transpose()?,
-            leadership_transfer: self.transfer,
+            leadership_transfer_from: predecessor.map(|(term, id)| openraft::Vote::new_committed(term, id)),
         })
     }
 }

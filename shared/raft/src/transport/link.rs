@@ -10,8 +10,8 @@ use openraft::LogIdOptionExt;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use tonic::{Code, Status};
@@ -26,7 +26,7 @@ use crate::membership::Address;
 use crate::node::Node;
 use crate::storage::state_machine::SnapshotData;
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult<Config>, RPCError<Config>>>;
 
 pub struct Network {
     pub node: Arc<Node>,
@@ -81,9 +81,9 @@ impl RaftNetworkV2<Config> for Link {
         &mut self,
         request: AppendEntriesRequest<Config>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
+    ) -> Result<AppendResult<Config>, RPCError<Config>> {
         let response = self.stream_append(stream::iter([request]), option).await?.next().await;
-        response.expect("each request has an answer").map(Into::into)
+        response.expect("each request has an answer")
     }
 
     fn stream_append<'s, S>(

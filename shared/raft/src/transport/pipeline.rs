@@ -9,7 +9,7 @@ use futures_util::future::{Either, ready, select};
 use futures_util::stream::{BoxStream, FusedStream, once, poll_fn};
 use futures_util::{StreamExt, TryStreamExt};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 use prost::Message;
@@ -101,7 +101,7 @@ impl Pipeline {
 
     /// Sends requests until a response arrives. Returns `None` once all requests are answered.
     /// After an error or a rejected batch, the pipeline must be discarded.
-    pub async fn next<S>(&mut self, requests: &mut S) -> Result<Option<StreamAppendResult<Config>>, Status>
+    pub async fn next<S>(&mut self, requests: &mut S) -> Result<Option<AppendResult<Config>>, Status>
     where
         S: FusedStream<Item = Batch> + Unpin,
     {
@@ -115,7 +115,7 @@ impl Pipeline {
         }
     }
 
-    async fn next_response<S>(&mut self, requests: &mut S) -> Result<Option<StreamAppendResult<Config>>, Status>
+    async fn next_response<S>(&mut self, requests: &mut S) -> Result<Option<AppendResult<Config>>, Status>
     where
         S: FusedStream<Item = Batch> + Unpin,
     {
@@ -137,16 +137,13 @@ impl Pipeline {
             };
             request.map_or(Ok(()), |request| self.send(&request))?;
         };
-        let response = response.map_err(timed_out)??.ok_or_else(stopped)?.validate()?;
+        let response = response.map_err(timed_out)??.ok_or_else(stopped)?;
         let Sent { previous, last, at, .. } = self.in_flight.pop_front().expect("a batch is in flight");
         if last != previous {
             let was_spare = last.is_some_and(|last| version(last.index) <= self.node.store.head());
             self.spare_since = (was_spare && at.elapsed() < FAST_ROUND_TRIP).then(Instant::now);
         }
-        if matches!(response, AppendEntriesResponse::Conflict) && previous.is_none() {
-            return Err(Status::invalid_argument("the follower reported a conflict at the start of the log"));
-        }
-        Ok(Some(response.into_stream_result(previous, last)))
+        response.validate(previous, last).map(Some)
     }
 
     /// Returns true if no commit is waiting for the batch: it has no entries, or faster followers

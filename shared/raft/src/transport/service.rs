@@ -312,9 +312,10 @@ impl Handler {
 
     /// Validates a request for a vote or a pre-vote.
     fn check_vote(&self, request: VoteRequest) -> Result<openraft::raft::VoteRequest<Config>, Status> {
-        let request = request.validate()?;
+        let is_transfer = request.transfer;
+        let request = request.validate(self.raft.metrics().borrow_watched().current_leader)?;
         self.check_term(request.vote.leader_id.term)?;
-        if self.proposer.election_hold().is_active() && !request.leadership_transfer {
+        if self.proposer.election_hold().is_active() && !is_transfer {
             return Err(Status::unavailable("the leader is replicating a large entry"));
         }
         Ok(request)

@@ -66,6 +66,7 @@ pub fn read_tls(
 fn verify(certificate: &[u8], authority: &[u8]) -> Result<(), Box<dyn Error>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority).flatten());
+    #[expect(deprecated, reason = "the provider with post-quantum key exchange would add a second C library")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
     let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>()?;

@@ -11,8 +11,8 @@ use maniac_store::Store;
 use openraft::error::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
@@ -119,7 +119,7 @@ impl RaftNetworkV2<Config> for Link {
         &mut self,
         request: AppendEntriesRequest<Config>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
+    ) -> Result<AppendResult<Config>, RPCError<Config>> {
         self.ask(request, option, |raft, request| async move { raft.append_entries(request).await }).await
     }
 

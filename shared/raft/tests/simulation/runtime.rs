@@ -217,6 +217,14 @@ impl SubAssign<Duration> for SimInstant {
 }
 
 impl openraft_rt::Instant for SimInstant {
+    fn checked_add(&self, duration: Duration) -> Option<SimInstant> {
+        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(SimInstant)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<SimInstant> {
+        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(SimInstant)
+    }
+
     fn now() -> SimInstant {
         SimInstant(with(|schedule| schedule.now))
     }

@@ -26,6 +26,7 @@ static RUNTIME: LazyLock<Mutex<Option<ProcessRuntime>>> = LazyLock::new(Mutex::d
 /// Selects `ring` for TLS. This must be called before the first client is built.
 pub fn install_tls_provider() {
     // This fails only if a provider is already installed.
+    #[expect(deprecated, reason = "the provider with post-quantum key exchange would add a second C library")]
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 

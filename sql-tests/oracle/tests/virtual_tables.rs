@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 /// Loads the extension into this process's SQLite.
 fn load() {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("dist");
+    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dist");
     let extension = std::env::var_os("MANIAC_DIST").map_or(default, PathBuf::from).join("maniac");
     let loader = Connection::open_in_memory().unwrap();
     // SAFETY: the extension is ours, built from this checkout.

@@ -57,7 +57,7 @@ impl Host {
             command.args(rest).arg(&program);
         }
         match what {
-            Some(module) => command.arg(root.join("torture/hosts/host.py")).arg(module),
+            Some(module) => command.arg(root.join("sql-tests/torture/hosts/host.py")).arg(module),
             None => command.arg("host"),
         };
         command.arg(tools.sqlite_extension()).current_dir(directory).stdin(Stdio::piped()).stdout(Stdio::piped());

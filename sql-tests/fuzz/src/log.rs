@@ -15,7 +15,7 @@ use crate::edit::Input;
 const SEGMENT: &str = "log/0000000000000001.wals";
 const SEGMENT_HEADER: usize = 64;
 /// A segment of format 1.
-const FORMAT_1: &[u8] = include_bytes!("../../sql-tests/fixtures/format-1/log/0000000000000001.wals");
+const FORMAT_1: &[u8] = include_bytes!("../../fixtures/format-1/log/0000000000000001.wals");
 
 /// The files of a small store: some transactions on two branches, one of them on both at once, a
 /// branch that was renamed and one that was dropped.

@@ -99,7 +99,7 @@ fn apsw_applies_inverts_and_joins_what_a_store_gives() {
     let (directory, tools) = (scratch(), Tools::find());
     let root = tools::workspace_root();
     let output = Command::new(root.join(".venv/bin/python"))
-        .arg(root.join("torture/hosts/changesets.py"))
+        .arg(root.join("sql-tests/torture/hosts/changesets.py"))
         .arg(tools.sqlite_extension())
         .current_dir(directory.path())
         .output()

@@ -53,5 +53,5 @@ pub fn scratch() -> tempfile::TempDir {
 }
 
 fn place() -> PathBuf {
-    maniac_sql_tests::tools::workspace_root().join("torture/target")
+    maniac_sql_tests::tools::workspace_root().join("target/tmp")
 }

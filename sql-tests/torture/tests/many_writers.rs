@@ -267,7 +267,7 @@ fn an_interrupt_ends_the_wait() {
     holder.run("BEGIN IMMEDIATE").unwrap();
     let root = workspace_root();
     let output = Command::new(root.join(".venv/bin/python"))
-        .arg(root.join("torture/hosts/interrupt.py"))
+        .arg(root.join("sql-tests/torture/hosts/interrupt.py"))
         .arg(root.join("dist/maniac"))
         .arg("file:bank.maniac?vfs=maniac")
         .current_dir(directory.path())
